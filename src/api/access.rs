@@ -5,6 +5,7 @@
 //! - AC2 An error says which right is missing, never whether a key exists.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::http::Extensions;
 
@@ -15,6 +16,11 @@ use crate::command::{By, Denied};
 use crate::security::secret::KeyId;
 use crate::store::{ErrorCode, StoreError, Token};
 use crate::types::{Key, LeaseId, Right, TokenId, TokenName};
+
+/// A node whose data is older than this may not know that a token has ended.
+pub(super) const DATA_MAX_AGE: Duration = Duration::from_secs(10);
+/// How often a request without a deadline checks its token.
+const LOOK: Duration = Duration::from_millis(500);
 
 /// What an endpoint needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -84,14 +90,27 @@ impl Access {
     }
 
     /// Whether the token is still valid. To be asked again before an answer that was made later
-    /// than the first check.
+    /// than the first check. A node that is cut off cannot know it.
     pub(super) fn check_again(&self, app: &App) -> Result<(), StoreError> {
         let is_valid = match self {
             Self::Free | Self::None => true,
             Self::Admin(key) | Self::Node(key) => app.guard.trusts(*key),
-            Self::Of(id, _) => app.store.token(*id).is_some(),
+            Self::Of(id, _) => match app.store.staleness() {
+                Some(age) if age >= DATA_MAX_AGE => return Err(StoreError::Stale { age }),
+                _ => app.store.token(*id).is_some(),
+            },
         };
         if is_valid { Ok(()) } else { Err(StoreError::NotAllowed(Denied::Ended)) }
+    }
+
+    /// Waits until [`Self::check_again`] fails, for a request that has no deadline.
+    pub(super) async fn ended(&self, app: &App) -> StoreError {
+        loop {
+            tokio::time::sleep(LOOK).await;
+            if let Err(ended) = self.check_again(app) {
+                return ended;
+            }
+        }
     }
 
     /// Whether the client may keep or end a lease: it must have the right to write all its keys.

@@ -30,6 +30,8 @@ pub(super) const STREAMS_MAX: usize = 256;
 const BACKUPS_MAX: usize = 2;
 /// Maximum reads of the past at a time. Each may have to look at all recent changes.
 const PAST_READS_MAX: usize = 2;
+/// Maximum memory of the watches in all streams: enough for 100,000 with short keys.
+const WATCHES_MAX_BYTES: usize = 64 << 20;
 /// After this many streams of `follow` have sent their text, the node serves other requests.
 const GROUP: usize = 8;
 
@@ -127,6 +129,8 @@ pub(super) struct Places {
     pub(super) tails: Arc<Semaphore>,
     /// For clients of etcd that keep leases alive in a stream.
     pub(super) keepers: Arc<Semaphore>,
+    /// The bytes of the watches that clients of etcd have in their streams.
+    pub(super) watches: Arc<Semaphore>,
     pub(super) crowd: Arc<Crowd>,
     /// For clients that wait for locks.
     pub(super) locks: Arc<Semaphore>,
@@ -141,6 +145,8 @@ pub(super) struct Places {
     pub(super) sent_on: Semaphore,
     /// Only one request at a time may ask the leader about a token that this node does not know.
     pub(super) strangers: Semaphore,
+    /// This node knows all tokens that clients had at this time.
+    pub(super) caught_up: Mutex<Option<Instant>>,
     pub(super) audit: Audit,
     /// The newest format about which this node has asked the leader, and which the leader knows.
     pub(super) leader_knows: Mutex<Option<(Leadership, Format)>>,
@@ -159,6 +165,7 @@ impl Places {
             large_bodies: Semaphore::new(1),
             tails: Arc::new(Semaphore::new(part(4))),
             keepers: Arc::new(Semaphore::new(part(4))),
+            watches: Arc::new(Semaphore::new(WATCHES_MAX_BYTES)),
             crowd: Arc::new(Crowd { turnstile: Semaphore::new(GROUP), newest: Mutex::default() }),
             locks: Arc::new(Semaphore::new(part(4))),
             past: Arc::new(Semaphore::new(PAST_READS_MAX)),
@@ -169,6 +176,7 @@ impl Places {
             // If the leader hangs, the outcome of these groups is unknown.
             sent_on: Semaphore::new(part(16)),
             strangers: Semaphore::new(1),
+            caught_up: Mutex::default(),
             audit: Audit::default(),
             leader_knows: Mutex::default(),
         }

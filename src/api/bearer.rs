@@ -7,17 +7,17 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::App;
-use super::access::{Access, Need, token_needed};
+use super::access::{Access, DATA_MAX_AGE, Need, token_needed};
 use super::error::ApiError;
 use super::forward::{self, Served};
-use super::names::INDEX;
 use super::via::Guard;
+use crate::os::lock;
 use crate::security::certificates::Authority;
 use crate::security::keyring::Keyring;
 use crate::security::secret::KeyId;
 use crate::security::token::TokenText;
-use crate::store::{Consistency, ErrorCode, StoreError};
-use crate::types::{Index, TokenId};
+use crate::store::{Consistency, ErrorCode};
+use crate::types::TokenId;
 
 /// How long a node that does not know a token waits for newer data.
 const KNOWN_WITHIN: Duration = Duration::from_secs(2);
@@ -25,8 +25,6 @@ const KNOWN_WITHIN: Duration = Duration::from_secs(2);
 const LOOK_AGAIN: Duration = Duration::from_millis(10);
 /// A short answer of the leader, with the index of its newest entry.
 const NEWEST: &str = "/v1/kv?limit=1&prefix=%00";
-/// A node whose data is older than this may not know that a token has ended.
-const DATA_MAX_AGE: Duration = Duration::from_secs(10);
 
 /// The token that a request shows.
 pub(super) fn presented(headers: &HeaderMap) -> Result<Option<TokenText>, ApiError> {
@@ -51,20 +49,21 @@ pub(super) fn admin_key(guard: &Guard, text: &TokenText) -> Option<KeyId> {
     keys.iter().find(|key| text.has_hash(&key.admin_token().hash())).map(Authority::id)
 }
 
-/// Finds a token.
+/// Finds a token. A request that needs none does not wait: it may be a health check.
 pub(super) async fn find(
     app: &App,
     need: Need,
     shown: Result<Option<TokenText>, ApiError>,
 ) -> Result<Access, ApiError> {
     let Some(text) = shown? else { return Ok(Access::None) };
-    let (id, until) = (TokenId::new(text.id()), Instant::now() + KNOWN_WITHIN);
+    let (id, may_wait) = (TokenId::new(text.id()), need != Need::Nothing);
+    let until = Instant::now() + if may_wait { KNOWN_WITHIN } else { Duration::ZERO };
     let unknown = || token_needed("this token is not valid: it has ended, or never was one");
     if id == TokenId::ADMIN {
         return admin_key(&app.guard, &text).map(Access::Admin).ok_or_else(unknown);
     }
-    if app.store.token(id).is_none() {
-        catch_up(app, until).await.map_err(|_| cut_off())?;
+    if may_wait && app.store.token(id).is_none() {
+        catch_up(app, until).await.ok_or_else(cut_off)?;
     }
     loop {
         let age = app.store.staleness().unwrap_or(Duration::MAX);
@@ -92,19 +91,21 @@ fn cut_off() -> ApiError {
 
 /// Waits until this node knows all tokens that clients have. The leader says how far its log is,
 /// because the age of this node's data does not count the time that a message was on its way.
-async fn catch_up(app: &App, until: Instant) -> Result<(), ApiError> {
-    // Every client can send wrong tokens. They must not keep the leader busy.
-    let turn = timeout_at(until, app.places.strangers.acquire()).await;
-    let _turn = turn.map_err(|_| StoreError::Overloaded { what: "too many unknown tokens" })?;
-    let (mut head, ()) = Request::new(()).into_parts();
+async fn catch_up(app: &App, until: Instant) -> Option<()> {
+    // Every client can send wrong tokens. They must keep neither the leader busy nor others
+    // waiting, so all requests that came before a question share its answer.
+    let arrived = Instant::now();
+    let _turn = timeout_at(until, app.places.strangers.acquire()).await.ok()?;
+    if *lock(&app.places.caught_up) > Some(arrived) {
+        return Some(());
+    }
+    let (asked, (mut head, ())) = (Instant::now(), Request::new(()).into_parts());
     head.uri = Uri::from_static(NEWEST);
     let routed = forward::Request::new(&head, Bytes::new(), until, true);
     let confirm = || app.store.prepare(Consistency::Linearizable, until);
-    let answer = match forward::on_leader(app, &routed, confirm).await? {
-        Served::Here(()) => return Ok(()),
-        Served::Elsewhere(answer) => answer,
-    };
-    let index = answer.headers().get(INDEX).and_then(|index| index.to_str().ok()?.parse().ok());
-    let index = index.map(Index::new).ok_or(StoreError::NoLeader)?;
-    Ok(app.store.wait_until_applied(index, until).await?)
+    if let Served::Elsewhere(answer) = forward::on_leader(app, &routed, confirm).await.ok()? {
+        app.store.wait_until_applied(forward::index_of(&answer)?, until).await.ok()?;
+    }
+    *lock(&app.places.caught_up) = Some(asked);
+    Some(())
 }

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use super::App;
 use super::access::Access;
 use super::error::ApiError;
-use super::names::{ADDRESSEE, BEFORE_KEY, CODE, HOP, PREFER, TRACEPARENT, WRITE_ID};
+use super::names::{ADDRESSEE, BEFORE_KEY, CODE, HOP, INDEX, PREFER, TRACEPARENT, WRITE_ID};
 use super::params;
 use super::traced::trace_of;
 use crate::command::Format;
@@ -31,7 +31,7 @@ use crate::store::{
 };
 use crate::telemetry::metrics::OkOrError;
 use crate::telemetry::{Span, TraceContext};
-use crate::types::{NodeUrl, RaftId};
+use crate::types::{Index, NodeUrl, RaftId};
 
 /// Pause before a retry when the leader could not be reached. It doubles each time, up to the
 /// maximum: many clients may be waiting.
@@ -392,6 +392,11 @@ pub(super) async fn leaders_view(
         Ok(Served::Elsewhere(response)) if response.status().is_success() => Some(response),
         Ok(_) | Err(_) => None,
     }
+}
+
+/// The index of the state from which the leader has answered.
+pub(super) fn index_of(answer: &Response) -> Option<Index> {
+    answer.headers().get(INDEX)?.to_str().ok()?.parse().ok().map(Index::new)
 }
 
 fn addressee(app: &App, node: RaftId) -> String {

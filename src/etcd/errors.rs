@@ -45,8 +45,8 @@ texts! {
     DUPLICATE_WATCH = 3 "mvcc: duplicate watch ID provided on the WatchStream";
     /// The range of a watch ends before it begins.
     EMPTY_RANGE = 3 "mvcc: watcher range is empty";
-    /// Too many watches in a stream.
-    TOO_MANY_WATCHES = 8 "etcdserver: too many watches in one stream; open another one";
+    /// Too many watches in a stream, or in all streams of a node.
+    TOO_MANY_WATCHES = 8 "etcdserver: too many watches; use another stream, or another node";
     /// More than 9,000,000,000 seconds.
     TTL_TOO_LARGE = 11 "etcdserver: too large lease TTL";
     /// The lease has ended, or never was one.

@@ -18,7 +18,7 @@ use super::call::{Call, header};
 use super::form::Form;
 use super::grpc::{self, Sent};
 use crate::api::App;
-use crate::api::access::Need;
+use crate::api::access::{Access, Need};
 use crate::api::error::ApiError;
 use crate::api::forward::Served;
 use crate::api::reads;
@@ -125,9 +125,11 @@ impl Keeper {
     /// The next answer. The stream ends after a status.
     async fn next(mut self) -> Option<(Frame<Bytes>, Option<Self>)> {
         let mut stop = self.app.tasks.stop();
-        // Both branches are cancel-safe.
+        let access = Access::of(&self.app, &self.head.extensions);
+        // All branches are cancel-safe.
         let sent = tokio::select! {
             sent = self.sent.next() => sent,
+            ended = access.ended(&self.app) => Err(ended.into()),
             () = stop.requested() => return None,
         };
         let answer = match sent {

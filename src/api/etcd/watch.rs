@@ -14,6 +14,7 @@ use axum::http::header;
 use axum::response::Response;
 use bytes::Bytes;
 use http_body::Frame;
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::call::{Call, header};
 use super::errors;
@@ -41,6 +42,8 @@ const ANSWER_MAX_BYTES: usize = 8 << 20;
 const FRAGMENT_BYTES: usize = 2 << 20;
 /// Maximum watches of a stream. Each change is compared with each of them.
 const WATCHES_MAX: usize = 4_000;
+/// Memory of a watch, besides the bounds of its range.
+const WATCH_BYTES: usize = 512;
 /// The id in answers that are about no single watch.
 const NO_WATCH: i64 = -1;
 
@@ -108,6 +111,7 @@ struct Wish {
     request: WatchCreateRequest,
     has_puts: bool,
     has_deletes: bool,
+    _place: OwnedSemaphorePermit,
 }
 
 impl Watches {
@@ -183,9 +187,13 @@ impl Watches {
         } else if !is_free(&request.watch_id) {
             return refuse(DUPLICATE_WATCH);
         }
-        if self.all.len() >= WATCHES_MAX {
+        // The request and the range each have the bounds.
+        let bounds = keys.start.len() + keys.end.as_ref().map_or(0, Vec::len);
+        let bytes = u32::try_from(WATCH_BYTES + 2 * bounds).unwrap_or(u32::MAX);
+        let place = self.app.places.watches.clone().try_acquire_many_owned(bytes);
+        let Some(place) = place.ok().filter(|_| self.all.len() < WATCHES_MAX) else {
             return refuse(TOO_MANY_WATCHES);
-        }
+        };
         self.next_id = self.next_id.max(request.watch_id.saturating_add(1));
         self.name = self.all.is_empty().then(|| format!("etcd {request:?}"));
         let from = u64::try_from(request.start_revision).ok().filter(|from| *from > 0);
@@ -193,7 +201,7 @@ impl Watches {
         let filters = std::mem::take(&mut request.filters);
         let has = |left_out| !filters.contains(&left_out);
         let (has_puts, has_deletes) = (has(Filter::NoPut), has(Filter::NoDelete));
-        let wish = Arc::new(Wish { keys, request, has_puts, has_deletes });
+        let wish = Arc::new(Wish { keys, request, has_puts, has_deletes, _place: place });
         self.all.insert(id, Watch { wish, next, is_behind: next < now });
         Ok(WatchResponse { created: true, ..self.response(id, revision) })
     }
