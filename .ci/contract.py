@@ -47,6 +47,8 @@ INSTEAD = {
     "timeout": (r"\d+(ms|s|m)", "10s"),
     "wait": (r"\d+(ms|s|m)", "1s"),
 }
+# Calls of etcd's API that wait for other clients, also as they stand in a URL.
+WAITING = {call.replace("/", slash) for call in ("lock/lock", "election/campaign", "election/observe") for slash in ("/", "%2F")}
 FAULTS = ["disconnect", "drop", "slow-peer", "slow-disk", "pause", "crash"]
 
 document = {}
@@ -97,6 +99,8 @@ def before_call(context, case, kwargs):
     if case.path == "/v1/watch":
         # Otherwise the answer would not end.
         case.query = {"max_staleness": "1ms", **(case.query or {})}
+    if (case.path_parameters or {}).get("call") in WAITING:
+        case.path_parameters["call"] = "election/leader"
     for name, (valid, instead) in INSTEAD.items():
         if name in (case.query or {}) and re.fullmatch(valid, str(case.query[name]).lower()):
             case.query[name] = instead

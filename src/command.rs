@@ -38,8 +38,11 @@ impl Format {
     pub const TOKENS: Self = Self(4);
     /// Has the compaction of the history, and operations that change a part of a key.
     pub const COMPACTION: Self = Self(5);
+    /// Has [`txn::Step::Branch`]. From then on, a transaction may delete more keys, and its changes
+    /// keep their order.
+    pub const BRANCHES: Self = Self(6);
     /// The newest one that this release knows.
-    pub const NEWEST: Self = Self::COMPACTION;
+    pub const NEWEST: Self = Self::BRANCHES;
 
     /// Wraps the number. `None` if this release does not know the format.
     pub fn new(number: u8) -> Option<Self> {

@@ -167,6 +167,13 @@ fn golden_compaction() -> Vec<(&'static str, Proposal)> {
     vec![("proposal-compact.bin", proposal(Command::Txn(then.into())))]
 }
 
+/// Of format 6. The changes are not in the order of their keys.
+fn golden_branches() -> Vec<(&'static str, Proposal)> {
+    let put = |name| Step::Put { key: key(name), value: value(b"valor"), lease: None };
+    let then = vec![put("z"), Step::Branch(vec![put("a")].into())];
+    vec![("proposal-branch.bin", proposal(Command::Txn(then.into())))]
+}
+
 fn golden_state() -> State {
     let mut state = State::new();
     let at = |index| Position { term: Term::new(3), index: Index::new(index) };
@@ -179,7 +186,8 @@ fn golden_state() -> State {
 
 fn all_proposals() -> impl Iterator<Item = (&'static str, Proposal)> {
     let oldest = golden_proposals().into_iter().chain(golden_batches());
-    oldest.chain(golden_txns()).chain(golden_tokens()).chain(golden_compaction())
+    let newer = [golden_txns(), golden_tokens(), golden_compaction(), golden_branches()];
+    oldest.chain(newer.into_iter().flatten())
 }
 
 fn snapshot_of(state: &State, extra: &[u8]) -> Vec<u8> {
@@ -214,12 +222,17 @@ fn snapshots_have_the_bytes_of_the_golden_files() {
     for (index, (_, proposal)) in (40..).zip(golden_compaction()) {
         assert!(matches!(compacted.apply(at(index), Some(proposal)), Outcome::Txn(_)));
     }
+    let mut branched = compacted.clone();
+    for (index, (_, proposal)) in (50..).zip(golden_branches()) {
+        assert!(matches!(branched.apply(at(index), Some(proposal)), Outcome::Txn(_)));
+    }
     let cases = [
         ("snapshot.bin", &full, &b"extra"[..]),
         ("snapshot-empty.bin", &empty, b""),
         ("snapshot-format-3.bin", &upgraded, b"extra"),
         ("snapshot-format-4.bin", &with_tokens, b"extra"),
         ("snapshot-format-5.bin", &compacted, b"extra"),
+        ("snapshot-format-6.bin", &branched, b"extra"),
     ];
     for (name, state, extra) in cases {
         let encoded = snapshot_of(state, extra);
@@ -246,16 +259,16 @@ fn decoding_says_what_it_did_not_understand() {
         change(&mut bytes);
         decode_proposal(&bytes).unwrap_err()
     };
-    assert_eq!(decode(&|bytes| bytes[0] = 6), DecodeError::UnknownVersion(6));
+    assert_eq!(decode(&|bytes| bytes[0] = 7), DecodeError::UnknownVersion(7));
     let batches_only = DecodeError::WrongVersion { kind: 3, version: 2 };
     assert_eq!(decode(&|bytes| bytes[0] = 2), batches_only);
     assert_eq!(decode(&|bytes| bytes[1] = 13), DecodeError::UnknownKind(13));
     assert_eq!(decode(&|bytes| bytes[17] = 4), DecodeError::UnknownPrecondition(4));
     assert_eq!(decode(&|bytes| bytes.push(0)), DecodeError::TrailingBytes(1));
-    let newer = decode(&|bytes| bytes[0] = 6).to_string();
+    let newer = decode(&|bytes| bytes[0] = 7).to_string();
     assert_eq!(
         newer,
-        "expected proposal version 1 to 5, found 6; a newer release may have written it"
+        "expected proposal version 1 to 6, found 7; a newer release may have written it"
     );
 }
 
@@ -337,7 +350,7 @@ proptest! {
 
     #[test]
     fn arbitrary_bytes_never_panic(
-        bytes in vec(any::<u8>(), 0..200), version in 1_u8..6, kind in 0_u8..13,
+        bytes in vec(any::<u8>(), 0..200), version in 1_u8..7, kind in 0_u8..13,
     ) {
         let _ = decode_proposal(&bytes);
         let with_head = [&[version, kind, 0, 0, 0, 0, 0, 0, 0, 0, 1, b'n'][..], &bytes].concat();

@@ -123,6 +123,8 @@ pub struct Lab {
 pub(super) struct Places {
     /// The bytes of large bodies that are being read.
     pub(super) bodies: Semaphore,
+    /// The KiB of long answers that clients of etcd have not taken yet, and their maximum.
+    pub(super) answers: (Arc<Semaphore>, u32),
     /// For bodies from other nodes that are larger than a client's body may be.
     pub(super) large_bodies: Semaphore,
     /// For clients that follow the log, watch keys or wait for a change.
@@ -160,7 +162,11 @@ impl Places {
             usize::try_from(places).unwrap_or(usize::MAX).max(1)
         };
         let bodies = usize::try_from(limits.proposals_max_bytes.max(limits.body_max_bytes));
+        // While an answer is made, it takes twice its size.
+        let answers_kib = (limits.state_max_bytes / 4).clamp(64 << 20, 1 << 30) >> 10;
+        let answers_kib = u32::try_from(answers_kib).unwrap_or(u32::MAX);
         Self {
+            answers: (Arc::new(Semaphore::new(answers_kib as usize)), answers_kib),
             bodies: Semaphore::new(bodies.unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS)),
             large_bodies: Semaphore::new(1),
             tails: Arc::new(Semaphore::new(part(4))),

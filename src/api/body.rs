@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use axum::body::Body;
+use axum::body::{Body, HttpBody as _};
 use axum::extract::Request;
 use axum::http::{HeaderMap, header};
 use bytes::Bytes;
@@ -86,6 +86,9 @@ async fn begin(mut body: Body, max_bytes: u64, until: Instant) -> (Body, u64) {
             return (Body::from_stream(stream::iter(begun).chain(body.into_data_stream())), bytes);
         };
         let data = frame.map(|frame| frame.into_data().unwrap_or_default());
+        if let (Ok(whole), true) = (&data, begun.is_empty() && body.is_end_stream()) {
+            return (whole.clone().into(), (whole.len() as u64).min(max_bytes));
+        }
         bytes = bytes.saturating_add(data.as_ref().map_or(0, |data| data.len() as u64));
         let is_broken = data.is_err();
         begun.push(data);

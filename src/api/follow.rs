@@ -96,6 +96,11 @@ pub(super) trait Feed: Send + 'static {
     /// text of its own now.
     fn name(&self) -> Option<&str>;
 
+    /// Whether the stream sends less often when the node has many streams.
+    fn is_paced(&self) -> bool {
+        true
+    }
+
     /// Waits until the client asks for something more, which `read` then does. Cancel-safe.
     fn asked(&mut self) -> impl Future<Output = ()> + Send {
         std::future::pending()
@@ -241,7 +246,7 @@ impl<F: Feed> Tail<F> {
     /// the stream ends after it.
     async fn go_on(mut self) -> Option<(Frames, Option<Self>)> {
         let period_ms = (Arc::strong_count(&self.crowd) / TEXTS_PER_MS) as u64;
-        if period_ms > 0 && self.is_up_to_date {
+        if period_ms > 0 && self.is_up_to_date && self.feed.is_paced() {
             // Streams begin at different times. So their periods do not end all at once.
             let over_ms = whole_ms(self.began.elapsed()) % period_ms;
             self.stop.pause(Duration::from_millis(period_ms - over_ms)).await;
@@ -299,7 +304,8 @@ impl<F: Feed> Tail<F> {
 
     /// Reads the next text, or takes the one that another stream has made.
     async fn read(&mut self) -> Result<Chunks, StoreError> {
-        let turn = self.crowd.turnstile.acquire().await;
+        let turnstile = &self.crowd.turnstile;
+        let turn = if self.feed.is_paced() { turnstile.acquire().await.ok() } else { None };
         tokio::task::yield_now().await;
         drop(turn);
         let news = self.applied.borrow().map(Index::next);

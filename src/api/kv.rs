@@ -1,6 +1,7 @@
 //! Writes of keys: `POST /write`, and `PUT` and `DELETE` of a single key.
 
 use std::collections::BTreeMap;
+use std::pin::{Pin, pin};
 
 use axum::body::Body;
 use axum::extract::{Request, State};
@@ -122,14 +123,24 @@ pub(super) async fn perform_write(
     request: Request,
     build: impl FnOnce(&Parts, Bytes, &mut Params) -> Result<Command, ApiError>,
 ) -> Result<Served<Receipt>, ApiError> {
-    let (op, started) = (kind.op, Instant::now());
     let (head, body) = request.into_parts();
+    counted(app, kind.op, &head, pin!(write_inner(app, kind, &head, body, build))).await
+}
+
+/// Counts the result of a write. Pinned by the caller, so that no future has room for it twice.
+pub(super) async fn counted(
+    app: &App,
+    op: WriteOp,
+    head: &Parts,
+    write: Pin<&mut impl Future<Output = Result<Served<Receipt>, ApiError>>>,
+) -> Result<Served<Receipt>, ApiError> {
+    let started = Instant::now();
     // The client disconnected before the answer, so it does not know the outcome.
     let abandoned = OnDrop::new(|| {
         app.metrics.api.writes.increment(op, WriteResult::Unknown);
         app.metrics.api.write_duration.observe(op, started.elapsed());
     });
-    let done = write_inner(app, kind, &head, body, build).await;
+    let done = write.await;
     abandoned.disarm();
     let result = match &done {
         // The leader counts a forwarded write.
@@ -138,7 +149,7 @@ pub(super) async fn perform_write(
         Err(error) => write_result(error),
     };
     app.metrics.api.writes.increment(op, result);
-    let exemplar = app.traces.exemplar(trace_of(&head));
+    let exemplar = app.traces.exemplar(trace_of(head));
     app.metrics.api.write_duration.observe_in(op, started.elapsed(), exemplar);
     done
 }
@@ -175,13 +186,6 @@ pub(super) fn write_result(error: &ApiError) -> WriteResult {
     }
 }
 
-/// The body of a write that was read already, and its deadline. A handler adds it to the request.
-#[derive(Clone)]
-pub(super) struct WholeBody {
-    pub body: Bytes,
-    pub until: Instant,
-}
-
 async fn write_inner(
     app: &App,
     kind: WriteKind,
@@ -194,12 +198,28 @@ async fn write_inner(
     let until = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
     let may_forward = params.flag("forward", true)?;
     let may_forward = kind.may_forward.unwrap_or(may_forward);
-    let (body, until) = match head.extensions.get::<WholeBody>().cloned() {
-        Some(WholeBody { body, until }) => (body, until),
-        None => (body::read(body, &head.headers, app, until).await?, until),
-    };
+    let body = body::read(body, &head.headers, app, until).await?;
     let command = build(head, body.clone(), &mut params)?;
     params.finish(kind.query)?;
+    submit(app, head, body, command, Submission { acks, may_forward, until }).await
+}
+
+/// The options of a client for its write.
+#[derive(Clone, Copy)]
+pub(super) struct Submission {
+    pub acks: Option<Acks>,
+    pub may_forward: bool,
+    pub until: Instant,
+}
+
+/// Performs the command of a request, or forwards the request to the leader.
+pub(super) async fn submit(
+    app: &App,
+    head: &Parts,
+    body: Bytes,
+    command: Command,
+    Submission { acks, may_forward, until }: Submission,
+) -> Result<Served<Receipt>, ApiError> {
     let id = params::write_id(&head.headers)?;
     let command = command.once(id.clone());
     let bytes = body.len();

@@ -25,7 +25,7 @@ use super::traced::trace_of;
 use super::{App, body, leases, receipt};
 use crate::command::LOCK_VALUE_MAX_BYTES;
 use crate::command::txn::KeyRange;
-use crate::store::{ErrorCode, How, StoreError, Wish};
+use crate::store::{ErrorCode, How, StoreError, Wish, below};
 use crate::tasks::{OnError, Stop};
 use crate::types::{Entry, Key, LeaseId, Right, Value};
 
@@ -35,7 +35,7 @@ const TTL_DEFAULT_MS: u64 = 10_000;
 const SHOWN_MAX_BYTES: usize = 1 << 20;
 /// How long a client stays in line after its node was asked to stop, and how long it may then take
 /// to leave.
-const TO_MOVE_ON: Duration = Duration::from_secs(1);
+pub(super) const TO_MOVE_ON: Duration = Duration::from_secs(1);
 /// `/` and the id of a lease, which follow the name.
 const SUFFIX_BYTES: usize = 17;
 
@@ -96,9 +96,7 @@ pub(super) async fn take(State(app): State<App>, request: Request) -> Result<Res
         ttl_ms,
         slots: usize::try_from(slots).unwrap_or(usize::MAX),
     };
-    let place = app.places.locks.clone().try_acquire_owned().map_err(|_| {
-        ApiError::from(StoreError::Overloaded { what: "too many clients wait for locks" })
-    })?;
+    let place = take_place(&app)?;
     let how = How { by: access.by(), acks: None, trace: trace_of(&head), until };
     // With the same lease, the next leader finds the client in the line.
     let with_lease = lease.is_none() && may_forward;
@@ -130,6 +128,12 @@ pub(super) async fn take(State(app): State<App>, request: Request) -> Result<Res
         leave.disarm();
     }
     Ok(response)
+}
+
+/// Takes one of the places for clients that wait for locks.
+pub(super) fn take_place(app: &App) -> Result<OwnedSemaphorePermit, StoreError> {
+    let place = app.places.locks.clone().try_acquire_owned();
+    place.map_err(|_| StoreError::Overloaded { what: "too many clients wait for locks" })
 }
 
 /// Waits until a request for a lock must end because this node stops. If the node led, it has
@@ -193,7 +197,7 @@ pub(super) async fn line(State(app): State<App>, head: Parts) -> Result<Response
             bytes = bytes.saturating_add(entry.value().stored().len());
             bytes <= SHOWN_MAX_BYTES
         };
-        let line = app.store.line(&name)?;
+        let line = app.store.line(name.as_bytes())?;
         let line: Vec<_> = line.iter().take_while(fits).map(client_in_line).collect();
         Ok(json!({"line": line}))
     };
@@ -205,7 +209,7 @@ fn name_of(uri: &Uri) -> Result<(Key, KeyRange), ApiError> {
     let name = params::key(uri, LOCKS)?.for_command();
     // Each client adds its lease.
     Key::new(vec![0; name.as_bytes().len().saturating_add(SUFFIX_BYTES).max(1)])?;
-    let below = KeyRange::prefix([name.as_bytes(), b"/"].concat());
+    let below = below(name.as_bytes());
     Ok((name, below))
 }
 

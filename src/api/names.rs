@@ -16,6 +16,8 @@ pub(super) const BEFORE_KEY: &[&str] = &[KEYS, HISTORY, LOCKS];
 
 /// Path prefix of etcd's API.
 pub(super) const ETCD: &str = "/v3/";
+/// Its route in metrics and traces.
+pub(super) const ETCD_ROUTE: &str = "/v3/{call}";
 /// The media type of gRPC. Clients may add the format of the messages.
 pub(super) const GRPC: &str = "application/grpc";
 

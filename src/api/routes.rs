@@ -1,7 +1,7 @@
 //! Finds the handler of a request, and adds what every request gets: metrics, a trace, and headers
 //! that name the answering node and the leader.
 //!
-//! Requests for single keys bypass axum's router: a node serves some ten thousand of them a second,
+//! Requests for keys bypass axum's router: a node serves some ten thousand of them a second,
 //! and the router took an eighth of a write.
 
 use std::convert::Infallible;
@@ -13,7 +13,7 @@ use axum::http::{HeaderName, HeaderValue, Method, Uri};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, FutureExt};
 use tokio::time::Instant;
 use tower::ServiceExt;
 use tracing::Instrument;
@@ -24,7 +24,7 @@ use super::admit::admit;
 use super::endpoint::Endpoint;
 use super::endpoints::ENDPOINTS;
 use super::error::{ApiError, ProblemDocument};
-use super::names::{CODE, ETCD, HOP, KEY_ROUTE, KEYS, REPLICAR, TERM};
+use super::names::{CODE, ETCD, ETCD_ROUTE, HOP, KEY_ROUTE, KEYS, REPLICAR, TERM};
 use super::traced::Traced;
 use super::{App, body, etcd, faults, kv, origin, peers, reads, seed, txn};
 use crate::os::process;
@@ -59,22 +59,31 @@ impl Routes {
     }
 
     /// Answers a request.
-    pub async fn answer(self, request: Request) -> Response {
-        let key = request.uri().path().strip_prefix(KEYS);
-        let is_for_key = key.is_some_and(|key| !key.is_empty())
-            && matches!(*request.method(), Method::GET | Method::PUT | Method::DELETE);
-        if let Some(app) = self.keys.filter(|_| is_for_key) {
-            return observed(&app, KEY_ROUTE, request, |request| of_key(&app, request)).await;
+    pub async fn answer(self, mut request: Request) -> Response {
+        etcd::rename(&mut request);
+        if let Some((app, route)) = self.keys.zip(short_cut(&request)) {
+            return observed(&app, route, request, |request| directly(&app, request)).await;
         }
         let answered: Result<Response, Infallible> = self.all.oneshot(request).await;
         answered.unwrap_or_else(|never| match never {})
     }
 }
 
-/// Boxed: otherwise the futures around this one would have room for the largest of the three.
-fn of_key(app: &App, request: Request) -> BoxFuture<'static, Response> {
+/// The route of a request that bypasses the router.
+fn short_cut(request: &Request) -> Option<&'static str> {
+    let after = |prefix| request.uri().path().strip_prefix(prefix).filter(|rest| !rest.is_empty());
+    match *request.method() {
+        Method::GET | Method::PUT | Method::DELETE => after(KEYS).map(|_| KEY_ROUTE),
+        Method::POST => after(ETCD).filter(|call| call.starts_with("kv/")).map(|_| ETCD_ROUTE),
+        _ => None,
+    }
+}
+
+/// Boxed: otherwise the futures around this one would have room for the largest handler.
+fn directly(app: &App, request: Request) -> BoxFuture<'static, Response> {
     let app = State(app.clone());
     match *request.method() {
+        Method::POST => Box::pin(etcd::call(app, request).map(IntoResponse::into_response)),
         Method::PUT => Box::pin(kv::put(app, request)),
         Method::DELETE => Box::pin(kv::delete(app, request)),
         _ => Box::pin(reads::get(app, request.into_parts().0)),

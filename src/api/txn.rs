@@ -511,8 +511,8 @@ fn describe_step(step: &Step) -> Map<String, Json> {
             add("op", json!("revoke"));
             add("lease", json!(lease.to_string()));
         }
-        Step::Txn(txn) => {
-            add("op", json!("txn"));
+        Step::Txn(txn) | Step::Branch(txn) => {
+            add("op", json!(if matches!(step, Step::Txn(_)) { "txn" } else { "branch" }));
             add("txn", Json::Object(describe(txn)));
         }
     }

@@ -115,7 +115,8 @@ impl Feed for Watch {
             let state = json!({"state": items.collect::<Json>()});
             return Ok((follow::one(self.framing.event("state", None, &state)), next));
         }
-        let (changes, next) = self.app.store.changes(next, &self.keys)?;
+        let (mut changes, next) = self.app.store.changes(next, &self.keys)?;
+        changes.sort_by(|one, other| (one.index, &one.key).cmp(&(other.index, &other.key)));
         let (with_prev, framing) = (self.with_prev, self.framing);
         let lines =
             Lines { changes: changes.into_iter().peekable(), with_prev, framing, is_open: false };

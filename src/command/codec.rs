@@ -1,5 +1,5 @@
 //! Encodes and decodes a [`Proposal`], as it is stored in the log and sent between nodes. Versions
-//! 1 to 5.
+//! 1 to 6.
 //!
 //! The encoding is written by hand, so that an update of a library cannot change it.
 //!
@@ -54,6 +54,7 @@ const VERSION_OF_BATCHES: u8 = 2;
 const VERSION_OF_TXNS: u8 = 3;
 const VERSION_OF_TOKENS: u8 = 4;
 const VERSION_OF_COMPACTION: u8 = 5;
+const VERSION_OF_BRANCHES: u8 = 6;
 const KIND_WRITE: u8 = 1;
 const KIND_PUT: u8 = 2;
 const KIND_DELETE: u8 = 3;
@@ -78,7 +79,7 @@ pub enum DecodeError {
     #[error("the proposal ends inside its {what}: expected {expected} more bytes, found {found}")]
     Truncated { what: &'static str, expected: usize, found: usize },
     #[error(
-        "expected proposal version 1 to {VERSION_OF_COMPACTION}, found {0}; a newer release may \
+        "expected proposal version 1 to {VERSION_OF_BRANCHES}, found {0}; a newer release may \
          have written it"
     )]
     UnknownVersion(u8),
@@ -129,6 +130,7 @@ pub fn encode_proposal(proposal: &Proposal) -> Bytes {
 
 fn version_of(proposal: &Proposal) -> u8 {
     match (proposal.format(), &proposal.command) {
+        (Format::BRANCHES, _) => VERSION_OF_BRANCHES,
         (Format::COMPACTION, _) => VERSION_OF_COMPACTION,
         (Format::TOKENS, _) => VERSION_OF_TOKENS,
         (Format::TXNS, _) | (_, Command::Upgrade { .. }) => VERSION_OF_TXNS,
@@ -210,7 +212,7 @@ fn put_body(out: &mut BytesMut, command: &Command) {
 pub fn decode_proposal(bytes: &[u8]) -> Result<Proposal, DecodeError> {
     let mut input = Input(bytes);
     let version = input.u8("version")?;
-    if !(VERSION..=VERSION_OF_COMPACTION).contains(&version) {
+    if !(VERSION..=VERSION_OF_BRANCHES).contains(&version) {
         return Err(DecodeError::UnknownVersion(version));
     }
     let kind = input.u8("kind")?;

@@ -71,7 +71,7 @@ fn collect_revoked(txn: &Txn, leases: &mut BTreeSet<LeaseId>) {
             Step::Revoke { lease, .. } => {
                 leases.insert(*lease);
             }
-            Step::Txn(txn) => collect_revoked(txn, leases),
+            Step::Txn(txn) | Step::Branch(txn) => collect_revoked(txn, leases),
             _ => {}
         }
     }
@@ -146,7 +146,7 @@ impl Rights {
             Step::Grant { .. } | Step::Revoke { .. } => self.check_any_write(),
             // A compaction removes the history of all keys.
             Step::Compact { .. } => self.check(Right::Write, &KeyRange::all()),
-            Step::Txn(txn) => self.check_txn(txn),
+            Step::Txn(txn) | Step::Branch(txn) => self.check_txn(txn),
         }
     }
 }
@@ -206,7 +206,8 @@ mod tests {
             (then(Step::Delete { keys: all }), true, true),
             (then(Step::Grant { lease: None, ttl_ms: 1 }), false, true),
             (then(Step::Revoke { lease, granted: None }), false, true),
-            (then(Step::Txn(get)), true, false),
+            (then(Step::Txn(get.clone())), true, false),
+            (then(Step::Branch(get)), true, false),
             (then(update), true, true),
         ];
         let compact = then(Step::Compact { before: Index::new(1) });

@@ -28,6 +28,7 @@ impl Txn {
         let format = |step: &Step| match step {
             Step::Update { .. } | Step::Compact { .. } => Format::COMPACTION,
             Step::Txn(txn) => txn.format(),
+            Step::Branch(_) => Format::BRANCHES,
             _ => Format::TXNS,
         };
         self.then.iter().chain(&self.otherwise).map(format).max().unwrap_or(Format::TXNS)
@@ -47,7 +48,7 @@ impl Txn {
             | Step::List { .. }
             | Step::Revoke { .. }
             | Step::Compact { .. } => Growth::None,
-            Step::Txn(txn) => txn.growth(),
+            Step::Txn(txn) | Step::Branch(txn) => txn.growth(),
         };
         self.then.iter().chain(&self.otherwise).map(growth).max().unwrap_or_default()
     }
@@ -64,7 +65,7 @@ impl Txn {
             | Step::Grant { .. }
             | Step::Revoke { .. }
             | Step::Compact { .. } => false,
-            Step::Txn(txn) => txn.writes(keys),
+            Step::Txn(txn) | Step::Branch(txn) => txn.writes(keys),
         })
     }
 }
@@ -194,6 +195,8 @@ pub enum Step {
     },
     /// Does another transaction. Its conditions see what was done before it.
     Txn(Txn),
+    /// Like `Txn`, but its conditions see the state before the whole entry, as in etcd.
+    Branch(Txn),
 }
 
 /// The keys from `start` up to, but without, `end`.

@@ -65,6 +65,14 @@ texts! {
     NO_SPACE = 8 "etcdserver: mvcc: database space exceeded";
     /// The token is missing or no longer valid.
     BAD_TOKEN = 16 "etcdserver: invalid auth token";
+    /// The key of a client in line is gone.
+    SESSION_EXPIRED = 2 "mutex: session is expired";
+    /// A request does not name the winner of an election.
+    NO_LEADER_KEY = 2 "\"leader\" field must be provided";
+    /// The key of the client is gone.
+    NOT_ELECTED = 2 "election: not leader";
+    /// No client takes part in the election.
+    NOBODY_ELECTED = 2 "election: no leader";
     /// The token lacks a right.
     DENIED = 7 "etcdserver: permission denied";
 }

@@ -81,6 +81,10 @@ words! {
     }
     /// Events that a watch leaves out.
     Filter { NoPut = "NOPUT", NoDelete = "NODELETE", }
+    /// What a client wants of the alarms.
+    AlarmAction { Get = "GET", Activate = "ACTIVATE", Deactivate = "DEACTIVATE", }
+    /// What is wrong with a member.
+    AlarmType { None = "NONE", NoSpace = "NOSPACE", Corrupt = "CORRUPT", }
     /// What happened to a key.
     EventType { Put = "PUT", Delete = "DELETE", }
 }
@@ -309,6 +313,15 @@ messages! {
         9 db_size_in_use "dbSizeInUse": i64,
         10 is_learner "isLearner": bool,
     }
+    AlarmRequest { 1 action: AlarmAction, }
+    AlarmResponse {
+        1 header: Option<Header>,
+        2 alarms: Vec<AlarmMember>,
+    }
+    AlarmMember {
+        1 member_id "memberID": u64,
+        2 alarm: AlarmType,
+    }
     HashKvRequest { 1 revision: i64, }
     HashKvResponse {
         1 header: Option<Header>,
@@ -317,6 +330,44 @@ messages! {
         4 hash_revision: i64,
     }
 
+    /// Of a lock, which has no value, and of a campaign.
+    CampaignRequest {
+        1 name: Vec<u8>,
+        2 lease: i64,
+        3 value: Vec<u8>,
+    }
+    LockResponse {
+        1 header: Option<Header>,
+        2 key: Vec<u8>,
+    }
+    UnlockRequest { 1 key: Vec<u8>, }
+    CampaignResponse {
+        1 header: Option<Header>,
+        2 leader: Option<LeaderKey>,
+    }
+    /// The winner of an election. `rev` is the revision at which its key was created.
+    LeaderKey {
+        1 name: Vec<u8>,
+        2 key: Vec<u8>,
+        3 rev: i64,
+        4 lease: i64,
+    }
+    /// Of a leader that resigns, too.
+    ProclaimRequest {
+        1 leader: Option<LeaderKey>,
+        2 value: Vec<u8>,
+    }
+    LeaderRequest { 1 name: Vec<u8>, }
+    LeaderResponse {
+        1 header: Option<Header>,
+        2 kv: Option<KeyValue>,
+    }
+
+    AuthStatusResponse {
+        1 header: Option<Header>,
+        2 enabled: bool,
+        3 auth_revision "authRevision": u64,
+    }
     AuthenticateRequest {
         1 name: String,
         2 password: String,

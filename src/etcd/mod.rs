@@ -6,6 +6,7 @@
 
 pub mod errors;
 mod forms;
+mod lines;
 pub mod messages;
 pub mod range;
 pub mod txn;
@@ -14,4 +15,7 @@ pub use self::errors::Refusal;
 pub use self::forms::{Part, decode, parse};
 
 /// The release of etcd whose API this is. Clients look at it to choose what they may ask.
-pub const VERSION: &str = "3.5.0";
+/// Kubernetes trusts the progress of watches from 3.5.13 on.
+pub const VERSION: &str = "3.5.30";
+/// The same without its last number, as etcd names the version of a cluster.
+pub const CLUSTER_VERSION: &str = "3.5.0";

@@ -30,6 +30,11 @@ pub fn signed(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
+/// The index of a revision in a request; `None` for 0 or less, which stands for now.
+pub fn at(revision: i64) -> Option<Index> {
+    u64::try_from(revision).ok().filter(|revision| *revision > 0).map(Index::new)
+}
+
 /// A key with its numbers.
 pub fn key_value(key: &Key, entry: &Entry, keys_only: bool) -> KeyValue {
     let numbers = entry.numbers();
@@ -44,6 +49,32 @@ pub fn key_value(key: &Key, entry: &Entry, keys_only: bool) -> KeyValue {
     }
 }
 
+/// What a request wants of a range. Nothing is copied yet.
+pub struct Chosen<'a> {
+    items: Vec<(&'a Key, &'a Entry)>,
+    keys_only: bool,
+    more: bool,
+    count: i64,
+}
+
+impl Chosen<'_> {
+    /// The memory that the answer takes, roughly.
+    pub fn bytes(&self) -> usize {
+        let size = |(key, entry): &(&Key, &Entry)| {
+            let value = if self.keys_only { 0 } else { entry.value().as_bytes().len() };
+            key.as_bytes().len().saturating_add(value).saturating_add(ITEM_BYTES)
+        };
+        self.items.iter().map(size).sum()
+    }
+
+    /// The answer without its header.
+    pub fn answer(self) -> RangeResponse {
+        let Self { items, keys_only, more, count } = self;
+        let kvs = items.into_iter().map(|(key, entry)| key_value(key, entry, keys_only));
+        RangeResponse { header: None, kvs: kvs.collect(), more, count }
+    }
+}
+
 impl RangeRequest {
     /// The keys that the request asks for.
     ///
@@ -55,16 +86,11 @@ impl RangeRequest {
 
     /// The index after which the client wants to know the keys; `None`: now.
     pub fn at(&self) -> Option<Index> {
-        u64::try_from(self.revision).ok().filter(|revision| *revision > 0).map(Index::new)
+        at(self.revision)
     }
 
-    /// Chooses and sorts some of the keys that were found, which come in order. `None` if the
-    /// answer would have more than `max_bytes`. With a limit, the answer has fewer keys then.
-    pub fn choose<'a>(
-        &self,
-        found: impl Iterator<Item = (&'a Key, &'a Entry)>,
-        max_bytes: usize,
-    ) -> Option<RangeResponse> {
+    /// Chooses and sorts some of the keys that were found, which come in order.
+    pub fn choose<'a>(&self, found: impl Iterator<Item = (&'a Key, &'a Entry)>) -> Chosen<'a> {
         let limit = usize::try_from(self.limit).ok().filter(|limit| *limit > 0);
         let descends = self.sort_order == SortOrder::Descending;
         let is_sorted = self.sort_target == SortTarget::Key && !descends;
@@ -83,25 +109,9 @@ impl RangeRequest {
                 if descends { order.reverse() } else { order }
             });
         }
-        let mut more = limit.is_some_and(|limit| chosen.len() > limit);
+        let more = limit.is_some_and(|limit| chosen.len() > limit);
         chosen.truncate(limit.unwrap_or(usize::MAX));
-        let size = |(key, entry): &(&Key, &Entry)| {
-            let value = if self.keys_only { 0 } else { entry.value().as_bytes().len() };
-            key.as_bytes().len().saturating_add(value).saturating_add(ITEM_BYTES)
-        };
-        let mut bytes = 0_usize;
-        let full = chosen.iter().position(|item| {
-            bytes = bytes.saturating_add(size(item));
-            bytes > max_bytes
-        });
-        if let Some(full) = full {
-            // The client goes on after the last key.
-            limit.filter(|_| is_sorted && full > 0)?;
-            chosen.truncate(full);
-            more = true;
-        }
-        let kvs = chosen.into_iter().map(|(key, entry)| key_value(key, entry, self.keys_only));
-        Some(RangeResponse { header: None, kvs: kvs.collect(), more, count: signed(count) })
+        Chosen { items: chosen, keys_only: self.keys_only, more, count: signed(count) }
     }
 
     fn lets_in(&self, entry: &Entry) -> bool {
@@ -149,7 +159,7 @@ mod tests {
             ("c", entry("2", [5, 6, 2])),
         ];
         let all = all.map(|(key, entry)| (Key::new(key).unwrap(), entry));
-        let found = request.choose(all.iter().map(|(key, entry)| (key, entry)), 1000).unwrap();
+        let found = request.choose(all.iter().map(|(key, entry)| (key, entry))).answer();
         let keys = found.kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned());
         (keys.collect(), found.count, found.more)
     }
@@ -176,13 +186,6 @@ mod tests {
                 told((keys, 3, false))
             );
         }
-        let cut = |limit| {
-            let entries = ["a", "b"].map(|key| (Key::new(key).unwrap(), entry("value", [2, 9, 3])));
-            let found = entries.iter().map(|(key, entry)| (key, entry));
-            let found = RangeRequest { limit, ..all.clone() }.choose(found, ITEM_BYTES + 10)?;
-            Some((found.kvs.len(), found.more, found.count))
-        };
-        assert_eq!((cut(0), cut(2)), (None, Some((1, true, 2))), "a long answer");
         let between = RangeRequest { min_mod_revision: 4, max_mod_revision: 8, ..all.clone() };
         assert_eq!(chosen(&between), told(("c", 3, false)));
         let old = RangeRequest { max_create_revision: 3, limit: 1, ..all };

@@ -136,7 +136,7 @@ impl TxnRequest {
         if self.parts() > PARTS_MAX {
             return Err(TOO_MANY_OPERATIONS.into());
         }
-        let txn = self.within(OPERATIONS_MAX, 0)?;
+        let txn = self.within(OPERATIONS_MAX, 0, false)?;
         changes(&self.success)?;
         changes(&self.failure)?;
         Ok(txn)
@@ -149,16 +149,18 @@ impl TxnRequest {
     }
 
     /// A transaction that is inside `depth` others, and whose lists have at most `most` elements.
-    fn within(&self, most: usize, depth: u32) -> Result<Txn, Wrong> {
+    /// `follows_write`: an operation before it may change a key.
+    fn within(&self, most: usize, depth: u32, follows_write: bool) -> Result<Txn, Wrong> {
         if depth > NESTING_MAX {
             return Err(Wrong::NotYet("at most 8 transactions can be inside each other"));
         }
         let longest = self.compare.len().max(self.success.len()).max(self.failure.len());
         let left = most.checked_sub(longest).ok_or(TOO_MANY_OPERATIONS)?;
         let steps = |operations: &[RequestOp]| -> Result<Vec<Step>, Wrong> {
-            let mut steps = Vec::new();
+            let (mut steps, mut follows_write) = (Vec::new(), follows_write);
             for operation in operations {
-                steps.extend(operation.steps(left, depth)?);
+                steps.extend(operation.steps(left, depth, follows_write)?);
+                follows_write |= !operation.only_reads();
             }
             Ok(steps)
         };
@@ -171,26 +173,24 @@ impl TxnRequest {
 
     /// Whether the transaction has only operations that read.
     pub fn only_reads(&self) -> bool {
-        let reads = |operation: &RequestOp| {
-            operation.request_put.is_none()
-                && operation.request_delete_range.is_none()
-                && operation.request_txn.as_ref().is_none_or(Self::only_reads)
-        };
-        self.success.iter().chain(&self.failure).all(reads)
+        self.success.iter().chain(&self.failure).all(RequestOp::only_reads)
     }
 
-    /// Whether a range is read at an old revision. Such a range is no step of the translated
-    /// transaction: what was there then does not depend on it.
-    pub fn has_past(&self) -> bool {
-        let is_past = |one: &RequestOp| match one {
-            RequestOp { request_txn: Some(txn), .. } => txn.has_past(),
-            _ => one.request_range.as_ref().is_some_and(|range| range.at().is_some()),
-        };
-        self.success.iter().chain(&self.failure).any(is_past)
+    /// All ranges that the transaction may read. One at a revision is no step of the translated
+    /// transaction: what was there then does not depend on the transaction.
+    pub fn ranges(&mut self) -> Vec<&mut RangeRequest> {
+        let mut ranges = Vec::new();
+        for RequestOp { request_range, request_txn, .. } in
+            self.success.iter_mut().chain(&mut self.failure)
+        {
+            ranges.extend(request_range);
+            ranges.extend(request_txn.iter_mut().flat_map(Self::ranges));
+        }
+        ranges
     }
 
-    /// The ranges that the node must still read at old revisions. `done` is what the transaction
-    /// did.
+    /// The ranges at a revision in the branches that were taken. `done` is what the transaction
+    /// did, which must only read.
     pub fn past(&self, done: &Done) -> Vec<&RangeRequest> {
         let operations = if done.succeeded { &self.success } else { &self.failure };
         let mut results = done.results.iter();
@@ -199,7 +199,7 @@ impl TxnRequest {
 
     /// What the transaction did. The answers inside it have the revision before the first change,
     /// or after it. `past` has what was found at old revisions.
-    pub fn answer(&self, done: &Done, [mut now, after]: [i64; 2], past: &Past) -> TxnResponse {
+    pub fn answer(&self, done: &Done, [mut now, after]: [i64; 2], past: &mut Past) -> TxnResponse {
         let operations = if done.succeeded { &self.success } else { &self.failure };
         let mut results = done.results.iter();
         let responses = operations.iter().map(|one| {
@@ -213,7 +213,7 @@ impl TxnRequest {
 }
 
 /// The ranges of a transaction that were read at an old revision, with what was there.
-pub type Past = [(RangeRequest, RangeResponse)];
+pub type Past = Vec<(RangeRequest, RangeResponse)>;
 
 /// Whether a transaction changed a key.
 pub fn has_changed(done: &Done) -> bool {
@@ -231,6 +231,12 @@ fn has_changed_a_key(result: &StepResult) -> bool {
 }
 
 impl RequestOp {
+    fn only_reads(&self) -> bool {
+        self.request_put.is_none()
+            && self.request_delete_range.is_none()
+            && self.request_txn.as_ref().is_none_or(TxnRequest::only_reads)
+    }
+
     fn past(&self, results: &mut Iter<'_, StepResult>) -> Vec<&RangeRequest> {
         match self {
             Self { request_range: Some(range), .. } if range.at().is_some() => vec![range],
@@ -245,14 +251,16 @@ impl RequestOp {
         }
     }
 
-    fn steps(&self, left: usize, depth: u32) -> Result<Vec<Step>, Wrong> {
+    fn steps(&self, left: usize, depth: u32, follows_write: bool) -> Result<Vec<Step>, Wrong> {
         match self {
             Self { request_range: Some(range), .. } if range.at().is_some() => Ok(Vec::new()),
             Self { request_range: Some(range), .. } => range.step().map(|step| vec![step]),
             Self { request_put: Some(put), .. } => put.steps(),
             Self { request_delete_range: Some(delete), .. } => delete.steps(),
             Self { request_txn: Some(txn), .. } => {
-                Ok(vec![Step::Txn(txn.within(left, depth.saturating_add(1))?)])
+                let txn = txn.within(left, depth.saturating_add(1), follows_write)?;
+                // Without a write before it, both do the same, and older releases know `Txn`.
+                Ok(vec![if follows_write { Step::Branch(txn) } else { Step::Txn(txn) }])
             }
             _ => Err(NO_SUCH_KEY.into()),
         }
@@ -272,18 +280,18 @@ impl RequestOp {
         results: &mut Iter<'_, StepResult>,
         header: Option<Header>,
         revisions: [i64; 2],
-        past: &Past,
+        past: &mut Past,
     ) -> ResponseOp {
         let none = ResponseOp::default();
         match self {
             Self { request_range: Some(range), .. } if range.at().is_some() => {
-                let found = past.iter().find(|(asked, _)| asked == range);
-                let found = found.map(|(_, found)| found.clone()).unwrap_or_default();
+                let found = past.iter().position(|(asked, _)| asked == range);
+                let found = found.map(|at| past.swap_remove(at).1).unwrap_or_default();
                 ResponseOp { response_range: Some(RangeResponse { header, ..found }), ..none }
             }
             Self { request_range: Some(range), .. } => {
                 let found = listed(results.next()).iter().map(|(key, entry)| (key, entry));
-                let found = range.choose(found, usize::MAX).unwrap_or_default();
+                let found = range.choose(found).answer();
                 ResponseOp { response_range: Some(RangeResponse { header, ..found }), ..none }
             }
             Self { request_put: Some(put), .. } => {
@@ -428,7 +436,7 @@ mod tests {
         let fits = |outer: usize, within: usize| {
             let mut operations = vec![put("YQ=="); outer];
             operations.push(inner(&[], &vec![put("YQ=="); within]));
-            request(&json!({"success": operations})).within(OPERATIONS_MAX, 0)
+            request(&json!({"success": operations})).within(OPERATIONS_MAX, 0, false)
         };
         assert!(fits(27, 100).is_ok());
         assert_eq!(fits(28, 100), Err(TOO_MANY_OPERATIONS.into()));

@@ -3,20 +3,26 @@
 //! The list is no part of the state hash: a node that allows less memory keeps fewer changes.
 //!
 //! # Invariants
-//! - KC1 The changes are ordered by index, and by key within one entry. An entry has at most one
-//!   change of each key.
+//! - KC1 The changes are ordered by index. An entry has at most one change of each key. From
+//!   [`Format::BRANCHES`] on, up to [`UNSORTED_MAX`] changes of an entry are in the order in which
+//!   they were made. Otherwise they are in the order of their keys.
 //! - KC2 No change from `complete_from` on is missing. An entry is kept or forgotten as a whole.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use imbl::Vector;
 
+use crate::command::Format;
 use crate::types::{Entry, Index, Key};
 
 /// Memory of a change, besides its key and its former value: 72 bytes in the list, 64 for the
 /// counters, numbers and digest of the former value, and what the allocator adds. The state, or the
 /// next change, shares the new value.
 const CHANGE_BYTES: u64 = 192;
+
+/// More changes of one entry are sorted by key, so that each watch finds its own quickly.
+pub const UNSORTED_MAX: usize = 256;
 
 /// A compaction keeps this number of changes, because some watches may not have sent them yet.
 const STAY: usize = if cfg!(test) { 2 } else { 1000 };
@@ -83,6 +89,12 @@ impl From<Index> for Changes {
     }
 }
 
+/// Whether the changes of an entry need not be sorted (KC1).
+fn may_stay(of_entry: &[KeyChange]) -> bool {
+    let mut keys = BTreeSet::new();
+    of_entry.len() <= UNSORTED_MAX && of_entry.iter().all(|change| keys.insert(&change.key))
+}
+
 impl Changes {
     /// The changes of a snapshot. `None` if they cannot be those of a state before `next`.
     pub(super) fn restored(from: Index, changes: Vec<KeyChange>, next: Index) -> Option<Self> {
@@ -95,8 +107,11 @@ impl Changes {
             });
             is_new && was_old && (before.is_some() || after.is_some())
         };
-        let is_ordered =
-            changes.is_sorted_by(|one, other| (one.index, &one.key) < (other.index, &other.key));
+        let is_in_order = |of_entry: &[KeyChange]| {
+            of_entry.is_sorted_by(|one, other| one.key < other.key) || may_stay(of_entry)
+        };
+        let is_ordered = changes.is_sorted_by_key(|change| change.index)
+            && changes.chunk_by(|one, other| one.index == other.index).all(is_in_order);
         let is_within = changes.iter().all(|change| from <= change.index && change.index < next);
         if from > next || !is_ordered || !is_within || !changes.iter().all(fits) {
             return None;
@@ -156,8 +171,8 @@ impl Changes {
 
     /// Ends an entry: joins the changes of each key (KC1), and forgets those before `compacted` and
     /// those that no longer fit (KC2).
-    pub(super) fn settle(&mut self, compacted: Index) {
-        if self.of_entry.len() > 1 {
+    pub(super) fn settle(&mut self, compacted: Index, format: Format) {
+        if self.of_entry.len() > 1 && !(format >= Format::BRANCHES && may_stay(&self.of_entry)) {
             self.of_entry.sort_by(|one, other| one.key.cmp(&other.key));
             self.of_entry.dedup_by(|next, kept| {
                 let is_same = next.key == kept.key;

@@ -25,7 +25,7 @@ mod tokens;
 mod txn;
 mod writes;
 
-pub use self::changes::KeyChange;
+pub use self::changes::{KeyChange, UNSORTED_MAX};
 pub use self::kv::{StateHash, StateView};
 pub use self::leases::Lease;
 pub use self::past::Forgotten;
@@ -73,7 +73,7 @@ impl State {
             return Outcome::Denied(denied);
         }
         let outcome = self.run(Source { index: at.index, wall_unix_ms }, command);
-        self.now.changes.settle(self.now.compacted);
+        self.now.changes.settle(self.now.compacted, self.now.format());
         outcome
     }
 
@@ -173,7 +173,7 @@ impl State {
 
     fn run_txn(&mut self, by: Source, txn: &Txn) -> Outcome {
         let before = self.now.clone();
-        match txn::run(&mut self.now, by, txn) {
+        match txn::run(&mut self.now, &before, by, txn) {
             Ok(done) => Outcome::Txn(done),
             Err(undone) => {
                 self.now = before;

@@ -285,6 +285,20 @@ fn a_snapshot_with_any_byte_flipped_or_missing_or_added_is_refused_sn2() {
 }
 
 #[test]
+fn a_branch_checks_the_state_before_its_entry() {
+    let keys = KeyRange::from(&key("a"));
+    let operand = Operand::Number(Field::Version, 0);
+    let conditions = vec![Condition { keys, relation: Relation::Equal, operand }];
+    let if_missing = Txn { conditions, ..Txn::default() };
+    let put = Step::Put { key: key("a"), value: value("1"), lease: None };
+    let steps = vec![put, Step::Branch(if_missing.clone()), Step::Txn(if_missing)];
+    let (_, outcomes) = run(&[Some(proposal(Command::Txn(steps.into())))]);
+    let did = |succeeded| StepResult::Txn(Done { succeeded, results: Vec::new() });
+    let results = vec![StepResult::Put { created: true }, did(true), did(false)];
+    assert_eq!(outcomes, [Outcome::Txn(Done { succeeded: true, results })]);
+}
+
+#[test]
 fn a_transaction_looks_at_a_limited_number_of_keys_and_bytes() {
     let keys: Vec<_> = (0..10_001).map(|number| format!("k{number:05}")).collect();
     let pairs: Vec<_> = keys.iter().map(|key| (&**key, "v")).collect();
@@ -296,6 +310,8 @@ fn a_transaction_looks_at_a_limited_number_of_keys_and_bytes() {
     assert!(matches!(&outcomes[2], Outcome::Txn(done)
         if done.results == [StepResult::Deleted { count: 10_000 }]));
     assert_eq!(state.current().len(), 2);
+    let upgrade = Some(proposal(Command::Upgrade { format: Format::BRANCHES }));
+    assert!(run(&[upgrade, write(&pairs), then(delete("k"))]).0.current().is_empty());
 
     let long = "x".repeat(800_000);
     let list = |limit| then(Step::List { keys: KeyRange::prefix(Vec::new()), limit });
@@ -491,8 +507,14 @@ fn model_read(model: &Model, step: &Step) -> StepResult {
     }
 }
 
-fn model_txn(model: &mut Model, index: Index, txn: &Txn) -> Result<Done, Undone> {
-    let succeeded = txn.conditions.iter().all(|condition| model_holds(model, condition));
+/// `seen` is what the conditions look at, and `first` the model before the entry.
+fn model_txn(
+    model: &mut Model,
+    [first, seen]: [&Model; 2],
+    index: Index,
+    txn: &Txn,
+) -> Result<Done, Undone> {
+    let succeeded = txn.conditions.iter().all(|condition| model_holds(seen, condition));
     let steps = if succeeded { &txn.then } else { &txn.otherwise };
     let mut results = Vec::new();
     for step in steps {
@@ -536,7 +558,10 @@ fn model_txn(model: &mut Model, index: Index, txn: &Txn) -> Result<Done, Undone>
                 StepResult::Put { created: false }
             }
             Step::Compact { .. } => unreachable!("the model has no history"),
-            Step::Txn(txn) => StepResult::Txn(model_txn(model, index, txn)?),
+            Step::Txn(txn) => {
+                StepResult::Txn(model_txn(model, [first, &model.clone()], index, txn)?)
+            }
+            Step::Branch(txn) => StepResult::Txn(model_txn(model, [first; 2], index, txn)?),
         });
     }
     Ok(Done { succeeded, results })
@@ -595,7 +620,7 @@ fn model_apply(model: &mut Model, index: Index, command: &Command) -> Outcome {
         }
         Command::Txn(txn) => {
             let before = model.clone();
-            match model_txn(model, index, txn) {
+            match model_txn(model, [&before; 2], index, txn) {
                 Ok(done) => Outcome::Txn(done),
                 Err(undone) => {
                     *model = before;
@@ -919,7 +944,8 @@ fn any_txn() -> impl Strategy<Value = Txn> {
             .prop_map(|(conditions, then, otherwise)| Txn { conditions, then, otherwise })
     };
     let inner = txn(step.clone().boxed()).prop_map(Step::Txn);
-    txn(prop_oneof![5 => step, 1 => inner].boxed())
+    let branch = txn(step.clone().boxed()).prop_map(Step::Branch);
+    txn(prop_oneof![8 => step, 1 => inner, 1 => branch].boxed())
 }
 
 fn any_entry() -> impl Strategy<Value = Option<Proposal>> {

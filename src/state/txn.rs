@@ -5,6 +5,7 @@
 
 use super::kv::{Source, StateView};
 use super::leases::Lease;
+use crate::command::Format;
 use crate::command::txn::{
     Condition, Done, Field, KeyRange, Operand, Relation, Step, StepResult, Txn, Undone,
 };
@@ -12,6 +13,9 @@ use crate::types::{Entry, Index, Key, LeaseId, Value};
 
 /// Maximum number of keys in all ranges of a transaction.
 const KEYS_MAX: usize = 10_000;
+/// Maximum number of keys that a transaction deletes by ranges. Before [`Format::BRANCHES`], they
+/// count for [`KEYS_MAX`].
+const DELETED_MAX: usize = 250_000;
 /// Maximum number of bytes that a transaction reads or compares.
 const READ_MAX_BYTES: usize = 2 << 20;
 /// Maximum length of a number with white space around it.
@@ -19,9 +23,16 @@ const NUMBER_MAX_BYTES: usize = 64;
 /// Counted for each key in a result, besides its key and its value.
 const ITEM_BYTES: usize = 100;
 
-/// Does a transaction. After an error, `state` has changed in part and must be thrown away.
-pub(super) fn run(state: &mut StateView, by: Source, txn: &Txn) -> Result<Done, Undone> {
-    Run { state, by, keys_left: KEYS_MAX, bytes_left: READ_MAX_BYTES }.txn(txn)
+/// Does a transaction. `before` is a copy of `state`. After an error, `state` has changed in part
+/// and must be thrown away.
+pub(super) fn run(
+    state: &mut StateView,
+    before: &StateView,
+    by: Source,
+    txn: &Txn,
+) -> Result<Done, Undone> {
+    let (keys_left, deleted_left, bytes_left) = (KEYS_MAX, DELETED_MAX, READ_MAX_BYTES);
+    Run { state, before, by, keys_left, deleted_left, bytes_left }.txn(txn, None)
 }
 
 impl StateView {
@@ -30,35 +41,38 @@ impl StateView {
     /// # Errors
     /// Why it would change nothing.
     pub fn try_txn(&self, txn: &Txn) -> Result<Done, Undone> {
-        run(&mut self.clone(), Source { index: self.next_index(), wall_unix_ms: 0 }, txn)
+        run(&mut self.clone(), self, Source { index: self.next_index(), wall_unix_ms: 0 }, txn)
     }
 }
 
 struct Run<'a> {
     state: &'a mut StateView,
+    before: &'a StateView,
     by: Source,
     keys_left: usize,
+    deleted_left: usize,
     bytes_left: usize,
 }
 
 impl Run<'_> {
-    fn txn(&mut self, txn: &Txn) -> Result<Done, Undone> {
+    /// The conditions look at `seen`, or else at the current state.
+    fn txn(&mut self, txn: &Txn, seen: Option<&StateView>) -> Result<Done, Undone> {
         let mut succeeded = true;
         for condition in &txn.conditions {
-            succeeded = succeeded && self.holds(condition)?;
+            succeeded = succeeded && self.holds(condition, seen)?;
         }
         let steps = if succeeded { &txn.then } else { &txn.otherwise };
         let results = steps.iter().map(|step| self.step(step)).collect::<Result<_, _>>()?;
         Ok(Done { succeeded, results })
     }
 
-    fn holds(&mut self, condition: &Condition) -> Result<bool, Undone> {
+    fn holds(&mut self, condition: &Condition, state: Option<&StateView>) -> Result<bool, Undone> {
         let compared = match &condition.operand {
             Operand::Value(value) => value.as_bytes().len(),
             Operand::Number(..) | Operand::Integer(_) => 0,
         };
         let mut seen = 0_usize;
-        let entries = self.state.range(&condition.keys).take(self.one_too_many());
+        let entries = state.unwrap_or(self.state).range(&condition.keys).take(self.one_too_many());
         let holds = entries.map(|(_, entry)| entry).all(|entry| {
             seen = seen.saturating_add(1);
             compare(condition, Some(entry))
@@ -118,7 +132,8 @@ impl Run<'_> {
                 Ok(StepResult::Got(Some((key.clone(), entry))))
             }
             Step::List { keys, limit } => self.list(keys, *limit),
-            Step::Txn(txn) => self.txn(txn).map(StepResult::Txn),
+            Step::Txn(txn) => self.txn(txn, None).map(StepResult::Txn),
+            Step::Branch(txn) => self.txn(txn, Some(self.before)).map(StepResult::Txn),
         }
     }
 
@@ -150,9 +165,14 @@ impl Run<'_> {
     }
 
     fn delete(&mut self, keys: &KeyRange) -> Result<StepResult, Undone> {
+        let (left, max) = if self.state.format() >= Format::BRANCHES {
+            (&mut self.deleted_left, DELETED_MAX)
+        } else {
+            (&mut self.keys_left, KEYS_MAX)
+        };
         let found = self.state.range(keys).map(|(key, _)| key.clone());
-        let found: Vec<Key> = found.take(self.one_too_many()).collect();
-        self.look_at(found.len())?;
+        let found: Vec<Key> = found.take(left.saturating_add(1)).collect();
+        *left = left.checked_sub(found.len()).ok_or(Undone::TooManyKeys(max))?;
         for key in &found {
             self.state.remove(self.by, key);
         }

@@ -11,7 +11,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{Consistency, How, Store, StoreError};
 use crate::command::Command;
@@ -67,7 +67,7 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError::TxnFailed`] if there are too many keys.
-    pub fn line(&self, name: &Key) -> Result<Vec<(Key, Entry)>, StoreError> {
+    pub fn line(&self, name: &[u8]) -> Result<Vec<(Key, Entry)>, StoreError> {
         let (below, view) = (below(name), self.inner.consensus.raft.view());
         let mut line = Vec::new();
         for (place, (key, entry)) in view.range(&below).enumerate() {
@@ -104,7 +104,9 @@ impl Store {
         let then = grant.into_iter().chain([put]).collect();
         self.do_txn(Txn { conditions: vec![is_new], then, otherwise: Vec::new() }, how).await?;
         // If the client's node has died meanwhile, nobody calls `wait_in_line`.
-        if wish.ttl_ms.is_some() && place(&self.line(&wish.name)?, &key) >= Some(wish.slots) {
+        if wish.ttl_ms.is_some()
+            && place(&self.line(wish.name.as_bytes())?, &key) >= Some(wish.slots)
+        {
             self.keep_alive_for(wish.lease, WAITS_FOR)?;
         }
         Ok(())
@@ -127,7 +129,7 @@ impl Store {
                 // A busy leader still knows what the client waits for.
                 let is_busy = matches!(error, StoreError::ReadTimeout { .. })
                     && self.is_fresh(Some(self.lease()));
-                let mut line = if is_busy { self.line(&wish.name)? } else { Vec::new() };
+                let mut line = if is_busy { self.line(wish.name.as_bytes())? } else { Vec::new() };
                 return Err(match place(&line, &own) {
                     Some(place) if place >= wish.slots => {
                         StoreError::LockTaken { by: line.swap_remove(0).0 }
@@ -136,7 +138,7 @@ impl Store {
                 });
             }
             let next = self.next_index();
-            let mut line = self.line(&wish.name)?;
+            let mut line = self.line(wish.name.as_bytes())?;
             let place = place(&line, &own).ok_or(StoreError::NoSuchLease(lease))?;
             if place < wish.slots {
                 self.keep_alive(lease)?;
@@ -154,9 +156,27 @@ impl Store {
             let look_again = (until - TO_ANSWER).min(now + LOOK_AGAIN);
             // All branches are cancel-safe. A new leader must learn that this client still waits.
             tokio::select! {
-                () = self.move_up(&wish.name, own, to_leave, next) => {}
+                () = self.move_up(wish.name.as_bytes(), own, to_leave, next) => {}
                 () = self.keep_place(lease, most, left) => {}
                 _ = self.leadership_moved(&leadership, look_again) => {}
+            }
+        }
+    }
+
+    /// Waits until the key that was created at `own` is the first in line. False if the key is
+    /// gone. Any node may wait that has applied `own`: keys before it never come back (LK1).
+    ///
+    /// # Errors
+    /// As [`Store::line`].
+    pub async fn wait_for_turn(&self, name: &[u8], own: Index) -> Result<bool, StoreError> {
+        loop {
+            let next = self.next_index();
+            match self.line(name)?.iter().position(|(_, it)| it.numbers().create_index == own) {
+                Some(0) => return Ok(true),
+                None => return Ok(false),
+                Some(place) => {
+                    let _ = timeout(LOOK_AGAIN, self.move_up(name, own, place, next)).await;
+                }
             }
         }
     }
@@ -179,7 +199,7 @@ impl Store {
 
     /// Waits until `to_leave` clients before the client at `own` have left the line, or until that
     /// client has left it. Reads the changes from `next` on.
-    async fn move_up(&self, name: &Key, own: Index, mut to_leave: usize, mut next: Index) {
+    async fn move_up(&self, name: &[u8], own: Index, mut to_leave: usize, mut next: Index) {
         let (below, mut applied, place) = (below(name), self.applied(), self.inner.waiting.clone());
         // A write wakes all clients that wait. The more there are, the less often each one looks.
         let pause = Duration::from_millis((Arc::strong_count(&place) / LOOKS_PER_MS) as u64);
@@ -212,9 +232,9 @@ fn place(line: &[(Key, Entry)], own: &Key) -> Option<usize> {
     line.iter().position(|(key, _)| key == own)
 }
 
-/// The keys `NAME/…`.
-fn below(name: &Key) -> KeyRange {
-    KeyRange::prefix([name.as_bytes(), b"/"].concat())
+/// The keys of the clients in line for a lock: `NAME/…`.
+pub fn below(name: &[u8]) -> KeyRange {
+    KeyRange::prefix([name, b"/"].concat())
 }
 
 /// The id of a lease at the end of this key.

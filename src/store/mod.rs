@@ -26,17 +26,17 @@ use tokio::time::Instant;
 
 pub use self::error::{ErrorCode, READ_FIRST, Shortage, StoreError, WriteOutcome, is_decided};
 pub use self::leases::LeaseReport;
-pub use self::locks::Wish;
+pub use self::locks::{Wish, below};
 pub use self::members::{
     Change, ChangeError, HandOverError, Heard, InviteError, Plan, Seen, Shape,
 };
-pub use self::read::{Consistency, Found, ListPage, LogPage, Read};
+pub use self::read::{Consistency, ListPage, LogPage, Read};
 pub use self::write::{Acks, How, Receipt, rejection};
 pub use crate::consensus::archive::backup::Backup;
 pub use crate::consensus::followers::{DiskSpace, Room, Transfer};
 pub use crate::consensus::raft::{Ack, EntryKind, LogEntry};
 pub use crate::consensus::{Member, Members, Role, Status};
-pub use crate::state::{KeyChange, Token};
+pub use crate::state::{KeyChange, StateView, Token, UNSORTED_MAX};
 
 use self::admission::Admission;
 pub use self::admission::Admitted;

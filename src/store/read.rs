@@ -7,8 +7,8 @@ use tokio::time::Instant;
 
 use super::error::StoreError;
 use super::{LogEntry, Member, Store};
-use crate::command::txn::{Done, KeyRange, Txn};
-use crate::command::{By, Command, Outcome};
+use crate::command::Outcome;
+use crate::command::txn::KeyRange;
 use crate::consensus::error::{BarrierError, ReadLogError, WalError};
 use crate::state::{KeyChange, StateView};
 use crate::types::{Entry, Index, Key, Position, Term, WriteId};
@@ -65,9 +65,6 @@ pub struct ListPage {
     /// The state's revision, if it is the current state.
     pub revision: Option<Index>,
 }
-
-/// Keys and their entries, in order.
-pub type Found<'a> = dyn Iterator<Item = (&'a Key, &'a Entry)> + 'a;
 
 /// A page of the log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -173,10 +170,11 @@ impl Store {
 
     /// Lists at most `limit` keys in order. Call [`Store::prepare`] first.
     pub fn list(&self, keys: &KeyRange, limit: usize, consistency: Consistency) -> Read<ListPage> {
-        let staleness = self.staleness_of(consistency);
-        let view = self.inner.consensus.raft.view();
-        let value = ListPage { revision: Some(view.revision()), ..page(view.range(keys), limit) };
-        Read { value, index: view.applied().map(|at| at.index), staleness }
+        let list = |view: StateView| {
+            let revision = Some(view.revision());
+            ListPage { revision, ..page(view.range(keys), limit) }
+        };
+        self.view(consistency).map(list)
     }
 
     /// Lists keys of a range as they were after the entry `at`, which must be applied here. Takes
@@ -194,41 +192,11 @@ impl Store {
         Ok(page(view.range_at(at, keys)?, limit))
     }
 
-    /// Lets `read` look at all keys of a range as they are now, or as they were after the entry
-    /// `at`, and at the current revision. Call [`Store::prepare`] first. Takes time for each key.
-    ///
-    /// # Errors
-    /// [`StoreError::ChangesForgotten`], [`StoreError::Behind`] if `at` is after the revision.
-    pub fn read_range<T>(
-        &self,
-        (keys, at): (&KeyRange, Option<Index>),
-        consistency: Consistency,
-        read: impl FnOnce(&mut Found<'_>, Index) -> T,
-    ) -> Result<Read<T>, StoreError> {
+    /// The current state, which later writes do not change. Call [`Store::prepare`] first.
+    pub fn view(&self, consistency: Consistency) -> Read<StateView> {
         let staleness = self.staleness_of(consistency);
         let view = self.inner.consensus.raft.view();
-        let (revision, index) = (view.revision(), view.applied().map(|at| at.index));
-        let value = match at {
-            None => read(&mut view.range(keys), revision),
-            // The revision of a state without a change counts as 1.
-            Some(at) if at > revision.max(Index::new(1)) => {
-                return Err(StoreError::Behind { wanted: at, applied: index });
-            }
-            Some(at) => read(&mut view.range_at(at, keys)?, revision),
-        };
-        Ok(Read { value, index, staleness })
-    }
-
-    /// What a transaction finds that only reads, and the revision. Call [`Store::prepare`] first.
-    ///
-    /// # Errors
-    /// [`StoreError::NotAllowed`], [`StoreError::TxnFailed`].
-    pub fn read_txn(&self, by: Option<&By>, txn: &Txn) -> Result<Read<(Done, Index)>, StoreError> {
-        self.check_rights(by, &Command::Txn(txn.clone()))?;
-        let view = self.inner.consensus.raft.view();
-        let done = view.try_txn(txn).map_err(StoreError::TxnFailed)?;
-        let index = view.applied().map(|at| at.index);
-        Ok(Read { value: (done, view.revision()), index, staleness: None })
+        Read { index: view.applied().map(|at| at.index), value: view, staleness }
     }
 
     /// The index before which clients have asked to forget all changes, if they have.

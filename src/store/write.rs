@@ -245,11 +245,7 @@ impl Store {
     }
 
     /// Refuses what the token of the client does not allow. The state checks this again.
-    pub(super) fn check_rights(
-        &self,
-        by: Option<&By>,
-        command: &Command,
-    ) -> Result<(), StoreError> {
+    pub fn check_rights(&self, by: Option<&By>, command: &Command) -> Result<(), StoreError> {
         let Some(by) = by.filter(|by| by.token != TokenId::ADMIN) else { return Ok(()) };
         let denied = self.inner.consensus.raft.look(|state| state.denied(by.token, command));
         denied.map_or(Ok(()), |denied| Err(StoreError::NotAllowed(denied)))
@@ -275,17 +271,21 @@ impl Store {
         by: Option<By>,
         until: Instant,
     ) -> Result<Option<By>, StoreError> {
+        let consensus = &self.inner.consensus;
+        let is_known = |format| consensus.is_upgraded(format) || consensus.all_know(format);
+        // A transaction works without this format, but has lower limits then.
+        let is_txn = commands.iter().any(|command| matches!(command.inner(), Command::Txn(_)));
+        let of_txn = Some(Format::BRANCHES).filter(|format| is_txn && is_known(*format));
         let newest = |commands: &[Command], by: Option<&By>| {
-            let of_token = by.map(|_| Format::TOKENS);
-            commands.iter().map(Command::format).chain(of_token).max().unwrap_or_default()
+            let others = by.map(|_| Format::TOKENS).into_iter().chain(of_txn);
+            commands.iter().map(Command::format).chain(others).max().unwrap_or_default()
         };
-        let (format, consensus) = (newest(commands, by.as_ref()), &self.inner.consensus);
+        let format = newest(commands, by.as_ref());
         if format == Format::OLDEST || consensus.is_upgraded(format) {
             return Ok(by);
         }
         // Older releases take values with a content type and the writes of an administrator, so an
         // upgrade must not refuse them.
-        let is_known = |format| consensus.is_upgraded(format) || consensus.all_know(format);
         if !is_known(Format::TXNS) {
             commands.iter_mut().for_each(Command::forget_content_types);
         }

@@ -53,6 +53,8 @@ fn one_number_is_revision_etag_and_place_in_the_log_at_both_doors() {
         (&answer["responses"][0]["response_range"]["kvs"], revision),
         (&found["kvs"], second)
     );
+    let at_old_path = follower.ask(&post("/v3beta/kv/range", range.to_string())).expect(200);
+    assert_eq!(at_old_path.member("kvs"), found["kvs"]);
     let past = json!({"key": b("a"), "revision": first});
     assert_eq!(told(leader, "kv/range", &past).0["kvs"][0]["value"], b("1"));
 }

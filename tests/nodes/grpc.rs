@@ -3,16 +3,18 @@
 use crate::support;
 
 use bitacora::etcd::messages::{
-    CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, EventType, HeaderResponse,
-    LeaseGrantRequest, LeaseGrantResponse, LeaseRequest, MemberListResponse, Nothing, PutRequest,
-    PutResponse, RangeRequest, RangeResponse, WatchCancelRequest, WatchCreateRequest, WatchRequest,
-    WatchResponse,
+    AlarmAction, AlarmRequest, AlarmResponse, AlarmType, CampaignRequest, CampaignResponse,
+    CompactionRequest, Compare, DeleteRangeRequest, DeleteRangeResponse, EventType, HeaderResponse,
+    LeaderRequest, LeaderResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseRequest,
+    LockResponse, MemberListResponse, Nothing, ProclaimRequest, PutRequest, PutResponse,
+    RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse, UnlockRequest,
+    WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse,
 };
-use support::cluster::{CALM, Cluster};
+use support::cluster::{CALM, Cluster, Node};
 use support::grpc::{Client, Stream};
-use support::http::{Connection, get, post};
+use support::http::{Connection, delete, get, post};
 use support::process::Signal;
-use support::{SOON, secret};
+use support::{SOON, eventually, secret};
 
 fn put(key: &str, value: &str) -> PutRequest {
     PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() }
@@ -189,5 +191,222 @@ fn a_client_of_grpc_needs_tls_and_a_token_like_any_other() {
     assert_eq!(denied, (7, "etcdserver: permission denied".to_owned()));
     let wrong =
         Client::secured(port, &trust, "wrong").call::<RangeResponse>("KV/Range", &range("a"));
-    assert_eq!(wrong.unwrap_err(), (16, "etcdserver: invalid auth token".to_owned()));
+    let invalid = (16, "etcdserver: invalid auth token".to_owned());
+    assert_eq!(wrong.unwrap_err(), invalid);
+    let denied = client.call::<LockResponse>("Lock/Lock", &candidate("other", 0, "")).unwrap_err();
+    assert_eq!(denied.0, 7);
+
+    // These calls begin while the token is valid.
+    let (mut late, mut leases) = (client.begin("KV/Range"), client.begin("Lease/LeaseKeepAlive"));
+    leases.send(&LeaseRequest::default(), false);
+    leases.next::<LeaseGrantResponse>().unwrap();
+    cluster.nodes[0].ask(&delete("/v1/tokens/app")).expect(200);
+    late.send(&RangeRequest { serializable: true, ..range("app/a") }, true);
+    assert_eq!(late.next::<RangeResponse>().unwrap_err(), invalid);
+    assert_eq!(leases.next::<LeaseGrantResponse>().unwrap_err(), invalid);
+}
+
+fn then(success: Vec<RequestOp>) -> TxnRequest {
+    TxnRequest { success, ..TxnRequest::default() }
+}
+
+fn putting(key: &str, value: &str) -> RequestOp {
+    RequestOp { request_put: Some(put(key, value)), ..RequestOp::default() }
+}
+
+fn reading(range: RangeRequest) -> RequestOp {
+    RequestOp { request_range: Some(range), ..RequestOp::default() }
+}
+
+#[test]
+fn a_transaction_checks_all_its_conditions_first_and_its_events_keep_their_order() {
+    let cluster = Cluster::start(1, &[]);
+    let mut client = Client::connect(cluster.nodes[0].port);
+    let old = set(&mut client, "old", "1");
+    set(&mut client, "old", "2");
+    let is_missing = Compare { key: b"z".to_vec(), ..Compare::default() };
+    let inner = TxnRequest { compare: vec![is_missing], ..then(vec![putting("a", "1")]) };
+    let inner = RequestOp { request_txn: Some(inner), ..RequestOp::default() };
+    let past = reading(RangeRequest { revision: old, ..range("old") });
+    let done: TxnResponse =
+        client.call("KV/Txn", &then(vec![putting("z", "1"), inner, past])).unwrap();
+    assert!(done.responses[1].response_txn.as_ref().unwrap().succeeded);
+    assert_eq!(done.responses[2].response_range.as_ref().unwrap().kvs[0].value, b"1");
+
+    let start_revision = done.header.unwrap().revision;
+    let all = WatchCreateRequest { range_end: vec![0], start_revision, ..Default::default() };
+    let mut stream = client.begin("Watch/Watch");
+    stream.send_compressed(&WatchRequest { create_request: Some(all), ..Default::default() });
+    assert!(stream.next::<WatchResponse>().unwrap().created);
+    let events = stream.next::<WatchResponse>().unwrap().events;
+    assert_eq!(events.into_iter().map(|it| it.kv.unwrap().key).collect::<Vec<_>>(), [b"z", b"a"]);
+}
+
+#[test]
+fn every_node_gives_an_answer_that_is_too_long_to_forward() {
+    let cluster = Cluster::three();
+    let mut client = Client::connect(cluster.nodes[cluster.followers()[0]].port);
+    for key in ["a", "b", "c", "d", "e"] {
+        let mut call = client.begin("KV/Put");
+        call.send_compressed(&put(key, &key.repeat(1 << 20)));
+        call.next::<PutResponse>().unwrap();
+    }
+    let all = RangeRequest { range_end: vec![0], limit: 100, ..range("a") };
+    for node in &cluster.nodes {
+        let mut client = Client::connect(node.port);
+        let found: RangeResponse = client.call("KV/Range", &all).unwrap();
+        assert_eq!((found.kvs.len(), found.more, found.kvs[4].value.len()), (5, false, 1 << 20));
+        let done: TxnResponse = client.call("KV/Txn", &then(vec![reading(all.clone())])).unwrap();
+        assert!(done.responses[0].response_range.as_ref().unwrap().kvs == found.kvs);
+    }
+    let mut bomb = client.begin("KV/Put");
+    bomb.send_compressed(&put("f", &"f".repeat(20 << 20)));
+    assert_eq!(bomb.next::<PutResponse>().unwrap_err().1, "etcdserver: request is too large");
+}
+
+#[test]
+fn a_full_node_has_an_alarm_and_refuses_an_answer_that_would_fill_its_memory() {
+    let cluster = Cluster::start(1, &["--state-max-bytes", "1048576"]);
+    let mut client = Client::connect(cluster.nodes[0].port);
+    let alarms = |client: &mut Client, action| {
+        let answer = client.call::<AlarmResponse>("Maintenance/Alarm", &AlarmRequest { action });
+        answer.map(|answer| answer.alarms.iter().map(|it| it.alarm).collect::<Vec<_>>())
+    };
+    assert_eq!(alarms(&mut client, AlarmAction::Get), Ok(Vec::new()));
+    assert_eq!(alarms(&mut client, AlarmAction::Activate).unwrap_err().0, 12);
+    set(&mut client, "a", &"x".repeat(1 << 20));
+    assert_eq!(alarms(&mut client, AlarmAction::Get), Ok(vec![AlarmType::NoSpace]));
+    let often = then(vec![reading(range("a")); 100]);
+    let refused = client.call::<TxnResponse>("KV/Txn", &often).unwrap_err();
+    assert!(refused.1.contains("more than 64 MiB"), "{refused:?}");
+    assert_eq!(client.call::<RangeResponse>("KV/Range", &range("a")).unwrap().count, 1);
+}
+
+fn candidate(name: &str, lease: i64, value: &str) -> CampaignRequest {
+    CampaignRequest { name: name.into(), lease, value: value.into() }
+}
+
+fn grant(client: &mut Client, id: i64) {
+    let grant = LeaseGrantRequest { ttl: 600, id };
+    client.call::<LeaseGrantResponse>("Lease/LeaseGrant", &grant).unwrap();
+}
+
+/// Waits until this many clients are in line for `jobs`.
+fn await_line(client: &mut Client, length: i64) {
+    let line = RangeRequest { range_end: b"jobs0".to_vec(), ..range("jobs/") };
+    eventually("the line has its length", SOON, || {
+        (client.call::<RangeResponse>("KV/Range", &line).ok()?.count == length).then_some(())
+    });
+}
+
+/// Asks for the lock `jobs`, which `before` clients have or wait for.
+fn wait_in_line(client: &mut Client, lease: i64, before: i64) -> Stream {
+    grant(client, lease);
+    let mut call = client.begin("Lock/Lock");
+    call.send(&candidate("jobs", lease, ""), true);
+    await_line(client, before + 1);
+    call
+}
+
+fn take_our_lock(node: &Node) -> support::http::Response {
+    node.ask(&post("/v1/locks/jobs?ttl=10m&timeout=2s", ""))
+}
+
+#[test]
+fn a_lock_of_etcd_and_one_of_ours_exclude_each_other_while_the_leader_dies() {
+    let mut cluster = Cluster::brisk();
+    let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
+    let mut client = Client::connect(cluster.nodes[follower].port);
+    let ours = take_our_lock(&cluster.nodes[leader]).expect(200).member("key");
+    let gives_up = wait_in_line(&mut client, 1, 1);
+    let mut expires = wait_in_line(&mut client, 2, 2);
+    let mut waits = wait_in_line(&mut client, 26, 3);
+    drop(gives_up);
+    await_line(&mut client, 3);
+    let revoke = LeaseRequest { id: 2, keys: false };
+    client.call::<HeaderResponse>("Lease/LeaseRevoke", &revoke).unwrap();
+    let expired = expires.next::<LockResponse>().unwrap_err();
+    assert_eq!(expired, (2, "mutex: session is expired".to_owned()));
+
+    cluster.nodes[leader].kill();
+    cluster.wait_for_majority();
+    let unlock = |key: &[u8]| UnlockRequest { key: key.to_vec() };
+    let ours = unlock(ours.as_str().unwrap().as_bytes());
+    let left = client.call::<HeaderResponse>("Lock/Unlock", &ours).unwrap().header.unwrap();
+    let got: LockResponse = waits.next().unwrap();
+    assert_eq!(got.key, b"jobs/1a");
+    assert!(got.header.unwrap().revision >= left.revision);
+    assert_eq!(take_our_lock(&cluster.nodes[follower]).code(), "lock_taken");
+    client.call::<HeaderResponse>("Lock/Unlock", &unlock(&got.key)).unwrap();
+    await_line(&mut client, 0);
+    let unknown = client.call::<LockResponse>("Lock/Lock", &candidate("jobs", 9, "")).unwrap_err();
+    assert_eq!(unknown, (2, "etcdserver: requested lease not found".to_owned()));
+    client.call::<LockResponse>("Lock/Lock", &candidate("jobs", 0, "")).unwrap();
+}
+
+#[test]
+fn a_call_that_gives_up_leaves_the_place_of_a_later_call_alone_ek2() {
+    let mut cluster = Cluster::three();
+    let [first, second] = cluster.followers()[..] else { panic!("two followers") };
+    let [mut one, mut other] = [first, second].map(|at| Client::connect(cluster.nodes[at].port));
+    let mut owner = wait_in_line(&mut one, 1, 0);
+    let owner = UnlockRequest { key: owner.next::<LockResponse>().unwrap().key };
+    let mut earlier = wait_in_line(&mut one, 2, 1);
+    let mut later = other.begin("Lock/Lock");
+    later.send(&candidate("jobs", 2, ""), true);
+    eventually("the later call has set the key", SOON, || {
+        let found: RangeResponse = other.call("KV/Range", &range("jobs/2")).unwrap();
+        (found.kvs[0].version == 2).then_some(())
+    });
+    cluster.nodes[first].process.as_ref().unwrap().signal(Signal::TERM);
+    assert_eq!(earlier.next::<LockResponse>().unwrap_err().0, 14);
+    assert_eq!(cluster.nodes[first].wait_for_end(SOON), 0);
+    other.call::<HeaderResponse>("Lock/Unlock", &owner).unwrap();
+    assert_eq!(later.next::<LockResponse>().unwrap().key, b"jobs/2");
+}
+
+#[test]
+fn an_observer_of_an_election_gets_each_leader_and_each_of_its_values() {
+    let cluster = Cluster::three();
+    let mut client = Client::connect(cluster.nodes[cluster.followers()[0]].port);
+    let name = LeaderRequest { name: b"jobs".to_vec() };
+    let nobody = client.call::<LeaderResponse>("Election/Leader", &name).unwrap_err();
+    assert_eq!(nobody, (2, "election: no leader".to_owned()));
+    [1, 2].into_iter().for_each(|lease| grant(&mut client, lease));
+    let won: CampaignResponse =
+        client.call("Election/Campaign", &candidate("jobs", 1, "a")).unwrap();
+    let (mut second, mut seen) =
+        (client.begin("Election/Campaign"), client.begin("Election/Observe"));
+    second.send(&candidate("jobs", 2, "d"), true);
+    seen.send(&name, true);
+    let mut next = || seen.next::<LeaderResponse>().unwrap().kv.unwrap().value;
+    assert_eq!(next(), b"a");
+    let proclaim =
+        |value: &str| ProclaimRequest { leader: won.leader.clone(), value: value.into() };
+    for value in ["b", "c"] {
+        client.call::<HeaderResponse>("Election/Proclaim", &proclaim(value)).unwrap();
+    }
+    let leader: LeaderResponse = client.call("Election/Leader", &name).unwrap();
+    assert_eq!(leader.kv.unwrap().value, b"c");
+    client.call::<HeaderResponse>("Election/Resign", &proclaim("")).unwrap();
+    assert_eq!([next(), next(), next()], [b"b", b"c", b"d"]);
+    assert_eq!(second.next::<CampaignResponse>().unwrap().leader.unwrap().key, b"jobs/2");
+    let late = client.call::<HeaderResponse>("Election/Proclaim", &proclaim("e")).unwrap_err();
+    assert_eq!(late, (2, "election: not leader".to_owned()));
+}
+
+#[test]
+fn the_watches_of_all_streams_together_have_a_limit() {
+    let cluster = Cluster::start(1, &[]);
+    let mut client = Client::connect(cluster.nodes[0].port);
+    let key = "k".repeat(4096);
+    let (mut first, mut second) = (client.begin("Watch/Watch"), client.begin("Watch/Watch"));
+    let create = WatchCreateRequest { key: key.clone().into(), ..Default::default() };
+    let create = WatchRequest { create_request: Some(create), ..WatchRequest::default() };
+    let is_refused = |_: &u32| {
+        (0..10).for_each(|_| first.send(&create, false));
+        (0..10).filter(|_| first.next::<WatchResponse>().unwrap().canceled).count() > 0
+    };
+    assert!((0..399).find(is_refused).is_some());
+    assert!(watch(&mut second, &key, 0).cancel_reason.contains("too many watches"));
 }

@@ -296,6 +296,20 @@ fn a_revoked_token_ends_its_streams_and_writes_nothing_more_on_any_node() {
 }
 
 #[test]
+fn a_node_that_is_cut_off_ends_the_streams_of_a_token_whatever_age_the_client_accepts() {
+    let mut cluster = Cluster::secured(3, &CALM, &secret::new());
+    let token = create(&cluster.nodes[0], "ci", r#""read":[""]"#);
+    let watch = get("/v1/watch?from=0&max_staleness=1h").token(&token);
+    let mut stream = Tail::answering(cluster.nodes[0].port, watch, false).unwrap();
+    cluster.nodes[1..].iter_mut().for_each(Node::kill);
+    let last = eventually("the stream says why it ends", SOON, || {
+        let Next::Entry(line) = stream.next(PATIENCE).unwrap() else { panic!("without a reason") };
+        line["error"].is_string().then_some(line)
+    });
+    assert_eq!(last["error"], "not_ready", "{last}");
+}
+
+#[test]
 fn a_new_token_is_valid_at_once_on_every_node() {
     let cluster = Cluster::secured(3, &CALM, &secret::new());
     for round in 0..10 {

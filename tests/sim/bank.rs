@@ -5,6 +5,9 @@
 use std::time::Duration;
 
 use axum::http::Request;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use bitacora::etcd::messages::TxnResponse;
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -112,6 +115,10 @@ async fn audit(clients: Clients) {
     while *clients.running.borrow() {
         tokio::time::sleep(Duration::from_millis(random.random_range(0..=4000))).await;
         let node = random.random_range(0..clients.plan.nodes());
+        if random.random() {
+            audit_by_ranges(&clients, node).await;
+            continue;
+        }
         let list = Request::get(format!("/v1/kv?prefix={PREFIX}&timeout=900ms"));
         let Some(answer) = clients.ask(node, list.body(Bytes::new()).unwrap()).await else {
             continue;
@@ -122,6 +129,25 @@ async fn audit(clients: Clients) {
             clients.broken.lock().unwrap().push(format!("bank: {node} has {sum} in {told}"));
         }
     }
+}
+
+/// Reads the accounts as two ranges, in a transaction of etcd's API.
+async fn audit_by_ranges(clients: &Clients, node: usize) -> Option<()> {
+    let range = |start, end| {
+        let [start, end] = [start, end].map(|account| BASE64.encode(key(account)));
+        json!({"request_range": {"key": start, "range_end": end}})
+    };
+    let txn = json!({"success": [range(0, 2), range(2, ACCOUNTS)]}).to_string();
+    let txn = Request::post("/v3/kv/txn?timeout=900ms").body(txn.into()).unwrap();
+    let answer = clients.ask(node, txn).await.filter(|answer| answer.status == 200)?;
+    let told: TxnResponse = serde_json::from_slice(&answer.body).unwrap();
+    let accounts = told.responses.iter().flat_map(|one| &one.response_range).flat_map(|it| &it.kvs);
+    let money = |value: &[u8]| String::from_utf8_lossy(value).parse::<i64>().unwrap();
+    if accounts.map(|account| money(&account.value)).sum::<i64>() != EACH * ACCOUNTS as i64 {
+        clients.broken.lock().unwrap().push(format!("bank: {node} has other money in {told:?}"));
+    }
+    clients.net.count("etcd_audits");
+    Some(())
 }
 
 /// The operations that give each account its first money.

@@ -15,6 +15,9 @@ use serde_json::{Value, json};
 
 use crate::net::Answer;
 
+/// Stands for the key before a change at a revision that may be that of a compaction.
+pub const PERHAPS_COMPACTED: &str = "perhaps compacted";
+
 /// The request for an action.
 pub fn request(action: &Action, timeout_ms: u128) -> Request<Bytes> {
     let (call, body) = match action {
@@ -117,8 +120,8 @@ pub fn watch(from: u64) -> Request<Bytes> {
     request.header(header::CONTENT_TYPE, "application/grpc").body(body.into()).unwrap()
 }
 
-/// The answers to a watch as lines of `GET /v1/watch`, without times.
-pub fn lines(mut frames: &[u8]) -> Bytes {
+/// The answers to a watch as lines of `GET /v1/watch`, without times. The watch began at `from`.
+pub fn lines(mut frames: &[u8], from: u64) -> Bytes {
     let mut lines = String::new();
     // The connection may have ended within a frame.
     while let Some(([_, length @ ..], rest)) = frames.split_first_chunk::<5>()
@@ -128,7 +131,7 @@ pub fn lines(mut frames: &[u8]) -> Bytes {
         let answer = WatchResponse::decode(message).unwrap();
         let revision = |event: &Event| event.kv.as_ref().map(|key| key.mod_revision);
         for events in answer.events.chunk_by(|one, other| revision(one) == revision(other)) {
-            let changes: Vec<_> = events.iter().map(change).collect();
+            let changes: Vec<_> = events.iter().map(|event| change(event, from)).collect();
             let line = json!({"index": revision(&events[0]), "changes": changes});
             lines.push_str(&format!("{line}\n"));
         }
@@ -142,7 +145,7 @@ pub fn lines(mut frames: &[u8]) -> Bytes {
     lines.into()
 }
 
-fn change(event: &Event) -> Value {
+fn change(event: &Event, from: u64) -> Value {
     let key = event.kv.as_ref().unwrap();
     let mut change = match event.kind {
         EventType::Put => item(key),
@@ -151,6 +154,8 @@ fn change(event: &Event) -> Value {
     change["op"] = json!(if event.kind == EventType::Put { "put" } else { "delete" });
     if let Some(before) = &event.prev_kv {
         change["prev"] = item(before);
+    } else if key.mod_revision.unsigned_abs() == from {
+        change["prev"] = json!(PERHAPS_COMPACTED);
     }
     change
 }

@@ -1,15 +1,17 @@
 //! Clients that stand in line for a lock with one slot, or with two. While clients are sure that
 //! their leases last, no more of them may have the lock than it has slots. Those that came first,
-//! with the smaller tokens, get it first.
+//! with the smaller tokens, get it first. For one slot, they also use the elections of etcd's API.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::http::{Method, Request};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::client::Clients;
@@ -55,9 +57,13 @@ impl Locker {
     /// Takes the lock until the clients must stop.
     pub async fn run(mut self) {
         while *self.clients.running.borrow() {
-            // Half of the time, the node chooses the lease.
-            let lease = if self.random.random() { self.grant().await } else { None };
-            self.own(lease).await;
+            if self.slots == 1 && self.random.random() {
+                self.campaign().await;
+            } else {
+                // Half of the time, the node chooses the lease.
+                let lease = if self.random.random() { self.grant().await } else { None };
+                self.own(lease).await;
+            }
             let pause = self.random.random_range(0..=500);
             tokio::time::sleep(Duration::from_millis(pause)).await;
         }
@@ -96,6 +102,37 @@ impl Locker {
         self.keep(lease, token, sure_until).await;
         // If nobody gets this, the lease ends by itself.
         self.ask(Method::DELETE, &format!("/v1/leases/{lease}?"), String::new()).await;
+    }
+
+    /// Takes the lock as a client of etcd, which keeps its lease alive by itself. Each call that
+    /// gets no answer in time leaves the line, while the next one enters it at another node.
+    async fn campaign(&mut self) -> Option<()> {
+        let id = self.call("lease/grant", &json!({"TTL": TTL.as_secs()})).await?["ID"].take();
+        let candidate = json!({"name": BASE64.encode("lock-1"), "lease": id});
+        let (leader, asked) = loop {
+            let won = self.call("election/campaign", &candidate).await;
+            let asked = Instant::now();
+            match (won, self.call("lease/keepalive", &json!({"ID": id})).await) {
+                (_, Some(kept)) if kept["result"]["TTL"].is_null() => return None,
+                (Some(mut won), Some(_)) => break (won["leader"].take(), asked),
+                _ if !*self.clients.running.borrow() => return None,
+                _ => tokio::time::sleep(Duration::from_millis(50)).await,
+            }
+        };
+        let number = |number: &Value| number.as_str().unwrap().parse::<u64>().unwrap();
+        let (token, sure_until) = (number(&leader["rev"]), asked + TTL - TTL / DRIFT);
+        self.check(Owner { token, since: Instant::now(), sure_until });
+        self.clients.net.count("etcd_elections");
+        self.keep(&format!("{:x}", number(&id)), token, sure_until).await;
+        self.call("election/resign", &json!({"leader": leader})).await;
+        self.call("lease/revoke", &json!({"ID": id})).await.map(drop)
+    }
+
+    /// The answer to a call of etcd's API, if the call succeeds.
+    async fn call(&mut self, name: &str, message: &Value) -> Option<Value> {
+        let (status, told) =
+            self.ask(Method::POST, &format!("/v3/{name}?"), message.to_string()).await?;
+        (status == 200).then_some(told)
     }
 
     /// Compares a new owner with all others. Its answer may have taken longer than that of an owner

@@ -57,11 +57,13 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Counters that must not be zero if `floors` is set, besides those of the faults. Otherwise the
 /// faults had no effect.
-const SEEN: [&str; 31] = [
+const SEEN: [&str; 33] = [
     "accounts_opened_again",
     "changes_waited_for",
     "compactions",
     "disks_replaced",
+    "etcd_audits",
+    "etcd_elections",
     "etcd_watches",
     "forgetful_nodes_found",
     "forwarded",

@@ -83,7 +83,7 @@ impl Watcher {
         self.clients.net.count("etcd_watches");
         // The lines lack the times of the changes.
         self.lines.clear();
-        self.take(&Answer { body: etcd::lines(&answer.body), ..answer });
+        self.take(&Answer { body: etcd::lines(&answer.body, next), ..answer });
         self.lines.clear();
     }
 
@@ -250,7 +250,7 @@ fn change(keys: &mut Keys, changes: &[Value], index: u64) -> Option<String> {
         } else {
             keys.remove(&key)
         };
-        if prev != before {
+        if prev != before && prev != Some(etcd::PERHAPS_COMPACTED.into()) {
             return Some(format!("before it was {before:?}"));
         }
     }

@@ -63,6 +63,7 @@ pub fn check(request: &Request, response: &Response) {
     }
     // Without a key, this request lists all keys.
     let path = if request.method == "GET" && path == "/v1/kv/" { "/v1/kv" } else { path };
+    let path = &path.replace("/v3beta/", "/v3/");
     let what = format!("not described: {} {path} with {response}", request.method);
     let Some(operation) = described(&request.method, path) else {
         assert!(OF_ALL_PATHS.contains(&code), "{what}");

@@ -1,9 +1,12 @@
 //! A small client of gRPC: calls with one answer, and streams in both directions.
 
+use std::io::Write;
 use std::sync::Arc;
 
 use bitacora::etcd::Part;
 use bytes::{BufMut, Bytes, BytesMut};
+use flate2::Compression;
+use flate2::write::GzEncoder;
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
 use rustls::ClientConfig;
@@ -63,10 +66,14 @@ impl Client {
 
     /// Begins a call like `KV/Range`.
     pub fn begin(&mut self, method: &str) -> Stream {
-        let mut request =
-            axum::http::Request::post(format!("http://localhost/etcdserverpb.{method}"))
-                .header("content-type", "application/grpc")
-                .header("te", "trailers");
+        let package = match method.split_once('/') {
+            Some(("Lock", _)) => "v3lockpb",
+            Some(("Election", _)) => "v3electionpb",
+            _ => "etcdserverpb",
+        };
+        let mut request = axum::http::Request::post(format!("http://localhost/{package}.{method}"))
+            .header("content-type", "application/grpc")
+            .header("te", "trailers");
         if let Some(token) = &self.token {
             // The name that etcd's clients use.
             request = request.header("token", token);
@@ -104,6 +111,15 @@ impl Stream {
         frame.put_u32(message.encoded_len().try_into().unwrap());
         message.encode(&mut frame).unwrap();
         self.asks.send_data(frame.freeze(), is_last).unwrap();
+    }
+
+    /// Sends the last message, compressed with gzip.
+    pub fn send_compressed(&mut self, message: &impl Part) {
+        let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
+        gzip.write_all(&message.encode_to_vec()).unwrap();
+        let bytes = gzip.finish().unwrap();
+        let length = u32::try_from(bytes.len()).unwrap().to_be_bytes();
+        self.asks.send_data([&[1][..], &length, &bytes].concat().into(), true).unwrap();
     }
 
     /// The next answer, or the status at the end.

@@ -1,8 +1,11 @@
 //! What all calls of etcd's API have in common.
 
-use axum::body::Body;
+use std::pin::pin;
+
 use axum::extract::Request;
+use axum::http::header::CONTENT_TYPE;
 use axum::http::request::Parts;
+use axum::http::{HeaderValue, Method};
 use axum::response::Response;
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -11,8 +14,8 @@ use super::form::Form;
 use crate::api::access::Access;
 use crate::api::error::ApiError;
 use crate::api::forward::{self, Served};
-use crate::api::kv::{self, WholeBody, WriteKind};
-use crate::api::names::{INDEX, TERM};
+use crate::api::kv::{self, Submission};
+use crate::api::names::{ETCD, INDEX, TERM};
 use crate::api::params::{self, Param, Params};
 use crate::api::{App, body};
 use crate::command::txn::{Done, StepResult};
@@ -44,18 +47,27 @@ pub(super) struct Call {
 impl Call {
     /// Reads a call. Only a few have a long body.
     pub(super) async fn read(app: App, request: Request, is_long: bool) -> Result<Self, ApiError> {
-        let (mut head, body) = request.into_parts();
+        let (head, body) = request.into_parts();
         params::no_write_id(&head.headers, "not possible here; use it with /v1/txn")?;
         let mut params = Params::parse(&head.uri)?;
         let until = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
         params.finish(PARAMS)?;
-        let body = if is_long {
-            body::read(body, &head.headers, &app, until).await?
+        let (body, max_bytes) = if is_long {
+            (body::read(body, &head.headers, &app, until).await?, app.config.limits.body_max_bytes)
         } else {
-            body::read_up_to(body, &head.headers, SHORT_MAX_BYTES, until).await?
+            (body::read_up_to(body, &head.headers, SHORT_MAX_BYTES, until).await?, SHORT_MAX_BYTES)
         };
-        head.extensions.insert(WholeBody { body: body.clone(), until });
-        Ok(Self { app, form: Form::of(&head.headers), head, body, until })
+        let form = Form::of(&head.headers);
+        Ok(Self { body: form.plain(body, max_bytes)?, app, form, head, until })
+    }
+
+    /// Another call for the same client, with a deadline of its own.
+    pub(super) fn another(&self, name: &str, message: &impl Part) -> Self {
+        let (app, form) = (self.app.clone(), Form::Grpc);
+        let mut head = forward::head(Method::POST, &format!("{ETCD}{name}"), &self.head);
+        head.headers.insert(CONTENT_TYPE, form.media());
+        let until = Instant::now() + app.config.limits.request_timeout;
+        Self { app, form, head, body: form.bytes(message), until }
     }
 
     pub(super) fn message<T: Part>(&self) -> Result<T, ApiError> {
@@ -92,17 +104,15 @@ impl Call {
 
     /// Does a write. `tell` makes the answer from what the write did, and from the header.
     pub(super) async fn write<T: Part>(
-        self,
+        &self,
         op: WriteOp,
         command: Command,
         tell: impl FnOnce(&Done, Header) -> Result<T, ApiError>,
     ) -> Result<Response, ApiError> {
-        let Self { app, form, head, body, .. } = self;
-        drop(body);
-        let request = Request::from_parts(head, Body::empty());
-        let kind = WriteKind { op, ..WriteKind::default() };
-        let build = |_: &Parts, _: Bytes, _: &mut Params| Ok(command);
-        let served = kv::perform_write(&app, kind, request, build).await?;
+        let Self { app, form, head, body, until } = self;
+        let how = Submission { acks: None, may_forward: true, until: *until };
+        let write = pin!(kv::submit(app, head, body.clone(), command, how));
+        let served = kv::counted(app, op, head, write).await?;
         let Receipt { position: at, outcome, .. } = match served {
             Served::Elsewhere(response) => return Ok(response),
             Served::Here(receipt) => receipt,
@@ -110,8 +120,11 @@ impl Call {
         let done = done(outcome);
         let has_changed = has_changed(&done);
         let revision = if has_changed { at.index } else { app.store.revision_at(at.index) };
-        let mut response = form.answer(&tell(&done, header(&app, revision))?);
-        response.headers_mut().insert(INDEX, at.index.get().into());
+        let mut response = form.answer(&tell(&done, header(app, revision))?);
+        let mut index = HeaderValue::from(at.index.get());
+        // So HTTP/2 keeps it out of its table of repeated headers, where it would replace others.
+        index.set_sensitive(true);
+        response.headers_mut().insert(INDEX, index);
         response.headers_mut().insert(TERM, at.term.get().into());
         Ok(response)
     }

@@ -9,21 +9,22 @@ use tokio::time::Instant;
 
 use super::call::{Call, header};
 use super::form::Form;
-use super::kv::of_revision;
+use super::room;
 use crate::api::App;
 use crate::api::access::{Need, token_needed};
 use crate::api::error::ApiError;
 use crate::api::{bearer, body, health, reads};
 use crate::command::txn::KeyRange;
-use crate::etcd::VERSION;
 use crate::etcd::errors::{BAD_PASSWORD, NO_LEADER, NO_TOKENS};
 use crate::etcd::messages::{
-    AuthenticateRequest, AuthenticateResponse, HashKvRequest, HashKvResponse, Header,
-    HeaderResponse, Member, MemberListResponse, RangeRequest, StatusResponse,
+    AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, AuthStatusResponse,
+    AuthenticateRequest, AuthenticateResponse, HashKvRequest, HashKvResponse, Header, Member,
+    MemberListResponse, StatusResponse,
 };
-use crate::etcd::range::signed;
+use crate::etcd::range::{self, signed};
+use crate::etcd::{CLUSTER_VERSION, VERSION};
 use crate::security::token::TokenText;
-use crate::store::{Consistency, ErrorCode, Found, Store};
+use crate::store::{Consistency, ErrorCode, Room, Store, StoreError};
 use crate::types::Index;
 
 /// Maximum body of a request that needs no token.
@@ -65,38 +66,54 @@ pub(super) fn status(call: &Call) -> Response {
     })
 }
 
-/// No member has an alarm: errors and `doctor` say what is wrong.
-pub(super) fn alarm(call: &Call) -> Response {
-    let header = Some(header(&call.app, call.app.store.revision().0));
-    call.form.answer(&HeaderResponse { header })
+/// A node has the alarm `NOSPACE` while it refuses writes for lack of space. The alarm begins and
+/// ends by itself.
+pub(super) fn alarm(call: &Call) -> Result<Response, ApiError> {
+    let (AlarmRequest { action, .. }, store) = (call.message()?, &call.app.store);
+    if action == AlarmAction::Activate {
+        let detail = "alarms begin and end by themselves; `bitacora doctor` says what is wrong";
+        return Err(ApiError::new(ErrorCode::NoSuchRoute, detail));
+    }
+    let is_full = store.is_state_full() || store.disk_space().room != Room::Enough;
+    let alarm = AlarmMember { member_id: store.identity().node.get(), alarm: AlarmType::NoSpace };
+    let alarms = Some(alarm).filter(|_| is_full && action == AlarmAction::Get);
+    let header = Some(header(&call.app, store.revision().0));
+    Ok(call.form.answer(&AlarmResponse { header, alarms: alarms.into_iter().collect() }))
 }
 
-/// Nodes have the same hash at the same revision.
+/// Nodes have the same hash at the same revision. The answer to `Hash` is a part of this one.
 pub(super) async fn hash_kv(call: Call) -> Result<Response, ApiError> {
     // A client could compare the hashes before and after a write, and guess the written value.
     call.access().check(Need::AllKeys)?;
-    let request =
-        RangeRequest { revision: call.message::<HashKvRequest>()?.revision, ..Default::default() };
-    let at = request.at();
-    let hash = |found: &mut Found<'_>, revision| {
-        let digests = found.map(|(_, entry)| entry.digest());
-        (digests.fold(0, u128::wrapping_add), revision)
+    let at = range::at(call.message::<HashKvRequest>()?.revision);
+    let view = call.app.store.view(Consistency::Stale).value;
+    call.access().check_again(&call.app)?;
+    let (revision, compacted) = (room::revision(&view), call.app.store.compacted());
+    let at = room::known(&view, at.unwrap_or(revision))?;
+    let hash = move |_: &Store| {
+        let all = KeyRange::all();
+        let digests = view.range_at(at, &all)?.map(|(_, entry)| entry.digest());
+        Ok::<_, StoreError>(digests.fold(0, u128::wrapping_add))
     };
-    let read =
-        move |store: &Store| store.read_range((&KeyRange::all(), at), Consistency::Stale, hash);
-    let (hash, revision) =
-        reads::look(&call.app, call.until, read).await?.map_err(of_revision)?.value;
+    let hash = reads::look(&call.app, call.until, hash).await??;
     Ok(call.form.answer(&HashKvResponse {
         header: Some(header(&call.app, revision)),
         hash: u32::try_from(hash & u128::from(u32::MAX)).unwrap_or_default(),
-        compact_revision: call.app.store.compacted().map_or(-1, |at| signed(at.get())),
-        hash_revision: signed(at.unwrap_or(revision).get()),
+        compact_revision: compacted.map_or(-1, |at| signed(at.get())),
+        hash_revision: signed(at.get()),
     }))
+}
+
+/// Whether clients need a token. Tokens have no revision of their own.
+pub(super) fn auth_status(call: &Call) -> Response {
+    let header = Some(header(&call.app, call.app.store.revision().0));
+    let enabled = call.app.guard.is_closed();
+    call.form.answer(&AuthStatusResponse { header, enabled, auth_revision: 1 })
 }
 
 /// `GET /version`.
 pub(in crate::api) async fn version() -> Response {
-    axum::Json(json!({"etcdserver": VERSION, "etcdcluster": VERSION})).into_response()
+    axum::Json(json!({"etcdserver": VERSION, "etcdcluster": CLUSTER_VERSION})).into_response()
 }
 
 /// `GET /health`.
@@ -123,7 +140,8 @@ pub(in crate::api) async fn authenticate(
     let until = Instant::now() + app.config.limits.request_timeout;
     let body = body::read_up_to(body, &head.headers, AUTHENTICATE_MAX_BYTES, until).await?;
     let form = Form::of(&head.headers);
-    let AuthenticateRequest { password, .. } = form.parse(&body)?;
+    let AuthenticateRequest { password, .. } =
+        form.parse(&form.plain(body, AUTHENTICATE_MAX_BYTES)?)?;
     let shown = TokenText::parse(&password).map_err(|why| token_needed(&why.to_string()));
     match bearer::find(&app, Need::Token, shown.map(Some)).await {
         Ok(_) => {}

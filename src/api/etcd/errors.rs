@@ -15,6 +15,9 @@ use crate::etcd::errors::{
 };
 use crate::store::ErrorCode;
 
+/// The code of gRPC for an error that has no better one.
+const UNKNOWN: u8 = 2;
+
 /// The text of etcd for an error; `None` if etcd has no such error.
 fn text(code: ErrorCode) -> Option<&'static str> {
     use ErrorCode::{
@@ -121,6 +124,29 @@ impl Document {
             metadata: metadata.into_iter().flatten().collect(),
         };
         Self { error: message.clone(), code, message, details: vec![detail] }
+    }
+
+    /// The error in the body of an answer.
+    pub(super) fn parse(body: &[u8]) -> Self {
+        let message = "the answer was lost".to_owned();
+        serde_json::from_slice(body).unwrap_or(Self { code: UNKNOWN, message, ..Self::default() })
+    }
+
+    /// The answer of a call for a lock or an election. There, etcd has one code for all that is
+    /// wrong with a request.
+    pub(super) fn of_line(mut self) -> Response {
+        let status = http_status(self.code);
+        if matches!(self.code, 3 | 5) {
+            self.code = UNKNOWN;
+        }
+        (status, Json(self)).into_response()
+    }
+}
+
+impl<E: Into<ApiError>> From<E> for Document {
+    fn from(error: E) -> Self {
+        let error = error.into();
+        Self::new(error.code(), &error.members())
     }
 }
 

@@ -1,14 +1,17 @@
 //! How the messages of a call are written: as JSON, or in the frames of gRPC.
 
 use std::fmt::Display;
+use std::io::Read;
 
 use axum::http::{HeaderMap, HeaderValue};
 use axum::response::Response;
 use bytes::{BufMut, Bytes, BytesMut};
+use flate2::bufread::GzDecoder;
 
 use crate::api::error::ApiError;
 use crate::api::names::GRPC;
 use crate::api::{params, receipt};
+use crate::etcd::errors::TOO_LARGE;
 use crate::etcd::{self, Part};
 use crate::store::ErrorCode;
 
@@ -28,6 +31,21 @@ impl Form {
         if params::is_grpc(headers) { Self::Grpc } else { Self::Json }
     }
 
+    /// Decompresses the frame of a request, if it is compressed. It may then have `max_bytes`.
+    pub(super) fn plain(self, body: Bytes, max_bytes: u64) -> Result<Bytes, ApiError> {
+        let (Self::Grpc, [1, _, _, _, _, compressed @ ..]) = (self, &*body) else {
+            return Ok(body);
+        };
+        let mut message = Vec::new();
+        GzDecoder::new(compressed).take(max_bytes).read_to_end(&mut message).map_err(|error| {
+            let detail = format!("this node decompresses only gzip: {error}");
+            ApiError::new(ErrorCode::BodyEncoded, detail)
+        })?;
+        let fits = (FRAME_BYTES + message.len()) as u64 <= max_bytes;
+        let length = u32::try_from(message.len()).ok().filter(|_| fits).ok_or(TOO_LARGE)?;
+        Ok([&[0][..], &length.to_be_bytes(), &message].concat().into())
+    }
+
     pub(super) fn parse<T: Part>(self, body: &[u8]) -> Result<T, ApiError> {
         let wrong = |why: &dyn Display| {
             ApiError::new(ErrorCode::BadJson, format!("not the message: {why}"))
@@ -40,10 +58,6 @@ impl Form {
                 if usize::try_from(u32::from_be_bytes([*a, *b, *c, *d])) == Ok(message.len()) =>
             {
                 etcd::decode(message).map_err(|error| wrong(&error))
-            }
-            [1, ..] => {
-                let detail = "this node does not decompress messages; send them as they are";
-                Err(ApiError::new(ErrorCode::BodyEncoded, detail))
             }
             _ => Err(wrong(&"expected one frame")),
         }

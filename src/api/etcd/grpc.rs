@@ -10,7 +10,7 @@ use std::task::{Context, Poll, ready};
 
 use axum::body::{Body, HttpBody};
 use axum::extract::Request;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Version, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, Version, header};
 use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
@@ -20,7 +20,7 @@ use http_body_util::BodyExt;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use prost::Message;
 
-use super::errors::{Detail, Document};
+use super::errors::{self, Detail, Document};
 use super::form::{FRAME_BYTES, Form};
 use crate::api::error::ApiError;
 use crate::api::names::ETCD;
@@ -30,7 +30,7 @@ use crate::etcd::messages::{Any, ErrorInfo, Pair, Status};
 use crate::store::ErrorCode;
 
 /// The methods of gRPC, each with the name of the same call in JSON.
-const METHODS: &[(&str, &str)] = &[
+pub(super) const METHODS: &[(&str, &str)] = &[
     ("etcdserverpb.KV/Range", "kv/range"),
     ("etcdserverpb.KV/Put", "kv/put"),
     ("etcdserverpb.KV/DeleteRange", "kv/deleterange"),
@@ -47,7 +47,16 @@ const METHODS: &[(&str, &str)] = &[
     ("etcdserverpb.Maintenance/Status", "maintenance/status"),
     ("etcdserverpb.Maintenance/Defragment", "maintenance/defragment"),
     ("etcdserverpb.Maintenance/HashKV", "maintenance/hashkv"),
+    ("etcdserverpb.Maintenance/Hash", "maintenance/hash"),
     ("etcdserverpb.Auth/Authenticate", "auth/authenticate"),
+    ("etcdserverpb.Auth/AuthStatus", "auth/status"),
+    ("v3lockpb.Lock/Lock", "lock/lock"),
+    ("v3lockpb.Lock/Unlock", "lock/unlock"),
+    ("v3electionpb.Election/Campaign", "election/campaign"),
+    ("v3electionpb.Election/Proclaim", "election/proclaim"),
+    ("v3electionpb.Election/Leader", "election/leader"),
+    ("v3electionpb.Election/Observe", "election/observe"),
+    ("v3electionpb.Election/Resign", "election/resign"),
 ];
 
 /// Maximum length of a message in a stream of requests.
@@ -57,9 +66,8 @@ const MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 const DETAILS: HeaderName = HeaderName::from_static("grpc-status-details-bin");
 /// What a message of a status cannot contain.
 const ENCODED: &AsciiSet = &CONTROLS.add(b'%');
-/// The codes of gRPC for an unknown method and for an unknown error.
+/// The code of gRPC for an unknown method.
 const UNIMPLEMENTED: u8 = 12;
-const UNKNOWN: u8 = 2;
 
 /// Turns a call into a request to this node. Returns false if it is no
 /// call of gRPC.
@@ -73,7 +81,7 @@ pub(in crate::api) fn enter(request: &mut Request) -> bool {
     let headers = request.headers();
     let timeout = headers.get("grpc-timeout").and_then(|timeout| timeout_ms(timeout.as_bytes()));
     let timeout = timeout.map_or_else(String::new, |timeout_ms| format!("?timeout={timeout_ms}ms"));
-    let uri = format!("{ETCD}{call}{timeout}").parse();
+    let uri = Uri::try_from([ETCD, call, &timeout].concat());
     let token = headers.get("token").cloned();
     if let Some(token) = token {
         request.headers_mut().entry(header::AUTHORIZATION).or_insert(token);
@@ -111,7 +119,7 @@ pub(in crate::api) async fn leave(response: Response) -> Response {
         // A stream that ends without a status ends because this node stops. The client then
         // continues at another node.
         let is_whole = response.body().size_hint().exact().is_some();
-        let status = if is_whole { done() } else { failed(&STOPPED.into()) };
+        let status = if is_whole { done() } else { failed(STOPPED.into()) };
         return response.map(|body| Body::new(Closing { body, status: Some(status) }));
     }
     let (mut head, body) = response.into_parts();
@@ -119,16 +127,25 @@ pub(in crate::api) async fn leave(response: Response) -> Response {
     head.status = StatusCode::OK;
     head.headers.remove(header::CONTENT_LENGTH);
     head.headers.insert(header::CONTENT_TYPE, Form::Grpc.media());
-    head.headers.extend(status_in(&problem.unwrap_or_default()));
+    head.headers.extend(failed(Document::parse(&problem.unwrap_or_default())));
     Response::from_parts(head, Body::empty())
 }
 
-/// The only message of an answer, or the status of its error.
-pub(super) async fn message_of(response: Response) -> Result<Bytes, HeaderMap> {
+/// The only message of an answer in its frame, or its error.
+pub(super) async fn message_of(answer: Result<Response, ApiError>) -> Result<Bytes, Document> {
+    let response = answer?;
     let is_message = response.status() == StatusCode::OK;
     let body = response.into_body().collect().await.map(http_body_util::Collected::to_bytes);
     let body = body.unwrap_or_default();
-    if is_message { Ok(body) } else { Err(status_in(&body)) }
+    if is_message { Ok(body) } else { Err(Document::parse(&body)) }
+}
+
+/// The end of a stream that ends with an error.
+pub(super) fn last_words(form: Form, error: ApiError) -> Frame<Bytes> {
+    match form {
+        Form::Json => Frame::data(errors::last_words(&error).into()),
+        Form::Grpc => Frame::trailers(failed(error.into())),
+    }
 }
 
 /// The status of a call that has succeeded.
@@ -137,21 +154,7 @@ pub(super) fn done() -> HeaderMap {
 }
 
 /// The status of an error.
-pub(super) fn failed(error: &ApiError) -> HeaderMap {
-    status(Document::new(error.code(), &error.members()))
-}
-
-/// The status of an error in JSON.
-fn status_in(body: &[u8]) -> HeaderMap {
-    let lost = || Document {
-        code: UNKNOWN,
-        message: "the answer was lost".to_owned(),
-        ..Document::default()
-    };
-    status(serde_json::from_slice(body).unwrap_or_else(|_| lost()))
-}
-
-fn status(Document { code, message, details, .. }: Document) -> HeaderMap {
+pub(super) fn failed(Document { code, message, details, .. }: Document) -> HeaderMap {
     let is_unknown = |it: &Detail| it.reason == ErrorCode::NoSuchRoute.as_str();
     let code = if details.iter().any(is_unknown) { UNIMPLEMENTED } else { code };
     let detail = |Detail { type_url, domain, reason, metadata }: Detail| {
@@ -227,6 +230,7 @@ impl Sent {
             return Err(TOO_LARGE.into());
         }
         let end = FRAME_BYTES.saturating_add(length);
-        Ok((self.begun.len() >= end).then(|| self.begun.split_to(end).freeze()))
+        let whole = (self.begun.len() >= end).then(|| self.begun.split_to(end).freeze());
+        whole.map(|whole| Form::Grpc.plain(whole, ASKED_MAX_BYTES as u64)).transpose()
     }
 }

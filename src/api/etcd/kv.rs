@@ -2,16 +2,18 @@
 
 use axum::response::Response;
 use bytes::Bytes;
-use prost::Message;
+use http_body_util::{BodyExt, Collected};
 use tokio::time::Instant;
 
 use super::call::{Call, header};
+use super::room::{self, Room};
 use crate::api::access::Asked;
 use crate::api::error::ApiError;
-use crate::api::forward::Served;
+use crate::api::forward::{self, Served};
 use crate::api::reads;
 use crate::command::Command;
-use crate::command::txn::{Done, Step, Undone};
+use crate::command::txn::{Done, Step};
+use crate::etcd::Part;
 use crate::etcd::errors::{COMPACTED, FUTURE};
 use crate::etcd::messages::{
     CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, Header, HeaderResponse, PutRequest,
@@ -19,91 +21,94 @@ use crate::etcd::messages::{
 };
 use crate::etcd::range::signed;
 use crate::etcd::txn::{Past, has_changed};
-use crate::store::{Consistency, ErrorCode, Found, Read, Store, StoreError};
+use crate::store::{Consistency, ErrorCode, Read, StateView, StoreError};
 use crate::telemetry::metrics::{ReadResult, WriteOp};
 use crate::types::Index;
 
-/// Maximum bytes of an answer, as `RangeRequest::choose` counts them. Many clients may read such
-/// answers at the same time.
-const ANSWER_MAX_BYTES: usize = 4 << 20;
-/// A range with more keys is read outside of the runtime's thread.
-const SHORT: usize = 1000;
+/// Ranges with more keys, or with more bytes of values, are read outside of the runtime's thread.
+const SHORT_KEYS: usize = 1000;
+const SHORT_BYTES: usize = 1 << 20;
 
 pub(super) async fn range(call: Call) -> Result<Response, ApiError> {
-    let started = Instant::now();
     let request: RangeRequest = call.message()?;
-    let stale = request.serializable;
-    let consistency = if stale { Consistency::Stale } else { Consistency::Linearizable };
-    let read = read_range(&call, request, consistency).await;
-    respond(&call, consistency, started, read)
+    let ranges = [request.clone()];
+    let find = move |view: &StateView, room: &mut Room, header| {
+        Ok(RangeResponse { header: Some(header), ..room.read(view, &request)? })
+    };
+    read(&call, &ranges, find).await
 }
 
-/// Counts a read, and adds how fresh its answer is.
-fn respond(
+/// Answers a call that reads some of these ranges and writes nothing. Counts the read, and adds how
+/// fresh its answer is.
+async fn read<T: Part>(
     call: &Call,
-    consistency: Consistency,
-    started: Instant,
-    read: Result<Served<Read<Bytes>>, ApiError>,
+    ranges: &[RangeRequest],
+    find: impl FnOnce(&StateView, &mut Room, Header) -> Result<T, ApiError> + Send + 'static,
 ) -> Result<Response, ApiError> {
+    let (started, form) = (Instant::now(), call.form);
+    let is_stale = !ranges.is_empty() && ranges.iter().all(|range| range.serializable);
+    let consistency = if is_stale { Consistency::Stale } else { Consistency::Linearizable };
+    let (app, mut room) = (call.app.clone(), Room::new(call));
+    let answer = move |view: &StateView| {
+        let answer = form.bytes(&find(view, &mut room, header(&app, view.revision()))?);
+        Ok(room.fill(answer))
+    };
+    let read: Result<Served<Read<Bytes>>, _> = look(call, ranges, consistency, answer).await;
     let count = |result| reads::count_read(&call.app, consistency, result, &call.head, started);
-    match read {
+    match read.inspect_err(|_| count(ReadResult::Error))? {
         // The leader has counted it.
-        Ok(Served::Elsewhere(response)) => Ok(response),
-        Ok(Served::Here(mut read)) => {
+        Served::Elsewhere(response) => Ok(response),
+        Served::Here(mut read) => {
             count(ReadResult::Ok);
-            let mut response = call.form.respond(std::mem::take(&mut read.value));
+            let mut response = form.respond(std::mem::take(&mut read.value));
             reads::read_headers(&mut response, &read, consistency);
             Ok(response)
         }
-        Err(error) => {
-            count(ReadResult::Error);
-            Err(error)
-        }
     }
 }
 
-/// The answer as bytes.
-async fn read_range(
+/// Lets `find` look at the ranges in a state that is fresh enough.
+async fn look<T: Send + 'static>(
     call: &Call,
-    request: RangeRequest,
+    ranges: &[RangeRequest],
     consistency: Consistency,
-) -> Result<Served<Read<Bytes>>, ApiError> {
-    let keys = Asked(request.keys()?).for_reader(&call.access())?;
+    find: impl FnOnce(&StateView) -> Result<T, ApiError> + Send + 'static,
+) -> Result<Served<Read<T>>, ApiError> {
+    check_rights(call, ranges)?;
     if consistency != Consistency::Stale
         && let Served::Elsewhere(response) = call.lead(|| Ok(())).await?
     {
-        return Ok(Served::Elsewhere(response));
+        // With an error, the leader names its index if the answer is too long to send.
+        let index = forward::index_of(&response).filter(|_| !response.status().is_success());
+        let Some(index) = index else { return Ok(Served::Elsewhere(response)) };
+        call.app.store.wait_until_applied(index, call.until).await?;
     }
-    let (app, form, at) = (call.app.clone(), call.form, request.at());
-    let tell = move |found: &mut Found<'_>, revision: Index| {
-        let found = request.choose(found, ANSWER_MAX_BYTES)?;
-        Some(form.bytes(&RangeResponse { header: Some(header(&app, revision)), ..found }))
-    };
-    let page = at.is_none().then(|| call.app.store.list(&keys, SHORT, consistency));
-    let read = if let Some(page) = page.filter(|page| page.value.next.is_none()) {
-        page.map(|page| {
-            let mut found = page.items.iter().map(|(key, entry)| (key, entry));
-            tell(&mut found, page.revision.unwrap_or_default())
-        })
+    let Read { value: view, index, staleness } = call.app.store.view(consistency);
+    call.access().check_again(&call.app)?;
+    let value = if is_short(&view, ranges) {
+        find(&view)?
     } else {
-        let read = move |store: &Store| store.read_range((&keys, at), consistency, tell);
-        let read = reads::look(&call.app, call.until, read).await?;
-        read.map_err(of_revision)?
+        reads::look(&call.app, call.until, move |_| find(&view)).await??
     };
-    if read.value.is_none() {
-        let detail = "the answer would have more than 4 MiB; ask with a limit, and go on after \
-                      the last key";
-        return Err(ApiError::new(ErrorCode::BadParameter, detail));
-    }
-    Ok(Served::Here(read.map(Option::unwrap_or_default)))
+    Ok(Served::Here(Read { value, index, staleness }))
 }
 
-/// The error of a read at a revision.
-pub(super) fn of_revision(error: StoreError) -> ApiError {
-    match error {
-        StoreError::Behind { .. } => FUTURE.into(),
-        error => error.into(),
-    }
+fn check_rights(call: &Call, ranges: &[RangeRequest]) -> Result<(), ApiError> {
+    let access = call.access();
+    ranges.iter().try_for_each(|range| Asked(range.keys()?).for_reader(&access).map(drop))
+}
+
+fn is_short(view: &StateView, ranges: &[RangeRequest]) -> bool {
+    let (mut keys, mut bytes) = (0_usize, 0_usize);
+    ranges.iter().all(|range| {
+        let now = range.keys().ok().filter(|_| range.at().is_none());
+        now.is_some_and(|now| {
+            view.range(&now).all(|(_, entry)| {
+                (keys, bytes) = (keys + 1, bytes + entry.value().as_bytes().len());
+                keys <= SHORT_KEYS && bytes <= SHORT_BYTES
+            })
+        })
+    })
 }
 
 pub(super) async fn put(call: Call) -> Result<Response, ApiError> {
@@ -125,7 +130,8 @@ pub(super) async fn delete_range(call: Call) -> Result<Response, ApiError> {
 pub(super) async fn compact(call: Call) -> Result<Response, ApiError> {
     let CompactionRequest { revision, .. } = call.message()?;
     let before = Index::new(u64::try_from(revision).unwrap_or_default());
-    let is_future = || Ok(before > call.app.store.revision().0.max(Index::new(1)));
+    let is_future =
+        || Ok(before > room::revision(&call.app.store.view(Consistency::Linearizable).value));
     match call.on_leader(false, is_future).await? {
         Served::Elsewhere(response) => return Ok(response),
         Served::Here(true) => return Err(FUTURE.into()),
@@ -140,58 +146,72 @@ pub(super) async fn compact(call: Call) -> Result<Response, ApiError> {
 }
 
 pub(super) async fn txn(call: Call) -> Result<Response, ApiError> {
-    let request: TxnRequest = call.message()?;
-    let txn = request.translated()?;
+    let mut request: TxnRequest = call.message()?;
+    let command = Command::Txn(request.translated()?);
+    let mut ranges: Vec<_> = request.ranges().into_iter().map(|range| range.clone()).collect();
+    if request.only_reads() {
+        call.app.store.check_rights(call.access().by().as_ref(), &command)?;
+        let _admitted = call.app.store.admit(1, call.body.len())?;
+        return read(&call, &ranges, |view, room, header| read_txn(request, view, room, header))
+            .await;
+    }
+    ranges.retain(|range| range.at().is_some());
+    let (mut past, room) = match read_past(&call, ranges).await? {
+        Served::Elsewhere(response) => return Ok(response),
+        Served::Here(read) => read,
+    };
     let store = call.app.store.clone();
-    let tell = |done: &Done, header: Header, past: &Past| {
+    let tell = |done: &Done, header: Header| {
         let after = header.revision;
         let before = u64::try_from(after).ok().and_then(|after| Index::new(after).previous());
         let before = before.filter(|_| has_changed(done)).map(|before| store.revision_at(before));
         let before = before.map_or(after, |before| signed(before.get()));
-        let told = request.answer(done, [before, after], past);
-        TxnResponse { header: Some(header), ..told }
+        Ok(TxnResponse { header: Some(header), ..request.answer(done, [before, after], &mut past) })
     };
-    if !request.only_reads() {
-        if request.has_past() {
-            let detail = "a transaction that writes cannot read at an old revision";
-            return Err(ApiError::new(ErrorCode::BadRequest, detail));
-        }
-        let tell = |done: &Done, header| Ok(tell(done, header, &[]));
-        return call.write(WriteOp::Write, Command::Txn(txn), tell).await;
-    }
-    let (by, started) = (call.access().by(), Instant::now());
-    let _admitted = call.app.store.admit(1, call.body.len())?;
-    let read = async {
-        let read = match call.lead(|| call.app.store.read_txn(by.as_ref(), &txn)).await? {
-            Served::Elsewhere(response) => return Ok(Served::Elsewhere(response)),
-            Served::Here(read) => read,
-        };
-        let past = read_past(&call, request.past(&read.value.0)).await?;
-        let tell = |(done, revision)| tell(&done, header(&call.app, revision), &past);
-        Ok(Served::Here(read.map(|read| call.form.bytes(&tell(read)))))
-    };
-    let read = read.await;
-    respond(&call, Consistency::Linearizable, started, read)
+    let (head, body) = call.write(WriteOp::Write, command, tell).await?.into_parts();
+    // The body is in memory, so this cannot fail.
+    let body = body.collect().await.map(Collected::to_bytes).unwrap_or_default();
+    Ok(Response::from_parts(head, room.fill(body).into()))
 }
 
-/// Reads the ranges of a transaction that are at old revisions.
+/// Answers a transaction that only reads. The state checks only its conditions, so its ranges may
+/// be as long as any others.
+fn read_txn(
+    mut request: TxnRequest,
+    view: &StateView,
+    room: &mut Room,
+    header: Header,
+) -> Result<TxnResponse, ApiError> {
+    for range in request.ranges().into_iter().filter(|range| range.at().is_none()) {
+        range.revision = header.revision;
+    }
+    let done = view.try_txn(&request.translated()?).map_err(StoreError::TxnFailed)?;
+    let read = |range: &RangeRequest| Ok((range.clone(), room.read(view, range)?));
+    let mut past = request.past(&done).into_iter().map(read).collect::<Result<_, ApiError>>()?;
+    let told = request.answer(&done, [header.revision; 2], &mut past);
+    Ok(TxnResponse { header: Some(header), ..told })
+}
+
+/// Reads ranges at old revisions before a write: afterwards, an error could not undo the write.
 async fn read_past(
     call: &Call,
-    ranges: Vec<&RangeRequest>,
-) -> Result<Vec<(RangeRequest, RangeResponse)>, ApiError> {
-    let (mut past, mut left) = (Vec::new(), ANSWER_MAX_BYTES);
-    for range in ranges {
-        let keys = Asked(range.keys()?).for_reader(&call.access())?;
-        let asked = range.clone();
-        // One after the other, so that other long reads have their turn.
-        let read = move |store: &Store| {
-            let choose = |found: &mut Found<'_>, _| asked.choose(found, left);
-            store.read_range((&keys, asked.at()), Consistency::Linearizable, choose)
-        };
-        let read = reads::look(&call.app, call.until, read).await?.map_err(of_revision)?;
-        let found = read.value.ok_or(StoreError::TxnFailed(Undone::TooManyBytes(left)))?;
-        left = left.saturating_sub(found.encoded_len());
-        past.push((range.clone(), found));
+    ranges: Vec<RangeRequest>,
+) -> Result<Served<(Past, Room)>, ApiError> {
+    let mut room = Room::new(call);
+    if ranges.is_empty() {
+        return Ok(Served::Here((Vec::new(), room)));
     }
-    Ok(past)
+    check_rights(call, &ranges)?;
+    let _admitted = call.app.store.admit(1, call.body.len())?;
+    let view = || Ok(call.app.store.view(Consistency::Linearizable).value);
+    let view = match call.on_leader(false, view).await? {
+        Served::Elsewhere(response) => return Ok(Served::Elsewhere(response)),
+        Served::Here(view) => view,
+    };
+    let find = move |_: &_| {
+        let read = |range| room.read(&view, &range).map(|found| (range, found));
+        let past = ranges.into_iter().map(read).collect::<Result<_, _>>()?;
+        Ok(Served::Here((past, room)))
+    };
+    reads::look(&call.app, call.until, find).await?
 }

@@ -141,13 +141,9 @@ impl Keeper {
             Ok(None) => return Some((Frame::trailers(grpc::done()), None)),
             Err(error) => Err(error),
         };
-        let answer = match answer {
-            Ok(answer) => grpc::message_of(answer).await,
-            Err(error) => Err(grpc::failed(&error)),
-        };
-        Some(match answer {
+        Some(match grpc::message_of(answer).await {
             Ok(message) => (Frame::data(message), Some(self)),
-            Err(status) => (Frame::trailers(status), None),
+            Err(error) => (Frame::trailers(grpc::failed(error)), None),
         })
     }
 }

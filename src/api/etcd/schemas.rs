@@ -3,33 +3,16 @@
 
 use serde_json::{Value as Json, json};
 
+use super::grpc::METHODS;
 use crate::api::json_schema::{list, object, one_word, text, whole};
-
-/// The calls, for the description of the API.
-const CALLS: &[&str] = &[
-    "kv/range",
-    "kv/put",
-    "kv/deleterange",
-    "kv/txn",
-    "kv/compaction",
-    "watch",
-    "lease/grant",
-    "lease/revoke",
-    "lease/keepalive",
-    "lease/timetolive",
-    "lease/leases",
-    "cluster/member/list",
-    "maintenance/status",
-    "maintenance/alarm",
-    "maintenance/defragment",
-    "maintenance/hashkv",
-];
 
 /// The schemas by name.
 pub(in crate::api) fn schemas() -> Json {
     let any = |about: &str| json!({"type": "object", "description": about});
+    // This one is an endpoint of its own.
+    let calls = METHODS.iter().map(|(_, call)| *call).filter(|call| *call != "auth/authenticate");
     json!({
-        "EtcdCall": one_word(CALLS),
+        "EtcdCall": one_word(&calls.collect::<Vec<_>>()),
         "EtcdRequest": {
             "type": "object", "description": "The request of the call. Bytes are in base64.",
             "examples": [{"key": "YQ=="}],

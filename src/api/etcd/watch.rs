@@ -33,7 +33,7 @@ use crate::etcd::messages::{
     WatchRequest, WatchResponse,
 };
 use crate::etcd::range::{self, key_value, signed};
-use crate::store::{ErrorCode, KeyChange, StoreError};
+use crate::store::{ErrorCode, KeyChange, StoreError, UNSORTED_MAX};
 use crate::types::{Entry, Index};
 
 /// Maximum bytes of values in an answer. It may take several times as much memory.
@@ -75,6 +75,7 @@ pub(super) async fn watch(app: App, request: Request) -> Result<Response, ApiErr
 }
 
 /// The watches of a stream.
+#[expect(clippy::struct_excessive_bools, reason = "all combinations are possible")]
 struct Watches {
     app: App,
     access: Access,
@@ -88,6 +89,8 @@ struct Watches {
     next_id: i64,
     /// Identifies the only watch.
     name: Option<String>,
+    /// The last text has more than new changes, so no other stream may send it.
+    is_own_text: bool,
     /// The client wants to know up to which revision it has all changes.
     wants_progress: bool,
     /// The client wants to know if the node has no leader.
@@ -125,6 +128,7 @@ impl Watches {
             all: BTreeMap::new(),
             next_id: 0,
             name: None,
+            is_own_text: true,
             wants_progress: false,
             needs_leader: false,
             is_broken: false,
@@ -195,9 +199,8 @@ impl Watches {
             return refuse(TOO_MANY_WATCHES);
         };
         self.next_id = self.next_id.max(request.watch_id.saturating_add(1));
-        self.name = self.all.is_empty().then(|| format!("etcd {request:?}"));
-        let from = u64::try_from(request.start_revision).ok().filter(|from| *from > 0);
-        let (id, next) = (request.watch_id, from.map_or(now, Index::new));
+        self.name = self.all.is_empty().then(|| format!("etcd {:?} {request:?}", self.form));
+        let (id, next) = (request.watch_id, range::at(request.start_revision).unwrap_or(now));
         let filters = std::mem::take(&mut request.filters);
         let has = |left_out| !filters.contains(&left_out);
         let (has_puts, has_deletes) = (has(Filter::NoPut), has(Filter::NoDelete));
@@ -234,12 +237,12 @@ impl Watches {
         // A compaction stops only watches that begin before it.
         let is_behind =
             |(id, _): &(i64, Arc<Wish>)| self.all.get(id).is_some_and(|it| it.is_behind);
-        let compacted = self.app.store.compacted().filter(|compacted| next < *compacted);
-        let found = match compacted.filter(|_| wishes.iter().any(is_behind)) {
+        let compacted = self.app.store.compacted();
+        let found = match compacted.filter(|first| next < *first && wishes.iter().any(is_behind)) {
             Some(first) => Err(StoreError::ChangesForgotten { first }),
             None => self.app.store.changes(next, &keys),
         };
-        let (changes, then, forgotten) = match found {
+        let (mut changes, then, forgotten) = match found {
             Ok((changes, then)) => (changes, then, None),
             Err(StoreError::ChangesForgotten { first }) => (Vec::new(), next, Some(first)),
             Err(error) => return Err(error),
@@ -264,6 +267,9 @@ impl Watches {
         let canceled: Vec<_> =
             canceled.into_iter().map(|(id, first)| self.forget(id, first)).collect();
         let parts: Vec<_> = if has_many {
+            // The state before a compaction is gone, and Kubernetes expects that here too.
+            let oldest = changes.iter_mut().take_while(|change| Some(change.index) <= compacted);
+            oldest.for_each(|change| change.before = None);
             vec![(revision, changes)]
         } else {
             let parts = changes.chunk_by(is_same_revision);
@@ -329,9 +335,10 @@ impl Wish {
         is_wanted && self.keys.contains(&change.key)
     }
 
-    /// Leaves out most changes of other keys. Those of one revision are in the order of their keys.
+    /// Leaves out most changes of other keys. Many of one revision are sorted by key.
     fn narrow<'a>(&self, changes: &'a [KeyChange]) -> &'a [KeyChange] {
-        if changes.first().map(|it| it.index) != changes.last().map(|it| it.index) {
+        let [first, last] = [changes.first(), changes.last()].map(|it| Some(it?.index));
+        if changes.len() <= UNSORTED_MAX || first != last {
             return changes;
         }
         let KeyRange { start, end } = &self.keys;
@@ -404,8 +411,13 @@ impl Feed for Watches {
     }
 
     fn name(&self) -> Option<&str> {
-        // Over gRPC, answers to the client's messages come between the changes.
-        self.name.as_deref().filter(|_| self.form == Form::Json && self.all.len() == 1)
+        let is_own = self.is_own_text || self.asked.is_some() || self.wants_progress;
+        self.name.as_deref().filter(|_| self.all.len() == 1 && !is_own)
+    }
+
+    /// Streams of gRPC share connections, so many of their texts are sent at once.
+    fn is_paced(&self) -> bool {
+        self.form == Form::Json
     }
 
     /// Clients watch again at once when a watch ends.
@@ -439,6 +451,8 @@ impl Feed for Watches {
     async fn read(&mut self, next: Index) -> Result<(Chunks, Index), StoreError> {
         // The only watch may have got the text of another stream.
         self.all.values_mut().for_each(|watch| watch.next = watch.next.max(next));
+        let is_behind = self.all.values().any(|watch| watch.is_behind);
+        self.is_own_text = self.asked.is_some() || self.wants_progress || is_behind;
         let answers: Chunks = match self.asked.take() {
             Some(asked) => {
                 let answer = self.serve(asked).map(|answer| self.form.line(&answer));
@@ -469,9 +483,6 @@ impl Feed for Watches {
     fn last_words(&self, error: StoreError) -> Frame<Bytes> {
         let is_stale = matches!(error, StoreError::Stale { .. });
         let error = if is_stale && self.needs_leader { NO_LEADER.into() } else { error.into() };
-        match self.form {
-            Form::Json => Frame::data(errors::last_words(&error).into()),
-            Form::Grpc => Frame::trailers(grpc::failed(&error)),
-        }
+        grpc::last_words(self.form, error)
     }
 }

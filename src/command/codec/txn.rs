@@ -8,7 +8,7 @@
 //!            5 list: range, u32 limit; 6 txn; 7 put with a lease: u64 lease, key, value;
 //!            8 grant: u64 lease, or 0, u64 ttl_ms; 9 revoke: u64 lease, u8 known, u64 index;
 //!            version 5: 10 update: key, u8 has a value, value, u8 has a lease, u64 lease, or 0;
-//!            11 compact: u64 index
+//!            11 compact: u64 index; version 6: 12 branch: txn
 //! range:     u16 length, start | u8 = 0 no end, 1 end: u16 length, end; 2 only the key `start`
 //! ```
 
@@ -37,6 +37,7 @@ const GRANT: u8 = 8;
 const REVOKE: u8 = 9;
 const UPDATE: u8 = 10;
 const COMPACT: u8 = 11;
+const BRANCH: u8 = 12;
 
 pub(super) fn put(out: &mut BytesMut, Txn { conditions, then, otherwise }: &Txn) {
     put_count(out, conditions.len());
@@ -134,8 +135,8 @@ fn put_step(out: &mut BytesMut, step: &Step) {
             out.put_u64_le(lease.get());
             put_index(out, *granted);
         }
-        Step::Txn(txn) => {
-            out.put_u8(TXN);
+        Step::Txn(txn) | Step::Branch(txn) => {
+            out.put_u8(if matches!(step, Step::Txn(_)) { TXN } else { BRANCH });
             put(out, txn);
         }
     }
@@ -234,6 +235,7 @@ impl Input<'_> {
                 Step::List { keys, limit: u32::from_le_bytes(self.array("limit")?) }
             }
             TXN => Step::Txn(self.txn(depth.saturating_add(1))?),
+            BRANCH => Step::Branch(self.txn(depth.saturating_add(1))?),
             found => return Err(DecodeError::Unknown { what: "operation", found }),
         })
     }

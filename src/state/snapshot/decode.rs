@@ -276,7 +276,10 @@ impl<R: Read> Input<R> {
         let mut newest: Vec<_> = keys.filter(|(index, ..)| *index >= complete_from).collect();
         newest.sort_by_key(|(index, ..)| *index);
         let mut later: BTreeMap<Key, Entry> = BTreeMap::new();
-        for change in changes.iter_mut().rev() {
+        // In the same order: those of an entry may not be sorted by key (KC1).
+        let mut sorted: Vec<_> = changes.iter_mut().collect();
+        sorted.sort_by(|one, other| (one.index, &one.key).cmp(&(other.index, &other.key)));
+        for change in sorted.into_iter().rev() {
             let is_last = |(index, key, _): &mut (Index, &Key, &Entry)| {
                 (*index, *key) == (change.index, &change.key)
             };

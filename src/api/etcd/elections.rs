@@ -1,0 +1,151 @@
+//! Elections: `POST /v3/election/…`. An election is a lock whose clients have values. The first
+//! client in line leads.
+
+use std::time::Duration;
+
+use axum::http::header::CONTENT_TYPE;
+use axum::response::Response;
+use bytes::Bytes;
+use http_body::Frame;
+
+use super::call::{Call, header};
+use super::errors::Document;
+use super::form::Form;
+use super::locks::{take_turn, told, txn};
+use super::{grpc, kv};
+use crate::api::App;
+use crate::api::access::Asked;
+use crate::api::error::ApiError;
+use crate::api::follow::{self, Chunks, Feed, Framing, MAX_STALENESS_DEFAULT};
+use crate::api::forward::Served;
+use crate::etcd::errors::{NO_LEADER_KEY, NOBODY_ELECTED, NOT_ELECTED};
+use crate::etcd::messages::{
+    CampaignRequest, CampaignResponse, HeaderResponse, KeyValue, LeaderKey, LeaderRequest,
+    LeaderResponse, ProclaimRequest, RangeRequest,
+};
+use crate::etcd::range::{self, key_value};
+use crate::store::{StoreError, below};
+use crate::types::{Entry, Index, Key};
+
+pub(super) async fn campaign(call: Call) -> Result<Response, Document> {
+    let (app, form, request) = (call.app.clone(), call.form, call.message::<CampaignRequest>()?);
+    let name = request.name.clone();
+    let KeyValue { key, create_revision: rev, lease, .. } = take_turn(call, request).await?;
+    let header = Some(header(&app, app.store.revision().0));
+    Ok(form.answer(&CampaignResponse { header, leader: Some(LeaderKey { name, key, rev, lease }) }))
+}
+
+pub(super) async fn proclaim(call: Call) -> Result<Response, Document> {
+    let ProclaimRequest { leader, value } = call.message()?;
+    let done = txn(call.another("kv/txn", &leader.ok_or(NO_LEADER_KEY)?.proclaim(value))).await?;
+    if !done.succeeded {
+        return Err(NOT_ELECTED.into());
+    }
+    Ok(call.form.answer(&HeaderResponse { header: done.header }))
+}
+
+pub(super) async fn resign(call: Call) -> Result<Response, Document> {
+    let ProclaimRequest { leader, .. } = call.message()?;
+    let done = txn(call.another("kv/txn", &leader.ok_or(NO_LEADER_KEY)?.resign())).await?;
+    Ok(call.form.answer(&HeaderResponse { header: done.header }))
+}
+
+pub(super) async fn leader(call: Call) -> Result<Response, ApiError> {
+    let name = name(&call)?;
+    match call.lead(|| call.app.store.line(&name)).await? {
+        Served::Elsewhere(response) => Ok(response),
+        Served::Here(line) => {
+            Ok(call.form.answer(&shown(&call.app, line.first().ok_or(NOBODY_ELECTED)?)))
+        }
+    }
+}
+
+/// The name of the election, if the client may read its keys.
+fn name(call: &Call) -> Result<Vec<u8>, ApiError> {
+    let LeaderRequest { name } = call.message()?;
+    Asked(below(&name).checked()?).for_reader(&call.access())?;
+    Ok(name)
+}
+
+fn shown(app: &App, (key, entry): &(Key, Entry)) -> LeaderResponse {
+    let header = Some(header(app, app.store.revision().0));
+    LeaderResponse { header, kv: Some(key_value(key, entry, false)) }
+}
+
+/// A stream with the current leader, and with each later leader or value.
+pub(super) async fn observe(call: Call) -> Result<Response, Document> {
+    let (app, form, name) = (&call.app, call.form, name(&call)?);
+    let place = follow::take_place(app)?;
+    // The stream must not begin with a leader that has resigned before this call.
+    let any = RangeRequest { key: below(&name).start, count_only: true, ..RangeRequest::default() };
+    let now: HeaderResponse = told(kv::range(call.another("kv/range", &any)).await).await?;
+    let now = now.header.and_then(|header| range::at(header.revision)).unwrap_or_default();
+    app.store.wait_until_applied(now, call.until).await?;
+
+    let mut observer = Observer { app: app.clone(), form, name, leader: None };
+    let next = app.store.next_index();
+    let first: Chunks = Box::new(observer.look()?.into_iter());
+    let limits = (MAX_STALENESS_DEFAULT, call.access());
+    let mut response = follow::respond(app, place, observer, (first, next), limits);
+    response.headers_mut().insert(CONTENT_TYPE, form.media());
+    Ok(response)
+}
+
+/// A client that observes an election.
+struct Observer {
+    app: App,
+    form: Form,
+    name: Vec<u8>,
+    /// The last one that the client got.
+    leader: Option<(Key, Entry)>,
+}
+
+impl Observer {
+    /// The answer with the current leader, unless the client has it.
+    fn look(&mut self) -> Result<Option<Bytes>, StoreError> {
+        let first = self.app.store.line(&self.name)?.into_iter().next();
+        Ok(first.filter(|first| self.leader.as_ref() != Some(first)).map(|first| self.tell(first)))
+    }
+
+    fn tell(&mut self, leader: (Key, Entry)) -> Bytes {
+        self.form.line(&shown(&self.app, self.leader.insert(leader)))
+    }
+}
+
+impl Feed for Observer {
+    fn framing(&self) -> Framing {
+        Framing::Ndjson
+    }
+
+    fn name(&self) -> Option<&str> {
+        None
+    }
+
+    async fn read(&mut self, next: Index) -> Result<(Chunks, Index), StoreError> {
+        let (changes, next) = match self.app.store.changes(next, &below(&self.name)) {
+            Ok((changes, next)) if changes.is_empty() => return Ok((follow::none(), next)),
+            Err(StoreError::ChangesForgotten { first }) => (Vec::new(), first),
+            found => found?,
+        };
+        let mut answers = Vec::new();
+        for change in changes {
+            // The client also gets a value that the leader has replaced since.
+            let is_of_leader = |(_, entry): &(Key, Entry)| change.before.as_ref() == Some(entry);
+            if let Some(entry) = change.after.clone()
+                && self.leader.as_ref().is_some_and(|it| it.0 == change.key && is_of_leader(it))
+            {
+                answers.push(self.tell((change.key, entry)));
+            }
+        }
+        answers.extend(self.look()?);
+        Ok((Box::new(answers.into_iter()), next))
+    }
+
+    fn still(&self, _: Option<Index>, _: Option<Duration>) -> Option<Bytes> {
+        None
+    }
+
+    fn last_words(&self, error: StoreError) -> Frame<Bytes> {
+        grpc::last_words(self.form, error.into())
+    }
+}
