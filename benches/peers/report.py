@@ -16,6 +16,8 @@ MEASURES = {
     "get_p99_ms": ("get, p99, ms", 2),
     "get_p999_ms": ("get, p99.9, ms", 2),
     "get_cpu_ms_per_1000": ("server CPU per 1,000 gets, all nodes, ms", 0),
+    "watch_p50_ms": ("a put until all watchers have it, p50, ms", 2),
+    "watch_p99_ms": ("a put until all watchers have it, p99, ms", 2),
     "idle_memory_mib": ("memory of an idle, empty node, MiB", 1),
     "keys_memory_mib": ("memory of a node with all keys, MiB", 1),
     "keys_disk_mib": ("disk of a node with all keys, MiB", 1),

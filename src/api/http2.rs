@@ -1,6 +1,7 @@
 //! HTTP/2 connections, which clients of gRPC need. Each request is a task of its own.
 
 use std::convert::Infallible;
+use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,9 +18,10 @@ use hyper::rt::Executor;
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use super::etcd::{enter, leave};
+use super::gather::Gathering;
 use super::serve::{Connection, HEAD_MAX_BYTES, LINGER, Server, refusal};
 use super::stream::{LOOKS, Line, WRITE_TIMEOUT};
 use crate::tasks::{OnError, Tasks, Worker};
@@ -38,11 +40,15 @@ tokio::task_local! {
 
 impl Server {
     /// Serves a connection until it ends.
-    pub(super) async fn serve_http2(
-        &self,
-        line: Line,
-        state: &Arc<Connection>,
-    ) -> hyper::Result<()> {
+    pub(super) async fn serve_http2(&self, line: Line, state: &Arc<Connection>) -> io::Result<()> {
+        let line = Gathering::new(line);
+        line.drive(async {
+            self.serve_streams(line.clone(), state).await.map_err(io::Error::other)
+        })
+        .await
+    }
+
+    async fn serve_streams(&self, line: Gathering, state: &Arc<Connection>) -> hyper::Result<()> {
         let server = Arc::new(self.clone());
         let service = service_fn(|request: Request<Incoming>| {
             let (server, state) = (server.clone(), state.clone());
@@ -54,6 +60,7 @@ impl Server {
         let streams_max = (self.limits.connections_max / PART_OF_PLACES).max(1);
         let connection = http2::Builder::new(Here(self.tasks.clone()))
             .timer(TokioTimer::new())
+            .auto_date_header(false)
             .keep_alive_interval(PING)
             .max_concurrent_streams(u32::try_from(streams_max).ok())
             .max_header_list_size(u32::try_from(HEAD_MAX_BYTES).unwrap_or(u32::MAX))
@@ -164,28 +171,26 @@ impl HttpBody for Parts {
 
 /// Sends an answer. Gives up if its client takes nothing for [`WRITE_TIMEOUT`] (SV4). The other
 /// answers of the connection go on.
-async fn send(stream: impl Future<Output = ()>) {
+async fn send(mut stream: Pin<&mut impl Future<Output = ()>>) {
     let taken = Arc::new(Taken::default());
-    let mut stream = pin!(TAKEN.scope(taken.clone(), stream));
     // Looks several times: the process may have had no CPU for a moment.
     let pause = WRITE_TIMEOUT / u32::from(LOOKS);
-    let (mut look, mut looks, mut before) = (pin!(sleep(pause)), 0_u8, 0);
+    // Most answers never wait for their client, and need no timer.
+    let (mut look, mut looks, mut before) = (None, 0_u8, 0);
     std::future::poll_fn(|cx| {
-        if stream.as_mut().poll(cx).is_ready() {
+        if TAKEN.sync_scope(taken.clone(), || stream.as_mut().poll(cx)).is_ready() {
             return Poll::Ready(());
         }
         let parts = taken.parts.load(Ordering::Relaxed);
         if !taken.is_blocked.load(Ordering::Relaxed) || parts != before {
-            (looks, before) = (0, parts);
-            look.as_mut().reset(Instant::now() + pause);
+            (look, looks, before) = (None, 0, parts);
         }
         while taken.is_blocked.load(Ordering::Relaxed) {
-            ready!(look.as_mut().poll(cx));
-            looks = looks.saturating_add(1);
+            ready!(look.get_or_insert_with(|| Box::pin(sleep(pause))).as_mut().poll(cx));
+            (look, looks) = (None, looks.saturating_add(1));
             if looks >= LOOKS {
                 return Poll::Ready(());
             }
-            look.as_mut().reset(Instant::now() + pause);
         }
         Poll::Pending
     })
@@ -198,8 +203,10 @@ struct Here(Tasks);
 
 impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Here {
     fn execute(&self, stream: F) {
+        // Boxed: each future around it would have room for a copy.
+        let mut stream = Box::pin(stream);
         let answer = async move {
-            send(stream).await;
+            send(stream.as_mut()).await;
             Ok::<_, Infallible>(())
         };
         self.0.spawn_on(&Worker::here(), "http-stream", OnError::Log, answer);
@@ -228,7 +235,7 @@ mod tests {
     async fn a_client_that_takes_nothing_loses_its_answer_and_one_that_waits_for_news_does_not() {
         let long = || Body::from(vec![0; 2 * PART_BYTES]);
         let news = stream::iter([Ok::<_, Infallible>("news")]).chain(stream::pending());
-        let ends = async |answer| timeout(10 * WRITE_TIMEOUT, send(answer)).await.is_ok();
+        let ends = async |answer| timeout(10 * WRITE_TIMEOUT, send(pin!(answer))).await.is_ok();
         assert!(ends(read(long(), false)).await);
         assert!(!ends(read(Body::from_stream(news), true)).await);
     }

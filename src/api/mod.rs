@@ -23,6 +23,7 @@ mod forward;
 pub mod founding;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzzing;
+mod gather;
 mod health;
 mod http2;
 mod json_schema;

@@ -559,12 +559,10 @@ impl Open {
 
     async fn serve(&self, line: Line, is_http2: bool) -> io::Result<()> {
         let (server, connection) = (&self.server, &self.connection);
-        let ended = if is_http2 {
-            Box::pin(server.serve_http2(line, connection)).await
-        } else {
-            server.serve(line, connection).await
-        };
-        ended.map_err(io::Error::other)
+        if is_http2 {
+            return Box::pin(server.serve_http2(line, connection)).await;
+        }
+        server.serve(line, connection).await.map_err(io::Error::other)
     }
 }
 

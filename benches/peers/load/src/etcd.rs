@@ -21,6 +21,9 @@ const PREFIX_SIZE_BYTES: usize = 5;
 /// responses to some hundred clients an attack.
 const ANSWERS_MAX_BYTES: usize = 16 << 20;
 
+/// The key of all watchers. It is one of the keys that the other clients set.
+const WATCHED: &str = "key-000000000";
+
 /// `etcdserverpb.PutRequest`, with only the fields that are used. The same applies to the other
 /// messages.
 #[derive(Message)]
@@ -50,6 +53,19 @@ struct KeyValue {
     value: Bytes,
 }
 
+#[derive(Message)]
+struct WatchRequest {
+    /// Has the key at the same place as a range.
+    #[prost(message, optional, tag = "1")]
+    create_request: Option<RangeRequest>,
+}
+
+#[derive(Message)]
+struct WatchResponse {
+    #[prost(bytes = "bytes", repeated, tag = "11")]
+    events: Vec<Bytes>,
+}
+
 pub(crate) struct Etcd {
     connection: SendRequest<Bytes>,
     uri: Uri,
@@ -68,8 +84,11 @@ pub(crate) async fn connect(
     let mut opened = Vec::new();
     for _ in 0..connections.min(clients) {
         let stream = open(address).await?;
+        let mut builder = Builder::new();
+        // The watchers of a connection read one after the other.
+        builder.initial_connection_window_size(u32::try_from(ANSWERS_MAX_BYTES)?);
         let (connection, driver) =
-            Builder::new().data_frame_budget(ANSWERS_MAX_BYTES).handshake(stream).await?;
+            builder.data_frame_budget(ANSWERS_MAX_BYTES).handshake(stream).await?;
         // Ends with its connection. Requests report its errors.
         spawn_local(driver);
         opened.push(connection);
@@ -83,7 +102,7 @@ pub(crate) async fn connect(
 impl Client for Etcd {
     async fn ask(&mut self, key: &str) -> Result<()> {
         let (name, value) = (Bytes::copy_from_slice(key.as_bytes()), self.request.value.clone());
-        if self.request.operation == Operation::Put {
+        if self.request.operation != Operation::Get {
             self.call(&PutRequest { key: name, value }).await?;
             return Ok(());
         }
@@ -94,9 +113,67 @@ impl Client for Etcd {
     }
 }
 
+/// A client that sets a key, and waits until all watchers have the change.
+pub(crate) struct Audience {
+    writer: Etcd,
+    watchers: Vec<Watcher>,
+}
+
+/// A watch in a stream of its own.
+struct Watcher {
+    answers: RecvStream,
+    unread: BytesMut,
+}
+
+/// Turns clients into watchers of one key.
+pub(crate) async fn watch(writer: Etcd, clients: Vec<Etcd>) -> Result<Audience> {
+    let create = WatchRequest { create_request: Some(RangeRequest { key: WATCHED.into() }) };
+    let mut watchers = Vec::new();
+    for mut client in clients {
+        let address = client.uri.authority().context("a client has no address")?;
+        client.uri = format!("http://{address}/etcdserverpb.Watch/Watch").parse()?;
+        let answers = client.begin(&create).await?.into_body();
+        let mut watcher = Watcher { answers, unread: BytesMut::new() };
+        watcher.next().await?;
+        watchers.push(watcher);
+    }
+    Ok(Audience { writer, watchers })
+}
+
+impl Client for Audience {
+    async fn ask(&mut self, _: &str) -> Result<()> {
+        self.writer.ask(WATCHED).await?;
+        for watcher in &mut self.watchers {
+            ensure!(watcher.next().await?.events.len() == 1, "a watcher has not got its change");
+        }
+        Ok(())
+    }
+}
+
+impl Watcher {
+    async fn next(&mut self) -> Result<WatchResponse> {
+        loop {
+            if let Some([_, length @ ..]) = self.unread.first_chunk::<PREFIX_SIZE_BYTES>() {
+                let end = PREFIX_SIZE_BYTES + u32::from_be_bytes(*length) as usize;
+                if self.unread.len() >= end {
+                    let frame = self.unread.split_to(end).freeze();
+                    return Ok(WatchResponse::decode(frame.slice(PREFIX_SIZE_BYTES..))?);
+                }
+            }
+            let part = self.answers.data().await.context("a watch has ended")??;
+            self.answers.flow_control().release_capacity(part.len())?;
+            self.unread.extend_from_slice(&part);
+        }
+    }
+}
+
 impl Etcd {
     /// Sends one call and returns the response message.
     async fn call(&mut self, message: &impl Message) -> Result<Bytes> {
+        answer(self.begin(message).await?).await
+    }
+
+    async fn begin(&mut self, message: &impl Message) -> Result<Response<RecvStream>> {
         let request = http::Request::builder()
             .method(Method::POST)
             .uri(self.uri.clone())
@@ -106,7 +183,7 @@ impl Etcd {
         let mut connection = self.connection.clone().ready().await?;
         let (response, mut body) = connection.send_request(request, false)?;
         body.send_data(framed(message)?, true)?;
-        answer(response.await?).await
+        Ok(response.await?)
     }
 }
 

@@ -18,7 +18,7 @@ use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use clap::{Parser, ValueEnum};
 use tokio::task::LocalSet;
@@ -79,6 +79,8 @@ enum System {
 enum Operation {
     Put,
     Get,
+    /// One more client sets a key, and waits until the others have the change; only for etcd
+    Watch,
 }
 
 /// The settings that all protocols need.
@@ -120,6 +122,12 @@ async fn run(arguments: Arguments) -> Result<()> {
     };
     let report = match (arguments.system, arguments.operation) {
         (System::Floor, _) => return floor::serve(address).await,
+        (System::Etcd, Operation::Watch) => {
+            let writer = etcd::connect(address, 1, 1, &request).await?.pop();
+            let watchers = etcd::connect(address, clients, arguments.connections, &request).await?;
+            measure(vec![etcd::watch(writer.context("no writer")?, watchers).await?], plan).await?
+        }
+        (_, Operation::Watch) => bail!("only the protocol of etcd has watches here"),
         (System::Bitacora, _) => {
             measure(http1::connect(address, clients, &request).await?, plan).await?
         }
