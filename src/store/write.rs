@@ -24,6 +24,8 @@ const DISKS_BEHIND: &str = "its disk, or those of a majority, cannot keep up";
 /// At `state_max_bytes`, keys with a lease may take this part of it in addition. Clients need locks
 /// and leases to make room.
 const LEASED_SHARE: u64 = 64;
+/// How long a write waits for an upgrade that it does not need.
+const UPGRADED_WITHIN: Duration = Duration::from_millis(200);
 /// Pause before a stream checks again whether the disk is still behind.
 const ROOM_RETRY: Duration = Duration::from_millis(5);
 
@@ -273,13 +275,16 @@ impl Store {
     ) -> Result<Option<By>, StoreError> {
         let consensus = &self.inner.consensus;
         let is_known = |format| consensus.is_upgraded(format) || consensus.all_know(format);
-        // A transaction works without this format, but has lower limits then.
-        let is_txn = commands.iter().any(|command| matches!(command.inner(), Command::Txn(_)));
-        let of_txn = Some(Format::BRANCHES).filter(|format| is_txn && is_known(*format));
         let newest = |commands: &[Command], by: Option<&By>| {
-            let others = by.map(|_| Format::TOKENS).into_iter().chain(of_txn);
-            commands.iter().map(Command::format).chain(others).max().unwrap_or_default()
+            let of_token = by.map(|_| Format::TOKENS);
+            commands.iter().map(Command::format).chain(of_token).max().unwrap_or_default()
         };
+        let is_txn = commands.iter().any(|command| matches!(command.inner(), Command::Txn(_)));
+        if is_txn && !consensus.is_upgraded(Format::BRANCHES) && is_known(Format::BRANCHES) {
+            // A transaction also works if this fails, but has lower limits then.
+            let until = until.min(Instant::now() + UPGRADED_WITHIN);
+            let _ = Box::pin(consensus.upgrade(Format::BRANCHES, until)).await;
+        }
         let format = newest(commands, by.as_ref());
         if format == Format::OLDEST || consensus.is_upgraded(format) {
             return Ok(by);

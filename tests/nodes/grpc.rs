@@ -366,6 +366,26 @@ fn a_call_that_gives_up_leaves_the_place_of_a_later_call_alone_ek2() {
 }
 
 #[test]
+fn clients_that_have_asked_twice_and_give_up_together_all_leave_the_line_ek1() {
+    let cluster = Cluster::start(1, &[]);
+    let mut client = Client::connect(cluster.nodes[0].port);
+    wait_in_line(&mut client, 1, 0).next::<LockResponse>().unwrap();
+    let mut calls: Vec<_> =
+        (2..6).map(|lease| wait_in_line(&mut client, lease, lease - 1)).collect();
+    for lease in 2..6 {
+        let mut again = client.begin("Lock/Lock");
+        again.send(&candidate("jobs", lease, ""), true);
+        calls.push(again);
+        eventually("the second call has set the key", SOON, || {
+            let key = range(&format!("jobs/{lease}"));
+            (client.call::<RangeResponse>("KV/Range", &key).ok()?.kvs[0].version == 2).then_some(())
+        });
+    }
+    drop(calls);
+    await_line(&mut client, 1);
+}
+
+#[test]
 fn an_observer_of_an_election_gets_each_leader_and_each_of_its_values() {
     let cluster = Cluster::three();
     let mut client = Client::connect(cluster.nodes[cluster.followers()[0]].port);

@@ -13,7 +13,7 @@ use crate::etcd::errors::{
     BAD_TOKEN, COMPACTED, DENIED, NO_LEADER, NO_LEASE, NO_SPACE, NO_SUCH_KEY, STOPPED, TIMED_OUT,
     TOO_LARGE, code_of,
 };
-use crate::store::ErrorCode;
+use crate::store::{ErrorCode, WriteOutcome};
 
 /// The code of gRPC for an error that has no better one.
 const UNKNOWN: u8 = 2;
@@ -130,6 +130,12 @@ impl Document {
     pub(super) fn parse(body: &[u8]) -> Self {
         let message = "the answer was lost".to_owned();
         serde_json::from_slice(body).unwrap_or(Self { code: UNKNOWN, message, ..Self::default() })
+    }
+
+    /// Whether it is the error of a write that may have happened.
+    pub(super) fn is_unknown(&self) -> bool {
+        let mut outcomes = self.details.iter().filter_map(|detail| detail.metadata.get("outcome"));
+        outcomes.any(|outcome| outcome == WriteOutcome::Unknown.as_str())
     }
 
     /// The answer of a call for a lock or an election. There, etcd has one code for all that is

@@ -48,7 +48,10 @@ impl Form {
 
     pub(super) fn parse<T: Part>(self, body: &[u8]) -> Result<T, ApiError> {
         let wrong = |why: &dyn Display| {
-            ApiError::new(ErrorCode::BadJson, format!("not the message: {why}"))
+            ApiError::new(
+                ErrorCode::BadJson,
+                format!("the body is not a valid request for this call: {why}"),
+            )
         };
         if self == Self::Json {
             return etcd::parse(body).map_err(|error| wrong(&error));

@@ -103,7 +103,12 @@ async fn stand(call: &Call, mut request: CampaignRequest) -> Result<KeyValue, Do
         let granted = leases::grant(grant).await.map_err(ApiError::of_write);
         request.lease = told::<LeaseGrantResponse>(granted).await?.id;
     }
-    let mut answers = txn(call.another("kv/txn", &request.stand())).await?.responses;
+    let stand = || txn(call.another("kv/txn", &request.stand()));
+    let mut answers = match stand().await {
+        // The key may be in line now, and then it must not stay there without its client (EK1).
+        Err(error) if error.is_unknown() => stand().await.map_err(|_| error)?.responses,
+        done => done?.responses,
+    };
     let own = answers.pop().and_then(|last| last.response_range?.kvs.pop());
     Ok(own.ok_or(SESSION_EXPIRED)?)
 }
@@ -118,20 +123,28 @@ async fn wait(call: &Call, name: &[u8], own: &KeyValue) -> Result<(), Document> 
 }
 
 /// If this fails, the key ends with its lease.
-async fn leave(call: &Call, name: &[u8], own: &KeyValue) {
-    let line = call.app.store.line(name).unwrap_or_default();
-    let mut line = line.iter().rev().map(|(key, entry)| range::key_value(key, entry, true));
+async fn leave(call: &Call, name: &[u8], own: &KeyValue) -> Option<()> {
+    let (store, is_stopping) = (&call.app.store, call.app.tasks.stop().is_requested());
+    let left = if is_stopping { TO_MOVE_ON } else { call.app.config.limits.request_timeout };
+    let until = Instant::now() + left;
     // Another call may have got the lock with an older key, unless a client is still ahead (EK2).
-    let ahead = match line.find(|other| other.create_revision < own.create_revision) {
-        _ if own.create_revision == own.mod_revision => None,
-        None => return,
-        ahead => ahead,
-    };
-    let mut leave = call.another("kv/txn", &own.leave(ahead.as_ref()));
-    if call.app.tasks.stop().is_requested() {
-        leave.until = Instant::now() + TO_MOVE_ON;
+    let is_new = own.create_revision == own.mod_revision;
+    let mut ahead = None;
+    let mut seen = own.mod_revision;
+    while Instant::now() < until {
+        if !is_new {
+            store.wait_until_applied(index(seen), until).await.ok()?;
+            let line = store.line(name).ok()?;
+            let mut line = line.iter().map(|(key, entry)| range::key_value(key, entry, true));
+            ahead = line.next();
+            line.find(|other| other == own)?;
+        }
+        let leave = Call { until, ..call.another("kv/txn", &own.leave(ahead.as_ref())) };
+        // The client that was ahead may have left meanwhile.
+        let failed = txn(leave).await.ok().filter(|done| !done.succeeded && !is_new)?;
+        seen = failed.header?.revision;
     }
-    let _ = txn(leave).await;
+    None
 }
 
 fn index(revision: i64) -> Index {

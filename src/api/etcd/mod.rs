@@ -113,6 +113,6 @@ fn unknown(name: &str) -> ApiError {
     let lower = name.to_ascii_lowercase();
     let instead =
         INSTEAD.iter().find(|(word, _)| lower.contains(word)).map(|(_, instead)| *instead);
-    let instead = instead.unwrap_or("docs/etcd.md lists those there are");
+    let instead = instead.unwrap_or("EtcdCall in GET /openapi.json lists all calls");
     ApiError::new(ErrorCode::NoSuchRoute, format!("there is no call {name:?}; {instead}"))
 }

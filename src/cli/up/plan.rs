@@ -117,6 +117,11 @@ pub struct Plan {
 impl Plan {
     /// Decides what to run in `dir`, and saves the decision there.
     pub fn make(dir: &Path, asked: Asked, extra: Vec<String>) -> Result<Self, Failure> {
+        if extra.iter().any(|argument| argument.starts_with("--cluster-secret-file")) {
+            let why = "the nodes of `up` have no secret, because only this machine reaches them. \
+                       Start each node with `bitacora serve`: docs/security.md";
+            return Err(Failure::Usage(why.to_owned()));
+        }
         if dir.join(identity::FILE_NAME).exists() {
             return Err(Failure::Usage(format!(
                 "{} has the data of one node, and `up` needs the directory above: for DIR/node1, \
@@ -220,6 +225,13 @@ pub fn is_withheld(variable: &OsStr) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_cluster_secret_is_refused_with_the_command_to_use_instead() {
+        let (dir, secret) = (tempfile::tempdir().unwrap(), "--cluster-secret-file=s".to_owned());
+        let made = Plan::make(dir.path(), Asked::default(), vec![secret]);
+        assert!(matches!(made, Err(Failure::Usage(why)) if why.contains("bitacora serve")));
+    }
 
     const KEPT: Shape = Shape { nodes: 3, base_port: 5000 };
 
