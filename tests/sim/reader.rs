@@ -219,6 +219,7 @@ fn read(line: &Value) -> Entry {
         }
         // The writes of `locker`, and the end of leases.
         "txn" if line["then"][0]["op"] == "grant" => None,
+        "txn" if text(&line["then"][0], "key").starts_with("lock-") => None,
         // It changes no key.
         "txn" if line["then"][0]["op"] == "compact" => None,
         "txn" if line["then"].as_array().unwrap().iter().any(|it| it["lease"].is_string()) => None,
