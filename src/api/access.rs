@@ -17,7 +17,7 @@ use crate::security::secret::KeyId;
 use crate::store::{ErrorCode, StoreError, Token};
 use crate::types::{Key, LeaseId, Right, TokenId, TokenName};
 
-/// A node whose data is older than this may not know that a token has ended.
+/// If the data of a node is older than this, the node may have missed the end of a token.
 pub(super) const DATA_MAX_AGE: Duration = Duration::from_secs(10);
 /// How often a request without a deadline checks its token.
 const LOOK: Duration = Duration::from_millis(500);

@@ -17,7 +17,7 @@ use crate::os::lock;
 /// With this many bytes gathered, a write waits until they are sent.
 const GATHERED_MAX_BYTES: usize = 64 << 10;
 
-/// A connection whose writes are sent by [`Gathering::drive`]. Clones share the connection.
+/// A connection that keeps its writes until [`Gathering::drive`] sends them. Clones share it.
 #[derive(Clone)]
 pub(super) struct Gathering(Arc<Mutex<Gathered>>);
 

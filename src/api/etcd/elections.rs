@@ -1,4 +1,4 @@
-//! Elections: `POST /v3/election/…`. An election is a lock whose clients have values. The first
+//! Elections: `POST /v3/election/…`. An election is a lock with a value for each client. The first
 //! client in line leads.
 
 use std::time::Duration;

@@ -415,7 +415,7 @@ impl Feed for Watches {
         self.name.as_deref().filter(|_| self.all.len() == 1 && !is_own)
     }
 
-    /// Streams of gRPC share connections, so many of their texts are sent at once.
+    /// Streams of gRPC share a connection. The node sends their texts together.
     fn is_paced(&self) -> bool {
         self.form == Form::Json
     }
