@@ -4,7 +4,8 @@
 //! - AD1 With a cluster secret, a request without a token reaches only endpoints that need nothing,
 //!   unless the option `insecure` lets all clients in.
 //! - AD2 A request without a valid certificate never passes for one that a node has forwarded.
-//! - AD3 A node vouches for the clients that need no token there. It sends on all tokens.
+//! - AD3 A node vouches for the clients that need no token there. It sends on all tokens, except
+//!   with requests to the fault lab of another node.
 
 use axum::extract::Request;
 use axum::http::{Method, header};

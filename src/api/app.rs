@@ -150,6 +150,9 @@ pub(super) struct Places {
     /// This node knows all tokens that clients had at this time.
     pub(super) caught_up: Mutex<Option<Instant>>,
     pub(super) audit: Audit,
+    /// The newest activity of all members, and when it was complete. The task that asks the
+    /// members holds the lock meanwhile.
+    pub(super) activity: Arc<tokio::sync::Mutex<Option<(Instant, Bytes)>>>,
     /// The newest format about which this node has asked the leader, and which the leader knows.
     pub(super) leader_knows: Mutex<Option<(Leadership, Format)>>,
 }
@@ -184,6 +187,7 @@ impl Places {
             strangers: Semaphore::new(1),
             caught_up: Mutex::default(),
             audit: Audit::default(),
+            activity: Arc::default(),
             leader_knows: Mutex::default(),
         }
     }

@@ -94,7 +94,8 @@ pub(super) async fn cluster(State(app): State<App>, head: Parts) -> Result<Respo
     Ok(axum::Json(own_view(&app)).into_response())
 }
 
-fn own_view(app: &App) -> Json {
+/// The members as this node sees them.
+pub(super) fn own_view(app: &App) -> Json {
     let status = app.store.status();
     let seen = app.store.seen(&status, app.store.lease());
     // Only a leader with a majority has current data. The data of another node may be old.
@@ -109,6 +110,7 @@ fn own_view(app: &App) -> Json {
         "term": status.term.get(),
         "asked": app.me.name.as_str(),
         "view": if is_confirmed { "leader" } else { "own" },
+        "takes_writes": shape.as_ref().map(Shape::takes_writes).or(is_confirmed.then_some(false)),
         "may_fail": shape.map(|shape| shape.may_fail()),
         "members": members,
     })
@@ -124,6 +126,7 @@ fn member(app: &App, member: &Member, seen: Option<&Seen>) -> Json {
         "peer_url": member.url.as_str(),
         "role": if member.is_voter { "voter" } else { "learner" },
         "reachable": seen.map(Seen::answers),
+        "counts": seen.map(Seen::is_well),
         "match_index": seen.and_then(|seen| seen.matched).map(Index::get),
         "lag_entries": seen.and_then(Seen::lacks),
         "last_ack_ms": seen.and_then(|seen| seen.silence).map(whole_ms),

@@ -9,6 +9,7 @@ use axum::http::{HeaderMap, Method, request::Parts};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::future::join_all;
+use serde::de::DeserializeOwned;
 use serde_json::{Value as Json, json};
 use tokio::time::Instant;
 
@@ -24,7 +25,7 @@ use crate::store::{Member, Room, Seen};
 use crate::types::{Index, NodeUrl, RaftId, whole_ms};
 
 /// Maximum time for the report of one member.
-const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Default `timeout=` for the whole examination.
 const DOCTOR_TIMEOUT: Duration = Duration::from_secs(3);
 /// Parameters of `GET /v1/cluster/doctor`.
@@ -47,7 +48,7 @@ pub(super) async fn node(State(app): State<App>) -> axum::Json<Report> {
     axum::Json(own_report(&app))
 }
 
-fn own_report(app: &App) -> Report {
+pub(super) fn own_report(app: &App) -> Report {
     let (status, vitals) = (app.store.status(), &app.metrics.vitals);
     let since = app.store.monotonic().saturating_sub(RECENT);
     let (syncs, lateness) = (vitals.syncs.pace(since), vitals.lateness.pace(since));
@@ -209,7 +210,8 @@ async fn ask(app: &App, url: &NodeUrl, path: &str, within: Duration) -> Result<H
     app.proxy.send(url, request, within).await.map_err(|error| error.to_string())
 }
 
-fn read(answer: &HttpAnswer) -> Result<Report, String> {
+/// The document in the answer of a member, or why there is none.
+pub(super) fn read<T: DeserializeOwned>(answer: &HttpAnswer) -> Result<T, String> {
     if answer.status == 200 {
         return serde_json::from_slice(&answer.body).map_err(|why| why.to_string());
     }

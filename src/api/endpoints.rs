@@ -16,8 +16,8 @@ use super::endpoint::{AnswerRow, EVENTS, Endpoint, JSON, LINES, delete, get, pos
 use super::names::REPLICAR;
 use super::params::{self, CONDITIONS, IDEMPOTENCY_KEY, WRITE};
 use super::{
-    App, backup, batch, cluster, doctor, etcd, faults, follow, health, kv, leases, lines, locks,
-    log, members, openapi, past, reads, seed, tokens, txn, watch, writes,
+    App, activity, backup, batch, cluster, doctor, etcd, faults, follow, health, kv, leases, lines,
+    locks, log, members, openapi, page, past, reads, seed, tokens, txn, watch, writes,
 };
 use crate::peer::Rpc;
 use crate::store::ErrorCode::{
@@ -26,7 +26,7 @@ use crate::store::ErrorCode::{
     KeyNotFound, KeyTooLarge, LeaseNotFound, LockTaken, LogTrimmed, NoLeader, NoQuorum,
     NoSuchMember, NotAnObject, NotLeader, NotReady, NotUpgraded, OtherWrite, PreconditionFailed,
     ShuttingDown, StateFull, Timeout, TokenExists, TokenNotFound, TxnFailed, ValueTooLarge,
-    WriteCancelled, WriteNotFound,
+    WriteCancelled, WriteNotFound, WrongNode,
 };
 use crate::telemetry::endpoints::Observed;
 
@@ -53,6 +53,18 @@ const WRITES: &[ErrorCode] = &[
 /// Errors of all changes of members, besides those of [`LEADER`].
 const CHANGES: &[ErrorCode] =
     &[BadRequest, BodyTimeout, BodyTooLarge, ChangeInProgress, ChangeRefused, NoSuchMember];
+/// Errors of all requests to the fault lab.
+const LAB: &[ErrorCode] = &[
+    BadParameter,
+    BadRequest,
+    BodyTimeout,
+    BodyTooLarge,
+    FaultsDisabled,
+    NoSuchMember,
+    NotReady,
+    Timeout,
+    WrongNode,
+];
 const KEY: &[ErrorCode] = &[BadKey, KeyTooLarge];
 const OBJECT: &[ErrorCode] = &[BadJson, NotAnObject];
 const TXN: &[ErrorCode] = &[KeyNotFound, LeaseNotFound, TxnFailed, ValueTooLarge];
@@ -80,8 +92,9 @@ const STATE: &[&str] = &["Bitacora-Index", "Bitacora-Consistency", "Bitacora-Sta
 
 /// Every endpoint for clients.
 pub(super) const ENDPOINTS: &[Endpoint] = &[
-    get("/", Nothing, |m| on(m, root), "This node's role, and links to other endpoints")
-        .answers(&[(200, JSON, "Root")]),
+    get("/", Nothing, |m| on(m, root), "This node's role and links; for a browser, the page")
+        .answers(&[(200, JSON, "Root"), (200, "text/html", "Text")])
+        .sends(&["Vary"]),
     get("/openapi.json", Nothing, |m| on(m, describe), "This document")
         .answers(&[(200, JSON, "Document")]),
     // Keys. `Routes::answer` serves `GET`, `PUT` and `DELETE` of a key without the router.
@@ -271,6 +284,10 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     .errors(&[&[BadParameter, NotReady]]),
     get("/v1/node", Metrics, |m| on(m, doctor::node), "The report of this node about itself")
         .answers(&[(200, JSON, "Report")]),
+    get(activity::OF_NODE, Metrics, |m| on(m, activity::node), "What this node has just done")
+        .answers(&[(200, JSON, "Activity")]),
+    get("/v1/cluster/activity", Metrics, |m| on(m, activity::cluster), "The same of all members")
+        .answers(&[(200, JSON, "Activities")]),
     get(
         "/v1/cluster/members",
         Metrics,
@@ -336,19 +353,18 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         .errors(&[LEADER, WRITES, &[TokenNotFound]]),
     // The fault lab.
     get("/v1/faults", Admin, |m| on(m, faults::list), "The active faults")
+        .query(faults::WHERE)
         .answers(&[(200, JSON, "Faults")])
-        .errors(&[&[FaultsDisabled, NotReady]]),
+        .errors(&[LAB]),
     post("/v1/faults", Admin, |m| on(m, faults::begin), "Starts a fault")
+        .query(faults::WHERE)
         .takes(&[(JSON, "NewFault")])
         .answers(&[(200, JSON, "Faults")])
-        .errors(&[
-            OBJECT,
-            &[BadFault, BadParameter, BadRequest, BodyTimeout, BodyTooLarge],
-            &[FaultsDisabled, NotReady],
-        ]),
+        .errors(&[LAB, OBJECT, &[BadFault]]),
     delete("/v1/faults", Admin, |m| on(m, faults::end), "Ends all faults")
+        .query(faults::WHERE)
         .answers(&[(200, JSON, "Faults")])
-        .errors(&[&[FaultsDisabled, NotReady]]),
+        .errors(&[LAB]),
     // Health.
     get("/heartbeat", Metrics, |m| on(m, cluster::heartbeat), "The status of this node")
         .answers(&[(200, JSON, "Heartbeat")])
@@ -393,9 +409,12 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         .traced(),
 ];
 
-async fn root(State(app): State<App>, head: Parts) -> axum::Json<Json> {
-    let is_stranger = matches!(Access::of(&app, &head.extensions), Access::None);
-    cluster::root((!is_stranger).then_some(&app), &paths())
+async fn root(State(app): State<App>, head: Parts) -> Response {
+    page::for_browser(&head.headers).unwrap_or_else(|| {
+        let is_stranger = matches!(Access::of(&app, &head.extensions), Access::None);
+        let root = cluster::root((!is_stranger).then_some(&app), &paths());
+        ([(header::VARY, "accept")], root).into_response()
+    })
 }
 
 /// A function of its own, because the table names the handler.

@@ -7,26 +7,35 @@ use std::time::Duration;
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
 use serde_json::{Map, Value as Json, json};
 use tokio::time::Instant;
 
 use super::body;
 use super::error::ApiError;
+use super::forward::{self, Served};
 use super::names::HOP;
-use super::params::Params;
+use super::params::{self, Kind, Param, Params};
 use super::{App, Lab};
 use crate::faults::{
     Active, Direction, Effect, FaultKind, Faults, Link, Other, Peer as FaultPeer, Way,
 };
 use crate::os::clock::Clock;
 use crate::os::process;
+use crate::peer::PeerError;
 use crate::peer::faulty::Wire;
-use crate::store::{ErrorCode, Member};
+use crate::store::{ErrorCode, Member, WriteOutcome};
 use crate::tasks::{OnError, Stop};
 use crate::telemetry::FaultMetrics;
 use crate::telemetry::metrics::{Label as _, LastingFault};
 use crate::types::{NodeName, parse_duration, whole_ms};
 
+const PATH: &str = "/v1/faults";
+/// Parameters of all requests.
+pub(super) const WHERE: &[Param] = &[
+    Param::new("node", Kind::Text("Name", None), "The member; default: this node."),
+    params::TIMEOUT,
+];
 /// Limits and default of a fault's duration.
 const LASTS: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_mins(10);
 const LASTS_DEFAULT: Duration = Duration::from_secs(10);
@@ -83,15 +92,51 @@ fn lab(app: &App) -> Result<&Lab, ApiError> {
     })
 }
 
+/// Reads a request. If it names another member, that member answers. Otherwise returns the body.
+async fn route(app: &App, request: Request) -> Result<Served<Bytes>, ApiError> {
+    let (head, incoming) = request.into_parts();
+    forward::check_addressee(app, &head.headers)?;
+    let mut params = Params::parse(&head.uri)?;
+    let name = params.text("node")?.filter(|name| name != app.me.name.as_str());
+    let until = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
+    params.finish(WHERE)?;
+    let body = body::read(incoming, &head.headers, app, until).await?;
+    let Some(name) = name else { return Ok(Served::Here(body)) };
+    let members = app.store.status().members;
+    // A node that has lost its disk is a voter under its old id, and runs as a learner.
+    let named = members.iter().filter(|member| member.name.as_str() == name);
+    let Some(member) = named.min_by_key(|member| member.is_voter) else {
+        let detail = format!("there is no member called {name}; GET /v1/cluster lists them");
+        return Err(ApiError::new(ErrorCode::NoSuchMember, detail));
+    };
+    let left = until.saturating_duration_since(Instant::now());
+    let answer = forward::to_member(app, member, (head.method, PATH, body), left).await;
+    let answer = answer.map_err(|error| {
+        let is_unsent = matches!(error, PeerError::Unreachable(_));
+        let outcome = if is_unsent { WriteOutcome::NotApplied } else { WriteOutcome::Unknown };
+        let detail = format!("{name} does not answer: {error}; look whether it runs");
+        ApiError::new(ErrorCode::Timeout, detail).outcome(outcome)
+    })?;
+    Ok(Served::Elsewhere(forward::respond(answer)))
+}
+
 /// `GET /v1/faults`: the active faults.
-pub(super) async fn list(State(app): State<App>) -> Result<Response, ApiError> {
-    let active = lab(&app)?.document();
-    Ok(axum::Json(json!({ "node": app.me.name.as_str(), "active": active })).into_response())
+pub(super) async fn list(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
+    let lab = lab(&app)?;
+    if let Served::Elsewhere(response) = route(&app, request).await? {
+        return Ok(response);
+    }
+    let (name, active) = (app.me.name.as_str(), lab.document());
+    Ok(axum::Json(json!({ "node": name, "active": active })).into_response())
 }
 
 /// `DELETE /v1/faults`: ends all faults.
-pub(super) async fn end(State(app): State<App>) -> Result<Response, ApiError> {
-    let ended: Json = lab(&app)?.faults.end().iter().map(document).collect();
+pub(super) async fn end(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
+    let lab = lab(&app)?;
+    if let Served::Elsewhere(response) = route(&app, request).await? {
+        return Ok(response);
+    }
+    let ended: Json = lab.faults.end().iter().map(document).collect();
     tracing::warn!(event = "faults_ended", %ended, "the faults of the fault lab were ended");
     let name = app.me.name.as_str();
     Ok(axum::Json(json!({ "node": name, "ended": ended, "active": [] })).into_response())
@@ -100,10 +145,10 @@ pub(super) async fn end(State(app): State<App>) -> Result<Response, ApiError> {
 /// `POST /v1/faults`: starts a fault.
 pub(super) async fn begin(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
     let lab = lab(&app)?;
-    let (head, incoming) = request.into_parts();
-    Params::parse(&head.uri)?.finish(&[])?;
-    let until = Instant::now() + app.config.limits.request_timeout;
-    let body = body::read(incoming, &head.headers, &app, until).await?;
+    let body = match route(&app, request).await? {
+        Served::Here(body) => body,
+        Served::Elsewhere(response) => return Ok(response),
+    };
     let body = body::object(&body, r#"{"kind":"disconnect","for":"10s"}"#)?;
     let members = app.store.status().members;
     let (effect, lasts) = Reading { body, members: &members, me: &app.me.name }.fault()?;

@@ -394,6 +394,21 @@ pub(super) async fn leaders_view(
     }
 }
 
+/// Asks one member in the name of this node, which has checked the rights of its client. People
+/// must see and end a fault from any node. So the fault lab lets the request through, and the
+/// request has no token: a member that is cut off could not check it.
+pub(super) async fn to_member(
+    app: &App,
+    member: &Member,
+    (method, path, body): (Method, &str, Bytes),
+    timeout: Duration,
+) -> Result<HttpAnswer, PeerError> {
+    let addressee = HeaderValue::from_str(&addressee(app, member.node));
+    let headers = addressee.into_iter().map(|it| (ADDRESSEE, it)).collect();
+    let request = Forwarded { method, path_and_query: path.to_owned(), headers, body };
+    app.proxy.send_past_faults(&member.url, request, timeout).await
+}
+
 /// The index of the state from which the leader has answered.
 pub(super) fn index_of(answer: &Response) -> Option<Index> {
     answer.headers().get(INDEX)?.to_str().ok()?.parse().ok().map(Index::new)
@@ -405,7 +420,7 @@ fn addressee(app: &App, node: RaftId) -> String {
 
 /// Refuses a request that was forwarded to another node or another cluster. Otherwise the client
 /// could get the data of another cluster.
-fn check_addressee(app: &App, headers: &HeaderMap) -> Result<(), ApiError> {
+pub(super) fn check_addressee(app: &App, headers: &HeaderMap) -> Result<(), ApiError> {
     let Some(meant) = headers.get(ADDRESSEE) else { return Ok(()) };
     let me = addressee(app, app.store.identity().node);
     if meant.as_bytes() == me.as_bytes() {
@@ -517,7 +532,8 @@ fn literal(path: &str) -> Cow<'_, str> {
     format!("{before}{}", percent_encode(&key, NON_ALPHANUMERIC)).into()
 }
 
-fn respond(answer: HttpAnswer) -> Response {
+/// The answer of another node, for the client.
+pub(super) fn respond(answer: HttpAnswer) -> Response {
     let status = StatusCode::from_u16(answer.status).unwrap_or(StatusCode::BAD_GATEWAY);
     // Bytes alone would get a content type, also if there is no body.
     let mut response = (status, Body::from(answer.body)).into_response();

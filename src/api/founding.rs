@@ -18,7 +18,7 @@ use super::error::ApiError;
 use super::names::ETCD;
 use super::peers::Door;
 use super::via::Guard;
-use super::{Me, etcd, health, origin, peers};
+use super::{Me, etcd, health, origin, page, peers};
 use crate::peer::Rpc;
 use crate::peer::inbox::Inbox;
 use crate::store::{ErrorCode, WriteOutcome};
@@ -47,6 +47,7 @@ pub fn router(waiting: Waiting) -> Router {
         peers::answer(door, Rpc::Found, request).await
     };
     Router::new()
+        .route("/", get(root))
         .route("/livez", get(health::livez))
         .route("/heartbeat", get(heartbeat))
         .route("/metrics", get(metrics))
@@ -55,6 +56,13 @@ pub fn router(waiting: Waiting) -> Router {
         .fallback(not_ready)
         .layer(middleware::from_fn_with_state(waiting.guard.clone(), origin::check))
         .with_state(waiting)
+}
+
+/// The page tells a person what this node waits for.
+async fn root(State(waiting): State<Waiting>, request: Request) -> Response {
+    let page = admit_early(&waiting.guard, Need::Nothing, &request).ok();
+    let page = page.and_then(|()| page::for_browser(request.headers()));
+    page.unwrap_or_else(|| refusal(&waiting, &request).into_response())
 }
 
 async fn metrics(State(waiting): State<Waiting>, request: Request) -> Result<String, ApiError> {

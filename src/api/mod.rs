@@ -3,6 +3,7 @@
 
 mod abandoned;
 mod access;
+mod activity;
 mod admit;
 mod app;
 mod audit;
@@ -36,6 +37,7 @@ mod members;
 mod names;
 mod openapi;
 mod origin;
+mod page;
 mod params;
 mod parse;
 mod past;

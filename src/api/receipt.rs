@@ -1,5 +1,7 @@
 //! A receipt as JSON: which nodes have the write on disk, and how long each of them took.
 
+use std::time::Duration;
+
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -101,11 +103,15 @@ impl<'a> AckDocument<'a> {
 impl<'a> From<&'a Ack> for AckDocument<'a> {
     fn from(ack: &'a Ack) -> Self {
         Self {
-            // Rounded to hundredths of a millisecond.
-            ms: ack.after.map(|after| (after.as_secs_f64() * 100_000.0).round() / 100.0),
+            ms: ack.after.map(rounded_ms),
             ..Self::new(&ack.member, ack.is_leader, ack.after.is_some())
         }
     }
+}
+
+/// Milliseconds with two decimals.
+pub(super) fn rounded_ms(duration: Duration) -> f64 {
+    (duration.as_secs_f64() * 100_000.0).round() / 100.0
 }
 
 /// What a write did, as in its receipt.

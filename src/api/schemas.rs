@@ -4,10 +4,10 @@
 
 use serde_json::{Map, Value as Json, json};
 
-use super::etcd;
 use super::json_schema::{
     flag, like, list, number, object, one_of, one_word, or_null, request, text, whole, with,
 };
+use super::{activity, etcd};
 use crate::command::EndReason;
 use crate::faults::{Direction, FaultKind};
 use crate::store::WriteOutcome;
@@ -48,6 +48,7 @@ pub(super) fn all() -> Map<String, Json> {
         log(),
         nodes(),
         cluster(),
+        activity::schemas(),
         members(),
         faults(),
         etcd::schemas(),
@@ -294,7 +295,7 @@ fn writes() -> Json {
         })),
         "Ack": object(json!({
             "node": like("Name"), "role": one_word(&["leader", "follower"]),
-            "state": one_word(&["durable", "pending"]), "ms?": number(),
+            "state": one_word(&["durable", "pending"]), "ms?": number(), "sent_ms?": number(),
         })),
         "StreamAnswer": object(json!({
             "line": whole(), "index?": whole(), "term?": whole(), "error?": text(),
@@ -432,13 +433,13 @@ fn cluster() -> Json {
         "Cluster": object(json!({
             "cluster_id": text(), "leader": or_null(like("Name")), "term": whole(),
             "asked": like("Name"), "view": one_word(&["leader", "own"]), "may_fail": known(),
-            "members": list(like("Member")),
+            "takes_writes": or_null(flag()), "members": list(like("Member")),
         })),
         "Member": object(json!({
             "name": like("Name"), "raft_id": whole(), "url": like("Url"), "peer_url": like("Url"),
             "role": role(), "reachable": or_null(flag()), "match_index": known(),
             "lag_entries": known(), "last_ack_ms": known(), "snapshot": or_null(like("Transfer")),
-            "faults": or_null(list(like("Fault"))),
+            "counts": or_null(flag()), "faults": or_null(list(like("Fault"))),
         })),
         "Diagnosis": object(json!({
             "status": one_word(&severities), "asked": like("Name"), "cluster_id": text(),

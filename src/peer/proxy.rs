@@ -119,4 +119,14 @@ impl Proxy {
         let passing = self.passage.pass(leader, request);
         within(timeout, self.wire.exchange(Way::Out, Other::Url(leader), passing)).await
     }
+
+    /// Like [`Proxy::send`], but the fault lab does not disturb the request.
+    pub async fn send_past_faults(
+        &self,
+        node: &NodeUrl,
+        request: Forwarded,
+        timeout: Duration,
+    ) -> Result<HttpAnswer, PeerError> {
+        within(timeout, self.passage.pass(node, request)).await
+    }
 }

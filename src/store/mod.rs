@@ -33,8 +33,8 @@ pub use self::members::{
 pub use self::read::{Consistency, ListPage, LogPage, Read};
 pub use self::write::{Acks, How, Receipt, rejection};
 pub use crate::consensus::archive::backup::Backup;
-pub use crate::consensus::followers::{DiskSpace, Room, Transfer};
-pub use crate::consensus::raft::{Ack, EntryKind, LogEntry};
+pub use crate::consensus::followers::{Ballot, DiskSpace, LogSync, Room, Transfer};
+pub use crate::consensus::raft::{Ack, Activity, EntryKind, Journey, LogEntry};
 pub use crate::consensus::{Member, Members, Role, Status};
 pub use crate::state::{KeyChange, StateView, Token, UNSORTED_MAX};
 
@@ -207,6 +207,11 @@ impl Store {
     /// The status of this node: role, term, members, progress.
     pub fn status(&self) -> Status {
         self.inner.consensus.raft.status()
+    }
+
+    /// What has just happened on this node.
+    pub fn activity(&self) -> Activity {
+        self.inner.consensus.raft.activity()
     }
 
     /// The identity of this node in its cluster.

@@ -184,6 +184,11 @@ impl Counter {
     pub fn add(&self, more: u64) {
         self.0.value.fetch_add(more, Ordering::Relaxed);
     }
+
+    /// The value.
+    pub fn get(&self) -> u64 {
+        self.0.value.load(Ordering::Relaxed)
+    }
 }
 
 /// A value that can increase and decrease.

@@ -15,6 +15,7 @@
     reason = "a test stops at the first surprise; real time"
 )]
 
+mod activity;
 mod availability;
 mod backup;
 mod bad_input;

@@ -64,6 +64,8 @@ const LETS_IN: [(&str, &[&str]); 7] = [
             "GET /metrics",
             "GET /heartbeat",
             "GET /v1/node",
+            "GET /v1/node/activity",
+            "GET /v1/cluster/activity",
             "GET /v1/cluster",
             "GET /v1/cluster/members",
             "GET /v1/cluster/doctor",

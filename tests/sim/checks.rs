@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 
 use bitacora::consensus::Role;
+use bitacora::consensus::raft::{Ack, Activity, Journey};
 use bitacora::types::RaftId;
 use bitacora::wal;
 
@@ -25,6 +26,8 @@ struct Seen {
     /// The last index on a disk that was lost. Entries may have been committed with this copy, so
     /// it counts until the node is replaced.
     lost: Option<u64>,
+    /// See [`Seen::ever_had`].
+    had: Option<u64>,
     /// Changes during a process if the node sets its data aside and joins again.
     id: Option<RaftId>,
     /// This field and the next two start again with each process. The term may go back, because a
@@ -46,6 +49,12 @@ impl Seen {
             None => self.durable,
         };
         now.max(self.lost)
+    }
+
+    /// The highest index that this node has ever had, in its log or in a snapshot.
+    fn ever_had(&mut self) -> Option<u64> {
+        self.had = self.had.max(self.durable()).max(self.applied);
+        self.had
     }
 }
 
@@ -109,6 +118,7 @@ impl Checks {
         let mut state = self.0.lock().unwrap();
         let seen = &mut state.seen[node];
         let durable = seen.durable();
+        seen.ever_had();
         (seen.durable, seen.inside) = (durable.filter(|_| has_disk), None);
         if !has_disk {
             seen.lost = durable;
@@ -180,9 +190,11 @@ impl Checks {
         state.hashes = state.hashes.split_off(&old);
     }
 
-    /// Makes openraft check its own state, in a task of the node.
+    /// Checks what a node shows on its page. Makes openraft check its own state, in a task of the
+    /// node.
     pub fn look_into(&self, process: &Process) {
         let Some(consensus) = process.inside.lock().unwrap().consensus.clone() else { return };
+        self.0.lock().unwrap().look_at_activity(&consensus.raft.activity());
         let state = self.0.clone();
         let _looked = process.scope.spawn(async move {
             if let Err(wrong) = consensus.raft.check().await {
@@ -222,6 +234,7 @@ impl State {
         }
         let before = (seen.term, seen.committed, seen.applied);
         (seen.term, seen.committed, seen.applied) = (term, committed, applied);
+        seen.ever_had();
         if term < before.0 || committed < before.1 || applied < before.2 {
             let now = (term, committed, applied);
             self.violated(format!(
@@ -243,6 +256,21 @@ impl State {
             let what = format!("two states at {applied}: {shown:?} and {known:?}");
             let what = format!("{what}; {}", self.compare_logs(one, other, applied));
             self.violated(what);
+        }
+    }
+
+    /// The page must not show a write on a disk that has never had it.
+    fn look_at_activity(&mut self, activity: &Activity) {
+        for Journey { position, acks, .. } in &activity.writes {
+            let index = position.index.get();
+            for (Ack { member, .. }, _) in acks.iter().filter(|(ack, _)| ack.after.is_some()) {
+                let node = (0..self.seen.len()).find(|at| Plan::name(*at) == member.name);
+                let had = node.and_then(|at| self.seen[at].ever_had());
+                if had < Some(index) {
+                    let name = &member.name;
+                    self.violated(format!("the page shows {index} on {name}, which has {had:?}"));
+                }
+            }
         }
     }
 

@@ -189,7 +189,8 @@ fn hints(plan: &Plan, leader: Option<&Heartbeat>, restarts: bool) -> String {
     format!(
         "
 Running: {running}
-Try these commands in another terminal, in the same directory:
+Open {one} in a browser to watch the cluster and to try it.
+Or try these commands in another terminal, in the same directory:
 
   curl -X POST {one}/write -d '{{\"greeting\":\"hello\"}}'; echo
       write a key; the receipt shows which nodes have it on disk
@@ -228,6 +229,6 @@ mod tests {
     #[test]
     fn the_hints_of_a_single_node_all_point_to_it() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(hints(&plan(&dir, 1), None, true).matches(":6000").count(), 5);
+        assert_eq!(hints(&plan(&dir, 1), None, true).matches(":6000").count(), 6);
     }
 }

@@ -20,6 +20,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::appended::Appended;
+use super::ballots::Ballots;
 use super::disk::DiskSpace;
 use super::transfer::Transfer;
 use crate::command::Format;
@@ -36,11 +37,26 @@ const PACE_WINDOW: Duration = Duration::from_secs(5);
 const STUCK_AFTER: Duration = Duration::from_secs(10);
 /// With fewer durations than this, a member's usual pace is unknown.
 const PACES_MIN: usize = 3;
+/// Syncs that [`Followers::syncs`] returns.
+const SYNCS_SHOWN: usize = 8;
+
+/// Entries that a node has put on its disk together.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LogSync {
+    /// The first of them that is known.
+    pub first: Index,
+    /// The last of them.
+    pub last: Index,
+    /// From their arrival until they were on the disk.
+    pub took: Duration,
+}
 
 /// What this node knows about each member, itself included.
 pub(crate) struct Followers {
     /// When this node's log got its entries: the measure of a follower's lag.
     pub(crate) appended: Appended,
+    /// What the members have answered when this node asked for their votes.
+    pub(crate) ballots: Ballots,
     board: Mutex<Board>,
     /// Counts acknowledgements, so that waiting writes are checked again.
     changed: watch::Sender<u64>,
@@ -82,6 +98,13 @@ struct Follower {
     catches_up_from: Option<Index>,
 }
 
+impl Follower {
+    /// How long the entries took that were acknowledged at `at`.
+    fn took(&self, at: Duration) -> Option<Duration> {
+        self.paces.iter().rev().find(|(then, _)| *then == at).map(|(_, took)| *took)
+    }
+}
+
 /// Growing indexes, each with the time of the first acknowledgement that covers it.
 #[derive(Default)]
 struct Reached(VecDeque<(Index, Duration)>);
@@ -108,7 +131,7 @@ impl Reached {
 impl Default for Followers {
     fn default() -> Self {
         let (appended, board) = (Appended::default(), Mutex::default());
-        Self { appended, board, changed: watch::Sender::new(0) }
+        Self { appended, ballots: Ballots::default(), board, changed: watch::Sender::new(0) }
     }
 }
 
@@ -165,6 +188,27 @@ impl Followers {
     pub(crate) fn all_reached(&self, position: Position) -> impl Fn(RaftId) -> Option<Duration> {
         let board = self.board();
         move |node| board.reached(node, position)
+    }
+
+    /// When this leader sent the message with which `node` got the entry at `position`.
+    pub(crate) fn sent(&self, node: RaftId, position: Position) -> Option<Duration> {
+        let board = self.board();
+        let at = board.reached(node, position)?;
+        Some(at.saturating_sub(board.members.get(&node)?.took(at)?))
+    }
+
+    /// The newest syncs of this node's own log, the oldest first.
+    pub(crate) fn syncs(&self, me: RaftId) -> Vec<LogSync> {
+        let board = self.board();
+        let Some(own) = board.members.get(&me) else { return Vec::new() };
+        let reached = &own.reached.0;
+        let sync = |(place, (last, at)): (usize, &(Index, Duration))| {
+            let before = place.checked_sub(1).and_then(|before| reached.get(before));
+            let first = before.map_or(*last, |(before, _)| before.next());
+            Some(LogSync { first, last: *last, took: own.took(*at)? })
+        };
+        let older = reached.len().saturating_sub(SYNCS_SHOWN);
+        reached.iter().enumerate().skip(older).filter_map(sync).collect()
     }
 
     /// When `me` had the committed entry at `position` on disk, and when a majority had it. Each is

@@ -89,7 +89,7 @@ impl Seen {
 
     /// Whether writes can count on it (SE1). A leader refuses writes if no majority has space for
     /// them.
-    fn is_well(&self) -> bool {
+    pub fn is_well(&self) -> bool {
         self.takes_part() && self.room == Room::Enough
     }
 }

@@ -9,9 +9,11 @@
 //! | snapshots | `snapshots`, `outgoing`, `incoming`, `install`, `inspect` |
 //! | elections | `elections`, `leader`, `pulse` |
 //! | members | `memberships`, `addresses`, `change` |
+//! | what people see | `activity` |
 //! | tests | `suite`, `fuzzing` |
 
 mod acks;
+mod activity;
 mod addresses;
 mod barrier;
 mod change;
@@ -50,6 +52,7 @@ pub(crate) mod fuzzing;
 mod suite;
 
 pub use self::acks::Ack;
+pub use self::activity::{Activity, Journey};
 pub(crate) use self::addresses::Place;
 pub(crate) use self::change::{NotChanged, is_joint};
 pub(crate) use self::codec::{checked_position, decode_snapshot_meta, encode_snapshot_meta};

@@ -27,7 +27,7 @@ use super::pulse::OwnBeat;
 use super::snapshots::SnapshotFile;
 use super::types::{MemberNode, TypeConfig, Vote, position};
 use crate::consensus::context::Context;
-use crate::consensus::followers::{Followers, Transfer};
+use crate::consensus::followers::{Ballot, Followers, Transfer};
 use crate::os::process;
 use crate::peer::envelope;
 use crate::peer::{self, Message, PeerError, Rpc};
@@ -290,8 +290,19 @@ impl PeerClient {
         request: &VoteRequest<TypeConfig>,
         timeout: Duration,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let ballot = Ballot {
+            term: Term::new(request.vote.leader_id.term),
+            is_pre_vote: rpc == Rpc::PreVote,
+            voter: self.name.clone(),
+            asked_at: self.now(),
+            answer: None,
+        };
+        let ballots = &self.shared.followers.ballots;
+        ballots.asked(ballot.clone());
         let answer = self.call(rpc, &messages::encode_vote_request(request), timeout).await;
-        read(answer, messages::decode_vote_response).map_err(|error| rpc_error(&error))
+        let answer = read(answer, messages::decode_vote_response).map_err(|it| rpc_error(&it))?;
+        ballots.answered(&ballot, answer.vote_granted, self.now());
+        Ok(answer)
     }
 }
 

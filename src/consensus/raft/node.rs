@@ -21,6 +21,7 @@ use openraft::{RaftMetrics, ReadPolicy};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::activity::RecentWrites;
 use super::addresses::Addresses;
 use super::barrier::Barriers;
 use super::error::{BarrierError, ProposeError};
@@ -68,6 +69,7 @@ pub(super) struct Inner {
     pub(super) gate: Gate,
     pub(super) barriers: Barriers,
     pub(super) incoming: Incoming,
+    pub(super) recent_writes: RecentWrites,
 }
 
 /// Announces changes of term, role and leader.
@@ -173,13 +175,14 @@ impl Raft {
         Ok(results)
     }
 
-    /// The phases of a write that was just applied. Also records them as metrics.
+    /// The phases of a write that was just applied. Also records them.
     fn phases(&self, position: Position, proposed_at: Duration) -> Phases {
         let (followers, applied_at) = (&self.inner.followers, self.now());
         let appended = followers.appended.at(position.index);
         let (logged, replicated) = followers.milestones(self.inner.context.me.node, position);
         let phases = Phases::between(proposed_at, [appended, logged, replicated], applied_at);
         phases.observe(&self.inner.context.metrics);
+        self.inner.recent_writes.add(position, phases);
         phases
     }
 

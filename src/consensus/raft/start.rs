@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use openraft::SnapshotPolicy;
 
+use super::activity::RecentWrites;
 use super::addresses::Addresses;
 use super::barrier::Barriers;
 use super::error::StartError;
@@ -77,6 +78,7 @@ impl Raft {
                 gate: Gate::default(),
                 barriers: Barriers::default(),
                 incoming: Incoming::new(snapshots),
+                recent_writes: RecentWrites::default(),
             }),
         };
         raft.allow_elections(may_stand);

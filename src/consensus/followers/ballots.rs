@@ -1,0 +1,52 @@
+//! The newest votes that this node has asked for, with their answers.
+
+use std::collections::VecDeque;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use crate::os::lock;
+use crate::types::{NodeName, Term};
+
+/// Enough for a pre-vote and a vote of thirteen voters.
+const KEPT: usize = 24;
+
+/// A request for one vote.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Ballot {
+    /// The term in which this node wants to lead.
+    pub term: Term,
+    /// This node only asks whether it would get the vote.
+    pub is_pre_vote: bool,
+    /// The member that was asked.
+    pub voter: NodeName,
+    /// When it was asked, on this node's monotonic clock.
+    pub asked_at: Duration,
+    /// Whether it has granted the vote, and how long its answer took. `None`: no answer.
+    pub answer: Option<(bool, Duration)>,
+}
+
+/// The newest ballots, the oldest first.
+#[derive(Default)]
+pub(crate) struct Ballots(Mutex<VecDeque<Ballot>>);
+
+impl Ballots {
+    /// Records a request before it is sent: its answer may never come.
+    pub(crate) fn asked(&self, ballot: Ballot) {
+        let mut ballots = lock(&self.0);
+        if ballots.len() >= KEPT {
+            ballots.pop_front();
+        }
+        ballots.push_back(ballot);
+    }
+
+    /// Records the answer to a request.
+    pub(crate) fn answered(&self, ballot: &Ballot, is_granted: bool, now: Duration) {
+        if let Some(kept) = lock(&self.0).iter_mut().find(|kept| *kept == ballot) {
+            kept.answer = Some((is_granted, now.saturating_sub(ballot.asked_at)));
+        }
+    }
+
+    pub(crate) fn all(&self) -> Vec<Ballot> {
+        lock(&self.0).iter().cloned().collect()
+    }
+}

@@ -1,0 +1,156 @@
+// The members of the node's answers that the page uses. `GET /openapi.json` describes all of them.
+
+export interface Ack {
+    node: string;
+    role: 'leader' | 'follower';
+    ms?: number;
+    sent_ms?: number;
+}
+
+/** What a receipt and a write in an activity have in common. */
+export interface Write {
+    index: number;
+    term: number;
+    acks: Ack[];
+    quorum: number;
+    committed_ms?: number;
+}
+
+export interface Vote {
+    term: number;
+    pre_vote: boolean;
+    voter: string;
+    at_ms: number;
+    granted: boolean | null;
+    ms: number | null;
+}
+
+export interface Activity {
+    now_ms: number;
+    report: {
+        role: 'leader' | 'follower' | 'candidate' | 'learner';
+        term: number;
+        applied_index: number | null;
+        disk_free_bytes: number | null;
+        disk_full: boolean;
+        sync_usual_ms: number | null;
+        faults: string[] | null;
+    };
+    view: {
+        cluster_id: string;
+        leader: string | null;
+        view: 'leader' | 'own';
+        takes_writes: boolean | null;
+        may_fail: number | null;
+        members: {
+            raft_id: number;
+            reachable: boolean | null;
+            counts: boolean | null;
+            lag_entries: number | null;
+        }[];
+    };
+    heartbeats: number;
+    writes: Write[];
+    syncs: { first_index: number; last_index: number; ms: number }[];
+    votes: Vote[];
+}
+
+export interface Member {
+    name: string;
+    raft_id: number;
+    url: string;
+    role: 'voter' | 'learner';
+    activity: Activity | null;
+    why_not: string | null;
+}
+
+export interface Activities {
+    asked: string;
+    nodes: Member[];
+}
+
+/** A key, and perhaps its value. Bytes that are not UTF-8 are in base64. */
+export interface Pair {
+    key?: string;
+    key_base64?: string;
+    value?: string;
+    value_base64?: string;
+}
+
+export interface Item extends Pair {
+    content_type?: string;
+    lease?: string;
+    modify_index: number;
+    version: number;
+}
+
+export interface Page {
+    items: Item[];
+    next_cursor: string | null;
+    index: number | null;
+}
+
+export interface Change extends Item {
+    op: 'put' | 'delete';
+    index: number;
+    time_ms: number;
+    prev?: Item;
+}
+
+export interface History {
+    changes: Change[];
+    next_before: number | null;
+}
+
+export interface Step extends Pair {
+    op?: string;
+    prefix?: string;
+    start?: string;
+    end?: string;
+    modify_index?: number;
+    if_match?: unknown;
+    if_none_match?: unknown;
+}
+
+/** A line of the log, or of a watch. */
+export interface Entry extends Step {
+    index: number;
+    time_ms?: number;
+    term?: number;
+    kind?: string;
+    voters?: string[];
+    pairs?: Step[];
+    operations?: Step[];
+    if?: Step[];
+    then?: Step[];
+    else?: Step[];
+    changes?: Step[];
+}
+
+export interface Finding {
+    severity: 'ok' | 'note' | 'warning' | 'critical';
+    code: string;
+    node: string | null;
+    what: string;
+    next: string;
+}
+
+export interface Diagnosis {
+    leader: string | null;
+    takes_writes: boolean;
+    findings: Finding[];
+}
+
+interface Shape {
+    voters: string[];
+    may_fail: number;
+}
+
+export interface Plan {
+    change: string;
+    allowed: boolean;
+    objections: { why: string }[];
+    notes: string[];
+    before: Shape;
+    after: Shape;
+}

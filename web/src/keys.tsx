@@ -1,0 +1,367 @@
+// Keys: a list by prefix, and one key with its value and its history.
+
+import { useEffect, useRef, useState } from 'preact/hooks';
+import type { Change, Entry, History, Item, Page, Write } from './answers';
+import { ask, lines, send, useAction, useRounds, within } from './api';
+import { brief, type Bytes, encoded, fromHex, fromText, keyOf } from './bytes';
+import { toBase64, toHex, toText, valueOf, visible } from './bytes';
+import { Choice, Field, Form, Trouble } from './parts';
+import { clock, count, size, t } from './words';
+
+const KEYS_SHOWN = 25;
+const CHANGES_SHOWN = 8;
+const VALUE_MAX_CHARS = 4000;
+/** However many writes come, the page reads again only this often. */
+const EVERY_MS = 1000;
+/** Data of this age is worth a warning. */
+const OLD_MS = 2000;
+
+/**
+ * Reads a list from this node's own state, which needs no leader, and again whenever a watch
+ * reports a change. `more` reads what belongs to it.
+ */
+function useWatched<T>(list: string, watch: string, more?: [string, (it: T) => void]) {
+    const [found, setFound] = useState<{ list: string; page: Page; isOld: boolean }>();
+    const round = async (signal: AbortSignal, isWell: () => void) => {
+        const response = await send({ path: `/v1/kv?${list}&consistency=stale` }, within(signal));
+        const page: Page = await response.json();
+        more?.[1](await ask<T>({ path: more[0] }, within(signal)));
+        const isOld = Number(response.headers.get('Bitacora-Staleness-Ms') ?? Infinity) > OLD_MS;
+        setFound({ list, page, isOld });
+        isWell();
+        if (isOld) return;
+        const path = `/v1/watch?${watch}&from=${(page.index ?? 0) + 1}&max_staleness=${OLD_MS}ms`;
+        for await (const { line } of lines<Entry>(path, signal)) if (line.changes) return;
+    };
+    const problem = useRounds(round, EVERY_MS, [list, more?.[0]]);
+    const notices = (
+        <>
+            <Trouble problem={problem} />
+            {found?.isOld && !problem && (
+                <p class="notice warn" role="status">
+                    {t(
+                        'This may be old: the node has lost touch with the majority.',
+                        'Esto puede ser antiguo: el nodo ha perdido el contacto con la mayoría.',
+                    )}
+                </p>
+            )}
+        </>
+    );
+    return { page: found?.list === list ? found.page : undefined, notices };
+}
+
+interface Props {
+    show: (receipt: Write) => void;
+}
+
+export function Keys({ show }: Props) {
+    const [prefix, setPrefix] = useState('');
+    const [open, setOpen] = useState<Bytes>();
+    if (open) return <Key name={open} show={show} close={() => setOpen(undefined)} />;
+    return (
+        <>
+            <Field
+                label={t('Keys that begin with', 'Claves que empiezan por')}
+                value={prefix}
+                set={setPrefix}
+            />
+            <List key={prefix} prefix={prefix} open={setOpen} />
+        </>
+    );
+}
+
+function List({ prefix, open }: { prefix: string; open: (key: Bytes) => void }) {
+    const [cursors, setCursors] = useState<string[]>([]);
+    const keys = `prefix=${encoded(fromText(prefix))}`;
+    const cursor = cursors.length ? `&cursor=${encoded(fromText(cursors.at(-1)!))}` : '';
+    const { page, notices } = useWatched(
+        `${keys}&keys_only=true&limit=${KEYS_SHOWN}${cursor}`,
+        keys,
+    );
+    const next = page?.next_cursor;
+    return (
+        <>
+            {notices}
+            {page?.items.length === 0 && (
+                <p class="empty">
+                    {prefix
+                        ? t('No key begins with this.', 'Ninguna clave empieza así.')
+                        : t(
+                              'There are no keys yet. Write one in Try it.',
+                              'Aún no hay claves. Escribe una en Probar.',
+                          )}
+                </p>
+            )}
+            <ul class="rows">
+                {page?.items.map((item) => (
+                    <li key={item.key ?? `\0${item.key_base64}`}>
+                        <button class="plain data" onClick={() => open(keyOf(item))}>
+                            <bdi>{brief(keyOf(item), 120)}</bdi>
+                        </button>
+                        <span class="hint">
+                            {t('index', 'índice')} {item.modify_index}
+                        </span>
+                    </li>
+                ))}
+            </ul>
+            <div class="row">
+                {cursors.length > 0 && (
+                    <button onClick={() => setCursors(cursors.slice(0, -1))}>
+                        {t('Previous', 'Anteriores')}
+                    </button>
+                )}
+                {next && (
+                    <button onClick={() => setCursors([...cursors, next])}>
+                        {t('Next', 'Siguientes')}
+                    </button>
+                )}
+            </div>
+        </>
+    );
+}
+
+type View = 'text' | 'json' | 'bytes';
+
+/** Indents JSON. A parser would change its large numbers. */
+function indented(json: string) {
+    let depth = 0;
+    return json.replace(/"(?:[^"\\]|\\.)*"?|\{\s*\}|\[\s*\]|[{}[\],:]|\s+/g, (token) => {
+        const line = () => `\n${'  '.repeat(Math.min(depth, 20))}`;
+        if (token === '{' || token === '[') return (depth++, token + line());
+        if (token === '}' || token === ']') return (depth--, line() + token);
+        return { ',': `,${line()}`, ':': ': ' }[token] ?? token.trim();
+    });
+}
+
+function isJson(text?: string): text is string {
+    try {
+        return JSON.parse(text ?? '') !== undefined;
+    } catch {
+        return false;
+    }
+}
+
+function Value({ item, view }: { item: Item; view: View }) {
+    const [bytes, text] = [valueOf(item), item.value];
+    if (view === 'json' && !isJson(text)) {
+        return <p class="empty">{t('The value is not JSON.', 'El valor no es JSON.')}</p>;
+    }
+    const start = text?.slice(0, VALUE_MAX_CHARS + 1);
+    const asText = view === 'json' ? indented(start!) : start;
+    const all =
+        view === 'bytes' || asText === undefined ? toHex(bytes.slice(0, VALUE_MAX_CHARS)) : asText;
+    const isCut = all.length > VALUE_MAX_CHARS;
+    return (
+        <>
+            <pre
+                class="value"
+                dir="auto"
+                translate={false}
+                tabIndex={0}
+                role="region"
+                aria-label={t('Value', 'Valor')}
+            >
+                {visible(all, VALUE_MAX_CHARS)}
+            </pre>
+            <p class="hint">
+                {size(bytes.length)}
+                {isCut && t(', of which this is the beginning', ', de los que se ve el principio')}
+                {text === undefined && t('; not UTF-8', '; no es UTF-8')}
+                {`; ${t('version', 'versión')} ${count(item.version)}`}
+                {item.lease && t('; ends with a lease', '; termina con una concesión')}
+            </p>
+        </>
+    );
+}
+
+function Key({ name, show, close }: Props & { name: Bytes; close: () => void }) {
+    const [history, setHistory] = useState<History>();
+    const [before, setBefore] = useState<number>();
+    const [view, setView] = useState<View>('text');
+    const [draft, setDraft] = useState<{ of: Item; text: string; isHex: boolean }>();
+    const [refusal, setRefusal] = useState<'changed' | 'hex'>();
+    const [ownIndex, setOwnIndex] = useState<number>();
+    const [restored, setRestored] = useState<Item>();
+    const action = useAction();
+    const heading = useRef<HTMLHeadingElement>(null);
+    useEffect(() => heading.current?.focus(), []);
+    const key = encoded(name);
+    const older = before === undefined ? '' : `&before=${before}`;
+    const changes = `/v1/history/${key}?limit=${CHANGES_SHOWN}&consistency=stale${older}`;
+    // A browser takes these two keys for directories, so it cannot ask for their history.
+    const more = /^\.\.?$/.test(key)
+        ? undefined
+        : ([changes, setHistory] as [string, typeof setHistory]);
+    const { page, notices } = useWatched<History>(`start=${key}&end=${key}%00`, `key=${key}`, more);
+    const item = page?.items[0];
+
+    /** Does one operation, unless another client has changed the key since the page showed `seen`. */
+    const change = (seen: Item | undefined, operation: object) =>
+        action.run(async () => {
+            const key_base64 = toBase64(name);
+            const body = JSON.stringify({
+                if: [{ key_base64, modify_index: seen?.modify_index ?? 0 }],
+                then: [{ key_base64, ...operation }],
+            });
+            const receipt = await ask<Write & { succeeded: boolean }>({
+                method: 'POST',
+                path: '/v1/txn',
+                body,
+            });
+            setRefusal(receipt.succeeded ? undefined : 'changed');
+            if (!receipt.succeeded) return;
+            setDraft(undefined);
+            setBefore(undefined);
+            setOwnIndex(receipt.index);
+            show(receipt);
+        });
+    const restore = (old?: Item) => {
+        if (!old) return change(item, { op: 'delete' });
+        const value = { value_base64: toBase64(valueOf(old)), content_type: old.content_type };
+        setRestored(old);
+        // A key that exists keeps its lease, and a deleted one gets its old lease back.
+        return change(item, item ? { op: 'update', ...value } : { ...value, lease: old.lease });
+    };
+    const edit = (of: Item) => {
+        // A text field would change carriage returns.
+        const text = view === 'bytes' ? undefined : toText(valueOf(of));
+        const isHex = text === undefined || text.includes('\r');
+        setDraft({ of, isHex, text: isHex ? toHex(valueOf(of)) : text });
+    };
+    const save = ({ of, text, isHex }: NonNullable<typeof draft>) => {
+        const bytes = isHex ? fromHex(text) : fromText(text);
+        if (!bytes) return setRefusal('hex');
+        change(of, { op: 'update', value_base64: toBase64(bytes), content_type: of.content_type });
+    };
+
+    const views: [View, string][] = [
+        ['text', t('Text', 'Texto')],
+        ['json', 'JSON'],
+        ['bytes', 'Bytes'],
+    ];
+    /** Only the page's own change can be undone: another one may just have appeared in its place. */
+    const remedy = (it: Change) => {
+        const isCurrent =
+            it.op === 'put' ? it.index === item?.modify_index : !item && it === history?.changes[0];
+        if (isCurrent && it.index === ownIndex) {
+            return <button onClick={() => restore(it.prev)}>{t('Undo', 'Deshacer')}</button>;
+        }
+        if (isCurrent || it.op !== 'put') return null;
+        return <button onClick={() => restore(it)}>{t('Restore', 'Restaurar')}</button>;
+    };
+    return (
+        <>
+            <button class="plain" onClick={close}>
+                ← {t('All keys', 'Todas las claves')}
+            </button>
+            <h3 class="data" ref={heading} tabIndex={-1}>
+                <bdi>{brief(name, 300)}</bdi>
+            </h3>
+            {notices}
+            {page && !item && (
+                <p class="empty">
+                    {t('This key does not exist now.', 'Esta clave no existe ahora.')}
+                </p>
+            )}
+            {draft ? (
+                <Form submit={() => save(draft)}>
+                    <Field
+                        label={
+                            draft.isHex
+                                ? t('New bytes, in hexadecimal', 'Bytes nuevos, en hexadecimal')
+                                : t('New value', 'Valor nuevo')
+                        }
+                        rows={6}
+                        value={draft.text}
+                        set={(text) => setDraft({ ...draft, text })}
+                    />
+                    <button class="main">{t('Save', 'Guardar')}</button>
+                    <button
+                        type="button"
+                        onClick={() => (setDraft(undefined), setRefusal(undefined))}
+                    >
+                        {t('Cancel', 'Cancelar')}
+                    </button>
+                </Form>
+            ) : (
+                item && (
+                    <>
+                        <Choice
+                            label={t('Show as', 'Mostrar como')}
+                            options={views}
+                            value={view}
+                            set={setView}
+                        />
+                        <Value item={item} view={view} />
+                        <div class="row">
+                            <button onClick={() => edit(item)}>{t('Edit', 'Editar')}</button>
+                            <button onClick={() => restore(undefined)}>
+                                {t('Delete', 'Borrar')}
+                            </button>
+                        </div>
+                    </>
+                )
+            )}
+            <Trouble problem={action.problem} isWrite />
+            {action.problem?.code === 'lease_not_found' && restored && (
+                <button onClick={() => restore({ ...restored, lease: undefined })}>
+                    {t(
+                        'Restore it without a lease, for good',
+                        'Restaurarla sin concesión, para siempre',
+                    )}
+                </button>
+            )}
+            {refusal && (
+                <p class="notice bad" role="alert">
+                    {refusal === 'hex'
+                        ? t(
+                              'Write each byte as two digits from 0 to f.',
+                              'Escribe cada byte con dos cifras de 0 a f.',
+                          )
+                        : t(
+                              'Nothing was changed: another client was faster. Look at its change, and begin again.',
+                              'No se ha cambiado nada: otro cliente fue más rápido. Mira su cambio y empieza de nuevo.',
+                          )}
+                </p>
+            )}
+            <h4>{t('History', 'Historial')}</h4>
+            {history?.changes.length === 0 && (
+                <p class="empty">
+                    {t(
+                        'The node remembers no change of this key.',
+                        'El nodo no recuerda cambios de esta clave.',
+                    )}
+                </p>
+            )}
+            <ol class="rows" aria-label={t('History', 'Historial')}>
+                {history?.changes.map((it) => (
+                    <li key={it.index}>
+                        <span class="hint">
+                            {t('index', 'índice')} {it.index}
+                            <br />
+                            {clock(it.time_ms)}
+                        </span>
+                        {it.op === 'put' ? (
+                            <bdi class="data">{brief(valueOf(it), 60)}</bdi>
+                        ) : (
+                            <em>{t('deleted', 'borrada')}</em>
+                        )}
+                        {remedy(it)}
+                    </li>
+                ))}
+            </ol>
+            <div class="row">
+                {before !== undefined && (
+                    <button onClick={() => setBefore(undefined)}>
+                        {t('Newest', 'Más recientes')}
+                    </button>
+                )}
+                {history?.next_before != null && (
+                    <button onClick={() => setBefore(history.next_before!)}>
+                        {t('Older', 'Más antiguos')}
+                    </button>
+                )}
+            </div>
+        </>
+    );
+}

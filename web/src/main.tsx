@@ -1,0 +1,196 @@
+// The whole page: three answers, the cluster on the left, five sections on the right.
+
+import { render } from 'preact';
+import { useEffect, useReducer, useState } from 'preact/hooks';
+import { isRefusal, type Problem, setToken, token } from './api';
+import { Faults } from './faults';
+import { type Frame, useFrames } from './frames';
+import { Keys } from './keys';
+import { Log } from './log';
+import { Operate } from './operate';
+import { Command, Form, Trouble } from './parts';
+import { Picture } from './picture';
+import { Timeline } from './timeline';
+import { Try } from './try';
+import { Answers, Elsewhere, Nodes } from './verdict';
+import { clock, language, switchLanguage, t } from './words';
+
+const sections = () => ({
+    '#try': t('Try it', 'Probar'),
+    '#keys': t('Keys', 'Claves'),
+    '#log': t('Log', 'Registro'),
+    '#break': t('Break it', 'Romper'),
+    '#operate': t('Operate', 'Operar'),
+});
+
+function Login({ problem, enter }: { problem?: Problem; enter: (token: string) => void }) {
+    const [text, setText] = useState('');
+    return (
+        <section class="card login" aria-labelledby="login">
+            <h2 id="login">
+                {token
+                    ? t(
+                          'This token is not valid, or has ended',
+                          'Este token no es válido o ha caducado',
+                      )
+                    : t('This cluster needs a token', 'Este clúster pide un token')}
+            </h2>
+            <Form submit={() => enter(text.trim())}>
+                <label class="field">
+                    <span>Token</span>
+                    <input
+                        type="password"
+                        autocomplete="off"
+                        required
+                        pattern="\s*[!-~]+\s*"
+                        onInput={(event) => setText(event.currentTarget.value)}
+                    />
+                </label>
+                <button class="main">{t('Use the token', 'Usar el token')}</button>
+            </Form>
+            {token && <Trouble problem={problem} />}
+            <p class="hint">
+                {t(
+                    'The page keeps it in memory only. An administrator makes one that allows everything for an hour:',
+                    'La página solo lo guarda en memoria. Un administrador crea uno que lo permite todo durante una hora:',
+                )}
+            </p>
+            <Command line="bitacora token create page --admin --ttl 1h" />
+        </section>
+    );
+}
+
+/** Why there is no picture. */
+function NoCluster({ problem }: { problem?: Problem }) {
+    if (!problem) return <p class="empty">{t('Asking the nodes…', 'Preguntando a los nodos…')}</p>;
+    if (!isRefusal(problem) && problem.code !== 'not_ready') return <Trouble problem={problem} />;
+    return (
+        <p class="notice warn" role="status">
+            <strong>
+                {isRefusal(problem)
+                    ? t(
+                          'This token may not see the cluster.',
+                          'Este token no puede ver el clúster.',
+                      )
+                    : t(
+                          'This node is not in a cluster yet.',
+                          'Este nodo aún no está en un clúster.',
+                      )}
+            </strong>{' '}
+            <span lang="en">{problem.detail}</span>
+        </p>
+    );
+}
+
+function Cluster({ frames }: { frames: Frame[] }) {
+    const [past, setPast] = useState<Frame>();
+    const frame = past ?? frames.at(-1)!;
+    return (
+        <>
+            <div class="top">
+                <Elsewhere frame={frames.at(-1)!} />
+                {past && (
+                    <p class="notice warn past">
+                        <strong>
+                            {t(
+                                `This is the past: ${clock(past.time)}.`,
+                                `Esto es el pasado: ${clock(past.time)}.`,
+                            )}
+                        </strong>{' '}
+                        <button onClick={() => setPast(undefined)}>
+                            {t('Show the present', 'Ver el presente')}
+                        </button>
+                    </p>
+                )}
+                {!frame.isBlind && <Answers frame={frame} />}
+            </div>
+            <div class="left">
+                <section class="card" aria-label={t('The cluster', 'El clúster')}>
+                    <h2 class="unseen">{t('The cluster', 'El clúster')}</h2>
+                    <Picture frame={frame} />
+                    <Nodes frame={frame} />
+                </section>
+                <Timeline frames={frames} past={past} setPast={setPast} />
+            </div>
+        </>
+    );
+}
+
+function App() {
+    const [, draw] = useReducer<number, void>((count) => count + 1, 0);
+    const { frames, problem, show } = useFrames();
+    const now = frames.at(-1);
+    useEffect(() => addEventListener('hashchange', () => draw()), []);
+    useEffect(() => {
+        document.documentElement.lang = language;
+        document.title = now ? `${now.asked} · bitacora` : 'bitacora';
+    }, [language, now?.asked]);
+    const enter = (text: string) => (setToken(text), draw());
+    const names = sections();
+    const open = (location.hash in names ? location.hash : '#try') as keyof typeof names;
+    const needsToken = problem?.status === 401;
+    const content = {
+        '#try': <Try show={show} />,
+        '#keys': <Keys show={show} />,
+        '#log': <Log />,
+        '#break': now ? <Faults frame={now} /> : <NoCluster problem={problem} />,
+        '#operate': now ? <Operate frame={now} /> : <NoCluster problem={problem} />,
+    };
+    return (
+        <>
+            <header>
+                <h1>bitacora</h1>
+                <span class="hint grow">
+                    {t(
+                        'A key-value store with a copy on each node.',
+                        'Un almacén de claves con una copia en cada nodo.',
+                    )}{' '}
+                    {now && t(`This node is ${now.asked}.`, `Este nodo es ${now.asked}.`)}
+                </span>
+                {token && !needsToken && (
+                    <button onClick={() => location.reload()}>
+                        {t('Forget the token', 'Olvidar el token')}
+                    </button>
+                )}
+                <button lang={t('es', 'en')} onClick={() => (switchLanguage(), draw())}>
+                    {t('Español', 'English')}
+                </button>
+            </header>
+            <main>
+                {needsToken ? (
+                    <Login problem={problem} enter={enter} />
+                ) : (
+                    <>
+                        {now ? (
+                            <Cluster frames={frames} />
+                        ) : (
+                            <div class="left">
+                                <NoCluster problem={problem} />
+                            </div>
+                        )}
+                        {(now || problem) && (
+                            <section class="card right" aria-labelledby="section">
+                                <nav aria-label={t('Sections', 'Secciones')}>
+                                    {Object.entries(names).map(([hash, name]) => (
+                                        <a
+                                            href={hash}
+                                            aria-current={hash === open ? 'page' : undefined}
+                                        >
+                                            {name}
+                                        </a>
+                                    ))}
+                                </nav>
+                                <h2 id="section" class="unseen">
+                                    {names[open]}
+                                </h2>
+                                {content[open]}
+                            </section>
+                        )}
+                    </>
+                )}
+            </main>
+        </>
+    );
+}
+
+render(<App />, document.body.appendChild(document.createElement('div')));

@@ -1,0 +1,408 @@
+// Uses every section as a person would, on real nodes, while the leader is killed.
+
+import { execSync } from 'node:child_process';
+import { join } from 'node:path';
+import { expect, type Page } from '@playwright/test';
+import { answer, button, look, open, run, test } from './support';
+
+const section = (page: Page) => page.locator('.right');
+const story = (page: Page) => page.locator('.story');
+const choose = (page: Page, name: string) => page.getByRole('radio', { name, exact: true }).check();
+
+async function send(page: Page, kind: string, says: string | RegExp) {
+    await choose(page, kind);
+    await button(page, 'Send').click();
+    await expect(section(page)).toContainText(says);
+}
+
+test('a write travels with the times of its receipt', async ({ page, cluster }) => {
+    await cluster.start(3);
+    const [leader] = await cluster.byRole();
+    await page.emulateMedia({ reducedMotion: 'no-preference' });
+    await page.goto(leader.url);
+    await expect(answer(page, 'Which node leads?')).toHaveText(leader.name);
+    await expect(answer(page, 'dies?')).toHaveText('The others elect a leader');
+    await expect(page.locator('circle.beat')).toHaveCount(2);
+
+    await send(page, 'Write', 'The write is safe');
+    const receipt = JSON.parse(await section(page).locator('pre').innerText());
+    await expect(story(page)).toContainText(`A write: entry ${receipt.index}`);
+    const hasFlight = () => document.querySelector('circle.flight.answer') !== null;
+    await page.waitForFunction(hasFlight);
+    await expect(page.locator('.badge.done')).toHaveCount(3);
+    await expect(story(page).locator('.later')).toHaveCount(0);
+    for (const { node, ms } of receipt.acks.filter((ack: { ms?: number }) => ack.ms)) {
+        const time = ms.toFixed(ms < 100 ? 2 : 0);
+        await expect(story(page)).toContainText(`${time} ms ${node} has it on disk`);
+    }
+    await expect(story(page)).toContainText('(saving:');
+    await look(page, 'write');
+
+    // The writes of other clients are played too.
+    const { index } = await leader.put('other', 'client');
+    await expect(story(page)).toContainText(`A write: entry ${index}`);
+});
+
+test('every request of Try it works, also after the leader is killed', async ({
+    page,
+    cluster,
+}) => {
+    await cluster.start(3);
+    const [leader, follower] = await cluster.byRole();
+    await page.goto(follower.url);
+    await send(page, 'Read', '404 key_not_found');
+    await choose(page, 'Write');
+    await page.getByLabel('Value', { exact: true }).fill("@it's $HOME");
+    await button(page, 'Copy').click();
+    await expect(button(page, 'Copied')).toBeVisible();
+    execSync(await page.evaluate(() => navigator.clipboard.readText()), { stdio: 'ignore' });
+    await send(page, 'Read', "@it's $HOME");
+
+    await leader.kill();
+    await expect(story(page)).toContainText(/node\d wins: 2 of 3 votes/);
+    await expect(story(page)).toContainText(`${leader.name} does not answer`);
+    await expect(answer(page, 'dies?')).toHaveText('Writes stop');
+    await choose(page, 'Write');
+    await page.getByLabel('Value', { exact: true }).fill('hello');
+    await page.emulateMedia({ colorScheme: 'dark' });
+    await look(page, 'election');
+
+    await send(page, 'Stale read', /at most [\d,]+ ms old/);
+    await send(page, 'Compare and set', 'The write is safe');
+    await page.getByLabel('Index of its last change').fill('1');
+    await send(page, 'Compare and set', 'Nothing was changed. 412');
+    await send(page, 'Transaction', '"then" was done');
+    await send(page, 'Lock', 'You have the lock');
+    await send(page, 'Lock', '409 lock_taken');
+    await look(page);
+    await button(page, 'Give the lock back').click();
+    await expect(section(page)).toContainText('The write is safe');
+    await send(page, 'Lock', 'You have the lock');
+
+    // The time line goes back to the first leader, by keyboard.
+    await page.getByRole('slider').press('Home');
+    await expect(page.getByText('This is the past')).toBeVisible();
+    await expect(answer(page, 'Which node leads?')).toHaveText(leader.name);
+    await look(page);
+    await page.getByRole('slider').press('End');
+    await button(page, /leads in term/)
+        .last()
+        .click();
+    await expect(story(page)).toContainText('Election of term');
+    await button(page, 'Back to now').click();
+    await expect(page.getByText('This is the past')).toBeHidden();
+});
+
+test('keys are browsed, edited, deleted and restored', async ({ page, cluster }) => {
+    await cluster.start(3);
+    const [leader, follower] = await cluster.byRole();
+    await page.goto(`${follower.url}/#keys`);
+    await expect(section(page)).toContainText('There are no keys yet');
+    await look(page, 'empty');
+    for (let n = 10; n < 40; n++) await leader.put(`job/${n}`, 'waits');
+    await leader.put('app/config', '{"id":12345678901234567890,"tags":["a, b"]}');
+    await button(page, 'Next').click();
+    await expect(button(page, 'job/39')).toBeVisible();
+    await page.getByLabel('Keys that begin with').fill('app/');
+    await button(page, 'app/config').click();
+    await choose(page, 'JSON');
+    const value = page.getByRole('region', { name: 'Value' });
+    await expect(value).toHaveText('{ "id": 12345678901234567890, "tags": [ "a, b" ] }');
+    await choose(page, 'Bytes');
+    await expect(value).toContainText('7b 22 69 64');
+    await choose(page, 'Text');
+
+    await button(page, 'Edit').click();
+    await page.getByLabel('New value').fill('mine');
+    await leader.kill();
+    await follower.put('app/config', 'theirs');
+    await button(page, 'Save').click();
+    await expect(section(page)).toContainText('another client was faster');
+    await button(page, 'Cancel').click();
+    await expect(value).toHaveText('theirs');
+    await button(page, 'Edit').click();
+    await page.getByLabel('New value').fill('mine');
+    await button(page, 'Save').click();
+    await expect(value).toHaveText('mine');
+    await button(page, 'Delete').click();
+    await expect(section(page)).toContainText('This key does not exist now');
+    expect((await follower.get('app/config')).status).toBe(404);
+    await button(page, 'Undo').click();
+    await expect(value).toHaveText('mine');
+    await button(page, 'Restore').last().click();
+    await expect(value).toContainText('12345678901234567890');
+    await choose(page, 'JSON');
+    await look(page, 'keys');
+
+    await fetch(`${follower.url}/v1/kv/app/session?ttl=1s`, { method: 'PUT', body: 'short' });
+    await expect.poll(async () => (await follower.get('app/session')).status).toBe(404);
+    await open(page, 'Try it');
+    await follower.put('app/session', 'again');
+    await open(page, 'Keys');
+    await page.getByLabel('Keys that begin with').fill('app/');
+    await button(page, 'app/session').click();
+    await button(page, 'Delete').click();
+    await expect(button(page, 'Undo')).toBeVisible();
+    await button(page, 'Restore').last().click();
+    await button(page, /without a lease/).click();
+    await expect(value).toHaveText('short');
+});
+
+test('the log is followed, filtered and read at an index', async ({ page, cluster }) => {
+    await cluster.start(3);
+    const [leader, follower] = await cluster.byRole();
+    await page.goto(`${follower.url}/#log`);
+    const rows = page.getByRole('list', { name: 'Entries' }).getByRole('listitem');
+    const { index } = await leader.put('colour', 'red');
+    await expect(rows.first()).toContainText('put colour = red');
+    await leader.kill();
+    await expect(rows.first()).toContainText('a new leader begins');
+    await follower.put('size', 'large');
+    await expect(rows.first()).toContainText('put size = large');
+    const wipe = {
+        if: [{ key: 'size', value: 'small' }],
+        then: [{ op: 'delete', prefix: 'old/' }],
+    };
+    await fetch(`${follower.url}/v1/txn`, { method: 'POST', body: JSON.stringify(wipe) });
+    await expect(rows.first()).toContainText(/only if its condition held:\s*then delete old\/…/);
+    await expect(answer(page, 'dies?')).toHaveText('Writes stop');
+    await look(page, 'log');
+
+    await page.getByLabel('Keys that begin with').fill('col');
+    await follower.put('colours', '3');
+    await expect(rows).toHaveText([/colours = 3/, /colour = red/]);
+    await button(page, 'colour').click();
+    await follower.put('colour', 'blue');
+    await expect(rows).toHaveText([/colour = blue/, /colour = red/]);
+    await button(page, 'Whole log').click();
+    await page.getByLabel('Keys that begin with').fill('');
+    await page.getByLabel('Jump to index').fill(String(index));
+    await expect(rows.first()).toContainText('colour = red');
+    await button(page, 'Follow the log').click();
+    await expect(rows.first()).toContainText('colour = blue');
+
+    const flood = Array.from({ length: 500 }, (_, n) =>
+        JSON.stringify({ key: 'n', value: `${n}` }),
+    );
+    await (
+        await fetch(`${follower.url}/v1/stream`, { method: 'POST', body: flood.join('\n') })
+    ).text();
+    await expect(section(page)).toContainText('the page skips some');
+    await expect(rows.first()).toContainText('n = 499');
+});
+
+test('hostile keys and values are shown as text, and change no layout', async ({
+    page,
+    cluster,
+}) => {
+    const [node] = await cluster.start(1);
+    const pairs: [string, string | Uint8Array<ArrayBuffer>][] = [
+        ['<script>alert(1)</script>', '<img src=x onerror=alert(1)></pre><h1>big</h1>'],
+        ['z large', 'W'.repeat(1 << 20)],
+        ['long'.repeat(1000), 'x'],
+        ['invoice\u202efdp.exe', 'שלום עולם مرحبا'],
+        ['a 🧑‍🚀/../🇪🇸', '🎉'.repeat(3000)],
+        ['bytes', new Uint8Array([0xff, 0, 0x0d])],
+    ];
+    for (const [key, value] of pairs) await node!.put(key, value);
+    await page.goto(`${node!.url}/#log`);
+    await expect(section(page)).toContainText('<img src=x onerror=alert(1)>');
+    await expect(section(page)).toContainText('invoice\\u202efdp.exe');
+    await look(page, 'hostile');
+    await open(page, 'Keys');
+    const value = page.getByRole('region', { name: 'Value' });
+    const shown = [
+        [/^<script>/, '<h1>big</h1>'],
+        [/^z large/, 'WWWW…'],
+        [/^longlong/, 'x'],
+        [/^invoice/, 'שלום'],
+        [/🇪🇸/, '🎉🎉…'],
+        [/^bytes/, 'ff 00 0d'],
+    ] as const;
+    await page.setViewportSize({ width: 360, height: 740 });
+    for (const [key, text] of shown) {
+        await open(page, 'Try it');
+        await open(page, 'Keys');
+        await button(page, key).click();
+        await expect(value).toContainText(text);
+        await look(page);
+    }
+    await button(page, 'Edit').click();
+    await page.getByLabel('New bytes').fill('fe 0d 0a');
+    await button(page, 'Save').click();
+    await expect(value).toHaveText('fe 0d 0a');
+    expect([...new Uint8Array(await (await node!.get('bytes')).arrayBuffer())]).toEqual([
+        254, 13, 10,
+    ]);
+    await expect(page.locator('img, script')).toHaveCount(1);
+});
+
+test('the page breaks nodes, also its own, and shows what happens', async ({ page, cluster }) => {
+    await cluster.start(3, '--enable-faults');
+    const [first] = await cluster.byRole();
+    await page.goto(`${first.url}/#break`);
+    const row = (name: string) => page.getByRole('row', { name });
+    await choose(page, first.name);
+    await button(page, 'Cut off').click();
+    await expect(row(first.name)).toContainText('cut off');
+    await expect(story(page)).toContainText(new RegExp(`(?!${first.name})node\\d wins`));
+    await expect(answer(page, 'Which node leads?')).toHaveText(
+        new RegExp(`^(?!${first.name})node`),
+    );
+    await expect(answer(page, 'Is my write safe?')).toHaveText('Only if it has a receipt');
+    await look(page, 'break');
+    await expect(row(first.name)).not.toContainText('cut off');
+
+    const [second] = await cluster.byRole();
+    const third = cluster.nodes.find((it) => it !== first && it !== second)!;
+    await choose(page, third.name);
+    await button(page, 'Slow the disk').click();
+    await expect(row(third.name)).toContainText('slow disk');
+    await open(page, 'Try it');
+    await send(page, 'Write', 'The write is safe');
+    await expect(story(page)).toContainText(new RegExp(`\\d{3}\\sms ${third.name} has it on disk`));
+    await open(page, 'Break it');
+    await button(page, `Repair ${third.name} now`).click();
+    await expect(row(third.name)).not.toContainText('slow disk');
+
+    await button(page, 'Kill').click();
+    await expect(row(second.name)).toContainText('no answer');
+    await choose(page, first.name);
+    await button(page, 'Kill').click();
+    const gone = page.getByRole('alert').filter({ hasText: 'the node of this page' });
+    await expect(gone).toContainText(`${first.name}, the node of this page, does not answer`);
+    await look(page, 'gone');
+    await gone.getByRole('link', { name: third.url }).click();
+    await expect(answer(page, 'Which node leads?')).toHaveText('No leader is in reach');
+    await send(page, 'Write', /Nothing was changed|It may have happened/);
+    await look(page, 'no-majority');
+    await first.start();
+    await expect(answer(page, 'Is my write safe?')).toContainText('Yes');
+    await expect(button(page, new RegExp(`${first.name} is back`))).toBeVisible();
+});
+
+test('members change after a dry run, as the doctor advises', async ({ page, cluster }) => {
+    await cluster.start(3);
+    const [leader, own, other] = await cluster.byRole();
+    await page.goto(`${own.url}/#break`);
+    await expect(section(page)).toContainText('The fault lab is off');
+    await open(page, 'Operate');
+    await expect(section(page)).toContainText('Well:');
+    const dryRun = page.getByRole('region', { name: 'Dry run' });
+    await button(page, `Make leader… ${other.name}`).click();
+    await expect(dryRun).toContainText(`${leader.name} hands leadership to ${other.name}`);
+    expect((await cluster.byRole())[0]).toBe(leader);
+    await button(page, 'Do it').click();
+    await expect(answer(page, 'Which node leads?')).toHaveText(other.name);
+
+    await other.kill();
+    await expect(section(page).locator('code')).toHaveText(`bitacora cluster remove ${other.name}`);
+    await button(page, `Remove… ${own.name}`).click();
+    await expect(dryRun).toContainText('The cluster refuses this');
+    await button(page, `Remove… ${other.name}`).click();
+    await expect(dryRun).toContainText('may fail');
+    await expect(button(page, 'Do it')).toBeVisible();
+    await look(page, 'operate');
+    await button(page, 'Do it').click();
+    await expect(page.getByRole('row')).toHaveCount(3);
+
+    const [fourth] = await cluster.plan(1, () => ['--join', 'wait']);
+    await fourth!.start();
+    await page.getByLabel('A new node').fill(fourth!.url);
+    await button(page, 'Add…').click();
+    await button(page, 'Do it').click();
+    await expect(page.getByRole('row', { name: fourth!.name })).toContainText('Writes go on');
+});
+
+test('with a secret, the page asks for a token and keeps it in memory only', async ({
+    page,
+    cluster,
+}) => {
+    const secret = join(cluster.dir, 'cluster.secret');
+    run('secret', 'new', '--file', secret);
+    const [node] = await cluster.start(3, '--cluster-secret-file', secret, '--enable-faults');
+    const root = run('secret', 'admin-token', secret);
+    const create = async (rights: object): Promise<string> => {
+        const [headers, body] = [{ Authorization: `Bearer ${root}` }, JSON.stringify(rights)];
+        const made = await fetch(`${node!.url}/v1/tokens`, { method: 'POST', headers, body });
+        return (await made.json()).token;
+    };
+    const token = await create({ name: 'app', read: ['app/'], write: ['app/'] });
+    const admin = await create({ name: 'page', admin: true });
+    const enter = async (text: string) => {
+        await page.getByLabel('Token', { exact: true }).fill(text);
+        await page.keyboard.press('Enter');
+    };
+    await page.goto(node!.url.replace('http', 'https'));
+    await enter('wrong');
+    await expect(page.getByRole('heading', { name: 'This token is not valid' })).toBeVisible();
+    await look(page, 'token');
+    await enter(token);
+    await expect(page.getByText('This token may not see the cluster')).toBeVisible();
+    await send(page, 'Write', '403 not_allowed');
+    await page.getByLabel('Key', { exact: true }).fill('app/a');
+    await send(page, 'Write', 'The write is safe');
+    await open(page, 'Keys');
+    await page.getByLabel('Keys that begin with').fill('app/');
+    await button(page, 'app/a').click();
+    await expect(page.getByRole('region', { name: 'Value' })).toHaveText('hello');
+
+    await button(page, 'Forget the token').click();
+    await enter(admin);
+    await open(page, 'Break it');
+    await choose(page, 'node3');
+    await button(page, 'Slow the disk').click();
+    await expect(page.getByRole('row', { name: 'node3' })).toContainText('slow disk');
+    await open(page, 'Operate');
+    await button(page, 'End the fault').click();
+    await expect(page.getByRole('row', { name: 'node3' })).not.toContainText('slow disk');
+    const kept = await page.evaluate(() =>
+        JSON.stringify([localStorage, sessionStorage, location]),
+    );
+    expect(kept + (await page.content())).not.toContain(admin);
+    expect(await page.context().cookies()).toEqual([]);
+});
+
+test('a node that waits for its cluster says for what', async ({ page, cluster }) => {
+    const [first, ...others] = await cluster.planFounders(5);
+    await first!.start();
+    await page.goto(first!.url);
+    await expect(page.getByRole('status').first()).toContainText(
+        /not in a cluster yet.*waiting for/,
+    );
+    await look(page, 'waiting');
+    await Promise.all(others.map((node) => node.start()));
+    await expect(page.getByText('Any 2 nodes may fail')).toBeVisible();
+    await look(page);
+});
+
+test.describe('on a Spanish phone', () => {
+    test.use({ locale: 'es-ES', viewport: { width: 360, height: 740 } });
+
+    test('every section fits, and the keyboard is enough', async ({ page, cluster }) => {
+        const [node] = await cluster.start(3, '--enable-faults');
+        await page.goto(node!.url);
+        await expect(answer(page, '¿Está a salvo')).toContainText('Sí');
+        const isFocused = () =>
+            button(page, 'Enviar').evaluate((it) => it === document.activeElement);
+        for (let n = 0; n < 20 && !(await isFocused()); n++) await page.keyboard.press('Tab');
+        await page.keyboard.press('Enter');
+        await expect(story(page)).toContainText('confirmada: está en 2 de 3 discos');
+        await look(page, 'phone');
+        await page.emulateMedia({ colorScheme: 'dark' });
+        const sections = {
+            Claves: 'greeting',
+            Registro: 'hello',
+            Romper: 'Aislar',
+            Operar: 'Bien:',
+        };
+        for (const [name, says] of Object.entries(sections)) {
+            await open(page, name);
+            await expect(section(page)).toContainText(says);
+            await look(page);
+        }
+        await button(page, 'English').click();
+        await expect(story(page)).toContainText('committed');
+        await expect(page.locator('html')).toHaveAttribute('lang', 'en');
+    });
+});

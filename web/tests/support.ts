@@ -1,0 +1,162 @@
+// Real nodes, and what every test checks of the page.
+
+import { type ChildProcess, execFileSync, spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { mkdtempSync, rmSync } from 'node:fs';
+import { type AddressInfo, createServer } from 'node:net';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { AxeBuilder } from '@axe-core/playwright';
+import { test as base, expect, type Page } from '@playwright/test';
+
+const PROGRAM = process.env.BITACORA_PROGRAM ?? '../target/debug/bitacora';
+const PICTURES = process.env.PICTURES ?? 'test-results/pictures';
+/** A busy machine must not cause an election. */
+const CALM = ['--election-timeout-min-ms', '2000', '--election-timeout-max-ms', '4000'];
+
+export const run = (...words: string[]) => execFileSync(PROGRAM, words).toString().trim();
+
+async function freePorts(count: number) {
+    const servers = Array.from({ length: count }, () => createServer().listen(0, '127.0.0.1'));
+    await Promise.all(servers.map((server) => once(server, 'listening')));
+    const ports = servers.map((server) => (server.address() as AddressInfo).port);
+    await Promise.all(servers.map((server) => once(server.close(), 'close')));
+    return ports;
+}
+
+export class Node {
+    process?: ChildProcess;
+    url: string;
+
+    constructor(
+        readonly name: string,
+        readonly port: number,
+        readonly flags: string[],
+    ) {
+        this.url = `http://127.0.0.1:${port}`;
+    }
+
+    async start() {
+        const own = ['--node-id', this.name, '--listen', `127.0.0.1:${this.port}`];
+        const parent = ['--exit-with-parent', String(process.pid)];
+        this.process = spawn(PROGRAM, ['serve', ...own, ...parent, ...this.flags], {
+            stdio: 'ignore',
+            env: {},
+        });
+        await expect.poll(() => this.status('/livez')).toBe(200);
+    }
+
+    async kill() {
+        const { process } = this;
+        if (process?.kill('SIGKILL')) await once(process, 'exit');
+    }
+
+    status = (path: string) =>
+        fetch(this.url + path).then(
+            (response) => response.status,
+            () => 0,
+        );
+
+    async put(key: string, body: string | Uint8Array<ArrayBuffer>) {
+        const path = `/v1/kv/${encodeURIComponent(key)}?timeout=30s`;
+        const response = await fetch(this.url + path, { method: 'PUT', body });
+        expect(response.status).toBe(200);
+        return response.json();
+    }
+
+    get = (key: string) => fetch(`${this.url}/v1/kv/${encodeURIComponent(key)}?timeout=30s`);
+}
+
+export class Cluster {
+    dir = mkdtempSync(join(tmpdir(), 'bitacora-page-'));
+    nodes: Node[] = [];
+
+    /** More nodes, which do not run yet. */
+    async plan(count: number, flags: (all: Node[]) => string[]) {
+        const first = this.nodes.length + 1;
+        const nodes = (await freePorts(count)).map(
+            (port, at) => new Node(`node${first + at}`, port, []),
+        );
+        for (const node of nodes) {
+            node.flags.push('--data-dir', join(this.dir, node.name), ...CALM, ...flags(nodes));
+        }
+        this.nodes.push(...nodes);
+        return nodes;
+    }
+
+    planFounders(count: number, ...flags: string[]) {
+        const peers = (all: Node[]) => all.map((it) => `${it.name}=${it.url}`).join();
+        return this.plan(count, (all) => ['--peers', peers(all), ...flags]);
+    }
+
+    async start(count: number, ...flags: string[]) {
+        const nodes = await this.planFounders(count, ...flags);
+        await Promise.all(nodes.map((node) => node.start()));
+        for (const node of nodes) await expect.poll(() => node.status('/readyz')).toBe(200);
+        return nodes;
+    }
+
+    /** The leader first, then the other nodes that run. */
+    async byRole() {
+        const running = this.nodes.filter(
+            ({ process }) => process?.exitCode === null && !process.killed,
+        );
+        let leader: Node | undefined;
+        await expect(async () => {
+            const view = await (await fetch(`${running[0]!.url}/v1/cluster`)).json();
+            expect(view.view).toBe('leader');
+            leader = running.find((node) => node.name === view.leader);
+            expect(leader).toBeDefined();
+        }).toPass();
+        return [leader, ...running.filter((node) => node !== leader)] as [Node, Node, Node];
+    }
+}
+
+export const test = base.extend<{ cluster: Cluster }>({
+    cluster: async ({}, use) => {
+        const cluster = new Cluster();
+        await use(cluster);
+        await Promise.all(cluster.nodes.map((node) => node.kill()));
+        rmSync(cluster.dir, { recursive: true });
+    },
+    page: async ({ page }, use) => {
+        const wrong: string[] = [];
+        page.on('pageerror', (error) => wrong.push(`an exception: ${error.stack}`));
+        page.on('dialog', (dialog) => (wrong.push('a dialog'), dialog.dismiss()));
+        page.on('console', (line) => {
+            if (/Content.Security.Policy|Trusted/i.test(line.text())) wrong.push(line.text());
+        });
+        page.on('request', (request) => {
+            const isOwn = new URL(request.url()).origin === new URL(page.url()).origin;
+            if (!isOwn && !request.isNavigationRequest())
+                wrong.push(`a request to ${request.url()}`);
+        });
+        await use(page);
+        expect(wrong).toEqual([]);
+    },
+});
+
+export const button = (page: Page, name: string | RegExp) =>
+    page.getByRole('button', { name, exact: true });
+
+export const open = (page: Page, name: string) =>
+    page.getByRole('navigation').getByRole('link', { name }).click();
+
+/** The answer below a question at the top. */
+export const answer = (page: Page, question: string) =>
+    page.locator('.answers > div', { hasText: question }).locator('strong');
+
+/** Checks the page as it is now: axe finds nothing, and nothing is wider than its place. */
+export async function look(page: Page, picture?: string) {
+    if (picture) await page.screenshot({ path: `${PICTURES}/page-${picture}.png`, fullPage: true });
+    const { violations } = await new AxeBuilder({ page }).analyze();
+    expect(violations.flatMap(({ id, nodes }) => nodes.map((it) => `${id}: ${it.html}`))).toEqual(
+        [],
+    );
+    const tooWide = await page.evaluate(() =>
+        [...document.querySelectorAll('html, .card, .notice, li, td')]
+            .filter((it) => it.scrollWidth > it.clientWidth + 1)
+            .map((it) => it.outerHTML.slice(0, 200)),
+    );
+    expect(tooWide).toEqual([]);
+}
