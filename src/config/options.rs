@@ -232,8 +232,8 @@ pub const OPTIONS: &[OptionRow] = &[
     row("proposals_max_bytes", "67108864", "bytes",
         Number(1, 64 << 30, |draft, n| draft.limits.proposals_max_bytes = n),
         "Maximum total size of the writes in progress on this node. Further writes are refused \
-         with 503. All writes are refused while this many bytes wait for the disk. Streams may \
-         have half as many in addition, and wait instead."),
+         with 503. A leader refuses all writes while this many bytes wait for the disk. Streams \
+         may have half as many in addition, and wait instead."),
     row("http_threads", "0", "threads", Number(0, 64, |draft, n| draft.http_threads = n),
         "Threads that serve the connections of clients. 0: two less than the machine has cores; \
          with one or two cores, the main thread serves all connections."),

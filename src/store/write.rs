@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::admission::Admitted;
 use super::error::{Shortage, StoreError};
-use super::{Ack, Room, Route, Store};
+use super::{Ack, Role, Room, Route, Store};
 use crate::command::{By, Command, Format, Growth, Operation, Outcome, Proposal};
 use crate::consensus::error::ProposeError;
 use crate::consensus::raft::Committed;
@@ -93,7 +93,8 @@ impl Store {
     /// # Errors
     /// [`StoreError::Overloaded`], [`StoreError::ShuttingDown`].
     pub fn admit(&self, writes: usize, bytes: usize) -> Result<Admitted<'_>, StoreError> {
-        if self.is_disk_behind(1) {
+        // A follower only forwards. While it starts, its whole log may look uncommitted.
+        if self.is_disk_behind(1) && self.status().role == Role::Leader {
             return Err(StoreError::Overloaded { what: DISKS_BEHIND });
         }
         self.inner.admission.admit(writes, bytes)

@@ -329,6 +329,31 @@ fn a_leader_whose_disk_hangs_takes_in_no_more_bytes_than_may_be_in_flight() {
 }
 
 #[test]
+fn a_follower_whose_own_disk_is_behind_still_forwards_writes() {
+    const LIMIT: usize = 1 << 20;
+    let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::take());
+    let nodes = three_with(dir.path(), &ports, CALM_MS, |config| {
+        config.limits.proposals_max_bytes = LIMIT as u64;
+    });
+    let leader = eventually("a node leads", SOON, || nodes.iter().position(Here::is_leader));
+    let (leads, follows) = (&nodes[leader], &nodes[(leader + 1) % 3]);
+    let write = |node: &Here, query: &str, bytes: usize| {
+        let request = put(format!("/v1/kv/k?timeout=30s{query}"), vec![b'v'; bytes]);
+        http::ask(node.port, &request.within(SOON)).unwrap()
+    };
+    write(leads, "&acks=all", 1).expect(200);
+    follows.slow_syncs_down(HANGS);
+    write(leads, "", LIMIT).expect(200);
+    eventually("the leader's own disk has it", SOON, || {
+        (write(leads, "", 1).status == 200).then_some(())
+    });
+    let answer = write(follows, "", 1);
+    follows.slow_syncs_down(0);
+    answer.expect(200);
+    stop(nodes);
+}
+
+#[test]
 fn a_leader_whose_followers_disks_hang_takes_in_no_more_bytes_than_may_be_in_flight() {
     let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::take());
     let nodes = three(dir.path(), &ports, CALM_MS);
