@@ -125,7 +125,7 @@ export function Picture({ frame }: { frame: Frame }) {
                     </ol>
                 </section>
             ) : (
-                <p class="hint">
+                <p class="hint" hidden={!leader}>
                     {t(
                         'Write a key, and see it travel here.',
                         'Escribe una clave y mira aquí cómo viaja.',

@@ -96,6 +96,13 @@ function ifItDies({ leader, mayFail, quorum }: Frame, node: Node): Answer {
         const why = t('The others already work without it.', 'Los demás ya trabajan sin él.');
         return ['warn', t('Nothing changes', 'Nada cambia'), `${why} ${kept}`];
     }
+    if (quorum === 1) {
+        const why = t(
+            'It is the only voter. Writes wait until it is back. If its disk is lost, so is the data.',
+            'Es el único votante. Hay que esperar a que vuelva. Si se pierde su disco, se pierden los datos.',
+        );
+        return ['warn', t('Writes stop', 'No se puede escribir'), why];
+    }
     if (mayFail === 0) {
         const why = t(
             `Writes need ${quorum} working nodes, and none is spare. They wait until a node is back. ${kept}`,

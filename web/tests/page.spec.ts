@@ -208,6 +208,7 @@ test('hostile keys and values are shown as text, and change no layout', async ({
     await page.goto(`${node!.url}/#log`);
     await expect(section(page)).toContainText('<img src=x onerror=alert(1)>');
     await expect(section(page)).toContainText('invoice\\u202efdp.exe');
+    await expect(page.getByText('If its disk is lost, so is the data')).toBeVisible();
     await look(page, 'hostile');
     await open(page, 'Keys');
     const value = page.getByRole('region', { name: 'Value' });
