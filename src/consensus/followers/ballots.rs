@@ -33,6 +33,11 @@ impl Ballots {
     /// Records a request before it is sent: its answer may never come.
     pub(crate) fn asked(&self, ballot: Ballot) {
         let mut ballots = lock(&self.0);
+        // A node may repeat a pre-vote many times. The repetitions must not push its votes out.
+        ballots.retain(|old| {
+            (old.term, old.is_pre_vote, &old.voter)
+                != (ballot.term, ballot.is_pre_vote, &ballot.voter)
+        });
         if ballots.len() >= KEPT {
             ballots.pop_front();
         }
@@ -48,5 +53,27 @@ impl Ballots {
 
     pub(crate) fn all(&self) -> Vec<Ballot> {
         lock(&self.0).iter().cloned().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repeated_pre_votes_do_not_push_out_a_vote_that_is_under_way() {
+        let ballot = |term, is_pre_vote, at_ms| Ballot {
+            term: Term::new(term),
+            is_pre_vote,
+            voter: "node2".parse().unwrap(),
+            asked_at: Duration::from_millis(at_ms),
+            answer: None,
+        };
+        let (ballots, vote) = (Ballots::default(), ballot(2, false, 0));
+        ballots.asked(vote.clone());
+        (1..=100).for_each(|at_ms| ballots.asked(ballot(3, true, at_ms)));
+        ballots.answered(&vote, true, Duration::from_millis(101));
+        let answer = Some((true, Duration::from_millis(101)));
+        assert_eq!(ballots.all(), [Ballot { answer, ..vote }, ballot(3, true, 100)]);
     }
 }
