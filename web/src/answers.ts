@@ -47,6 +47,7 @@ export interface Activity {
             reachable: boolean | null;
             counts: boolean | null;
             lag_entries: number | null;
+            faults: { kind: string }[] | null;
         }[];
     };
     heartbeats: number;
@@ -61,7 +62,6 @@ export interface Member {
     url: string;
     role: 'voter' | 'learner';
     activity: Activity | null;
-    why_not: string | null;
 }
 
 export interface Activities {
@@ -137,7 +137,6 @@ export interface Finding {
 
 export interface Diagnosis {
     leader: string | null;
-    takes_writes: boolean;
     findings: Finding[];
 }
 

@@ -28,7 +28,6 @@ export interface Problem {
     detail: string;
     outcome?: 'not_applied' | 'unknown' | 'applied';
     first_index?: number;
-    actual?: number | null;
 }
 
 class Failure extends Error {

@@ -2,7 +2,7 @@
 
 import { useState } from 'preact/hooks';
 import { curl, type Request, send, useAction } from './api';
-import type { Frame } from './frames';
+import { faultsOf, type Frame } from './frames';
 import { Choice, Command, Trouble } from './parts';
 import { t } from './words';
 
@@ -74,7 +74,7 @@ export function Faults({ frame }: { frame: Frame }) {
     const begin = (fault: object) =>
         perform({ method: 'POST', path: `/v1/faults?node=${node}`, body: JSON.stringify(fault) });
     const other = frame.nodes.find((it) => it.name !== frame.asked && it.activity);
-    const disturbed = frame.nodes.filter((it) => it.activity?.report.faults?.length);
+    const disturbed = frame.nodes.filter((it) => faultsOf(it).length);
     return (
         <>
             <Choice label={t('Node', 'Nodo')} options={options} value={choice} set={setChoice} />

@@ -134,9 +134,9 @@ function pickStory(before: Frame | undefined, nodes: Node[], own?: Write) {
     return { write, electedTerm, story, storyBegan: before.storyBegan };
 }
 
-/** The kind of each active fault, from words like `disconnect, 900 ms left`. */
+/** The kind of each active fault. A node knows only its own faults. */
 export const faultsOf = (node: Member) =>
-    node.activity?.report.faults?.map((it) => it.split(',')[0]!) ?? [];
+    node.activity?.view.members.flatMap((it) => it.faults ?? []).map((it) => it.kind) ?? [];
 
 export function faultName(kind: string) {
     const names: Record<string, string> = {

@@ -49,12 +49,12 @@ function rowOf(entry: Entry, isAfterGap: boolean): Row {
     const single = kind === 'put' || kind === 'delete' ? [entry] : undefined;
     const plain: Step[] = single ?? entry.pairs ?? entry.operations ?? entry.changes ?? [];
     const hasIf = Boolean(entry.if?.length);
-    const within = (branch: string, steps: Step[] = []) =>
+    const inBranch = (branch: string, steps: Step[] = []) =>
         steps.map((step): [string, Step] => [branch, step]);
     const all = [
-        ...within('', plain),
-        ...within(hasIf ? 'then ' : '', entry.then),
-        ...within('else ', entry.else),
+        ...inBranch('', plain),
+        ...inBranch(hasIf ? 'then ' : '', entry.then),
+        ...inBranch('else ', entry.else),
     ];
     const conditions = entry.if ?? plain.filter((it) => 'if_match' in it || 'if_none_match' in it);
     const isOfIndex = (it: Step) =>

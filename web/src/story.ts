@@ -109,11 +109,7 @@ export function ofElection(members: Member[]) {
     if (!newest) return undefined;
     const { name, term, votes, granted } = newest;
     const asked = votes.find((vote) => !vote.pre_vote)!.at_ms;
-    const isShown = (vote: Vote) => {
-        const isSame = (it: Vote) => it.voter === vote.voter && it.pre_vote === vote.pre_vote;
-        return votes.findLast(isSame) === vote && asked - vote.at_ms < PRE_VOTE_MAX_MS;
-    };
-    const shown = votes.filter(isShown);
+    const shown = votes.filter((vote) => asked - vote.at_ms < PRE_VOTE_MAX_MS);
     const began = Math.min(...shown.map((vote) => vote.at_ms));
     const story: Story = {
         id: `election ${term} ${name}`,
