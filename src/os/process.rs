@@ -218,6 +218,20 @@ where
     })
 }
 
+/// Runs `first` on this thread, and `second` meanwhile on another one. If no thread can be started,
+/// runs `second` afterwards.
+pub fn side_by_side(first: &mut dyn FnMut(), second: &mut (dyn FnMut() + Send)) {
+    let has_run = std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().name("beside".to_owned());
+        let started = thread.spawn_scoped(scope, &mut *second);
+        first();
+        started.is_ok()
+    });
+    if !has_run {
+        second();
+    }
+}
+
 /// Blocks this thread for the given time. Do not call it on a thread of the runtime, except to
 /// inject a fault.
 #[expect(

@@ -39,7 +39,7 @@ use std::io;
 
 use bytes::{Bytes, BytesMut};
 
-pub use self::decode::decode;
+pub use self::decode::{Join, decode, decode_with};
 
 use super::changes::{Changes, KeyChange};
 use super::kv::StateView;

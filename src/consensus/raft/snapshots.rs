@@ -27,7 +27,7 @@ use crate::consensus::identity::{
     SNAPSHOT_SUFFIX as SUFFIX, SNAPSHOTS_FOLDER as FOLDER, TEMPORARY,
 };
 use crate::os::disk::{self, Disk, DiskFile, Open};
-use crate::os::lock;
+use crate::os::{lock, process};
 use crate::state::snapshot::{self, SnapshotError};
 use crate::state::{State, StateView};
 
@@ -334,14 +334,14 @@ fn decode_watched(
     // Buffered, because the file is as large as the state that is built from it.
     let bytes = Reader { file: &*file.file, at: 0, progress };
     let bytes = BufReader::with_capacity(READ_BYTES, bytes);
-    let (state, meta) =
-        snapshot::decode(bytes, file.changes_max_bytes).map_err(|error| match error {
-            SnapshotError::Read(error) => error,
-            error @ (SnapshotError::UnknownVersion(_) | SnapshotError::UnknownFormat(_)) => {
-                io::Error::new(io::ErrorKind::Unsupported, error)
-            }
-            error => invalid(error.to_string()),
-        })?;
+    let decoded = snapshot::decode_with(bytes, file.changes_max_bytes, process::side_by_side);
+    let (state, meta) = decoded.map_err(|error| match error {
+        SnapshotError::Read(error) => error,
+        error @ (SnapshotError::UnknownVersion(_) | SnapshotError::UnknownFormat(_)) => {
+            io::Error::new(io::ErrorKind::Unsupported, error)
+        }
+        error => invalid(error.to_string()),
+    })?;
     let meta = codec::decode_snapshot_meta(meta.into()).map_err(|e| invalid(e.to_string()))?;
     Ok((meta, state))
 }
@@ -365,8 +365,10 @@ impl Read for Reader<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::consensus::raft::types::{StoredMembership, log_id};
+    use crate::command::{Command, Proposal};
+    use crate::consensus::raft::types::{StoredMembership, log_id, position};
     use crate::os::fake::{MemDisk, Tear};
+    use crate::types::{Key, Value};
 
     fn meta() -> SnapshotMeta {
         SnapshotMeta {
@@ -388,6 +390,25 @@ mod tests {
             assert!(end - kept <= disk::SYNC_EVERY_BYTES, "{kept} of {end} bytes are on disk");
         }
         assert_eq!(disk.bytes(path).unwrap(), vec![7; usize::try_from(end).unwrap()]);
+    }
+
+    #[test]
+    fn two_threads_decode_a_snapshot_of_many_keys_and_both_end_if_it_is_cut() {
+        let pair = |number| (Key::new(format!("{number}")).unwrap(), Value::from(number));
+        let command = Command::Write { pairs: (0..2_500_i64).map(pair).collect() };
+        let proposal =
+            Proposal { wall_unix_ms: 1, origin: "a".parse().unwrap(), by: None, command };
+        let mut state = State::default();
+        state.apply(position(log_id(1, 7)), Some(proposal));
+        let disk = Arc::new(MemDisk::new());
+        let (snapshots, _) = Snapshots::open(disk, Path::new("/data"), u64::MAX).unwrap();
+        let file = snapshots.build(&state.view(), &meta()).unwrap();
+        assert_eq!(decode(&file).unwrap().1.view(), state.view());
+        let half = file.read(0, file.length() / 2).unwrap();
+        let mut cut = snapshots.grow(1, file.length()).unwrap();
+        cut.add(&half).unwrap();
+        let error = decode(&cut.whole().unwrap()).map(drop).unwrap_err();
+        assert!(error.to_string().contains("ends inside"), "{error}");
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Read};
+use std::sync::mpsc::{self, Sender};
 
 use super::{ENTRY_FIXED, ENTRY_NEWER, MAGIC, SnapshotError, VERSION, VERSION_OLDEST};
 use crate::command::{Format, TokenOutcome, decode_outcome, decode_token};
@@ -17,6 +18,11 @@ use crate::types::{Entry, Index, Key, LeaseId, Numbers, Position, Term, Value, W
 const TRUSTED_BYTES: u64 = 64 << 10;
 /// Number of entries in a full node of the map.
 const NODE_ENTRIES: usize = 16;
+/// Keys go from the reader to the map in groups of this size.
+const GROUP_ENTRIES: usize = 1024;
+
+/// Runs two closures to their ends: at the same time, or the first one first.
+pub type Join = fn(&mut dyn FnMut(), &mut (dyn FnMut() + Send));
 
 /// Decodes and verifies a snapshot. Returns the state and the caller's `extra` bytes. Makes many
 /// small reads, so `reader` should be buffered. Of the changes, only the newest ones are kept that
@@ -24,6 +30,18 @@ const NODE_ENTRIES: usize = 16;
 pub fn decode(
     reader: impl Read,
     changes_max_bytes: u64,
+) -> Result<(State, Vec<u8>), SnapshotError> {
+    decode_with(reader, changes_max_bytes, |read, insert| {
+        read();
+        insert();
+    })
+}
+
+/// Like [`decode`]. `join` runs the two largest parts: one reads the keys, and one builds the map.
+pub fn decode_with(
+    reader: impl Read,
+    changes_max_bytes: u64,
+    join: Join,
 ) -> Result<(State, Vec<u8>), SnapshotError> {
     let mut input = Input { reader, crc: 0, is_version_2: false, part: Vec::new() };
     if &input.array::<8>("head")? != MAGIC {
@@ -45,7 +63,7 @@ pub fn decode(
     let applied = input.applied()?;
     let extra_len = input.u64("head")?;
     let extra = input.bytes(extra_len, "extra bytes")?.to_vec();
-    let mut view = input.entries(applied)?;
+    let mut view = input.entries(applied, join)?;
     view.upgrade(format);
     if format != Format::OLDEST {
         view.writes = input.writes(applied)?;
@@ -142,18 +160,35 @@ impl<R: Read> Input<R> {
         }
     }
 
-    fn entries(&mut self, applied: Option<Position>) -> Result<StateView, SnapshotError> {
-        let count = self.u64("number of entries")?;
+    fn entries(
+        &mut self,
+        applied: Option<Position>,
+        join: Join,
+    ) -> Result<StateView, SnapshotError> {
         let mut view = StateView::default();
         if let Some(applied) = applied {
             view.advance(applied);
         }
+        // Needs no limit: it holds only what the state will hold.
+        let (sender, groups) = mpsc::channel();
+        let (mut sender, mut read, map) = (Some(sender), Ok(()), &mut view);
+        join(
+            // The map is complete when the sender is dropped.
+            &mut || read = sender.take().map_or(Ok(()), |to| self.send_entries(applied, &to)),
+            &mut move || insert_ascending(map, groups.iter().flatten()),
+        );
+        read.map(|()| view)
+    }
+
+    /// Reads and checks the keys.
+    fn send_entries(
+        &mut self,
+        applied: Option<Position>,
+        to: &Sender<Vec<(Key, Entry)>>,
+    ) -> Result<(), SnapshotError> {
         // The empty start value is smaller than every key.
-        let mut last = Vec::new();
-        // Keys in ascending order would leave each node of the map half full. So every second key
-        // waits until its node gets no others, and fills it.
-        let mut later = VecDeque::new();
-        for number in 0..count {
+        let (mut last, mut group) = (Vec::new(), Vec::new());
+        for left in (0..self.u64("number of entries")?).rev() {
             let (key, entry) = self.entry()?;
             let is_valid = |entry: &Entry| {
                 let Numbers { create_index, modify_index, .. } = entry.numbers();
@@ -168,22 +203,13 @@ impl<R: Read> Input<R> {
             }
             last.clear();
             last.extend_from_slice(key.as_bytes());
-            let entry = with_digest(&key, entry);
-            if number.is_multiple_of(2) {
-                view.insert_new(key, entry);
-            } else {
-                later.push_back((key, entry));
-            }
-            if later.len() > NODE_ENTRIES
-                && let Some((key, entry)) = later.pop_front()
-            {
-                view.insert_new(key, entry);
+            group.push((key, entry));
+            if group.len() == GROUP_ENTRIES || left == 0 {
+                // The receiver lives longer than this function.
+                let _ = to.send(std::mem::take(&mut group));
             }
         }
-        for (key, entry) in later {
-            view.insert_new(key, entry);
-        }
-        Ok(view)
+        Ok(())
     }
 
     fn writes(&mut self, applied: Option<Position>) -> Result<Writes, SnapshotError> {
@@ -338,6 +364,28 @@ impl<R: Read> Input<R> {
             0 => Err(SnapshotError::Damaged("the numbers of a key are not valid")),
             _ => Ok((key, Some(Entry::new(value, numbers)))),
         }
+    }
+}
+
+/// Keys in ascending order would leave each node of the map half full. So every second key waits
+/// until its node gets no others, and fills it.
+fn insert_ascending(view: &mut StateView, entries: impl Iterator<Item = (Key, Entry)>) {
+    let mut later = VecDeque::new();
+    for (number, (key, entry)) in entries.enumerate() {
+        let entry = with_digest(&key, entry);
+        if number.is_multiple_of(2) {
+            view.insert_new(key, entry);
+        } else {
+            later.push_back((key, entry));
+        }
+        if later.len() > NODE_ENTRIES
+            && let Some((key, entry)) = later.pop_front()
+        {
+            view.insert_new(key, entry);
+        }
+    }
+    for (key, entry) in later {
+        view.insert_new(key, entry);
     }
 }
 
