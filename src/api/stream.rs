@@ -20,10 +20,13 @@ use crate::telemetry::Metrics;
 
 /// How long a client may read nothing of its answer.
 pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the node reads and drops what a client still sends after the last answer.
-const REST_TIMEOUT: Duration = Duration::from_secs(1);
-/// The node stops reading earlier if the client sends nothing for this time.
-const REST_PAUSE: Duration = Duration::from_millis(250);
+/// How long the node reads and drops what a client still sends after the last answer: as long as a
+/// body may take.
+const REST_TIMEOUT: Duration = Duration::from_secs(10);
+/// The node stops reading earlier if the client sends nothing at all for this time.
+const REST_SILENCE: Duration = Duration::from_millis(250);
+/// The same for a client that has sent some of the rest.
+const REST_PAUSE: Duration = Duration::from_secs(5);
 /// How many of these bytes the node reads at a time.
 const REST_BYTES: usize = 16 << 10;
 /// The answer to a client that sends a request while the node closes the client's idle connection.
@@ -326,18 +329,18 @@ impl AsyncWrite for Guarded {
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(Pin::new(&mut self.inner).poll_shutdown(cx))?;
         let closes = *self.closes.get_or_insert_with(|| Instant::now() + REST_TIMEOUT);
-        let mut space = [0; REST_BYTES];
+        let (mut space, mut pause) = ([0; REST_BYTES], REST_SILENCE);
         loop {
             let mut rest = ReadBuf::new(&mut space);
             match self.as_mut().poll_read(cx, &mut rest)? {
                 Poll::Ready(()) if rest.filled().is_empty() || Instant::now() >= closes => {
                     return Poll::Ready(Ok(()));
                 }
-                Poll::Ready(()) => self.patience = None,
+                Poll::Ready(()) => (self.patience, pause) = (None, REST_PAUSE),
                 Poll::Pending => break,
             }
         }
-        let patience = self.patience.get_or_insert_with(|| Box::pin(sleep(REST_PAUSE)));
+        let patience = self.patience.get_or_insert_with(|| Box::pin(sleep(pause)));
         patience.as_mut().poll(cx).map(Ok)
     }
 }

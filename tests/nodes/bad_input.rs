@@ -240,6 +240,20 @@ fn announced_only(port: u16, length: &str) -> Response {
 }
 
 #[test]
+fn a_client_that_needs_seconds_to_send_a_refused_body_still_gets_the_answer() {
+    shared().unchanged(|cluster| {
+        let mut connection = Connection::open(cluster.nodes[0].port).unwrap();
+        let head = "PUT /v1/kv/k HTTP/1.1\r\nHost: x\r\nContent-Length: 9000000\r\n\r\n";
+        connection.send(&[head.as_bytes(), &vec![b'v'; LIMIT_BODY]].concat()).unwrap();
+        throughout("the node takes the rest", Duration::from_secs(2), || {
+            connection.send(b"v").is_ok()
+        });
+        connection.patience(SOON);
+        problem(&connection.read_response("PUT").unwrap(), 413, "body_too_large");
+    });
+}
+
+#[test]
 fn a_client_that_sends_all_of_a_refused_body_still_gets_the_answer() {
     let body = vec![b'v'; 16 * LIMIT_BODY];
     let announced = format!("Content-Length: {}\r\n\r\n", body.len());
