@@ -274,6 +274,18 @@ fn a_lossy_node_misses_messages_and_the_cluster_serves_on() {
 }
 
 #[test]
+fn a_bench_whose_responses_all_come_after_its_end_has_not_failed() {
+    let cluster = Cluster::start(1, &["--enable-faults"]);
+    let node = &cluster.nodes[0];
+    begin(node, json!({ "kind": "slow-disk", "for": "1m", "delay": "1500ms" })).expect(200);
+    let mut bench = command(BITACORA);
+    bench.args(["bench", "--duration", "1s", "--warmup", "0ms", "--clients", "1", "--json"]);
+    let ended = bench.args(["--url", &node.url()]).output().unwrap();
+    let report: Json = serde_json::from_slice(&ended.stdout).unwrap();
+    assert_eq!((ended.status.code(), &report["ops"]), (Some(0), &json!(0)), "{report}");
+}
+
+#[test]
 fn a_slow_disk_and_a_slow_peer_show_in_their_acknowledgements() {
     let cluster = calm_lab();
     let leader = &cluster.nodes[cluster.leader()];

@@ -103,7 +103,8 @@ pub async fn bench(args: BenchArgs) -> Result<Exit, Failure> {
             output::line(&format!("\n{comparison}"));
         }
     }
-    Ok(if report.all.requests > 0 { Exit::Ok } else { Exit::Error })
+    // A slow response may come after the end. It has a latency, but is no throughput.
+    Ok(if report.all.latency_ms.is_some() { Exit::Ok } else { Exit::Error })
 }
 
 /// Measures a cluster.
