@@ -127,7 +127,7 @@ fn a_backup_of_a_follower_under_load_becomes_a_new_cluster_that_never_mixes_with
     let mut cluster = Cluster::three();
     let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.port).collect();
     let load = Load::start("load", &ports, 4);
-    eventually("some writes", SOON, || (load.acked() > 300).then_some(()));
+    load.wait_for_more(300, "before the backup");
 
     // Every write acknowledged before this one has a smaller index.
     let leader = &cluster.nodes[cluster.leader()];
@@ -140,8 +140,7 @@ fn a_backup_of_a_follower_under_load_becomes_a_new_cluster_that_never_mixes_with
     assert_eq!(taken["node"], follower.name.as_str());
     assert!(upto >= mark, "it ends at {upto}, before {mark}: {taken}");
     assert!(taken["current"] == true && taken["staleness_ms"].is_u64(), "{taken}");
-    let more = load.acked() + 300;
-    eventually("more writes", SOON, || (load.acked() > more).then_some(()));
+    load.wait_for_more(301, "after the backup");
     let writes = load.finish();
     let mut expected = state_at(&writes, upto);
     expected.insert("mark".to_owned(), ("x".to_owned(), mark));

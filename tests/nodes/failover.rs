@@ -23,10 +23,7 @@ fn start() -> Cluster {
 
 /// Waits for acknowledged writes under load. Returns how many were acknowledged before.
 fn traffic(load: &Load, what: &str) -> u64 {
-    let before = load.acked();
-    eventually(&format!("{TRAFFIC} writes are acknowledged {what}"), SOON, || {
-        (load.acked() >= before + TRAFFIC).then_some(())
-    });
+    load.wait_for_more(TRAFFIC, what);
     load.acked()
 }
 

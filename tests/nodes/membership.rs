@@ -71,10 +71,7 @@ fn removal(name: &str, query: &str) -> Request {
 
 /// Waits for acknowledged writes under load.
 fn traffic(load: &Load, what: &str) {
-    let before = load.acked();
-    eventually(&format!("{TRAFFIC} writes are acknowledged {what}"), SOON, || {
-        (load.acked() >= before + TRAFFIC).then_some(())
-    });
+    load.wait_for_more(TRAFFIC, what);
 }
 
 fn ports(nodes: usize, cluster: &Cluster) -> Vec<u16> {

@@ -61,8 +61,7 @@ fn a_cluster_is_upgraded_node_by_node_under_load_and_back_until_the_first_transa
             start_old(&mut cluster.nodes[node])
         }
         cluster.wait_until_ready();
-        let before = load.acked();
-        eventually("writes go on", SOON, || (load.acked() > before + 50).then_some(()));
+        load.wait_for_more(50, "after a restart");
         if is_new {
             // They are upgraded in their order.
             let old = &cluster.nodes[node + 1..];

@@ -96,6 +96,17 @@ impl Load {
         self.shared.acked_by[node].load(Ordering::Relaxed)
     }
 
+    /// Waits for `count` more acknowledged writes. Fails if writes stop, not if they are slow.
+    pub fn wait_for_more(&self, count: u64, when: &str) {
+        let goal = self.acked() + count;
+        while let before = self.acked()
+            && before < goal
+        {
+            let what = format!("a write is acknowledged {when}");
+            eventually(&what, SOON, || (self.acked() > before).then_some(()));
+        }
+    }
+
     /// Waits until each node has acknowledged another write. How many writes the nodes do in a
     /// certain time depends on the machine.
     pub fn wait_for_all_nodes(&self) {
