@@ -32,10 +32,7 @@ const TUNED: [&str; 6] = [
 ];
 
 fn traffic(load: &Load, what: &str) {
-    let goal = load.acked() + TRAFFIC;
-    eventually(&format!("{TRAFFIC} writes are acknowledged {what}"), SOON, || {
-        (load.acked() >= goal).then_some(())
-    });
+    load.wait_for_more(TRAFFIC, what);
 }
 
 fn report(what: &str, times: &mut [Duration]) -> Duration {
@@ -165,7 +162,7 @@ fn leadership_does_not_go_to_a_node_that_has_just_died() {
 /// Measures the time from each `kill -9` of the leader to the next acknowledged write.
 fn takeovers(flags: &[&str], rounds: usize) -> Vec<Duration> {
     let mut cluster = Cluster::start(3, flags);
-    let load = Load::start("gone", &ports(&cluster), CLIENTS);
+    let load = Load::with_timeout("20s", "gone", &ports(&cluster), CLIENTS);
     let mut takeovers = Vec::new();
     for round in 0..rounds {
         traffic(&load, &format!("before death {round}"));
@@ -181,6 +178,23 @@ fn takeovers(flags: &[&str], rounds: usize) -> Vec<Duration> {
     }
     load.finish();
     takeovers
+}
+
+#[test]
+fn followers_with_a_slow_network_replace_a_leader_whose_process_is_gone_too() {
+    let timers = ["--election-timeout-min-ms", "60000", "--election-timeout-max-ms", "120000"];
+    let mut cluster = Cluster::start(3, &[&timers[..], &["--enable-faults"]].concat());
+    let (leader, followers) = (cluster.leader(), cluster.followers());
+    cluster.nodes[leader].ask(&put("/v1/kv/k?acks=all&timeout=20s", "before")).expect(200);
+    for follower in &followers {
+        let fault = r#"{"kind":"slow-peer","for":"5m","delay":"50ms"}"#;
+        cluster.nodes[*follower].ask(&post("/v1/faults", fault)).expect(200);
+    }
+    cluster.nodes[leader].kill();
+    let follower = &cluster.nodes[followers[0]];
+    eventually("another node acknowledges a write", SOON, || {
+        (follower.ask(&put("/v1/kv/k?timeout=5s", "after")).status == 200).then_some(())
+    });
 }
 
 #[test]

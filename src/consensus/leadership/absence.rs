@@ -34,8 +34,9 @@ const PAUSE: Duration = Duration::from_millis(10);
 /// Pause before the first election. The other followers must have noticed too, or they refuse their
 /// votes.
 const NOTICE: Duration = Duration::from_millis(5);
-/// How long a follower has its turn. That is enough for two fsyncs, so that the next follower finds
-/// a leader.
+/// How long a follower has its first turn. That is usually enough for two fsyncs, so that the next
+/// follower finds a leader. Each round takes twice as long: with a slow network or on a busy
+/// machine, each election would otherwise end the one before.
 const TURN: Duration = Duration::from_millis(30);
 
 impl Leadership {
@@ -105,8 +106,12 @@ impl Leadership {
             let is_sure = status.role != Role::Leader || status.leads_majority(lease);
             status.leader.is_some_and(is_new) && is_sure
         };
-        let mut next = Instant::now() + NOTICE + TURN.saturating_mul(turn);
-        while next < until {
+        let (mut round, mut length) = (Instant::now() + NOTICE, TURN);
+        loop {
+            let next = round + length.saturating_mul(turn);
+            if next >= until {
+                return;
+            }
             let term = self.raft.status().term;
             let status = self.raft.wait_for(next, is_led).await;
             if is_led(&status) || self.raft.last_sign() > Some(since) {
@@ -117,7 +122,8 @@ impl Leadership {
             if !is_asked && self.raft.elect(true).await.is_err() {
                 return;
             }
-            next += TURN.saturating_mul(turns);
+            round += length.saturating_mul(turns);
+            length = length.saturating_mul(2);
         }
     }
 }
