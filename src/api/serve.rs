@@ -338,6 +338,10 @@ impl Server {
                 break;
             }
         }
+        if state.progress.is_closing() {
+            // The client has its answer. A node that stops does not wait for the rest of a body.
+            return Ok(());
+        }
         if state.is_idle() {
             state.progress.takes_leave();
         }

@@ -23,9 +23,9 @@ pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the node reads and drops what a client still sends after the last answer: as long as a
 /// body may take.
 const REST_TIMEOUT: Duration = Duration::from_secs(10);
-/// The node stops reading earlier if the client sends nothing at all for this time.
+/// The node stops reading earlier if nothing at all arrives for this time after the answer.
 const REST_SILENCE: Duration = Duration::from_millis(250);
-/// The same for a client that has sent some of the rest.
+/// The same after something has arrived.
 const REST_PAUSE: Duration = Duration::from_secs(5);
 /// How many of these bytes the node reads at a time.
 const REST_BYTES: usize = 16 << 10;
@@ -64,11 +64,18 @@ const NOT_BEGUN: u8 = u8::MAX;
 const WHOLE: u8 = u8::MAX - 1;
 /// The connection has many requests at a time.
 const MANY: u8 = u8::MAX - 2;
+/// The last answer was sent, and no more heads are read.
+const CLOSING: u8 = u8::MAX - 3;
 
 impl Progress {
     /// Whether the client has not read all that was sent.
     pub(super) fn is_unsent(&self) -> bool {
         self.unsent.load(Ordering::Relaxed)
+    }
+
+    /// Whether the last answer was sent, and the node only drops what the client still sends.
+    pub(super) fn is_closing(&self) -> bool {
+        self.head.load(Ordering::Relaxed) == CLOSING
     }
 
     /// The idle connection ends now.
@@ -328,6 +335,7 @@ impl AsyncWrite for Guarded {
     /// refused. If the socket were closed meanwhile, the client would lose the last answer.
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(Pin::new(&mut self.inner).poll_shutdown(cx))?;
+        self.progress.set_head(CLOSING);
         let closes = *self.closes.get_or_insert_with(|| Instant::now() + REST_TIMEOUT);
         let (mut space, mut pause) = ([0; REST_BYTES], REST_SILENCE);
         loop {

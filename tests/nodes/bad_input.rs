@@ -240,17 +240,26 @@ fn announced_only(port: u16, length: &str) -> Response {
 }
 
 #[test]
-fn a_client_that_needs_seconds_to_send_a_refused_body_still_gets_the_answer() {
-    shared().unchanged(|cluster| {
-        let mut connection = Connection::open(cluster.nodes[0].port).unwrap();
+fn a_client_that_needs_seconds_to_send_a_refused_body_gets_the_answer_and_delays_no_stop() {
+    let mut cluster = Cluster::start(1, &["--drain-timeout-ms", "8000"]);
+    let node = &mut cluster.nodes[0];
+    let upload = |port| {
+        let mut connection = Connection::open(port).unwrap();
         let head = "PUT /v1/kv/k HTTP/1.1\r\nHost: x\r\nContent-Length: 9000000\r\n\r\n";
         connection.send(&[head.as_bytes(), &vec![b'v'; LIMIT_BODY]].concat()).unwrap();
-        throughout("the node takes the rest", Duration::from_secs(2), || {
-            connection.send(b"v").is_ok()
-        });
-        connection.patience(SOON);
-        problem(&connection.read_response("PUT").unwrap(), 413, "body_too_large");
+        connection
+    };
+    let mut slow = upload(node.port);
+    throughout("the node takes the rest", Duration::from_secs(2), || slow.send(b"v").is_ok());
+    slow.patience(SOON);
+    problem(&slow.read_response("PUT").unwrap(), 413, "body_too_large");
+
+    let mut endless = upload(node.port);
+    std::thread::scope(|scope| {
+        scope.spawn(|| eventually("the connection ends", SOON, || endless.send(b"v").err()));
+        assert_eq!(node.stop(), 0);
     });
+    assert!(!node.log_text().contains(r#""event":"drain_timeout""#), "{}", node.log_text());
 }
 
 #[test]
