@@ -126,7 +126,7 @@ fn beside_a_node_commands_use_its_secret_with_and_without_tls() {
         let (_, note) = beside.runs("cluster remove node3 --dry-run", "", 0);
         assert!(note.contains("secret add"), "{note}");
     }
-    let bench = "bench --duration 300ms --warmup 0ms --clients 2 --keys 10 --url";
+    let bench = "bench --duration 1s --warmup 0ms --clients 2 --keys 10 --url";
     let beside = User::new(&[("BITACORA_CLUSTER_SECRET_FILE", secret.to_str().unwrap())]);
     for urls in [&plain, &nodes] {
         beside.done(&format!("{bench} {urls}"));

@@ -104,7 +104,11 @@ pub async fn bench(args: BenchArgs) -> Result<Exit, Failure> {
         }
     }
     // A slow response may come after the end. It has a latency, but is no throughput.
-    Ok(if report.all.latency_ms.is_some() { Exit::Ok } else { Exit::Error })
+    if report.all.latency_ms.is_none() {
+        output::note("no request has succeeded; see the errors, or try a longer --duration");
+        return Ok(Exit::Error);
+    }
+    Ok(Exit::Ok)
 }
 
 /// Measures a cluster.
