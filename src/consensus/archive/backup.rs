@@ -24,6 +24,7 @@ use crate::consensus::raft::{
     Raft, SnapshotMeta, decode_snapshot_meta, encode_snapshot_meta, format_of,
 };
 use crate::consensus::status::{Role, Status};
+use crate::os::process;
 use crate::state::snapshot;
 pub use crate::state::snapshot::SnapshotError;
 use crate::state::{State, StateView};
@@ -228,7 +229,7 @@ pub fn read(mut reader: impl BufRead) -> Result<Contents, BackupError> {
         return Err(BackupError::Version(begin.version));
     }
     let head: Head = serde_json::from_slice(&line).map_err(damaged)?;
-    let (state, extra) = snapshot::decode(reader, u64::MAX)?;
+    let (state, extra) = snapshot::decode_with(reader, u64::MAX, process::side_by_side)?;
     let meta = decode_snapshot_meta(extra.clone().into());
     let meta = meta.map_err(|error| BackupError::Head(error.to_string()))?;
     let view = state.current();

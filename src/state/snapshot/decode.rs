@@ -169,7 +169,8 @@ impl<R: Read> Input<R> {
         if let Some(applied) = applied {
             view.advance(applied);
         }
-        // Needs no limit: it holds only what the state will hold.
+        // A limit would block the closures if they run in turn. A waiting key takes less memory
+        // than it will take in the map.
         let (sender, groups) = mpsc::channel();
         let (mut sender, mut read, map) = (Some(sender), Ok(()), &mut view);
         join(
