@@ -186,10 +186,9 @@ fn followers_with_a_slow_network_replace_a_leader_whose_process_is_gone_too() {
     let mut cluster = Cluster::start(3, &[&timers[..], &["--enable-faults"]].concat());
     let (leader, followers) = (cluster.leader(), cluster.followers());
     cluster.nodes[leader].ask(&put("/v1/kv/k?acks=all&timeout=20s", "before")).expect(200);
-    for follower in &followers {
-        let fault = r#"{"kind":"slow-peer","for":"5m","delay":"50ms"}"#;
-        cluster.nodes[*follower].ask(&post("/v1/faults", fault)).expect(200);
-    }
+    let peer = &cluster.nodes[followers[1]].name;
+    let fault = format!(r#"{{"kind":"slow-peer","for":"5m","delay":"100ms","peer":"{peer}"}}"#);
+    cluster.nodes[followers[0]].ask(&post("/v1/faults", fault)).expect(200);
     cluster.nodes[leader].kill();
     let follower = &cluster.nodes[followers[0]];
     eventually("another node acknowledges a write", SOON, || {
