@@ -438,7 +438,7 @@ fn a_follower_that_missed_what_was_trimmed_gets_a_snapshot_while_writes_go_on() 
     assert!(load.acked() > before, "writes went on");
     // The follower cannot have caught up from the log, which no longer has the missed entries.
     assert!(first_index_left(&cluster.nodes[away]).is_some_and(|left| left > behind + 1));
-    load.wait_for_more(100, "after the snapshot");
+    eventually("more writes go on", SOON, || (load.acked() > before + 200).then_some(()));
     assert_eq!(load.why_refused(), std::collections::BTreeMap::new());
     load.finish();
     cluster.wait_all_caught_up();

@@ -270,7 +270,7 @@ fn leadership_leaves_a_slow_disk_once_and_a_follower_whose_disk_hangs_costs_no_e
     let addresses: Vec<u16> = nodes.iter().map(|node| node.port).collect();
     // On a busy machine, a write may need more than the usual 2 s.
     let load = Load::with_timeout("10s", "slow", &addresses, 8);
-    load.wait_for_more(100, "at first");
+    eventually("writes go on", SOON, || (load.acked() > 100).then_some(()));
     let term = nodes[slow].heartbeat().unwrap()["term"].as_u64().unwrap();
     let began = Instant::now();
     // The followers must be clearly faster. On a busy machine, they are slow too.
@@ -291,10 +291,12 @@ fn leadership_leaves_a_slow_disk_once_and_a_follower_whose_disk_hangs_costs_no_e
     });
     // From here on no node starts an election.
     let elections = || nodes.iter().map(Here::elections).sum::<f64>();
-    let before = elections();
+    let (before, acked) = (elections(), load.acked());
     nodes[slow].slow_syncs_down(HANGS);
     heartbeats_go_on(&[&nodes[slow]]);
-    load.wait_for_more(100, "while that disk hangs");
+    eventually("writes do not wait for that disk", SOON, || {
+        (load.acked() > acked + 100).then_some(())
+    });
     assert!(nodes[next].is_leader() && elections() == before, "somebody stood for election");
     assert_eq!(load.why_refused(), std::collections::BTreeMap::new());
     load.finish();
