@@ -28,9 +28,9 @@ use crate::types::RaftId;
 const KNOCK: Duration = Duration::from_millis(100);
 /// Number of attempts. A process that ends closes its sockets one after the other. On a busy
 /// machine, this takes longer.
-const KNOCKS: u32 = 6;
+const KNOCKS: u32 = 8;
 /// The first pause between two attempts. Each pause is twice as long as the one before.
-const PAUSE: Duration = Duration::from_millis(10);
+const PAUSE: Duration = Duration::from_micros(2500);
 /// Pause before the first election. The other followers must have noticed too, or they refuse their
 /// votes.
 const NOTICE: Duration = Duration::from_millis(5);

@@ -47,6 +47,8 @@ use crate::wal;
 pub(crate) const LOOK_AGAIN: Duration = Duration::from_millis(10);
 /// How often it checks for a change that is announced, in case it has missed the announcement.
 const LOOK_SELDOM: Duration = Duration::from_millis(500);
+/// The first pause of a waiting task. A new leader often lacks only one answer of a follower.
+const LOOK_SOON: Duration = Duration::from_millis(1);
 
 pub(super) type Openraft = openraft::Raft<TypeConfig, StateMachine>;
 
@@ -282,7 +284,8 @@ impl Raft {
     /// Waits until `wanted` is true of the status, at most until `until`. Returns the last status.
     pub async fn wait_for(&self, until: Instant, wanted: impl Fn(&Status) -> bool) -> Status {
         // Some changes are not announced, for example the answers of a majority.
-        self.look_every(LOOK_AGAIN, until, wanted).await
+        let pauses = [LOOK_SOON, LOOK_SOON * 2, LOOK_SOON * 4, LOOK_AGAIN];
+        self.look_after(&pauses, until, wanted).await
     }
 
     /// Like [`Raft::wait_for`], but only for changes of term, role and leader. openraft announces
@@ -292,12 +295,13 @@ impl Raft {
         until: Instant,
         wanted: impl Fn(&Status) -> bool,
     ) -> Status {
-        self.look_every(LOOK_SELDOM, until, wanted).await
+        self.look_after(&[LOOK_AGAIN, LOOK_SELDOM], until, wanted).await
     }
 
-    async fn look_every(
+    /// Looks after each of these pauses, and repeats the last one.
+    async fn look_after(
         &self,
-        pause: Duration,
+        pauses: &[Duration],
         until: Instant,
         wanted: impl Fn(&Status) -> bool,
     ) -> Status {
@@ -305,17 +309,19 @@ impl Raft {
         if wanted(&status) {
             return status;
         }
-        let (mut changes, mut next) = (self.changes(), pause);
+        let (mut changes, mut left) = (self.changes(), pauses.iter());
         loop {
             let status = self.status();
             if wanted(&status) || Instant::now() >= until {
                 return status;
             }
-            let soon = until.min(Instant::now() + next);
+            let pause = left.next().or(pauses.last()).unwrap_or(&LOOK_AGAIN);
+            let soon = until.min(Instant::now() + *pause);
             let change = tokio::time::timeout_at(soon, changes.next()).await;
-            // openraft announces a change a moment before the status has it.
-            next = if change == Ok(true) { LOOK_AGAIN } else { pause };
-            if change == Ok(false) {
+            if change == Ok(true) {
+                // openraft announces a change a moment before the status has it.
+                left = pauses.iter();
+            } else if change == Ok(false) {
                 // Consensus has ended: there are no more changes.
                 tokio::time::sleep_until(soon).await;
             }
