@@ -491,6 +491,23 @@ fn members_come_back_with_their_disks_at_other_addresses_one_or_all_at_once() {
 }
 
 #[test]
+fn a_member_that_listens_at_another_address_than_it_advertises_says_what_to_change() {
+    let mut cluster = Cluster::three();
+    let (leader, port) = (cluster.leader(), cluster.ports.at(3));
+    let node = &mut cluster.nodes[(leader + 1) % 3];
+    let old = node.url();
+    node.kill();
+    node.move_to(port, &["--advertise", &old]);
+    node.start();
+    for route in ["/readyz", "/v1/cluster/doctor"] {
+        eventually(&format!("{route} names the option"), SOON, || {
+            let said = node.try_ask(&get(route)).ok()?.text();
+            said.contains("its own entry in --peers").then_some(())
+        });
+    }
+}
+
+#[test]
 fn members_that_advertise_old_addresses_still_elect_a_leader_by_their_peers() {
     let mut cluster = Cluster::three();
     let old: Vec<_> = cluster.nodes.iter().map(Node::url).collect();

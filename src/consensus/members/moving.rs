@@ -35,6 +35,8 @@ const LOOK_WITHIN: Duration = Duration::from_secs(1);
 /// Maximum number of addresses from other members that are asked in the next round. No cluster has
 /// more members.
 const RUMOURS_MAX: usize = 64;
+const NOT_FOUND: &str = "other members do not find this node at its address; correct its own entry \
+                         in --peers, its --advertise, or the network";
 
 /// Why the address that a member has reported is not used.
 enum Doubt {
@@ -155,7 +157,9 @@ impl Cluster {
             tending.rumours.extend(rumours.take(RUMOURS_MAX));
         }
         drop(asked);
-        self.note_missing(status, |node| found.contains_key(&node), &silent);
+        // The members answer in any order, and the same doubts are logged once.
+        doubts.sort();
+        self.note_missing(status, |node| found.contains_key(&node), &silent, &doubts);
         for (node, urls) in &found {
             // A member that answers at its known address has not moved.
             let known = self.inner.raft.addresses().of(*node);
@@ -166,8 +170,6 @@ impl Cluster {
                 self.see(*node, url);
             }
         }
-        // The members answer in any order, and the same doubts are logged once.
-        doubts.sort();
         let is_alone = status.members.iter().all(|member| member.node == identity.node);
         self.settle(place, believers > 0 || is_alone, &doubts, tending);
     }
@@ -178,6 +180,7 @@ impl Cluster {
         status: &Status,
         is_found: impl Fn(RaftId) -> bool,
         silent: &BTreeMap<&NodeUrl, PeerError>,
+        doubts: &[String],
     ) {
         let identity = &self.inner.identity;
         let members = status.members.iter().filter(|member| member.is_voter);
@@ -200,6 +203,9 @@ impl Cluster {
         let (all, majority) = (voters.len(), voters.len() / 2 + 1);
         let answer = all.saturating_sub(missing.len());
         self.wait_for_others(&match missing.as_slice() {
+            _ if has_begun && answer >= majority && !doubts.is_empty() => {
+                format!("{NOT_FOUND}. {}", doubts.join("; "))
+            }
             [] if has_begun => format!(
                 "all {all} voters answer. An election takes a few seconds; if there is still no \
                  leader then, run bitacora doctor"
@@ -259,13 +265,7 @@ impl Cluster {
             let why = doubts.join("; ");
             if tending.doubts.as_ref() != Some(&why) {
                 let url = &place.url;
-                tracing::warn!(
-                    event = "not_found",
-                    %url,
-                    %why,
-                    "other members do not find this node at its address; correct advertise, or the \
-                     network"
-                );
+                tracing::warn!(event = "not_found", %url, %why, "{NOT_FOUND}");
                 tending.doubts = Some(why);
             }
             tending.agreed = None;

@@ -76,7 +76,8 @@ fn silent(case: &Case<'_>, patient: &Patient, why: &str) -> Finding {
     let next = format!(
         "start the node with its old disk, or repair the network to it. If its process runs but \
          hangs, first end it with kill -9: its data is safe on the disk. If the node ends again, \
-         the last lines of its log say why. {otherwise}"
+         the last lines of its log say why. If the node listens at another address now, correct \
+         its own entry in --peers, or its --advertise. {otherwise}"
     );
     let what = format!("the node gives no report at {}: {why}", patient.member.url);
     Warning.finding("silent", what, next)
