@@ -124,9 +124,9 @@ fn take_best(views: &mut Vec<(Diagnosis, String)>) -> Option<(Diagnosis, String)
 
 fn no_diagnosis(silent: &str, format: Format) {
     let what = "no node returned a diagnosis";
-    let next = "start the nodes. If they ran on this machine, run `bitacora up` again in the same \
-                directory. If other nodes run, name them with --url. If a node above has sent an \
-                error, do what it says";
+    let next = "if a node above has sent an error, do what it says. Otherwise start the nodes. If \
+                they ran on this machine, run `bitacora up` again in the same directory. If other \
+                nodes run, name them with --url";
     output::note(&format!("bitacora: critical: {what}\n  {silent}\n  next: {next}"));
     if format == Format::Json {
         let what = format!("{what}: {silent}");

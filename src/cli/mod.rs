@@ -256,7 +256,8 @@ pub fn run() -> ExitCode {
         }
     };
     let Some(error) = output::unwritten() else { return exit.into() };
-    output::note(&format!("bitacora: cannot write to stdout: {error}"));
+    let kept = "this does not undo what the command has changed";
+    output::note(&format!("bitacora: cannot write to stdout: {error}; {kept}"));
     // An error keeps its own exit code.
     if exit == Exit::Ok { Exit::Disk.into() } else { exit.into() }
 }
