@@ -1,6 +1,7 @@
 //! Invariants of the internal state of the nodes, which must hold at every moment.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 use bitacora::consensus::Role;
@@ -9,6 +10,7 @@ use bitacora::types::RaftId;
 use bitacora::wal;
 
 use crate::host::{Inside, Process};
+use crate::log::term_of;
 use crate::net::Answer;
 use crate::plan::Plan;
 
@@ -175,6 +177,18 @@ impl Checks {
         let mut state = self.0.lock().unwrap();
         state.look_at(node);
         state.is_durable(index, &format!("{node} acknowledged {index}"));
+    }
+
+    /// Called for each answer to a candidate. A vote that is granted must be on the node's disk.
+    pub fn voted(&self, node: usize, answer: &Answer) {
+        let is_granted = answer.status == 200 && answer.body.last() == Some(&1);
+        let mut state = self.0.lock().unwrap();
+        let Some(inside) = state.seen[node].inside.clone().filter(|_| is_granted) else { return };
+        let synced = inside.lock().unwrap().synced_term.load(Ordering::Relaxed);
+        let term = term_of(&answer.body);
+        if synced < term {
+            state.violated(format!("{node} voted in term {term}, but its disk has term {synced}"));
+        }
     }
 
     /// Checks every node.

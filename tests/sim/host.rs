@@ -82,6 +82,8 @@ impl Clock for SimClock {
 pub struct Inside {
     pub consensus: Option<Consensus>,
     pub log: Option<wal::Handle>,
+    /// See [`Disk::synced_term`].
+    pub synced_term: Arc<AtomicU64>,
 }
 
 /// A running process.
@@ -266,7 +268,9 @@ impl Outside for SimOutside {
     fn drive_log(&self, opened: wal::Opened) -> io::Result<(wal::Handle, Box<dyn wal::Driver>)> {
         let pace = self.pace.clone();
         let process = Scope::current().unwrap();
-        let disk = Disk { files: self.disk.clone(), segment_bytes: self.segment_bytes };
+        let synced_term = self.inside.lock().unwrap().synced_term.clone();
+        let disk =
+            Disk { files: self.disk.clone(), segment_bytes: self.segment_bytes, synced_term };
         let (handle, task) = log::spawn(opened, &process, disk, move || pace.next());
         self.inside.lock().unwrap().log = Some(handle.clone());
         Ok((handle, Box::new(task)))

@@ -4,13 +4,16 @@
 
 use std::collections::VecDeque;
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bitacora::os::disk::Disk as _;
 use bitacora::os::fake::MemDisk;
 use bitacora::os::scope::Scope;
-use bitacora::wal::{Driver, Handle, Hints, Opened, Queue, Refused, Request, WalError, Writer};
+use bitacora::wal::{
+    Driver, Handle, Hints, Opened, Queue, Refused, Request, Slot, WalError, Writer,
+};
 use tokio::sync::Notify;
 
 const QUEUE_MAX: usize = 4096;
@@ -26,9 +29,21 @@ const FRAMES_BYTES: u64 = 1 << 10;
 pub struct Disk {
     pub files: MemDisk,
     pub segment_bytes: u64,
+    /// No vote of a later term is on this disk.
+    pub synced_term: Arc<AtomicU64>,
+}
+
+/// The term of an encoded vote, or of the answer to a candidate. It follows one byte of version.
+pub fn term_of(vote: &[u8]) -> u64 {
+    u64::from_le_bytes(vote[1..9].try_into().unwrap())
 }
 
 impl Disk {
+    fn note_vote(&self, log: &Handle) {
+        let term = log.saved(Slot::Vote).map_or(0, |vote| term_of(&vote));
+        self.synced_term.store(term, Ordering::Relaxed);
+    }
+
     /// Whether the disk has room for new files with this many bytes.
     fn has_room(&self, bytes: u64) -> bool {
         let files = bytes / (self.segment_bytes / 2) + 2;
@@ -67,6 +82,7 @@ pub fn spawn(
     let (queue, more) = (Mutex::default(), Notify::new());
     let shared = Arc::new(Shared { queue, more, writer: Mutex::new(Some(writer)), disk });
     let handle = log.handle(Arc::new(TaskQueue(shared.clone())));
+    shared.disk.note_vote(&handle);
     let (driven, log) = (shared.clone(), handle.clone());
     let _task = process.spawn(async move { driven.drive(&log, pace).await });
     (handle, LogTask(shared))
@@ -100,6 +116,7 @@ impl Shared {
                 continue;
             };
             self.write(|writer| writer.process(&mut self.gather(batch_bytes)));
+            self.disk.note_vote(log);
         }
     }
 

@@ -329,6 +329,7 @@ impl Net {
 async fn serve(routes: Routes, request: Request<Bytes>, (node, checks): (usize, Checks)) -> Answer {
     let is_write = request.method() != Method::GET && request.uri().query().is_some();
     let is_endless = ["/v1/watch", "/v3/watch"].contains(&request.uri().path());
+    let is_vote = request.uri().path() == Rpc::Vote.path();
     let response = routes.answer(request.map(Body::from)).await;
     let (parts, body) = response.into_parts();
     let body = if is_endless {
@@ -338,6 +339,9 @@ async fn serve(routes: Routes, request: Request<Bytes>, (node, checks): (usize, 
     };
     let answer = Answer { status: parts.status.as_u16(), headers: parts.headers, body };
     checks.answered(node, is_write, &answer);
+    if is_vote {
+        checks.voted(node, &answer);
+    }
     answer
 }
 
