@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio::time::{Instant, Sleep, sleep};
+use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
 use crate::os::socket;
 use crate::security::accept::{self, Encrypted};
@@ -348,7 +348,8 @@ impl AsyncWrite for Guarded {
                 Poll::Pending => break,
             }
         }
-        let patience = self.patience.get_or_insert_with(|| Box::pin(sleep(pause)));
+        let until = closes.min(Instant::now() + pause);
+        let patience = self.patience.get_or_insert_with(|| Box::pin(sleep_until(until)));
         patience.as_mut().poll(cx).map(Ok)
     }
 }
@@ -366,6 +367,10 @@ fn together<'a>(slices: &[io::IoSlice<'_>], all: &'a mut [u8]) -> Option<&'a [u8
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write;
+
+    use tokio::io::AsyncWriteExt;
+
     use super::*;
 
     #[test]
@@ -381,6 +386,22 @@ mod tests {
         assert!(!progress.is_slow());
         progress.received();
         assert_eq!(is_slow_after(), Some(LOOKS - 1), "more bytes buy no more time");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_that_still_sends_gets_no_more_time_than_is_left_for_the_rest() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        client.write_all(b"rest").unwrap();
+        let (socket, _) = listener.accept().unwrap();
+        socket.set_nonblocking(true).unwrap();
+        let socket = TcpStream::from_std(socket).unwrap();
+        socket.readable().await.unwrap();
+        let mut line = Guarded::new(socket, Arc::default(), Arc::new(Metrics::new()));
+        let (began, left) = (Instant::now(), REST_PAUSE / 5);
+        line.closes = Some(began + left);
+        line.shutdown().await.unwrap();
+        assert_eq!(began.elapsed(), left);
     }
 
     #[test]
