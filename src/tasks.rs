@@ -167,7 +167,8 @@ impl Tasks {
         let tasks = self.clone();
         let (sender, receiver) = oneshot::channel();
         let span = tracing::Span::current();
-        let run = move || {
+        // Boxed, so that tokio's code for a task is compiled once for all closures.
+        let run: Box<dyn FnOnce() + Send> = Box::new(move || {
             let _entered = entered;
             let closure = AssertUnwindSafe(|| span.in_scope(closure));
             let result = std::panic::catch_unwind(closure).map_err(|panic| {
@@ -177,7 +178,7 @@ impl Tasks {
             });
             // Fails if the future was dropped.
             let _ = sender.send(result);
-        };
+        });
         match scope::Scope::current() {
             Some(process) => process.work(name, run),
             None => drop(self.home().spawn_blocking(run)),

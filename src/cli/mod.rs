@@ -36,6 +36,7 @@ use std::process::ExitCode;
 
 use bitacora_client::Error;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser};
+use futures_util::future::LocalBoxFuture;
 
 use exit::{Exit, unless_stopped};
 use failure::Failure;
@@ -284,7 +285,8 @@ fn on_runtime(verb: Verb) -> Result<Exit, Failure> {
         .enable_all()
         .build()
         .map_err(|error| Failure::machine("cannot start the runtime", error))?;
-    let done = runtime.block_on(async {
+    // Boxed: `block_on` would be compiled twice, each time with all commands.
+    let command: LocalBoxFuture<'_, _> = Box::pin(async {
         // If this fails, the command still works, but a file above `ulimit -f` kills the process.
         let _ = signal::outlive_file_limit();
         match verb {
@@ -320,6 +322,7 @@ fn on_runtime(verb: Verb) -> Result<Exit, Failure> {
             Verb::Bench(args) => bench::bench(args).await,
         }
     });
+    let done = runtime.block_on(command);
     // Does not wait for lookups at a name server that does not answer: they block a thread for ten
     // seconds. Other blocking threads have ended, or end with the process.
     runtime.shutdown_background();

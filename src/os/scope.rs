@@ -17,6 +17,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use tokio::task::{AbortHandle, JoinHandle};
@@ -74,7 +75,7 @@ impl Scope {
 
     /// Runs work that has its own thread in production. The simulator has only one thread, so it
     /// runs as a task.
-    pub fn work(&self, name: &'static str, work: impl FnOnce() + Send + 'static) {
+    pub fn work(&self, name: &'static str, work: Box<dyn FnOnce() + Send>) {
         let takes = lock(&self.0.work).get(name).copied();
         let _task = self.spawn(async move {
             if let Some(takes) = takes {
@@ -150,25 +151,27 @@ where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
+    // tokio's code for a task would be compiled four times for each type of future.
+    let future: BoxFuture<'static, F::Output> = Box::pin(future);
     match Scope::current() {
         Some(scope) => scope.spawn(future),
         None => tokio::spawn(future),
     }
 }
 
-struct Scoped<F> {
+struct Scoped<T> {
     scope: Scope,
-    future: Pin<Box<F>>,
+    future: BoxFuture<'static, T>,
 }
 
-impl<F> Drop for Scoped<F> {
+impl<T> Drop for Scoped<T> {
     fn drop(&mut self) {
         self.scope.0.alive.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-impl<F: Future> Future for Scoped<F> {
-    type Output = F::Output;
+impl<T> Future for Scoped<T> {
+    type Output = T;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let scope = self.scope.clone();
