@@ -2,6 +2,8 @@
 
 FROM rust:1.95-slim-bookworm AS build
 WORKDIR /bitacora
+# The compiler is faster if its allocator, jemalloc, uses huge pages.
+ENV MALLOC_CONF=thp:always,metadata_thp:always
 
 # Builds the dependencies first, with empty crates instead of the source. This layer is built again
 # only when a manifest, the lock file or a vendored crate changes. Cache mounts are not used, because
