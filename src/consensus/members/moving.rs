@@ -159,7 +159,8 @@ impl Cluster {
         drop(asked);
         // The members answer in any order, and the same doubts are logged once.
         doubts.sort();
-        self.note_missing(status, |node| found.contains_key(&node), &silent, &doubts);
+        let doubts = (!doubts.is_empty()).then(|| doubts.join("; "));
+        self.note_missing(status, |node| found.contains_key(&node), &silent, doubts.as_deref());
         for (node, urls) in &found {
             // A member that answers at its known address has not moved.
             let known = self.inner.raft.addresses().of(*node);
@@ -171,7 +172,7 @@ impl Cluster {
             }
         }
         let is_alone = status.members.iter().all(|member| member.node == identity.node);
-        self.settle(place, believers > 0 || is_alone, &doubts, tending);
+        self.settle(place, believers > 0 || is_alone, doubts, tending);
     }
 
     /// Records which members do not answer: without a leader, this node is waiting for them.
@@ -180,7 +181,7 @@ impl Cluster {
         status: &Status,
         is_found: impl Fn(RaftId) -> bool,
         silent: &BTreeMap<&NodeUrl, PeerError>,
-        doubts: &[String],
+        doubts: Option<&str>,
     ) {
         let identity = &self.inner.identity;
         let members = status.members.iter().filter(|member| member.is_voter);
@@ -202,10 +203,10 @@ impl Cluster {
         let missing: Vec<_> = missing.collect();
         let (all, majority) = (voters.len(), voters.len() / 2 + 1);
         let answer = all.saturating_sub(missing.len());
+        if let Some(doubts) = doubts.filter(|_| has_begun && answer >= majority) {
+            return self.wait_for_others(&format!("{NOT_FOUND}. {doubts}"));
+        }
         self.wait_for_others(&match missing.as_slice() {
-            _ if has_begun && answer >= majority && !doubts.is_empty() => {
-                format!("{NOT_FOUND}. {}", doubts.join("; "))
-            }
             [] if has_begun => format!(
                 "all {all} voters answer. An election takes a few seconds; if there is still no \
                  leader then, run bitacora doctor"
@@ -260,9 +261,8 @@ impl Cluster {
     }
 
     /// Records whether the others found this node at its address.
-    fn settle(&self, place: Place, is_seen: bool, doubts: &[String], tending: &mut Tending) {
-        if !doubts.is_empty() {
-            let why = doubts.join("; ");
+    fn settle(&self, place: Place, is_seen: bool, doubts: Option<String>, tending: &mut Tending) {
+        if let Some(why) = doubts {
             if tending.doubts.as_ref() != Some(&why) {
                 let url = &place.url;
                 tracing::warn!(event = "not_found", %url, %why, "{NOT_FOUND}");
