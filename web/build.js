@@ -1,6 +1,6 @@
 // Makes the two files that the program serves: the page as one file, and its security policy.
 import { createHash } from 'node:crypto';
-import { readFileSync, writeFileSync } from 'node:fs';
+import { existsSync, readFileSync, writeFileSync } from 'node:fs';
 import { gzipSync } from 'node:zlib';
 import { buildSync } from 'esbuild';
 
@@ -11,6 +11,12 @@ const OUT = '../src/api/page';
 function bundle(entry) {
     const options = { entryPoints: [entry], bundle: true, minify: true, write: false };
     return buildSync({ ...options, target: 'es2022', charset: 'utf8' }).outputFiles[0].text;
+}
+
+// Cargo builds the program again after each write, even of the same text.
+function update(name, text) {
+    const path = `${OUT}/${name}`;
+    if (!existsSync(path) || readFileSync(path, 'utf8') !== text) writeFileSync(path, text);
 }
 
 const hash = (text) => `'sha256-${createHash('sha256').update(text).digest('base64')}'`;
@@ -46,6 +52,6 @@ const policy = [
 
 const bytes = Buffer.byteLength(page);
 if (bytes > PAGE_MAX_BYTES) throw new Error(`the page has ${bytes} bytes`);
-writeFileSync(`${OUT}/index.html`, page);
-writeFileSync(`${OUT}/policy.txt`, `${policy.join('; ')}\n`);
+update('index.html', page);
+update('policy.txt', `${policy.join('; ')}\n`);
 console.log(`${bytes} bytes, ${gzipSync(page).length} with gzip`);
