@@ -288,6 +288,13 @@ fn no_leader(cluster: &str, patients: &[Patient], [all, answer, quorum]: [usize;
         |voter: &&Patient| voter.said(cluster).is_some_and(|report| report.lost_entries.is_some());
     let lost = voters.filter(has_lost).count();
     if answer.saturating_sub(lost) < quorum {
+        // A node that does not answer may be the only one with the last writes.
+        let first = if answer < all {
+            "start the missing nodes, each with its old disk. If that is impossible, or if there \
+             is still no leader, "
+        } else {
+            ""
+        };
         return Severity::Critical.finding(
             "no_leader",
             format!(
@@ -295,8 +302,8 @@ fn no_leader(cluster: &str, patients: &[Patient], [all, answer, quorum]: [usize;
                  entries, and a majority of whole disks is needed to elect a leader"
             ),
             format!(
-                "copy every data directory before you change anything. If there is a newer \
-                 copy of a node's data, stop the node, put the copy in place and start it. \
+                "{first}copy every data directory before you change anything. If there is a \
+                 newer copy of a node's data, stop the node, put the copy in place and start it. \
                  Otherwise {}",
                 rescue(cluster, patients)
             ),
@@ -367,7 +374,7 @@ fn spare(shape: &Shape) -> Finding {
                 "no voter may fail now: {well} of {all} voters are healthy, and a majority is \
                  {quorum}"
             ),
-            "do not restart any node; first repair the node that is missing or behind",
+            "do not restart a healthy node; first repair the node that is missing or behind",
         ),
         spare => Severity::Ok.finding(
             "fault_tolerance",
@@ -565,6 +572,16 @@ mod tests {
         let found = diagnose(CLUSTER, None, &patients).findings;
         assert_eq!(told(&found), [("no_leader", Severity::Critical), lost, lost]);
         assert!(found[0].next.starts_with("copy every data directory before"), "{found:?}");
+    }
+
+    #[test]
+    fn a_missing_node_is_to_be_started_before_the_data_of_another_one_is_restored() {
+        let mut patients = three();
+        patients[0].report.as_mut().unwrap().lost_entries = Some("it has lost entries".to_owned());
+        patients[1].report = silent();
+        let found = diagnose(CLUSTER, None, &patients).findings;
+        assert_eq!(told(&found)[0], ("no_leader", Severity::Critical));
+        assert!(found[0].next.starts_with("start the missing nodes"), "{found:?}");
     }
 
     #[test]
