@@ -2,6 +2,7 @@
 //! findings.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use axum::extract::State;
@@ -57,6 +58,7 @@ pub(super) fn own_report(app: &App) -> Report {
         node: app.me.name.to_string(),
         cluster_id: Some(app.store.identity().cluster.to_string()),
         lost_entries: app.store.lost_entries(),
+        set_aside_bytes: vitals.set_aside_bytes.load(Ordering::Relaxed),
         waiting_for: None,
         raft_id: Some(app.store.identity().node.get()),
         version: env!("CARGO_PKG_VERSION").to_owned(),

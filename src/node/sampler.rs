@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
@@ -113,7 +114,9 @@ impl Look {
         let aside = set_aside::parts(&*self.disk, &self.data_dir);
         // Leaves out folders that the operator has removed.
         let aside = aside.iter().filter_map(|part| self.files(part).ok());
-        machine.storage.set(StorageComponent::SetAside, aside.map(|files| total(&files)).sum());
+        let aside_bytes = aside.map(|files| total(&files)).sum();
+        machine.storage.set(StorageComponent::SetAside, aside_bytes);
+        self.metrics.vitals.set_aside_bytes.store(aside_bytes, Ordering::Relaxed);
         if let Ok(snapshots) = self.files(SNAPSHOTS_FOLDER) {
             machine.storage.set(StorageComponent::Snapshots, total(&snapshots));
             // Their names sort by index, so the last one is the newest.

@@ -35,6 +35,8 @@ pub struct Report {
     /// What its disk has lost, as a sentence. Then it takes no part in the cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lost_entries: Option<String>,
+    /// Size of the data that it has set aside after such a loss.
+    pub set_aside_bytes: u64,
     /// What it waits for while it belongs to no cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub waiting_for: Option<String>,

@@ -6,6 +6,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use crate::os::disk::Space;
@@ -58,6 +59,8 @@ pub struct Vitals {
     pub syncs: Recent,
     /// Delays of a timer on the main thread and on those for clients.
     pub lateness: Recent,
+    /// Size of the data that the node has set aside, because its disk lost entries.
+    pub set_aside_bytes: AtomicU64,
     space: Mutex<Option<Space>>,
 }
 

@@ -96,6 +96,10 @@ fn comes_back(cluster: &mut Cluster, loser: usize) {
     let is_told = ["entries_lost", "damaged"].iter().any(|event| text.contains(event));
     assert!(is_told, "it says what happened");
     assert!(is_kept(&cluster.nodes[loser], &format!("raft-id-{}", loser + 1)));
+    eventually("the doctor still names the disk", SOON, || {
+        let told = cluster.nodes[loser].try_ask(&get("/v1/cluster/doctor")).ok()?.json();
+        told["findings"].as_array()?.iter().any(|it| it["code"] == "set_aside").then_some(())
+    });
     cluster.wait_all_caught_up();
     write(cluster, "after");
     let other = cluster.followers().into_iter().find(|at| *at != loser);

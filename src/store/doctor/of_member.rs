@@ -27,6 +27,7 @@ type Found = Option<Finding>;
 /// Findings about a member that answers as the right node.
 const PRESENT: &[fn(&Patient, &Report) -> Found] = &[
     lost_entries,
+    set_aside,
     unheard,
     unexamined,
     faults,
@@ -155,6 +156,19 @@ fn lost_entries(_: &Patient, report: &Report) -> Found {
         "while the cluster works without the node, it joins again by itself. If nobody has \
          restored an older copy of its data, replace the disk",
     ))
+}
+
+/// A node rejoins within seconds, so the operator seldom sees [`lost_entries`].
+fn set_aside(_: &Patient, report: &Report) -> Found {
+    (report.set_aside_bytes > 0).then(|| {
+        Severity::Note.finding(
+            "set_aside",
+            "its disk lost entries earlier; the node has set its old data aside and joined again",
+            "read the .txt files in set-aside/ of its data directory. If nobody restored an older \
+             copy of its data, replace the disk. Then remove the folders in set-aside/ with their \
+             .txt files",
+        )
+    })
 }
 
 fn unheard(patient: &Patient, report: &Report) -> Found {
