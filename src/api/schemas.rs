@@ -405,7 +405,7 @@ fn nodes() -> Json {
             "term": whole(), "commit_index": known(), "applied_index": known(), "pid": known(),
             "uptime_ms": known(), "clock_unix_ms": known(), "disk_size_bytes": known(),
             "disk_free_bytes": known(), "disk_full": flag(), "state_full": flag(),
-            "set_aside_bytes": whole(), "snapshot": or_null(like("Transfer")),
+            "set_aside_bytes?": whole(), "snapshot": or_null(like("Transfer")),
             "sync_usual_ms": or_null(number()), "sync_worst_ms": or_null(number()),
             "runtime_late_p95_ms": or_null(number()), "runtime_late_worst_ms": or_null(number()),
             "options": or_null(object(json!({

@@ -292,8 +292,8 @@ fn no_leader(cluster: &str, patients: &[Patient], [all, answer, quorum]: [usize;
     if answer.saturating_sub(lost) < quorum {
         // A node that does not answer may be the only one with the last writes.
         let first = if answer < all {
-            "start the missing nodes, each with its old disk. If that is impossible, or if there \
-             is still no leader, "
+            "start the missing nodes, each with its old disk, and run the doctor again. Only if \
+             they cannot start: "
         } else {
             ""
         };
@@ -680,6 +680,7 @@ mod tests {
             texts.join("\n")
         };
         let mut patients = three();
+        patients[0].report.as_mut().unwrap().set_aside_bytes = 1;
         patients[2].report = silent();
         assert!(advice(&examined(&patients)).contains("empty data directory"));
         let leaderless = diagnose(CLUSTER, None, &patients);

@@ -165,8 +165,7 @@ fn set_aside(_: &Patient, report: &Report) -> Found {
             "set_aside",
             "its disk lost entries earlier; the node has set its old data aside and joined again",
             "read the .txt files in set-aside/ of its data directory. If nobody restored an older \
-             copy of its data, replace the disk. Then remove the folders in set-aside/ with their \
-             .txt files",
+             copy of its data, replace the disk, but only while all other nodes are healthy",
         )
     })
 }
