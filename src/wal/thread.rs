@@ -5,7 +5,9 @@
 
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
+use std::sync::mpsc::{
+    Receiver, RecvTimeoutError, SendError, Sender, SyncSender, channel, sync_channel,
+};
 use std::sync::{Arc, Mutex};
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
@@ -122,21 +124,18 @@ struct ThreadQueue {
 
 struct End {
     /// `None` when the log is closed.
-    sender: Option<Sender<Request>>,
+    sender: Option<Sender<Queued>>,
     hints: Hints,
 }
 
-impl ThreadQueue {
-    /// Called with the lock held, so that two callers cannot take the last slot.
-    fn send(&self, end: &End, request: Request) -> Result<(), Refused> {
-        let Some(sender) = &end.sender else { return Err(Refused::Closed(request)) };
-        if self.waiting.load(Ordering::Relaxed) >= self.most {
-            return Err(Refused::Full(request));
-        }
-        self.waiting.fetch_add(1, Ordering::Relaxed);
-        sender.send(request).map_err(|lost| Refused::Closed(lost.0))
-    }
+/// A request, and the hint that is written before it. They travel together, so that the writer
+/// wakes once and has both in one batch.
+struct Queued {
+    hint: Option<Request>,
+    request: Request,
+}
 
+impl ThreadQueue {
     /// The hint to write now, because no requests arrive. `None` while requests are queued: a hint
     /// must not be on disk before the entry that it refers to.
     fn last_hint(&self) -> Option<Request> {
@@ -157,7 +156,7 @@ impl ThreadQueue {
         if let (Some(sender), Some(hint)) = last {
             self.waiting.fetch_add(1, Ordering::Relaxed);
             // If this hint is lost, a restart only takes a little longer.
-            let _sent = sender.send(hint);
+            let _sent = sender.send(Queued { hint: None, request: hint });
         }
     }
 }
@@ -165,23 +164,28 @@ impl ThreadQueue {
 impl Queue for ThreadQueue {
     fn submit(&self, request: Request) -> Result<(), Refused> {
         let mut end = lock(&self.end);
-        if end.sender.is_none() {
+        let End { sender: Some(sender), hints } = &mut *end else {
             return Err(Refused::Closed(request));
+        };
+        let Some(request) = hints.keep(request) else { return Ok(()) };
+        // Checked with the lock held, so that two callers cannot take the last slot.
+        if self.waiting.load(Ordering::Relaxed) >= self.most {
+            return Err(Refused::Full(request));
         }
-        let Some(request) = end.hints.keep(request) else { return Ok(()) };
-        if let Some(hint) = end.hints.take()
-            && let Err(Refused::Full(hint) | Refused::Closed(hint)) = self.send(&end, hint)
-        {
-            end.hints.put_back(hint);
-        }
-        self.send(&end, request)
+        self.waiting.fetch_add(1, Ordering::Relaxed);
+        sender.send(Queued { hint: hints.take(), request }).map_err(|SendError(lost)| {
+            if let Some(hint) = lost.hint {
+                hints.put_back(hint);
+            }
+            Refused::Closed(lost.request)
+        })
     }
 }
 
 /// Processes requests until the queue is closed and empty.
 fn drive(
     mut writer: Writer,
-    requests: &Receiver<Request>,
+    requests: &Receiver<Queued>,
     queue: &ThreadQueue,
     wake: &SyncSender<()>,
     limits: Limits,
@@ -200,15 +204,11 @@ fn drive(
             requests.recv_timeout(limits.idle_after)
         };
         match first {
-            Ok(request) => {
-                if std::mem::take(&mut is_idle) || request.is_hint() {
-                    // The caller that sends a hint also sends the next request before it releases
-                    // this lock. Taking the lock waits for that request, so that both are in one
-                    // batch.
+            Ok(first) => {
+                if std::mem::take(&mut is_idle) {
                     lock(&queue.end).hints.busy();
                 }
-                gather(request, requests, &mut batch, limits);
-                queue.took(batch.len());
+                queue.took(gather(first, requests, &mut batch, limits));
                 writer.process(&mut batch);
             }
             Err(RecvTimeoutError::Timeout) => {
@@ -225,15 +225,23 @@ fn drive(
 }
 
 /// Adds the requests that are already waiting, up to a size that does not delay the next batch for
-/// long. Never waits for more requests.
-fn gather(first: Request, more: &Receiver<Request>, batch: &mut Vec<Request>, limits: Limits) {
-    let mut bytes = first.payload_bytes();
-    batch.push(first);
-    while bytes < limits.batch_bytes {
-        let Ok(request) = more.try_recv() else { return };
-        bytes = bytes.saturating_add(request.payload_bytes());
+/// long. Never waits for more requests. Returns how many slots of the queue are free again.
+fn gather(
+    first: Queued,
+    more: &Receiver<Queued>,
+    batch: &mut Vec<Request>,
+    limits: Limits,
+) -> usize {
+    let (mut bytes, mut slots) = (0_u64, 0_usize);
+    for Queued { hint, request } in std::iter::once(first).chain(more.try_iter()) {
+        (bytes, slots) = (bytes.saturating_add(request.payload_bytes()), slots.saturating_add(1));
+        batch.extend(hint);
         batch.push(request);
+        if bytes >= limits.batch_bytes {
+            break;
+        }
     }
+    slots
 }
 
 /// Prepares a spare at each notification. After a failure because of a full disk it tries again,
@@ -265,7 +273,7 @@ mod tests {
     use super::*;
     use crate::types::Index;
 
-    fn queue(most: usize) -> (ThreadQueue, Receiver<Request>) {
+    fn queue(most: usize) -> (ThreadQueue, Receiver<Queued>) {
         let (sender, requests) = channel();
         let end = Mutex::new(End { sender: Some(sender), hints: Hints::default() });
         (ThreadQueue { end, waiting: AtomicUsize::new(0), most }, requests)
@@ -283,12 +291,26 @@ mod tests {
         assert!(submit().is_ok() && submit().is_ok());
         assert!(matches!(submit(), Err(Refused::Full(_))));
         let mut batch = Vec::new();
-        gather(requests.recv().unwrap(), &requests, &mut batch, Limits::default());
-        queue.took(batch.len());
+        queue.took(gather(requests.recv().unwrap(), &requests, &mut batch, Limits::default()));
         assert!(submit().is_ok() && submit().is_ok());
         drop(requests);
         queue.took(2);
         assert!(matches!(submit(), Err(Refused::Closed(_))));
+    }
+
+    #[test]
+    fn a_hint_comes_with_the_next_request_and_stays_if_that_is_refused() {
+        let (queue, requests) = queue(1);
+        let submit_next = || submit(&queue, Work::TruncateFrom(Index::new(0)));
+        submit_next().unwrap();
+        submit(&queue, Work::Save(Slot::Committed, Bytes::from_static(b"7"))).unwrap();
+        assert!(matches!(submit_next(), Err(Refused::Full(_))));
+        assert!(requests.try_recv().unwrap().hint.is_none());
+        queue.took(1);
+        submit_next().unwrap();
+        let mut batch = Vec::new();
+        gather(requests.try_recv().unwrap(), &requests, &mut batch, Limits::default());
+        assert_eq!(batch.iter().map(Request::is_hint).collect::<Vec<_>>(), [true, false]);
     }
 
     #[test]
