@@ -32,7 +32,6 @@ use crate::faults::disk::FaultyDisk;
 use crate::os::Os;
 use crate::os::disk::{Disk, DiskHealth, Failure};
 use crate::os::process;
-use crate::peer::client::ClientError;
 use crate::peer::envelope::Address;
 use crate::peer::faulty::{FaultyTransport, Wire};
 use crate::peer::inbox::Inbox;
@@ -216,16 +215,12 @@ impl Node {
         }
     }
 
-    fn transport(
-        &self,
-        thread: Worker,
-        keyring: Option<&Keyring>,
-    ) -> Result<Arc<dyn Transport>, ClientError> {
-        let transport = self.outside.transport(thread, keyring)?;
-        Ok(match &self.faults {
+    fn transport(&self, thread: Worker, keyring: Option<&Keyring>) -> Arc<dyn Transport> {
+        let transport = self.outside.transport(thread, keyring);
+        match &self.faults {
             None => transport,
             Some(faults) => Arc::new(FaultyTransport::new(transport, faults.clone())),
-        })
+        }
     }
 
     fn lab(&self) -> Option<Lab> {
@@ -256,7 +251,7 @@ impl Node {
             Listener::Simulated(_) => Ok(Threads::default()),
         };
         let threads = threads.map_err(NodeError::Thread)?;
-        let transport = self.transport(threads.for_peers(), guard.keyring())?;
+        let transport = self.transport(threads.for_peers(), guard.keyring());
         // Read before the node answers anything: a node with an identity must not answer like one
         // without.
         let known = self.known_identity()?;

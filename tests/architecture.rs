@@ -82,6 +82,8 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "tasks",
             "wal",
             "state",
+            // For the connections of `bench`.
+            "peer",
             "consensus",
             "store",
             "api",
@@ -124,7 +126,7 @@ const DOORS: &[(&str, &[&str])] = &[
     ("tokio_rustls", &["security/"]),
     ("rcgen", &["security/"]),
     ("ring::", &["security/", "../clients/rust/src/access.rs"]),
-    ("reqwest", &["peer/", "telemetry/traces/otlp.rs", "../clients/rust/src/client.rs"]),
+    ("reqwest", &["peer/proxy.rs", "telemetry/traces/otlp.rs", "../clients/rust/src/client.rs"]),
     (
         "std::fs",
         &["os/disk.rs", "os/process.rs", "config/load.rs", "cli/", "../clients/rust/src/access.rs"],

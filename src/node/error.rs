@@ -6,7 +6,7 @@ use crate::consensus::error::StartError;
 use crate::consensus::identity::IdentityError;
 use crate::consensus::members::founding::FoundingError;
 use crate::os::disk;
-use crate::peer::client::ClientError;
+use crate::peer::proxy::ClientError;
 use crate::security::keyring::KeyringError;
 use crate::tasks::TaskFailure;
 use crate::wal::WalError;

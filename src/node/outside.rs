@@ -12,8 +12,8 @@ use tokio::sync::watch;
 use crate::api::Routes;
 use crate::consensus::Consensus;
 use crate::os::socket::notice_dead_clients;
-use crate::peer::client::{ClientError, HttpTransport};
-use crate::peer::proxy::{HttpPassage, Passage};
+use crate::peer::client::HttpTransport;
+use crate::peer::proxy::{ClientError, HttpPassage, Passage};
 use crate::peer::{BoxFuture, Transport};
 use crate::security::keyring::Keyring;
 use crate::tasks::Worker;
@@ -39,14 +39,7 @@ pub enum Listener {
 pub trait Outside: Send + Sync + 'static {
     /// Creates the transport for messages to other nodes. They are sent from `thread`, over TLS if
     /// there are keys.
-    ///
-    /// # Errors
-    /// The HTTP client cannot be created.
-    fn transport(
-        &self,
-        thread: Worker,
-        keyring: Option<&Keyring>,
-    ) -> Result<Arc<dyn Transport>, ClientError>;
+    fn transport(&self, thread: Worker, keyring: Option<&Keyring>) -> Arc<dyn Transport>;
 
     /// Creates the client that forwards requests to the leader, over TLS if there are keys.
     ///
@@ -71,12 +64,8 @@ pub trait Outside: Send + Sync + 'static {
 pub struct Machine;
 
 impl Outside for Machine {
-    fn transport(
-        &self,
-        thread: Worker,
-        keyring: Option<&Keyring>,
-    ) -> Result<Arc<dyn Transport>, ClientError> {
-        Ok(Arc::new(HttpTransport::new(thread, keyring)?))
+    fn transport(&self, thread: Worker, keyring: Option<&Keyring>) -> Arc<dyn Transport> {
+        Arc::new(HttpTransport::new(thread, keyring))
     }
 
     fn passage(&self, keyring: Option<&Keyring>) -> Result<Arc<dyn Passage>, ClientError> {

@@ -15,7 +15,7 @@ use bitacora::os::clock::Clock;
 use bitacora::os::fake::{MemDisk, Tear};
 use bitacora::os::random::Random;
 use bitacora::os::scope::Scope;
-use bitacora::peer::client::ClientError;
+use bitacora::peer::proxy::ClientError;
 use bitacora::peer::proxy::Passage;
 use bitacora::peer::{BoxFuture, Transport};
 use bitacora::security::keyring::Keyring;
@@ -245,13 +245,9 @@ struct SimOutside {
 }
 
 impl Outside for SimOutside {
-    fn transport(
-        &self,
-        _: Worker,
-        keyring: Option<&Keyring>,
-    ) -> Result<Arc<dyn Transport>, ClientError> {
+    fn transport(&self, _: Worker, keyring: Option<&Keyring>) -> Arc<dyn Transport> {
         self.net.set_keyring(self.me, keyring.cloned());
-        Ok(Arc::new(SimTransport { net: self.net.clone(), me: self.me }))
+        Arc::new(SimTransport { net: self.net.clone(), me: self.me })
     }
 
     fn passage(&self, _: Option<&Keyring>) -> Result<Arc<dyn Passage>, ClientError> {

@@ -9,9 +9,9 @@ use tokio::time::{Instant, timeout};
 use crate::cli::failure::Failure;
 
 use super::Shared;
-use super::connection::{ConnectionError, Reply};
 use super::link::{Fate, Link};
 use super::load::Draft;
+use crate::peer::connection::{ConnectionError, Reply};
 
 /// Sends requests until the run is over.
 pub async fn client(shared: Arc<Shared>, number: usize) -> Result<(), Failure> {
@@ -31,7 +31,7 @@ pub async fn client(shared: Arc<Shared>, number: usize) -> Result<(), Failure> {
         let ask = shared.load.ask(&shared.random);
         shared.load.request(&mut draft, host, ask);
         let from = if shared.pace.is_open() { due } else { Instant::now() };
-        let answer = timeout(shared.load.args.timeout, connection.exchange(&draft.bytes)).await;
+        let answer = timeout(shared.load.args.timeout, connection.exchange(&draft.bytes[..])).await;
         let answer =
             answer.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut).into()));
         let fate = count(&shared, ask.is_write, from, answer)?;

@@ -7,12 +7,14 @@ use bitacora_client::tools::authority;
 use tokio::time::timeout;
 
 use super::Shared;
-use super::connection::Connection;
 use super::route::Target;
+use crate::peer::connection::Connection;
 
 /// The pause after a response with status 503. Without it, a closed loop would send without a
 /// break.
 const BUSY_PAUSE: Duration = Duration::from_millis(10);
+/// More than the largest value, and than the receipt of any batch.
+const ANSWER_MAX_BYTES: usize = 32 << 20;
 
 /// The connection of a client, and the node that it leads to.
 pub struct Link<'a> {
@@ -65,7 +67,7 @@ impl<'a> Link<'a> {
         let opening = self.shared.route.connector.open(url);
         let opened = timeout(self.shared.load.args.timeout, opening).await;
         match opened.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
-            Ok(stream) => self.connection = Some(Connection::new(stream)),
+            Ok(stream) => self.connection = Some(Connection::new(stream, ANSWER_MAX_BYTES)),
             Err(error) => {
                 self.shared.tally().connect_failed(format!("{url}: {error}"));
                 self.go_on(Fate::Lost).await;

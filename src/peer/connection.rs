@@ -1,10 +1,12 @@
-//! A minimal HTTP/1.1 client connection with keep-alive.
+//! A minimal HTTP/1.1 client connection with keep-alive, for messages to other nodes and for
+//! `bitacora bench`.
 //!
-//! A general HTTP client needs as much CPU time as the server that is measured. This one reads only
-//! what bitacora sends, and reuses its memory. Any other response is an error.
+//! It reads only what bitacora sends, and reuses its memory. Any other response is an error. Why
+//! not a library: `docs/adr/0025-a-small-client-for-messages.md`.
 
 use std::io;
 
+use bytes::Buf;
 use futures_util::FutureExt;
 use httparse::Status;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -12,7 +14,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use crate::security::connect::Wire;
 
 /// The largest number of headers.
-const HEADERS_MAX: usize = 32;
+const HEADERS_MAX: usize = 64;
+/// The largest head of a response.
+const HEAD_MAX_BYTES: usize = 64 << 10;
 /// The smallest buffer for a read.
 const READ_MIN_BYTES: usize = 2 * 1024;
 
@@ -23,7 +27,7 @@ pub enum ConnectionError {
     #[error("{0}")]
     Io(#[from] io::Error),
     /// The response is not one that this client can read.
-    #[error("the bench cannot read the response: {0}")]
+    #[error("the response cannot be read: {0}")]
     Protocol(&'static str),
 }
 
@@ -40,38 +44,52 @@ pub struct Reply<'a> {
 pub struct Connection {
     /// Another protocol may use it before the first `exchange`.
     pub stream: Box<dyn Wire>,
+    body_max_bytes: usize,
     buffer: Vec<u8>,
     /// The length of the last response, which is still in the buffer.
     answered: usize,
-    /// Whether the server closes the connection after the last response.
-    closes: bool,
+    /// Whether the last response was the last one on this connection.
+    pub(super) closes: bool,
 }
 
 impl Connection {
-    /// Uses a new connection.
-    pub fn new(stream: Box<dyn Wire>) -> Self {
-        Self { stream, buffer: Vec::new(), answered: 0, closes: false }
+    /// Uses a new connection. A response with a larger body than `body_max_bytes` is an error.
+    pub fn new(stream: Box<dyn Wire>, body_max_bytes: usize) -> Self {
+        Self { stream, body_max_bytes, buffer: Vec::new(), answered: 0, closes: false }
     }
 
     /// Sends a complete request and reads the response. After an error, or if the future was
     /// dropped, the connection cannot be used any more.
-    pub async fn exchange(&mut self, request: &[u8]) -> Result<Reply<'_>, ConnectionError> {
+    pub async fn exchange(&mut self, mut request: impl Buf) -> Result<Reply<'_>, ConnectionError> {
         self.buffer.drain(..self.answered);
         self.answered = 0;
-        self.stream.write_all(request).await?;
-        self.stream.flush().await?;
+        let send = async {
+            self.stream.write_all_buf(&mut request).await?;
+            self.stream.flush().await
+        };
+        // The server may have said why it has closed the connection. If not, the read fails too.
+        let is_sent = send.await.is_ok();
         let (head, head_bytes) = loop {
             if let Some(parsed) = parse_head(&self.buffer)? {
                 break parsed;
             }
             self.read_more().await?;
         };
-        let length = head.length.ok_or(ConnectionError::Protocol("its body has no length"))?;
+        let length = match head.length {
+            Some(length) if length <= self.body_max_bytes => length,
+            Some(_) => return Err(ConnectionError::Protocol("its body is too large")),
+            // Perhaps the error page of another server. Its status says enough.
+            None if head.status >= 300 => 0,
+            None => return Err(ConnectionError::Protocol("its body has no length")),
+        };
         let whole = head_bytes.saturating_add(length);
         while self.buffer.len() < whole {
             self.read_more().await?;
         }
-        (self.answered, self.closes) = (whole, head.closes);
+        self.answered = whole;
+        // Bytes that are left would look like the response to the next request.
+        let has_rest = head.length.is_none() || self.buffer.len() > whole;
+        self.closes = head.closes || has_rest || !is_sent;
         let body = self.buffer.get(head_bytes..whole).unwrap_or_default();
         Ok(Reply { status: head.status, body })
     }
@@ -92,7 +110,7 @@ impl Connection {
     }
 }
 
-/// The parts of a response's head that the bench uses.
+/// The parts of a response's head that a client needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Head {
     /// The HTTP status.
@@ -110,15 +128,21 @@ pub fn parse_head(bytes: &[u8]) -> Result<Option<(Head, usize)>, ConnectionError
     let parsed = answer.parse(bytes);
     let parsed = parsed.map_err(|_| ConnectionError::Protocol("its head is not HTTP"))?;
     let Status::Complete(head_bytes) = parsed else {
-        return Ok(None);
+        let is_long = bytes.len() > HEAD_MAX_BYTES;
+        return if is_long {
+            Err(ConnectionError::Protocol("its head is too long"))
+        } else {
+            Ok(None)
+        };
     };
-    let mut head = Head { status: answer.code.unwrap_or_default(), length: None, closes: false };
+    let closes = answer.version == Some(0);
+    let mut head = Head { status: answer.code.unwrap_or_default(), length: None, closes };
     for header in answer.headers.iter() {
         let value = std::str::from_utf8(header.value).unwrap_or_default();
         if header.name.eq_ignore_ascii_case("content-length") {
             head.length = value.parse().ok();
         } else if header.name.eq_ignore_ascii_case("connection") {
-            head.closes = value.eq_ignore_ascii_case("close");
+            head.closes |= value.eq_ignore_ascii_case("close");
         }
     }
     Ok(Some((head, head_bytes)))
@@ -174,15 +198,15 @@ mod tests {
         };
         let client = async {
             let stream = tokio::net::TcpStream::connect(address).await.unwrap();
-            let mut connection = Connection::new(Box::new(stream));
-            let first = connection.exchange(b"one.").await.unwrap();
+            let mut connection = Connection::new(Box::new(stream), 2);
+            let first = connection.exchange(&b"one."[..]).await.unwrap();
             assert_eq!((first.status, first.body), (200, &b"ok"[..]));
             assert!(!connection.has_ended());
-            assert_eq!(connection.exchange(b"two.").await.unwrap().status, 404);
+            assert_eq!(connection.exchange(&b"two."[..]).await.unwrap().status, 404);
             while !connection.has_ended() {
                 tokio::task::yield_now().await;
             }
-            assert!(matches!(connection.exchange(b"end.").await, Err(ConnectionError::Io(_))));
+            assert!(matches!(connection.exchange(&b"end."[..]).await, Err(ConnectionError::Io(_))));
         };
         tokio::join!(server, client);
     }
