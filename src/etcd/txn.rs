@@ -41,6 +41,13 @@ pub enum Wrong {
 impl PutRequest {
     /// With `prev_kv`, the first step reads the key.
     fn steps(&self) -> Result<Vec<Step>, Wrong> {
+        let put = self.step()?;
+        let key = Key::new(&self.key)?;
+        Ok(self.prev_kv.then_some(Step::Get { key }).into_iter().chain([put]).collect())
+    }
+
+    /// The step that sets the key.
+    fn step(&self) -> Result<Step, Wrong> {
         if self.key.is_empty() {
             return Err(NO_KEY.into());
         }
@@ -55,14 +62,12 @@ impl PutRequest {
             0 => None,
             lease => Some(range::lease(lease).ok_or(super::errors::NO_LEASE)?),
         };
-        let read = self.prev_kv.then(|| Step::Get { key: key.clone() });
-        let put = if self.ignore_value || self.ignore_lease {
+        Ok(if self.ignore_value || self.ignore_lease {
             let value = (!self.ignore_value).then_some(value);
             Step::Update { key, value, lease: (!self.ignore_lease).then_some(lease) }
         } else {
             Step::Put { key, value, lease }
-        };
-        Ok(read.into_iter().chain([put]).collect())
+        })
     }
 
     /// The command of a write.
@@ -70,8 +75,7 @@ impl PutRequest {
     /// # Errors
     /// See [`Wrong`].
     pub fn command(&self) -> Result<Command, Wrong> {
-        let mut steps = self.steps()?;
-        let (1, Some(Step::Put { key, value, lease })) = (steps.len(), steps.pop()) else {
+        let (false, Step::Put { key, value, lease }) = (self.prev_kv, self.step()?) else {
             return Ok(Command::Txn(self.steps()?.into()));
         };
         let ends = lease.map_or(Ends::Never, Ends::With);

@@ -14,7 +14,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{BufMut, Bytes};
 
 use super::{Index, Invalid, LeaseId, VALUE_MAX_BYTES};
 
@@ -62,7 +62,7 @@ impl Value {
                 if let Some(place) = head.get_mut(CONTENT_TYPE_LEN_AT) {
                     *place = length;
                 }
-                Ok(Self([&head[..], bytes, content_type.as_bytes()].concat().into()))
+                Ok(Self(concat([&head, bytes, content_type.as_bytes()])))
             }
             _ => Err(Invalid::ContentType),
         }
@@ -112,6 +112,17 @@ impl Value {
     pub fn as_bytes(&self) -> &[u8] {
         self.parts().0
     }
+}
+
+/// Copies the parts once. An `Arc` that is made from a `Vec` copies them a second time.
+fn concat(parts: [&[u8]; 3]) -> Arc<[u8]> {
+    let length = parts.iter().map(|part| part.len()).sum();
+    let mut buffer: Arc<[u8]> = std::iter::repeat_n(0, length).collect();
+    let mut rest = Arc::make_mut(&mut buffer);
+    for part in parts {
+        rest.put_slice(part);
+    }
+    buffer
 }
 
 impl AsRef<[u8]> for Value {

@@ -29,6 +29,8 @@ use crate::types::{Index, Position, RaftId, Term};
 
 /// Acknowledgements kept for each member: some seconds of full load.
 const REPORTS_KEPT: usize = 8192;
+/// Acknowledgements that are searched first: a receipt is almost always about one of the newest.
+const REPORTS_RECENT: usize = 8;
 /// Durations kept for each member.
 const PACES_KEPT: usize = 256;
 /// Age up to which a duration counts.
@@ -111,7 +113,11 @@ struct Reached(VecDeque<(Index, Duration)>);
 
 impl Reached {
     fn at(&self, index: Index) -> Option<Duration> {
-        let first = self.0.partition_point(|(reached, _)| *reached < index);
+        let is_earlier = |(reached, _): &(Index, Duration)| *reached < index;
+        let first = match self.0.iter().rev().take(REPORTS_RECENT).position(is_earlier) {
+            Some(later) => self.0.len().saturating_sub(later),
+            None => self.0.partition_point(is_earlier),
+        };
         self.0.get(first).map(|(_, at)| *at)
     }
 
@@ -445,6 +451,19 @@ impl Board {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn old_and_new_entries_have_the_time_of_the_first_acknowledgement_that_covers_them() {
+        let mut reached = Reached::default();
+        for report in 1..=20 {
+            reached.add(Index::new(report * 3), Duration::from_secs(report));
+            for index in 1..=report * 3 {
+                let expected = Duration::from_secs(index.div_ceil(3));
+                assert_eq!(reached.at(Index::new(index)), Some(expected));
+            }
+            assert_eq!(reached.at(Index::new(report * 3 + 1)), None);
+        }
+    }
 
     fn at(term: u64, index: u64) -> Position {
         Position { term: Term::new(term), index: Index::new(index) }
