@@ -64,8 +64,8 @@ struct Shared {
     home: OnceLock<Handle>,
     stop: watch::Sender<bool>,
     failed: watch::Sender<Option<TaskFailure>>,
-    /// The number of running tasks.
-    count: watch::Sender<usize>,
+    /// Whether no task runs.
+    is_idle: watch::Sender<bool>,
     running: Mutex<Running>,
 }
 
@@ -84,7 +84,7 @@ impl Tasks {
             home: OnceLock::new(),
             stop: watch::Sender::new(false),
             failed: watch::Sender::new(None),
-            count: watch::Sender::new(0),
+            is_idle: watch::Sender::new(true),
             running: Mutex::default(),
         };
         Self { shared: Arc::new(shared) }
@@ -226,9 +226,9 @@ impl Tasks {
     }
 
     async fn all_ended(&self) {
-        let mut count = self.shared.count.subscribe();
+        let mut is_idle = self.shared.is_idle.subscribe();
         // The sender lives in `self`, so this does not fail.
-        let _ = count.wait_for(|count| *count == 0).await;
+        let _ = is_idle.wait_for(|is_idle| *is_idle).await;
     }
 
     fn home(&self) -> &Handle {
@@ -239,8 +239,10 @@ impl Tasks {
         let mut running = lock(&self.shared.running);
         let id = running.next_id;
         running.next_id = id.wrapping_add(1);
+        if running.tasks.is_empty() {
+            self.shared.is_idle.send_replace(false);
+        }
         running.tasks.insert(id, (name, None));
-        self.shared.count.send_replace(running.tasks.len());
         drop(running);
         Entered { id, shared: Arc::clone(&self.shared) }
     }
@@ -279,7 +281,9 @@ impl Drop for Entered {
     fn drop(&mut self) {
         let mut running = lock(&self.shared.running);
         running.tasks.remove(&self.id);
-        self.shared.count.send_replace(running.tasks.len());
+        if running.tasks.is_empty() {
+            self.shared.is_idle.send_replace(true);
+        }
     }
 }
 

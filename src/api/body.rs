@@ -54,7 +54,10 @@ pub(super) async fn read(
     let (body, bytes) = if has_length {
         (body, announced(headers).min(max_bytes))
     } else {
-        begin(body, max_bytes, until).await
+        match begin(body, max_bytes, until).await {
+            Begun::Whole(body) => return Ok(body),
+            Begun::Open(body, bytes) => (body, bytes),
+        }
     };
     let _place = place(bytes, &app.places.bodies, until).await?;
     if headers.contains_key(HOP) {
@@ -76,27 +79,40 @@ pub(super) async fn read(
     })
 }
 
-/// Receives the beginning of a body of unknown length. Returns the whole body, and how long it may
-/// be.
-async fn begin(mut body: Body, max_bytes: u64, until: Instant) -> (Body, u64) {
+/// A body of unknown length.
+enum Begun {
+    /// It is small, and has come in one piece, like most calls of gRPC.
+    Whole(Bytes),
+    /// The body from its first byte, and how long it may be.
+    Open(Body, u64),
+}
+
+/// Receives the beginning of a body of unknown length.
+async fn begin(mut body: Body, max_bytes: u64, until: Instant) -> Begun {
     let (mut begun, mut bytes) = (Vec::new(), 0_u64);
-    while bytes <= SMALL_BYTES {
+    let at_most = loop {
         // After a timeout, the caller notices it too when it reads the rest.
         let Ok(Some(frame)) = tokio::time::timeout_at(until, body.frame()).await else {
-            return (Body::from_stream(stream::iter(begun).chain(body.into_data_stream())), bytes);
+            break bytes;
         };
         let data = frame.map(|frame| frame.into_data().unwrap_or_default());
-        if let (Ok(whole), true) = (&data, begun.is_empty() && body.is_end_stream()) {
-            return (whole.clone().into(), (whole.len() as u64).min(max_bytes));
-        }
         bytes = bytes.saturating_add(data.as_ref().map_or(0, |data| data.len() as u64));
-        let is_broken = data.is_err();
-        begun.push(data);
-        if is_broken {
-            return (Body::from_stream(stream::iter(begun)), bytes);
+        let is_whole = begun.is_empty() && body.is_end_stream();
+        match data {
+            Ok(data) if is_whole && bytes <= SMALL_BYTES.min(max_bytes) => {
+                return Begun::Whole(data);
+            }
+            Ok(_) => begun.push(data),
+            Err(_) => {
+                begun.push(data);
+                return Begun::Open(Body::from_stream(stream::iter(begun)), bytes);
+            }
         }
-    }
-    (Body::from_stream(stream::iter(begun).chain(body.into_data_stream())), max_bytes)
+        if bytes > SMALL_BYTES {
+            break if is_whole { bytes.min(max_bytes) } else { max_bytes };
+        }
+    };
+    Begun::Open(Body::from_stream(stream::iter(begun).chain(body.into_data_stream())), at_most)
 }
 
 /// Waits until the bodies that are being read leave room for this one. Without this limit, many
@@ -206,9 +222,20 @@ mod tests {
         for (pieces, expected) in [(0, 0), (10, 10_000), (200, 1 << 20)] {
             let piece = |_| Ok::<_, std::io::Error>(Bytes::from(vec![7; 1000]));
             let body = Body::from_stream(stream::iter((0..pieces).map(piece)));
-            let (body, bytes) = begin(body, 1 << 20, Instant::now() + BODY_TIMEOUT).await;
+            let begun = begin(body, 1 << 20, Instant::now() + BODY_TIMEOUT).await;
+            let Begun::Open(body, bytes) = begun else { panic!("a stream may go on") };
             assert_eq!(bytes, expected);
             assert_eq!(body.collect().await.unwrap().to_bytes().len(), pieces * 1000);
         }
+    }
+
+    #[tokio::test]
+    async fn a_body_in_one_piece_is_taken_at_once_only_if_it_is_small_and_allowed() {
+        let is_whole = async |bytes, max_bytes| {
+            let begun = begin(vec![7; bytes].into(), max_bytes, Instant::now() + BODY_TIMEOUT);
+            matches!(begun.await, Begun::Whole(whole) if whole.len() == bytes)
+        };
+        assert!(is_whole(1000, 1000).await);
+        assert!(!is_whole(1001, 1000).await && !is_whole(100_000, 1 << 20).await);
     }
 }

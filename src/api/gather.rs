@@ -16,6 +16,8 @@ use crate::os::lock;
 
 /// With this many bytes gathered, a write waits until they are sent.
 const GATHERED_MAX_BYTES: usize = 64 << 10;
+/// Enough for some dozen short answers. A smaller buffer would grow several times.
+const GATHERED_USUAL_BYTES: usize = 4 << 10;
 
 /// A connection that keeps its writes until [`Gathering::drive`] sends them. Clones share it.
 #[derive(Clone)]
@@ -89,6 +91,9 @@ impl AsyncWrite for Gathering {
         let mut gathered = lock(&self.0);
         if gathered.unsent.len() >= GATHERED_MAX_BYTES {
             ready!(gathered.poll_send(cx))?;
+        }
+        if gathered.unsent.capacity() == 0 {
+            gathered.unsent.reserve(GATHERED_USUAL_BYTES);
         }
         for slice in slices {
             gathered.unsent.extend_from_slice(slice);

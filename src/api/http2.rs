@@ -1,17 +1,18 @@
 //! HTTP/2 connections, which clients of gRPC need. Each request is a task of its own.
 
+use std::cell::Cell;
 use std::convert::Infallible;
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody};
 use axum::http::{HeaderValue, Request, Response, header};
 use bytes::Bytes;
-use futures_util::future::poll_immediate;
+use futures_util::future::{FutureExt, poll_immediate};
 use http_body::{Frame, SizeHint};
 use hyper::body::Incoming;
 use hyper::rt::Executor;
@@ -33,9 +34,9 @@ const PART_BYTES: usize = 64 << 10;
 /// One connection may use one quarter of the places for requests.
 const PART_OF_PLACES: u64 = 4;
 
-tokio::task_local! {
-    /// What the client has taken of the answer that this task sends.
-    static TAKEN: Arc<Taken>;
+thread_local! {
+    /// What the client has taken of the answer that [`send`] is polling. hyper is between the two.
+    static TAKEN: Cell<Taken> = Cell::default();
 }
 
 impl Server {
@@ -49,13 +50,8 @@ impl Server {
     }
 
     async fn serve_streams(&self, line: Gathering, state: &Arc<Connection>) -> hyper::Result<()> {
-        let server = Arc::new(self.clone());
         let service = service_fn(|request: Request<Incoming>| {
-            let (server, state) = (server.clone(), state.clone());
-            Box::pin(async move {
-                let answer = server.answer(&state, request.map(Body::new)).await;
-                Ok::<_, Infallible>(answer.map(Parts::new))
-            })
+            self.answer(state, request.map(Body::new)).never_error()
         });
         let streams_max = (self.limits.connections_max / PART_OF_PLACES).max(1);
         let connection = http2::Builder::new(Here(self.tasks.clone()))
@@ -92,7 +88,11 @@ impl Server {
 
     /// Answers a request. All connections together have as many requests at a time as there may be
     /// connections.
-    async fn answer(&self, state: &Arc<Connection>, mut request: Request<Body>) -> Response<Body> {
+    fn answer(
+        &self,
+        state: &Arc<Connection>,
+        mut request: Request<Body>,
+    ) -> impl Future<Output = Response<Parts>> + use<> {
         // Only the first request must come in time (SV2).
         state.progress.has_many();
         let host = request.uri().authority().map(|host| HeaderValue::from_str(host.as_str()));
@@ -105,34 +105,39 @@ impl Server {
             state.end.notify_one();
         }
         let is_call = enter(&mut request);
-        let response = match self.streams.clone().try_acquire_owned() {
-            Ok(place) => self.respond(state, request, Some(place)).await.map(Body::new),
-            Err(_) => refusal(&request),
+        let answer = match self.streams.clone().try_acquire_owned() {
+            Ok(place) => Ok(self.respond(state, request, Some(place))),
+            Err(_) => Err(Box::new(refusal(&request))),
         };
-        if is_call { leave(response).await } else { response }
+        async move {
+            let response = match answer {
+                Ok(answer) => answer.await.map(Body::new),
+                Err(refusal) => *refusal,
+            };
+            let response = if is_call { leave(response).await } else { response };
+            response.map(Parts::new)
+        }
     }
 }
 
 /// What a client has taken of an answer.
-#[derive(Default)]
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
 struct Taken {
-    parts: AtomicU64,
+    parts: u64,
     /// The answer has more parts, and the client has no room for them.
-    is_blocked: AtomicBool,
+    is_blocked: bool,
 }
 
 /// An answer in parts. The connection takes a part when its client has room for more.
 struct Parts {
     body: Body,
     rest: Bytes,
-    taken: Arc<Taken>,
 }
 
 impl Parts {
     fn new(body: Body) -> Self {
-        let taken = TAKEN.try_with(Arc::clone).unwrap_or_default();
-        taken.is_blocked.store(true, Ordering::Relaxed);
-        Self { body, rest: Bytes::new(), taken }
+        TAKEN.set(Taken { parts: 0, is_blocked: true });
+        Self { body, rest: Bytes::new() }
     }
 }
 
@@ -144,7 +149,8 @@ impl HttpBody for Parts {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        self.taken.is_blocked.store(false, Ordering::Relaxed);
+        let parts = TAKEN.get().parts;
+        TAKEN.set(Taken { parts, is_blocked: false });
         while self.rest.is_empty() {
             match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
                 Some(Ok(frame)) => match frame.into_data() {
@@ -154,8 +160,7 @@ impl HttpBody for Parts {
                 end => return Poll::Ready(end),
             }
         }
-        self.taken.parts.fetch_add(1, Ordering::Relaxed);
-        self.taken.is_blocked.store(true, Ordering::Relaxed);
+        TAKEN.set(Taken { parts: parts.wrapping_add(1), is_blocked: true });
         let length = self.rest.len().min(PART_BYTES);
         Poll::Ready(Some(Ok(Frame::data(self.rest.split_to(length)))))
     }
@@ -172,27 +177,26 @@ impl HttpBody for Parts {
 /// Sends an answer. Gives up if its client takes nothing for [`WRITE_TIMEOUT`] (SV4). The other
 /// answers of the connection go on.
 async fn send(mut stream: Pin<&mut impl Future<Output = ()>>) {
-    let taken = Arc::new(Taken::default());
     // Looks several times: the process may have had no CPU for a moment.
     let pause = WRITE_TIMEOUT / u32::from(LOOKS);
     // Most answers never wait for their client, and need no timer.
-    let (mut look, mut looks, mut before) = (None, 0_u8, 0);
+    let (mut look, mut looks, mut taken) = (None, 0_u8, Taken::default());
     std::future::poll_fn(|cx| {
-        if TAKEN.sync_scope(taken.clone(), || stream.as_mut().poll(cx)).is_ready() {
+        TAKEN.set(taken);
+        if stream.as_mut().poll(cx).is_ready() {
             return Poll::Ready(());
         }
-        let parts = taken.parts.load(Ordering::Relaxed);
-        if !taken.is_blocked.load(Ordering::Relaxed) || parts != before {
-            (look, looks, before) = (None, 0, parts);
+        if TAKEN.get() != taken {
+            (look, looks, taken) = (None, 0, TAKEN.get());
         }
-        while taken.is_blocked.load(Ordering::Relaxed) {
+        if !taken.is_blocked {
+            return Poll::Pending;
+        }
+        while looks < LOOKS {
             ready!(look.get_or_insert_with(|| Box::pin(sleep(pause))).as_mut().poll(cx));
             (look, looks) = (None, looks.saturating_add(1));
-            if looks >= LOOKS {
-                return Poll::Ready(());
-            }
         }
-        Poll::Pending
+        Poll::Ready(())
     })
     .await;
 }

@@ -1,7 +1,6 @@
 //! Writes of keys: `POST /write`, and `PUT` and `DELETE` of a single key.
 
 use std::collections::BTreeMap;
-use std::pin::{Pin, pin};
 
 use axum::body::Body;
 use axum::extract::{Request, State};
@@ -28,6 +27,9 @@ use crate::command::Command;
 use crate::store::{Acks, ErrorCode, How, Receipt, WriteOutcome};
 use crate::telemetry::metrics::{WriteOp, WriteResult};
 use crate::types::{Invalid, Key, Value};
+
+/// The receipt of a write, the answer of the leader, or an error.
+pub(super) type Written = Result<Served<Receipt>, ApiError>;
 
 /// `POST /write`: each member of a JSON object becomes a key, all in one log entry.
 pub(super) fn write(State(app): State<App>, request: Request) -> impl Future<Output = Response> {
@@ -122,36 +124,33 @@ pub(super) async fn perform_write(
     kind: WriteKind,
     request: Request,
     build: impl FnOnce(&Parts, Bytes, &mut Params) -> Result<Command, ApiError>,
-) -> Result<Served<Receipt>, ApiError> {
+) -> Written {
     let (head, body) = request.into_parts();
-    counted(app, kind.op, &head, pin!(write_inner(app, kind, &head, body, build))).await
+    let count = counter(app, kind.op, &head);
+    count(write_inner(app, &kind, &head, body, build).await)
 }
 
-/// Counts the result of a write. Pinned by the caller, so that no future has room for it twice.
-pub(super) async fn counted(
-    app: &App,
-    op: WriteOp,
-    head: &Parts,
-    write: Pin<&mut impl Future<Output = Result<Served<Receipt>, ApiError>>>,
-) -> Result<Served<Receipt>, ApiError> {
+/// Begins to time a write. The closure counts its result. If the closure is dropped, the client has
+/// disconnected before the answer, and the outcome counts as unknown.
+pub(super) fn counter(app: &App, op: WriteOp, head: &Parts) -> impl FnOnce(Written) -> Written {
     let started = Instant::now();
-    // The client disconnected before the answer, so it does not know the outcome.
-    let abandoned = OnDrop::new(|| {
+    let abandoned = OnDrop::new(move || {
         app.metrics.api.writes.increment(op, WriteResult::Unknown);
         app.metrics.api.write_duration.observe(op, started.elapsed());
     });
-    let done = write.await;
-    abandoned.disarm();
-    let result = match &done {
-        // The leader counts a forwarded write.
-        Ok(Served::Elsewhere(_)) => return done,
-        Ok(Served::Here(_)) => WriteResult::Ok,
-        Err(error) => write_result(error),
-    };
-    app.metrics.api.writes.increment(op, result);
-    let exemplar = app.traces.exemplar(trace_of(head));
-    app.metrics.api.write_duration.observe_in(op, started.elapsed(), exemplar);
-    done
+    move |done| {
+        abandoned.disarm();
+        let result = match &done {
+            // The leader counts a forwarded write.
+            Ok(Served::Elsewhere(_)) => return done,
+            Ok(Served::Here(_)) => WriteResult::Ok,
+            Err(error) => write_result(error),
+        };
+        app.metrics.api.writes.increment(op, result);
+        let exemplar = app.traces.exemplar(trace_of(head));
+        app.metrics.api.write_duration.observe_in(op, started.elapsed(), exemplar);
+        done
+    }
 }
 
 pub(super) fn write_result(error: &ApiError) -> WriteResult {
@@ -188,11 +187,11 @@ pub(super) fn write_result(error: &ApiError) -> WriteResult {
 
 async fn write_inner(
     app: &App,
-    kind: WriteKind,
+    kind: &WriteKind,
     head: &Parts,
     body: Body,
     build: impl FnOnce(&Parts, Bytes, &mut Params) -> Result<Command, ApiError>,
-) -> Result<Served<Receipt>, ApiError> {
+) -> Written {
     let mut params = Params::parse(&head.uri)?;
     let acks = kind.acks.or(params.acks()?);
     let until = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
@@ -201,7 +200,7 @@ async fn write_inner(
     let body = body::read(body, &head.headers, app, until).await?;
     let command = build(head, body.clone(), &mut params)?;
     params.finish(kind.query)?;
-    submit(app, head, body, command, Submission { acks, may_forward, until }).await
+    submit(app, head, &body, &command, &Submission { acks, may_forward, until }).await
 }
 
 /// The options of a client for its write.
@@ -216,18 +215,18 @@ pub(super) struct Submission {
 pub(super) async fn submit(
     app: &App,
     head: &Parts,
-    body: Bytes,
-    command: Command,
-    Submission { acks, may_forward, until }: Submission,
-) -> Result<Served<Receipt>, ApiError> {
+    body: &Bytes,
+    command: &Command,
+    &Submission { acks, may_forward, until }: &Submission,
+) -> Written {
     let id = params::write_id(&head.headers)?;
-    let command = command.once(id.clone());
+    let command = if id.is_some() { &command.clone().once(id.clone()) } else { command };
     let bytes = body.len();
     let admitted = app.store.admit(1, bytes)?;
-    let routed = forward::Request::new(head, body, until, may_forward);
+    let routed = forward::Request::new(head, body.clone(), until, may_forward);
     let by = Access::of(app, &head.extensions).by();
     let how = How { by, acks, trace: routed.trace, until };
-    let write = || app.store.write(&admitted, command.clone(), how.clone());
+    let write = || app.store.write(&admitted, command, &how);
     let served = forward::on_leader(app, &routed, write).await;
     let served = served.map_err(|error| error.with_link(id.as_ref()))?;
     if matches!(served, Served::Here(_)) {

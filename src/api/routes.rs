@@ -1,8 +1,8 @@
 //! Finds the handler of a request, and adds what every request gets: metrics, a trace, and headers
 //! that name the answering node and the leader.
 //!
-//! Requests for keys bypass axum's router: a node serves some ten thousand of them a second,
-//! and the router took an eighth of a write.
+//! Requests for keys and the leader's messages bypass axum's router: a node serves some ten
+//! thousand of them a second, and the router took an eighth of a write.
 
 use std::convert::Infallible;
 
@@ -13,7 +13,7 @@ use axum::http::{HeaderName, HeaderValue, Method, Uri};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use futures_util::future::{BoxFuture, FutureExt};
+use futures_util::future::{BoxFuture, FutureExt, TryFutureExt};
 use tokio::time::Instant;
 use tower::ServiceExt;
 use tracing::Instrument;
@@ -59,35 +59,43 @@ impl Routes {
     }
 
     /// Answers a request.
-    pub async fn answer(self, mut request: Request) -> Response {
+    pub fn answer(&self, mut request: Request) -> BoxFuture<'static, Response> {
         etcd::rename(&mut request);
-        if let Some((app, route)) = self.keys.zip(short_cut(&request)) {
-            return observed(&app, route, request, |request| directly(&app, request)).await;
+        if let (Some(app), Some((route, handler))) = (&self.keys, short_cut(&request)) {
+            return Box::pin(observed(app.clone(), route, request, handler));
         }
-        let answered: Result<Response, Infallible> = self.all.oneshot(request).await;
-        answered.unwrap_or_else(|never| match never {})
+        let answered = self.all.clone().oneshot(request);
+        Box::pin(answered.unwrap_or_else(|never: Infallible| match never {}))
     }
 }
 
-/// The route of a request that bypasses the router.
-fn short_cut(request: &Request) -> Option<&'static str> {
-    let after = |prefix| request.uri().path().strip_prefix(prefix).filter(|rest| !rest.is_empty());
-    match *request.method() {
-        Method::GET | Method::PUT | Method::DELETE => after(KEYS).map(|_| KEY_ROUTE),
-        Method::POST => after(ETCD).filter(|call| call.starts_with("kv/")).map(|_| ETCD_ROUTE),
-        _ => None,
-    }
+/// Boxed: otherwise the futures around a handler would have room for the largest one.
+type Handler = fn(State<App>, Request) -> BoxFuture<'static, Response>;
+
+/// The route and the handler of a request that bypasses the router.
+fn short_cut(request: &Request) -> Option<(&'static str, Handler)> {
+    let path = request.uri().path();
+    let after = |prefix| path.strip_prefix(prefix).filter(|rest| !rest.is_empty());
+    let is_key = after(KEYS).is_some();
+    Some(match *request.method() {
+        Method::GET if is_key => (KEY_ROUTE, |app, it| reads::get(app, it.into_parts().0).boxed()),
+        Method::PUT if is_key => (KEY_ROUTE, |app, it| kv::put(app, it).boxed()),
+        Method::DELETE if is_key => (KEY_ROUTE, |app, it| kv::delete(app, it).boxed()),
+        Method::POST if after(ETCD).is_some_and(|call| call.starts_with("kv/")) => {
+            (ETCD_ROUTE, |app, it| etcd::call(app, it).map(IntoResponse::into_response).boxed())
+        }
+        Method::POST if path == Rpc::Replicate.path() => {
+            (Rpc::Replicate.path(), |app, it| receive(app, Rpc::Replicate, it).boxed())
+        }
+        Method::POST if path == Rpc::Heartbeat.path() => {
+            (Rpc::Heartbeat.path(), |app, it| receive(app, Rpc::Heartbeat, it).boxed())
+        }
+        _ => return None,
+    })
 }
 
-/// Boxed: otherwise the futures around this one would have room for the largest handler.
-fn directly(app: &App, request: Request) -> BoxFuture<'static, Response> {
-    let app = State(app.clone());
-    match *request.method() {
-        Method::POST => Box::pin(etcd::call(app, request).map(IntoResponse::into_response)),
-        Method::PUT => Box::pin(kv::put(app, request)),
-        Method::DELETE => Box::pin(kv::delete(app, request)),
-        _ => Box::pin(reads::get(app, request.into_parts().0)),
-    }
+async fn receive(State(app): State<App>, rpc: Rpc, request: Request) -> Response {
+    peers::answer(app.door(), rpc, request).await.into_response()
 }
 
 fn router(app: App) -> Router {
@@ -102,10 +110,7 @@ fn router(app: App) -> Router {
     router = router.route(KEYS, no_key);
     // Messages between nodes are not in the table, because they are not for clients.
     for rpc in Rpc::ALL {
-        let receive = move |State(app): State<App>, request: Request| async move {
-            peers::answer(app.door(), rpc, request).await
-        };
-        router = router.route(rpc.path(), post(receive));
+        router = router.route(rpc.path(), post(move |app, request| receive(app, rpc, request)));
     }
     let observe = |State(app): State<App>, request: Request, next: Next| async move {
         let path = request.extensions().get::<MatchedPath>().cloned();
@@ -113,7 +118,7 @@ fn router(app: App) -> Router {
             Some(KEYS) => "/v1/kv".to_owned(),
             path => path.unwrap_or_default().replace('*', ""),
         };
-        observed(&app, &route, request, |request| next.run(request)).await
+        observed(app, &route, request, |_, request| next.run(request).boxed()).await
     };
     let observed = middleware::from_fn_with_state(app.clone(), observe);
     router
@@ -138,12 +143,14 @@ async fn method_not_allowed(method: Method, uri: Uri) -> ApiError {
 }
 
 /// Counts, times and traces a request. Adds the names of the answering node and the leader.
-async fn observed<F: Future<Output = Response>>(
-    app: &App,
+async fn observed(
+    app: App,
     route: &str,
     mut request: Request,
-    answer: impl FnOnce(Request) -> F,
+    answer: impl FnOnce(State<App>, Request) -> BoxFuture<'static, Response>,
 ) -> Response {
+    let app = &app;
+    let answer = |request| answer(State(app.clone()), request);
     let method = request.method().clone();
     let started = Instant::now();
     let in_flight = app.metrics.api.http_in_flight.hold();

@@ -23,11 +23,12 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::task::Poll;
 use std::time::Duration;
 
+use axum::Error;
 use axum::body::Body;
 use axum::http::{HeaderValue, Method, Request, Response, header};
 use axum::response::IntoResponse;
 use bytes::Bytes;
-use futures_util::future::poll_immediate;
+use futures_util::future::{FutureExt, poll_immediate, ready};
 use http_body_util::BodyExt;
 use hyper::body::{Body as HttpBody, Incoming};
 use hyper::server::conn::http1;
@@ -251,12 +252,15 @@ impl Server {
     }
 
     /// Answers a request, which keeps its `place` until all of the answer was taken.
-    pub(super) async fn respond(
+    ///
+    /// The future is small: hyper keeps memory for it as long as a connection is open.
+    pub(super) fn respond(
         &self,
         state: &Arc<Connection>,
         mut request: Request<Body>,
         place: Option<OwnedSemaphorePermit>,
-    ) -> Response<impl HttpBody<Data = Bytes, Error = axum::Error> + use<>> {
+    ) -> impl Future<Output = Response<impl HttpBody<Data = Bytes, Error = Error> + use<>>> + use<>
+    {
         state.busy.fetch_add(1, Ordering::Relaxed);
         state.progress.answers();
         let (connection, clock) = (state.clone(), self.clock.clone());
@@ -279,32 +283,31 @@ impl Server {
         if let Some(via) = via {
             request.extensions_mut().insert(via);
         }
-        let mut response = if has_place {
-            let routes = self.routes.borrow().clone();
-            routes.answer(request).await
+        let answer = if has_place {
+            self.routes.borrow().answer(request)
         } else {
-            refusal(&request)
+            Box::pin(ready(refusal(&request)))
         };
-        if from_peer && response.status().is_success() {
-            state.of_peer.store(true, Ordering::Relaxed);
-        }
-        if state.is_clients() && self.draining.load(Ordering::Relaxed) {
-            response.headers_mut().insert(header::CONNECTION, CLOSE);
-        }
-        // The connection is busy until hyper has taken the whole answer and drops its body.
-        let keep = move |error| {
-            let _answering = &answering;
-            error
-        };
-        response.map(|body| body.map_err(keep))
+        let (state, draining) = (state.clone(), self.draining.clone());
+        answer.map(move |mut response| {
+            if from_peer && response.status().is_success() {
+                state.of_peer.store(true, Ordering::Relaxed);
+            }
+            if state.is_clients() && draining.load(Ordering::Relaxed) {
+                response.headers_mut().insert(header::CONNECTION, CLOSE);
+            }
+            // The connection is busy until hyper has taken the whole answer and drops its body.
+            let keep = move |error| {
+                let _answering = &answering;
+                error
+            };
+            response.map(|body| body.map_err(keep))
+        })
     }
 
     async fn serve(&self, line: Line, state: &Arc<Connection>) -> hyper::Result<()> {
-        // Boxed: hyper keeps memory for this future as long as the connection is open, even if the
-        // connection is idle.
         let service = service_fn(|request: Request<Incoming>| {
-            let answer = self.respond(state, request.map(Body::new), None);
-            Box::pin(async { Ok::<_, Infallible>(answer.await) })
+            self.respond(state, request.map(Body::new), None).never_error()
         });
         let connection = http1::Builder::new()
             .max_headers(HEADERS_MAX)

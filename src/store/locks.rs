@@ -223,7 +223,7 @@ impl Store {
 
     async fn do_txn(&self, txn: Txn, how: How) -> Result<(), StoreError> {
         let admitted = self.admit(1, 0)?;
-        self.write(&admitted, Command::Txn(txn), how).await.map(drop)
+        self.write(&admitted, &Command::Txn(txn), &how).await.map(drop)
     }
 }
 

@@ -209,6 +209,11 @@ impl Store {
         self.inner.consensus.raft.status()
     }
 
+    /// The term in [`Store::status`].
+    pub fn term(&self) -> Term {
+        self.inner.consensus.raft.term()
+    }
+
     /// What has just happened on this node.
     pub fn activity(&self) -> Activity {
         self.inner.consensus.raft.activity()

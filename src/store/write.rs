@@ -148,8 +148,8 @@ impl Store {
     pub async fn write(
         &self,
         _admitted: &Admitted<'_>,
-        command: Command,
-        how: How,
+        command: &Command,
+        how: &How,
     ) -> Result<Receipt, StoreError> {
         let written = self.write_within(command, how).await;
         if let Err(error) = &written {
@@ -158,14 +158,12 @@ impl Store {
         written
     }
 
-    async fn write_within(
-        &self,
-        mut command: Command,
-        How { by, acks, trace, until }: How,
-    ) -> Result<Receipt, StoreError> {
-        let wanted = self.wanted_acks(acks)?;
-        self.check_rights(by.as_ref(), &command)?;
-        self.check_room(&command)?;
+    async fn write_within(&self, command: &Command, how: &How) -> Result<Receipt, StoreError> {
+        let (wanted, until) = (self.wanted_acks(how.acks)?, how.until);
+        self.check_rights(how.by.as_ref(), command)?;
+        self.check_room(command)?;
+        let mut command = command.clone();
+        let by = how.by.clone();
         let by = self.make_readable(std::slice::from_mut(&mut command), by, until).await?;
         let is_batch = matches!(command.inner(), Command::Batch { .. });
         let cancels = matches!(command, Command::Cancel { .. });
@@ -201,7 +199,7 @@ impl Store {
             _ => Box::pin(raft.wait_for_acks(&committed, wanted, until)).await,
         };
         self.describe(&committed);
-        let mut receipt = self.receipt(committed, trace.map(|trace| trace.trace));
+        let mut receipt = self.receipt(committed, how.trace.map(|trace| trace.trace));
         receipt.is_repeated = done_at.is_some();
         receipt.position = done_at.unwrap_or(receipt.position);
         self.observe_respond(applied_at);

@@ -1,7 +1,5 @@
 //! What all calls of etcd's API have in common.
 
-use std::pin::pin;
-
 use axum::extract::Request;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::request::Parts;
@@ -106,13 +104,13 @@ impl Call {
     pub(super) async fn write<T: Part>(
         &self,
         op: WriteOp,
-        command: Command,
+        command: &Command,
         tell: impl FnOnce(&Done, Header) -> Result<T, ApiError>,
     ) -> Result<Response, ApiError> {
         let Self { app, form, head, body, until } = self;
         let how = Submission { acks: None, may_forward: true, until: *until };
-        let write = pin!(kv::submit(app, head, body.clone(), command, how));
-        let served = kv::counted(app, op, head, write).await?;
+        let count = kv::counter(app, op, head);
+        let served = count(kv::submit(app, head, body, command, &how).await)?;
         let Receipt { position: at, outcome, .. } = match served {
             Served::Elsewhere(response) => return Ok(response),
             Served::Here(receipt) => receipt,
@@ -167,6 +165,6 @@ pub(super) fn header(app: &App, revision: Index) -> Header {
         cluster_id: u64::from_be_bytes(first).max(1),
         member_id: identity.node.get(),
         revision: signed(revision.get()).max(1),
-        raft_term: app.store.status().term.get(),
+        raft_term: app.store.term().get(),
     }
 }

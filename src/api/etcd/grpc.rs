@@ -119,7 +119,7 @@ pub(in crate::api) async fn leave(response: Response) -> Response {
         // A stream that ends without a status ends because this node stops. The client then
         // continues at another node.
         let is_whole = response.body().size_hint().exact().is_some();
-        let status = if is_whole { done() } else { failed(STOPPED.into()) };
+        let status = if is_whole { done } else { || failed(STOPPED.into()) };
         return response.map(|body| Body::new(Closing { body, status: Some(status) }));
     }
     let (mut head, body) = response.into_parts();
@@ -173,7 +173,7 @@ pub(super) fn failed(Document { code, message, details, .. }: Document) -> Heade
 /// An answer that ends with this status, unless it brings its own.
 struct Closing {
     body: Body,
-    status: Option<HeaderMap>,
+    status: Option<fn() -> HeaderMap>,
 }
 
 impl HttpBody for Closing {
@@ -187,7 +187,7 @@ impl HttpBody for Closing {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
         let is_status = matches!(&frame, Some(Ok(frame)) if frame.is_trailers());
         let own = if is_status || frame.is_none() { self.status.take() } else { None };
-        Poll::Ready(frame.or_else(|| own.map(|status| Ok(Frame::trailers(status)))))
+        Poll::Ready(frame.or_else(|| own.map(|status| Ok(Frame::trailers(status())))))
     }
 }
 

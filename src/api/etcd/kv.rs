@@ -111,12 +111,12 @@ fn is_short(view: &StateView, ranges: &[RangeRequest]) -> bool {
     })
 }
 
-pub(super) async fn put(call: Call) -> Result<Response, ApiError> {
+pub(super) async fn put(call: &Call) -> Result<Response, ApiError> {
     let request: PutRequest = call.message()?;
     let tell = |done: &Done, header| {
         Ok(PutResponse { header: Some(header), ..request.answer(&mut done.results.iter()) })
     };
-    call.write(WriteOp::Put, request.command()?, tell).await
+    call.write(WriteOp::Put, &request.command()?, tell).await
 }
 
 pub(super) async fn delete_range(call: Call) -> Result<Response, ApiError> {
@@ -124,7 +124,7 @@ pub(super) async fn delete_range(call: Call) -> Result<Response, ApiError> {
     let tell = |done: &Done, header| {
         Ok(DeleteRangeResponse { header: Some(header), ..request.answer(&mut done.results.iter()) })
     };
-    call.write(WriteOp::Delete, request.command()?, tell).await
+    call.write(WriteOp::Delete, &request.command()?, tell).await
 }
 
 pub(super) async fn compact(call: Call) -> Result<Response, ApiError> {
@@ -139,7 +139,7 @@ pub(super) async fn compact(call: Call) -> Result<Response, ApiError> {
     }
     let tell = |_: &Done, header| Ok(HeaderResponse { header: Some(header) });
     let compact = Command::Txn(vec![Step::Compact { before }].into());
-    call.write(WriteOp::Write, compact, tell).await.map_err(|error| match error.code() {
+    call.write(WriteOp::Write, &compact, tell).await.map_err(|error| match error.code() {
         ErrorCode::TxnFailed => COMPACTED.into(),
         _ => error,
     })
@@ -168,7 +168,7 @@ pub(super) async fn txn(call: Call) -> Result<Response, ApiError> {
         let before = before.map_or(after, |before| signed(before.get()));
         Ok(TxnResponse { header: Some(header), ..request.answer(done, [before, after], &mut past) })
     };
-    let (head, body) = call.write(WriteOp::Write, command, tell).await?.into_parts();
+    let (head, body) = call.write(WriteOp::Write, &command, tell).await?.into_parts();
     // The body is in memory, so this cannot fail.
     let body = body.collect().await.map(Collected::to_bytes).unwrap_or_default();
     Ok(Response::from_parts(head, room.fill(body).into()))

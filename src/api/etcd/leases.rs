@@ -58,7 +58,7 @@ pub(super) async fn grant(call: Call) -> Result<Response, ApiError> {
         Ok(LeaseGrantResponse { header: Some(header), id: signed(lease.get()), ttl })
     };
     let grant = Command::Txn(vec![Step::Grant { lease, ttl_ms }].into());
-    call.write(WriteOp::Write, grant, tell).await.map_err(|error| match error.code() {
+    call.write(WriteOp::Write, &grant, tell).await.map_err(|error| match error.code() {
         ErrorCode::TxnFailed => LEASE_EXISTS.into(),
         _ => error,
     })
@@ -75,7 +75,7 @@ pub(super) async fn revoke(call: Call) -> Result<Response, ApiError> {
         Some(StepResult::Revoked { keys: None }) => Err(NO_LEASE.into()),
         _ => Ok(HeaderResponse { header: Some(header) }),
     };
-    call.write(WriteOp::Write, Command::Txn(vec![revoke].into()), tell).await
+    call.write(WriteOp::Write, &Command::Txn(vec![revoke].into()), tell).await
 }
 
 pub(super) async fn keep_alive(call: Call) -> Result<Response, ApiError> {

@@ -65,6 +65,8 @@ pub(super) async fn call(State(app): State<App>, request: Request) -> Result<Res
         "watch" => Box::pin(watch::watch(app, request)).await,
         "lease/keepalive" if grpc::is_stream(&request) => leases::keep_alive_each(app, request),
         _ => match Call::read(app, request, WITH_VALUES.contains(&name)).await {
+            // The most frequent call needs no box.
+            Ok(call) if name == "kv/put" => kv::put(&call).await,
             Ok(call) => answer(name, call).await,
             Err(error) => Err(error),
         },
@@ -77,7 +79,6 @@ fn answer(name: &str, call: Call) -> BoxFuture<'static, Result<Response, ApiErro
     let of_line = |answer: Result<Response, Document>| Ok(answer.unwrap_or_else(Document::of_line));
     match name {
         "kv/range" => kv::range(call).boxed(),
-        "kv/put" => kv::put(call).boxed(),
         "kv/deleterange" => kv::delete_range(call).boxed(),
         "kv/txn" => kv::txn(call).boxed(),
         "kv/compaction" => kv::compact(call).boxed(),

@@ -40,7 +40,7 @@ use crate::consensus::followers::{DiskSpace, Followers, Transfer};
 use crate::consensus::status::{Member, Members, Role, Status};
 use crate::state::StateView;
 use crate::telemetry::TraceContext;
-use crate::types::{Index, Position, RaftId};
+use crate::types::{Index, Position, RaftId, Term};
 use crate::wal;
 
 /// How often a waiting task checks for changes that are not announced.
@@ -230,6 +230,11 @@ impl Raft {
         let mut status = self.inner.memberships.status(&self.metrics());
         status.successor = self.inner.gate.successor().filter(|_| status.role == Role::Leader);
         status
+    }
+
+    /// The term in [`Raft::status`].
+    pub fn term(&self) -> Term {
+        Term::new(self.metrics().current_term)
     }
 
     /// Entries that are not yet on this node's disk, or not yet committed. The leader limits their
