@@ -82,8 +82,9 @@ fn printer(
     let filter = filter
         .parse::<Targets>()
         .map_err(|source| DiagnosticsError::Filter { found: config.log_level.clone(), source })?;
-    // Spans go to the trace collector only.
-    let filter = filter.and(filter_fn(|it| !it.is_span()));
+    // Spans go to the trace collector only. Without the hint, `tracing` forgets the configured
+    // level, and looks at each `debug!` and `trace!` of all libraries whenever it is passed.
+    let filter = filter.and(filter_fn(|it| !it.is_span()).with_max_level_hint(Level::TRACE));
     let (queue, events) = (Arc::clone(&guard.0), metrics.output.log_events.clone());
     let is_json = match config.log_format {
         LogFormat::Auto => !io::stderr().is_terminal(),
@@ -295,6 +296,19 @@ mod tests {
         let text = printed(LogFormat::Text, "warn", log);
         let ends = text.lines().map(|line| line.contains(" trace_id=")).collect::<Vec<_>>();
         assert_eq!(ends, [true, false], "{text}");
+    }
+
+    #[test]
+    fn the_first_check_of_a_line_knows_the_configured_level() {
+        for (log_level, expected) in [("info", Level::INFO), ("warn,h2=debug", Level::DEBUG)] {
+            let (metrics, log_level) = (Metrics::new(), log_level.to_owned());
+            let guard = Guard::start(io::sink(), &metrics).unwrap();
+            let config = TelemetryConfig { log_level, log_format: LogFormat::Json };
+            let printer = printer(&config, None, &guard, &metrics).unwrap();
+            let subscriber =
+                Registry::default().with(vec![printer, requests::tests::collecting().0]);
+            assert_eq!(tracing::Subscriber::max_level_hint(&subscriber), Some(expected.into()));
+        }
     }
 
     #[test]
