@@ -78,7 +78,10 @@ fn words() -> Json {
             "type": "string", "maxLength": 16,
             "pattern": "^(0*[1-9a-fA-F][0-9a-fA-F]{0,14}|[1-7][0-9a-fA-F]{15})$",
         },
-        "WriteId": {"type": "string", "pattern": "^[A-Za-z0-9_~.:-]{1,128}$"},
+        "WriteId": {
+            "type": "string", "maxLength": 128,
+            "pattern": "^\\.*[A-Za-z0-9_~:-][A-Za-z0-9_~.:-]*$",
+        },
         "Acks": {"anyOf": [one_word(&["quorum", "all"]), {"type": "integer", "minimum": 1}]},
         "Consistency": one_word(&["linearizable", "lease", "stale"]),
         "Duration": {"type": "string", "pattern": "^[0-9]{1,12}(ms|s|m|h)$"},
