@@ -228,14 +228,17 @@ impl Server {
     /// Makes room for one more connection. `None` if all connections are busy.
     fn make_room(&self) -> Option<Place> {
         let mut open = lock(&self.open);
-        if (open.len() as u64) < self.limits.connections_max {
+        let (count, max) = (open.len() as u64, self.limits.connections_max);
+        if count < max {
             return Some(Place::ForAnybody);
         }
-        let idle = open.iter().filter(|(_, connection)| connection.may_go());
+        let has_spare = count < max.saturating_add(FOR_PEERS);
+        // Its request may be on its way, and a spare place is as good as its own.
+        let is_spared = |it: &Connection| it.is_for_peers && count > max && has_spare;
+        let idle = open.iter().filter(|(_, it)| it.may_go() && !is_spared(it));
         let since = |it: &Connection| it.idle_since_ms.load(Ordering::Relaxed);
         let Some(id) = idle.min_by_key(|(_, it)| since(it)).map(|(id, _)| *id) else {
-            let most = self.limits.connections_max.saturating_add(FOR_PEERS);
-            return ((open.len() as u64) < most).then_some(Place::ForPeers);
+            return has_spare.then_some(Place::ForPeers);
         };
         if let Some(connection) = open.remove(&id) {
             connection.evicted.store(true, Ordering::Relaxed);
@@ -243,8 +246,7 @@ impl Server {
         }
         // If the limit is still reached, the closed connection had a place for other nodes. The new
         // one gets the same kind of place.
-        let is_over = open.len() as u64 >= self.limits.connections_max;
-        Some(if is_over { Place::ForPeers } else { Place::ForAnybody })
+        Some(if count > max { Place::ForPeers } else { Place::ForAnybody })
     }
 
     pub(super) fn now_ms(&self) -> u64 {
