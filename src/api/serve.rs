@@ -233,7 +233,7 @@ impl Server {
             return Some(Place::ForAnybody);
         }
         let has_spare = count < max.saturating_add(FOR_PEERS);
-        // Its request may be on its way, and a spare place is as good as its own.
+        // A follower may soon send a request here. The next connection can take a free place.
         let is_spared = |it: &Connection| it.is_for_peers && count > max && has_spare;
         let idle = open.iter().filter(|(_, it)| it.may_go() && !is_spared(it));
         let since = |it: &Connection| it.idle_since_ms.load(Ordering::Relaxed);

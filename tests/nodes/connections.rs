@@ -146,7 +146,7 @@ fn busy_clients_keep_other_nodes_not_out_and_are_told_when_there_is_no_place() {
     });
     let mut early = Connection::open(node.port).unwrap();
     let refused = node.ask(&put("/v1/kv/k", "v")).expect(503);
-    // The later connection has not taken the place of this one, whose request was on its way.
+    // The leader has accepted one more connection, and has kept `early` open.
     early.send(&get("/livez").bytes()).unwrap();
     assert_eq!(early.read_head().unwrap().status, 200);
     assert!(busy.len() >= MAX / 2, "{} were enough", busy.len());
