@@ -278,9 +278,8 @@ impl Writer {
         }
     }
 
-    fn io(&self, doing: &'static str) -> impl Fn(std::io::Error) -> WalError + use<> {
-        let path = self.spares.segment_path(self.active.place.segment);
-        move |error| WalError::io(doing, &path, error)
+    fn io(&self, doing: &'static str, error: std::io::Error) -> WalError {
+        WalError::io(doing, &self.spares.segment_path(self.active.place.segment), error)
     }
 
     /// Writes the current batch after the previous one. Returns its length.
@@ -297,7 +296,7 @@ impl Writer {
         }
         let written = active.file.write_all_at(bytes, active.end);
         self.round.builder.clear();
-        written.map_err(self.io("write"))?;
+        written.map_err(|error| self.io("write", error))?;
         self.active.end = self.active.end.saturating_add(length);
         self.active.chain = check;
         self.active.ends_with_marker = false;
@@ -310,7 +309,7 @@ impl Writer {
         if self.active.synced_to == self.active.end {
             return Ok(false);
         }
-        self.active.file.sync_data().map_err(self.io("sync"))?;
+        self.active.file.sync_data().map_err(|error| self.io("sync", error))?;
         self.active.synced_to = self.active.end;
         self.synced = self.content.last_or_purged();
         Ok(true)
