@@ -22,12 +22,13 @@ const SPARES_MIN: usize = 2;
 /// Maximum number of spare segments. The log grows until the next snapshot, and a reused file does
 /// not have to be filled with zeros again.
 pub(crate) const SPARES_MAX: usize = 8;
-/// New files are filled with zeros in pieces of this size.
-const ZERO_PIECE_BYTES: u64 = 1 << 20;
-/// Size of the pieces while commits are running. Their syncs queue behind this data in the disk, so
-/// these pieces are smaller.
-const GENTLE_PIECE_BYTES: u64 = 256 << 10;
-/// Pause after each of the smaller pieces.
+/// New files are filled with zeros in pieces of this size. Linux may cache each piece as one unit
+/// (a folio), and then visits all its blocks for each later write and sync of a single block.
+const ZERO_PIECE_BYTES: usize = 32 << 10;
+/// While commits are running, zeros are synced in steps of this size, because the syncs of commits
+/// queue behind them in the disk.
+const GENTLE_STEP_BYTES: u64 = 8 * ZERO_PIECE_BYTES as u64;
+/// Pause after each of these steps.
 const GENTLE_PAUSE: Duration = Duration::from_millis(2);
 /// How often to check whether a full disk has room again.
 const LOOK_FOR_ROOM: Duration = Duration::from_millis(100);
@@ -68,27 +69,28 @@ pub(crate) fn create_zeroed(
     path: &Path,
     size: u64,
 ) -> Result<Arc<dyn DiskFile>, WalError> {
-    create_in_pieces(disk, path, size, ZERO_PIECE_BYTES, |_| Ok(()))
+    create_in_steps(disk, path, size, |_| Ok(()))
 }
 
-/// Like [`create_zeroed`], with a function to call after each piece.
-fn create_in_pieces(
+/// Like [`create_zeroed`], with a function to call after each step.
+fn create_in_steps(
     disk: &dyn Disk,
     path: &Path,
     size: u64,
-    piece_bytes: u64,
     between: impl Fn(&dyn DiskFile) -> io::Result<()>,
 ) -> Result<Arc<dyn DiskFile>, WalError> {
     let file = disk.open(path, Open::CreateNew).map_err(|e| WalError::io("create", path, e))?;
     let write = || -> io::Result<()> {
-        let piece = vec![0; usize::try_from(piece_bytes.min(size)).unwrap_or(1)];
+        let piece = vec![0; ZERO_PIECE_BYTES];
         let mut at = 0_u64;
         while at < size {
             let wanted = usize::try_from(size.saturating_sub(at)).unwrap_or(usize::MAX);
             let part = piece.get(..wanted.min(piece.len())).unwrap_or(&piece);
             file.write_all_at(part, at)?;
             at = at.saturating_add(part.len() as u64);
-            between(&*file)?;
+            if at.is_multiple_of(GENTLE_STEP_BYTES) {
+                between(&*file)?;
+            }
         }
         file.sync_data()
     };
@@ -183,7 +185,7 @@ impl Spares {
         if closes() || !self.is_empty() {
             return Ok(());
         }
-        let made = self.make(self.size, GENTLE_PIECE_BYTES, |file| {
+        let made = self.make(self.size, |file| {
             if closes() {
                 return Err(io::ErrorKind::Interrupted.into());
             }
@@ -207,7 +209,6 @@ impl Spares {
     fn make(
         &self,
         size: u64,
-        piece_bytes: u64,
         between: impl Fn(&dyn DiskFile) -> io::Result<()>,
     ) -> Result<PathBuf, WalError> {
         let path = self.next_path();
@@ -215,7 +216,7 @@ impl Spares {
         temporary.push(".tmp");
         let temporary = PathBuf::from(temporary);
         self.look_for_room(&temporary, size)?;
-        let created = create_in_pieces(&*self.disk, &temporary, size, piece_bytes, between);
+        let created = create_in_steps(&*self.disk, &temporary, size, between);
         if let Err(error) = created {
             // An incomplete spare is useless and takes space on the full disk.
             if error.is_full() {
@@ -249,7 +250,7 @@ impl Spares {
             {
                 return Ok(path);
             }
-            match self.make(size, ZERO_PIECE_BYTES, |_| Ok(())) {
+            match self.make(size, |_| Ok(())) {
                 Err(error) if error.is_full() && self.waits.load(Ordering::Relaxed) => {
                     if !std::mem::replace(&mut is_told, true) {
                         observer.waits_for_room(&error);
