@@ -3,7 +3,7 @@
 //! | about | files |
 //! |---|---|
 //! | proposals and reads | `node` (begin here), `gate`, `barrier`, `acks`, `phases`, `error` |
-//! | openraft's start and types | `start`, `types`, `runtime`, `codec` |
+//! | openraft's start and types | `start`, `types`, `runtime`, `watch`, `codec` |
 //! | storage | `log_storage`, `log_reader`, `commit_hint`, `state_machine`, `fresh` |
 //! | network | `network`, `inbox`, `messages`, `heartbeat`, `notices`, `pacing` |
 //! | snapshots | `snapshots`, `outgoing`, `incoming`, `install`, `inspect` |
@@ -45,6 +45,7 @@ mod snapshots;
 mod start;
 mod state_machine;
 mod types;
+mod watch;
 
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzzing;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use openraft::AsyncRuntime;
 use openraft::impls::TokioRuntime;
 
+use super::watch;
 use crate::os::scope;
 
 /// See the documentation of the module.
@@ -22,7 +23,7 @@ impl AsyncRuntime for Runtime {
     type Timeout<R, T: Future<Output = R> + Send> = <TokioRuntime as AsyncRuntime>::Timeout<R, T>;
     type ThreadLocalRng = scope::TaskRandom;
     type Mpsc = <TokioRuntime as AsyncRuntime>::Mpsc;
-    type Watch = <TokioRuntime as AsyncRuntime>::Watch;
+    type Watch = watch::Channel;
     type Oneshot = <TokioRuntime as AsyncRuntime>::Oneshot;
     type Mutex<T: Send + 'static> = <TokioRuntime as AsyncRuntime>::Mutex<T>;
 
