@@ -95,7 +95,10 @@ fn short_cut(request: &Request) -> Option<(&'static str, Handler)> {
 }
 
 async fn receive(State(app): State<App>, rpc: Rpc, request: Request) -> Response {
-    peers::answer(app.door(), rpc, request).await.into_response()
+    match peers::answer(app.door(), rpc, request).await {
+        Ok(answer) => Response::new(answer.into()),
+        Err(refusal) => refusal.into_response(),
+    }
 }
 
 fn router(app: App) -> Router {
@@ -192,8 +195,9 @@ async fn observed(
     let took = started.elapsed();
     endpoint.answered(response.status().as_u16(), took, traced.exemplar(&app.traces));
     let trace = traced.end(&method, route, &mut response, took);
-    // The names of the nodes are not for strangers.
-    if !is_stranger {
+    // The names of the nodes are not for strangers, and the leader knows them.
+    let is_acknowledgement = route == Rpc::Replicate.path() && response.status().is_success();
+    if !is_stranger && !is_acknowledgement {
         say_who(app, trace, &mut response);
     }
     response

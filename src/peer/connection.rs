@@ -5,10 +5,11 @@
 //! not a library: `docs/adr/0025-a-small-client-for-messages.md`.
 
 use std::io;
+use std::mem::MaybeUninit;
 
 use bytes::Buf;
 use futures_util::FutureExt;
-use httparse::Status;
+use httparse::{ParserConfig, Status};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::security::connect::Wire;
@@ -123,9 +124,9 @@ pub struct Head {
 
 /// The head at the beginning of `bytes`, and its length. `None` while it is incomplete.
 pub fn parse_head(bytes: &[u8]) -> Result<Option<(Head, usize)>, ConnectionError> {
-    let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
-    let mut answer = httparse::Response::new(&mut headers);
-    let parsed = answer.parse(bytes);
+    let mut headers = [const { MaybeUninit::uninit() }; HEADERS_MAX];
+    let (parser, mut answer) = (ParserConfig::default(), httparse::Response::new(&mut []));
+    let parsed = parser.parse_response_with_uninit_headers(&mut answer, bytes, &mut headers);
     let parsed = parsed.map_err(|_| ConnectionError::Protocol("its head is not HTTP"))?;
     let Status::Complete(head_bytes) = parsed else {
         let is_long = bytes.len() > HEAD_MAX_BYTES;
