@@ -135,7 +135,7 @@ fn is_name(text: &str) -> bool {
 
 /// The name of a node, chosen by the operator. Unique among the members of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct NodeName(String);
+pub struct NodeName(Arc<str>);
 
 impl NodeName {
     /// The name as text.
@@ -148,11 +148,7 @@ impl FromStr for NodeName {
     type Err = Invalid;
 
     fn from_str(text: &str) -> Result<Self, Invalid> {
-        if is_name(text) {
-            Ok(Self(text.to_owned()))
-        } else {
-            Err(Invalid::NodeName(text.to_owned()))
-        }
+        if is_name(text) { Ok(Self(text.into())) } else { Err(Invalid::NodeName(text.to_owned())) }
     }
 }
 
@@ -340,7 +336,7 @@ pub struct Position {
 /// The root of a node's HTTP server, in the normal form `http://host:port`. Two different URLs can
 /// still reach the same node (`localhost` and `127.0.0.1`); [`Instance`] detects that.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct NodeUrl(String);
+pub struct NodeUrl(Arc<str>);
 
 impl NodeUrl {
     /// The URL as text.
@@ -348,9 +344,14 @@ impl NodeUrl {
         &self.0
     }
 
+    /// Host and port, like `host1:5000`.
+    pub fn authority(&self) -> &str {
+        self.0.strip_prefix("http://").unwrap_or_default()
+    }
+
     /// The host name, or the IP address without brackets.
     pub fn host(&self) -> &str {
-        let host = self.0.strip_prefix("http://").and_then(|rest| rest.rsplit_once(':'));
+        let host = self.authority().rsplit_once(':');
         host.map_or("", |(host, _)| host.trim_start_matches('[').trim_end_matches(']'))
     }
 
@@ -405,7 +406,7 @@ impl FromStr for NodeUrl {
             None => format!("http://{host}:{port}"),
         };
         match written.len() {
-            0..=NODE_URL_MAX_BYTES => Ok(Self(written)),
+            0..=NODE_URL_MAX_BYTES => Ok(Self(written.into())),
             long => Err(Invalid::NodeUrlTooLong(long)),
         }
     }

@@ -79,7 +79,7 @@ impl Transport for HttpTransport {
 
 /// Whether every address of the URL refuses connections.
 async fn is_refused(to: &NodeUrl) -> bool {
-    let Ok(addresses) = lookup_host(authority(to)).await else { return false };
+    let Ok(addresses) = lookup_host(to.authority()).await else { return false };
     let mut refused = 0;
     for address in addresses {
         match TcpStream::connect(address).await {
@@ -156,7 +156,7 @@ impl Pool {
     async fn open(&self, to: &NodeUrl, scheme: Scheme) -> Result<Connection, PeerError> {
         let keyring = self.schemes.keyring.as_ref().filter(|_| scheme == Scheme::Https);
         let open = async {
-            let stream = connect(to).await?;
+            let stream = connect(addresses(to).await?).await?;
             stream.set_nodelay(true)?;
             socket::give_up_after(&stream, UNACKNOWLEDGED_MAX)?;
             match keyring.map(|keyring| Connector::new(keyring.current().to_nodes())) {
@@ -170,14 +170,17 @@ impl Pool {
     }
 }
 
+/// The addresses of a node, the best one first.
+async fn addresses(node: &NodeUrl) -> io::Result<Vec<SocketAddr>> {
+    Ok(match node.authority().strip_prefix("localhost:").map(str::parse) {
+        Some(Ok(port)) => LOCALHOST.map(|it| SocketAddr::new(it.ip(), port)).into(),
+        _ => lookup_host(node.authority()).await?.collect(),
+    })
+}
+
 /// Tries the addresses of a node in turn. The next attempt begins when one has failed, or has taken
 /// its share of the time; a slow attempt goes on (RFC 8305).
-async fn connect(to: &NodeUrl) -> io::Result<TcpStream> {
-    let addresses: Vec<SocketAddr> = match authority(to).strip_prefix("localhost:").map(str::parse)
-    {
-        Some(Ok(port)) => LOCALHOST.map(|it| SocketAddr::new(it.ip(), port)).into(),
-        _ => lookup_host(authority(to)).await?.collect(),
-    };
+async fn connect(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     let share = CONNECT_TIMEOUT / u32::try_from(addresses.len().max(1)).unwrap_or(u32::MAX);
     let (mut left, mut attempts) = (addresses.into_iter(), FuturesUnordered::new());
     let mut first_error = None;
@@ -192,15 +195,10 @@ async fn connect(to: &NodeUrl) -> io::Result<TcpStream> {
     }
 }
 
-/// Host and port.
-fn authority(node: &NodeUrl) -> &str {
-    node.as_str().strip_prefix("http://").unwrap_or_default()
-}
-
 /// The head of the request for a message.
 fn head(to: &NodeUrl, Message { rpc, body, trace }: &Message) -> String {
     let mut head = String::with_capacity(HEAD_BYTES);
-    head.extend(["POST ", rpc.path(), " HTTP/1.1\r\nhost: ", authority(to), "\r\n"]);
+    head.extend(["POST ", rpc.path(), " HTTP/1.1\r\nhost: ", to.authority(), "\r\n"]);
     // Writing to a string cannot fail.
     if let Some(trace) = trace {
         let _ = write!(head, "{TRACEPARENT}: {}\r\n", trace.header());
@@ -320,6 +318,17 @@ mod tests {
             tokio::task::yield_now().await;
         }
         assert_eq!(pair.answer(Rpc::Vote, &ok("two")).await.0.unwrap(), "two");
+    }
+
+    #[tokio::test]
+    async fn the_first_address_that_accepts_a_connection_is_used() {
+        let (first, second) = (Pair::new().await, Pair::new().await);
+        let [first, second] = [&first, &second].map(|it| it.listener.local_addr().unwrap());
+        let closed = "127.0.0.1:1".parse().unwrap();
+        let stream = connect(vec![closed, first, second]).await.unwrap();
+        assert_eq!(stream.peer_addr().unwrap(), first);
+        let refused = connect(vec![closed, closed]).await.unwrap_err();
+        assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);
     }
 
     #[tokio::test]

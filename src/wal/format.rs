@@ -35,6 +35,8 @@
 //! - Decoding accepts any input: it never panics, and never allocates memory for a length that it
 //!   read.
 
+use bytes::BufMut;
+
 use crate::types::{ClusterId, Index, RaftId};
 
 /// Format version that this release writes.
@@ -262,19 +264,21 @@ impl BatchBuilder {
         let body = self.bytes.len().saturating_sub(BATCH_HEADER_BYTES);
         self.bytes.resize(self.bytes.len().next_multiple_of(8), 0);
         let body_crc = crc32c::crc32c(self.bytes.get(BATCH_HEADER_BYTES..).unwrap_or_default());
-        let mut tail = Vec::with_capacity(BATCH_HEADER_BYTES);
-        tail.extend_from_slice(&u32::try_from(body).unwrap_or(u32::MAX).to_le_bytes());
-        tail.extend_from_slice(&self.records.to_le_bytes());
-        tail.extend_from_slice(&link.previous.to_le_bytes());
-        tail.extend_from_slice(&body_crc.to_le_bytes());
-        tail.extend_from_slice(&link.synced_offset.to_le_bytes());
-        tail.extend_from_slice(&[0; 4]);
-        tail.extend_from_slice(&link.synced.map_or(NONE, Index::get).to_le_bytes());
+        let mut tail = [0; BATCH_HEADER_BYTES - 8];
+        let mut out = tail.as_mut_slice();
+        out.put_u32_le(u32::try_from(body).unwrap_or(u32::MAX));
+        out.put_u32_le(self.records);
+        out.put_u32_le(link.previous);
+        out.put_u32_le(body_crc);
+        out.put_u32_le(link.synced_offset);
+        out.put_u32_le(0);
+        out.put_u64_le(link.synced.map_or(NONE, Index::get));
         let check = crc32c::crc32c_append(place.seed(offset), &tail);
-        let header = [BATCH_MAGIC.as_slice(), &check.to_le_bytes(), &tail].concat();
-        for (slot, byte) in self.bytes.iter_mut().zip(header) {
-            *slot = byte;
-        }
+        // The bytes begin with room for the header.
+        let mut header = self.bytes.as_mut_slice();
+        header.put_slice(BATCH_MAGIC.as_slice());
+        header.put_u32_le(check);
+        header.put_slice(&tail);
         (&mut self.bytes, check)
     }
 

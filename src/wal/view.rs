@@ -355,7 +355,7 @@ impl Handle {
         let mut sum = 0_u64;
         let mut first_generation = None;
         let mut at = from;
-        while found.is_empty() || sum < max_bytes {
+        while found.is_empty() || (sum < max_bytes && at < to) {
             let left = max_bytes.saturating_sub(sum);
             let planned = self.view.plan(at, to, left);
             if planned.is_err() && !found.is_empty() {

@@ -173,7 +173,8 @@ impl Followers {
     }
 
     fn announce(&self, is_news: bool) {
-        if is_news {
+        // Most writes do not wait for more than a majority. A later receiver looks at the board.
+        if is_news && !self.changed.is_closed() {
             self.changed.send_modify(|count| *count = count.wrapping_add(1));
         }
     }

@@ -132,23 +132,19 @@ impl RaftLogReader<TypeConfig> for LogStorage {
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let (from, end) = self.clamp(&range);
-        let log = self.clone();
-        let chunks = stream::try_unfold(from, move |next| {
-            let log = log.clone();
-            async move {
-                if next >= end {
-                    return Ok::<_, io::Error>(None);
-                }
-                let chunk = log.read(next, end, READ_MAX_BYTES).await?;
-                if chunk.is_empty() {
-                    let why = format!(
-                        "the log has no entry {next}, but entries up to {end} were requested"
-                    );
-                    return Err(io::Error::other(why));
-                }
-                let next = next.saturating_add(chunk.len() as u64);
-                Ok(Some((chunk, next)))
+        let log = &*self;
+        let chunks = stream::try_unfold(from, move |next| async move {
+            if next >= end {
+                return Ok::<_, io::Error>(None);
             }
+            let chunk = log.read(next, end, READ_MAX_BYTES).await?;
+            if chunk.is_empty() {
+                let why =
+                    format!("the log has no entry {next}, but entries up to {end} were requested");
+                return Err(io::Error::other(why));
+            }
+            let next = next.saturating_add(chunk.len() as u64);
+            Ok(Some((chunk, next)))
         });
         let decode = |bytes| codec::decode_entry(bytes).map_err(io::Error::from);
         chunks.map_ok(move |chunk| stream::iter(chunk).map(decode)).try_flatten().boxed()
