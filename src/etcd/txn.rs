@@ -42,8 +42,8 @@ impl PutRequest {
     /// With `prev_kv`, the first step reads the key.
     fn steps(&self) -> Result<Vec<Step>, Wrong> {
         let put = self.step()?;
-        let key = Key::new(&self.key)?;
-        Ok(self.prev_kv.then_some(Step::Get { key }).into_iter().chain([put]).collect())
+        let key = self.prev_kv.then(|| Key::new(&self.key)).transpose()?;
+        Ok(key.map(|key| Step::Get { key }).into_iter().chain([put]).collect())
     }
 
     /// The step that sets the key.
@@ -75,11 +75,16 @@ impl PutRequest {
     /// # Errors
     /// See [`Wrong`].
     pub fn command(&self) -> Result<Command, Wrong> {
-        let (false, Step::Put { key, value, lease }) = (self.prev_kv, self.step()?) else {
+        if self.prev_kv {
             return Ok(Command::Txn(self.steps()?.into()));
-        };
-        let ends = lease.map_or(Ends::Never, Ends::With);
-        Ok(Command::Put { key, value, precondition: Precondition::None, ends })
+        }
+        Ok(match self.step()? {
+            Step::Put { key, value, lease } => {
+                let ends = lease.map_or(Ends::Never, Ends::With);
+                Command::Put { key, value, precondition: Precondition::None, ends }
+            }
+            update => Command::Txn(vec![update].into()),
+        })
     }
 
     /// Takes the results of the steps.
