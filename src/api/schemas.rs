@@ -12,7 +12,7 @@ use crate::command::EndReason;
 use crate::faults::{Direction, FaultKind};
 use crate::store::WriteOutcome;
 use crate::store::doctor::Severity;
-use crate::types::{KEY_MAX_BYTES, NODE_NAME_MAX_BYTES, NODE_URL_MAX_BYTES};
+use crate::types::{KEY_MAX_BYTES, NODE_NAME_MAX_BYTES, NODE_URL_MAX_BYTES, WRITE_ID_MAX_BYTES};
 
 /// A request has one of these members.
 const KEY: &[&[&str]] = &[&["key"], &["key_base64"]];
@@ -79,7 +79,7 @@ fn words() -> Json {
             "pattern": "^(0*[1-9a-fA-F][0-9a-fA-F]{0,14}|[1-7][0-9a-fA-F]{15})$",
         },
         "WriteId": {
-            "type": "string", "maxLength": 128,
+            "type": "string", "maxLength": WRITE_ID_MAX_BYTES,
             "pattern": "^\\.*[A-Za-z0-9_~:-][A-Za-z0-9_~.:-]*$",
         },
         "Acks": {"anyOf": [one_word(&["quorum", "all"]), {"type": "integer", "minimum": 1}]},
