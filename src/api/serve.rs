@@ -240,13 +240,11 @@ impl Server {
         let Some(id) = idle.min_by_key(|(_, it)| since(it)).map(|(id, _)| *id) else {
             return has_spare.then_some(Place::ForPeers);
         };
-        if let Some(connection) = open.remove(&id) {
-            connection.evicted.store(true, Ordering::Relaxed);
-            connection.end.notify_one();
-        }
-        // If the limit is still reached, the closed connection had a place for other nodes. The new
-        // one gets the same kind of place.
-        Some(if count > max { Place::ForPeers } else { Place::ForAnybody })
+        let closed = open.remove(&id)?;
+        closed.evicted.store(true, Ordering::Relaxed);
+        closed.end.notify_one();
+        // If the limit is still reached, the new connection gets the place of the closed one.
+        Some(if closed.is_for_peers && count > max { Place::ForPeers } else { Place::ForAnybody })
     }
 
     pub(super) fn now_ms(&self) -> u64 {

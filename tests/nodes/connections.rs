@@ -157,6 +157,28 @@ fn busy_clients_keep_other_nodes_not_out_and_are_told_when_there_is_no_place() {
 }
 
 #[test]
+fn a_new_client_replaces_an_idle_one_also_while_a_place_for_other_nodes_is_used() {
+    const MAX: usize = 24;
+    let cluster = Cluster::start(1, &["--connections-max", &MAX.to_string()]);
+    let node = &cluster.nodes[0];
+    let head = "PUT /v1/kv/k?timeout=1m HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\
+                Expect: 100-continue\r\n\r\n";
+    let mut clients = [(); MAX].map(|()| {
+        let mut busy = Connection::open(node.port).unwrap();
+        busy.send(head.as_bytes()).unwrap();
+        assert_eq!(busy.read_head().unwrap().status, 100);
+        busy
+    });
+    let mut monitor = Connection::open(node.port).unwrap();
+    assert_eq!(monitor.exchange(&get("/livez")).unwrap().status, 200);
+    for client in &mut clients {
+        client.send(b"v").unwrap();
+        assert_eq!(client.read_head().unwrap().status, 200);
+    }
+    node.ask(&get("/v1/kv/k")).expect(200);
+}
+
+#[test]
 fn a_reader_of_the_log_and_a_watcher_that_have_stalled_hold_up_nobody() {
     let cluster = Cluster::three();
     let node = &cluster.nodes[cluster.leader()];
