@@ -9,7 +9,7 @@
 
 use std::fmt::Write as _;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -79,11 +79,13 @@ impl Transport for HttpTransport {
 
 /// Whether every address of the URL refuses connections.
 async fn is_refused(to: &NodeUrl) -> bool {
-    let Ok(addresses) = lookup_host(to.authority()).await else { return false };
+    let Ok(addresses) = addresses(to).await else { return false };
     let mut refused = 0;
     for address in addresses {
         match TcpStream::connect(address).await {
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => refused += 1,
+            // This machine has no IPv6.
+            Err(_) if address.ip() == Ipv6Addr::LOCALHOST => {}
             Ok(_) | Err(_) => return false,
         }
     }
@@ -329,6 +331,14 @@ mod tests {
         assert_eq!(stream.peer_addr().unwrap(), first);
         let refused = connect(vec![closed, closed]).await.unwrap_err();
         assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);
+    }
+
+    #[tokio::test]
+    async fn a_node_at_the_other_localhost_is_not_taken_for_dead() {
+        let listener = TcpListener::bind("[::1]:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        assert!(!is_refused(&url.parse().unwrap()).await);
+        assert!(is_refused(&"http://localhost:1".parse().unwrap()).await);
     }
 
     #[tokio::test]
