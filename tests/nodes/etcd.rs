@@ -25,6 +25,22 @@ fn told(node: &Node, name: &str, body: &Json) -> (Json, u64) {
 }
 
 #[test]
+fn an_answer_names_the_member_that_the_client_has_asked() {
+    let cluster = Cluster::three();
+    let (key, lease) = (json!({"key": b("a")}), json!({"ID": 1}));
+    for node in &cluster.nodes {
+        let member = |name, body| {
+            node.ask(&call(name, body)).expect(200).json()["header"]["member_id"].clone()
+        };
+        let own = member("maintenance/status", &key);
+        assert!(own.is_string(), "{own}");
+        for (name, body) in [("kv/put", &key), ("kv/range", &key), ("lease/timetolive", &lease)] {
+            assert_eq!(member(name, body), own, "{name}");
+        }
+    }
+}
+
+#[test]
 fn one_number_is_revision_etag_and_place_in_the_log_at_both_doors() {
     let cluster = Cluster::three();
     let [leader, follower] =

@@ -13,7 +13,7 @@ use crate::api::access::Access;
 use crate::api::error::ApiError;
 use crate::api::forward::{self, Served};
 use crate::api::kv::{self, Submission};
-use crate::api::names::{ETCD, INDEX, TERM};
+use crate::api::names::{ETCD, HOP, INDEX, TERM};
 use crate::api::params::{self, Param, Params};
 use crate::api::{App, body};
 use crate::command::txn::{Done, StepResult};
@@ -76,6 +76,21 @@ impl Call {
         Access::of(&self.app, &self.head.extensions)
     }
 
+    /// The id of the member that the client has asked, which may have forwarded the call.
+    pub(super) fn asked_member(&self) -> u64 {
+        let store = &self.app.store;
+        let follower = self.head.headers.get(HOP).and_then(|name| {
+            let members = store.status().members;
+            members.iter().find(|it| name == it.name.as_str()).map(|it| it.node)
+        });
+        follower.unwrap_or(store.identity().node).get()
+    }
+
+    /// The header of the answer.
+    pub(super) fn header(&self, revision: Index) -> Header {
+        Header { member_id: self.asked_member(), ..header(&self.app, revision) }
+    }
+
     /// Answers a read on the leader, after a majority has confirmed that it still leads.
     pub(super) async fn lead<T>(
         &self,
@@ -118,7 +133,7 @@ impl Call {
         let done = done(outcome);
         let has_changed = has_changed(&done);
         let revision = if has_changed { at.index } else { app.store.revision_at(at.index) };
-        let mut response = form.answer(&tell(&done, header(app, revision))?);
+        let mut response = form.answer(&tell(&done, self.header(revision))?);
         let mut index = HeaderValue::from(at.index.get());
         // So HTTP/2 keeps it out of its table of repeated headers, where it would replace others.
         index.set_sensitive(true);
@@ -157,7 +172,7 @@ impl From<Wrong> for ApiError {
     }
 }
 
-/// The header of an answer. etcd begins with revision 1.
+/// The header of an answer to a client of this node. etcd begins with revision 1.
 pub(super) fn header(app: &App, revision: Index) -> Header {
     let identity = app.store.identity();
     let [first @ .., _, _, _, _, _, _, _, _] = identity.cluster.to_bytes();

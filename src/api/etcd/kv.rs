@@ -48,9 +48,10 @@ async fn read<T: Part>(
     let (started, form) = (Instant::now(), call.form);
     let is_stale = !ranges.is_empty() && ranges.iter().all(|range| range.serializable);
     let consistency = if is_stale { Consistency::Stale } else { Consistency::Linearizable };
-    let (app, mut room) = (call.app.clone(), Room::new(call));
+    let (app, mut room, member_id) = (call.app.clone(), Room::new(call), call.asked_member());
     let answer = move |view: &StateView| {
-        let answer = form.bytes(&find(view, &mut room, header(&app, view.revision()))?);
+        let header = Header { member_id, ..header(&app, view.revision()) };
+        let answer = form.bytes(&find(view, &mut room, header)?);
         Ok(room.fill(answer))
     };
     let read: Result<Served<Read<Bytes>>, _> = look(call, ranges, consistency, answer).await;

@@ -14,7 +14,7 @@ use http_body_util::StreamBody;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
-use super::call::{Call, header};
+use super::call::Call;
 use super::form::Form;
 use super::grpc::{self, Sent};
 use crate::api::App;
@@ -95,7 +95,7 @@ pub(super) async fn keep_alive(call: Call) -> Result<Response, ApiError> {
         Served::Elsewhere(response) => return Ok(response),
         Served::Here(ttl) => ttl,
     };
-    let (header, id) = (Some(header(app, app.store.revision().0)), request.id);
+    let (header, id) = (Some(call.header(app.store.revision().0)), request.id);
     Ok(call.form.respond(call.form.line(&LeaseGrantResponse { header, id, ttl })))
 }
 
@@ -169,7 +169,7 @@ pub(super) async fn time_to_live(call: Call) -> Result<Response, ApiError> {
     };
     let (app, id) = (&call.app, request.id);
     let missing = LeaseTimeToLiveResponse {
-        header: Some(header(app, app.store.revision().0)),
+        header: Some(call.header(app.store.revision().0)),
         id,
         ttl: -1,
         ..LeaseTimeToLiveResponse::default()
@@ -200,5 +200,5 @@ pub(super) async fn list(call: Call) -> Result<Response, ApiError> {
     };
     let leases = reads::look(&call.app, call.until, find).await??;
     let revision: Index = call.app.store.revision().0;
-    Ok(call.form.answer(&LeaseLeasesResponse { header: Some(header(&call.app, revision)), leases }))
+    Ok(call.form.answer(&LeaseLeasesResponse { header: Some(call.header(revision)), leases }))
 }
