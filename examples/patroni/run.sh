@@ -65,7 +65,7 @@ cat <<END
 starting. In another terminal, see who is the primary, and what bitacora knows:
   curl -s http://127.0.0.1:$((port + 3))/cluster
   curl -s "http://127.0.0.1:$port/v1/kv?prefix=/service/"
-Break it: kill bitacora's leader, which \`bitacora status --url 127.0.0.1:$port\` names, or
+Break it: kill bitacora's leader, which \`$(realpath "$bitacora") status --url 127.0.0.1:$port\` names, or
 END
 for number in 1 2 3; do echo "  kill ${pids[$number]}  # Patroni and PostgreSQL of postgres$number"; done
 wait
