@@ -26,7 +26,7 @@ use super::endpoints::ENDPOINTS;
 use super::error::{ApiError, ProblemDocument};
 use super::names::{CODE, ETCD, ETCD_ROUTE, HOP, KEY_ROUTE, KEYS, REPLICAR, TERM};
 use super::traced::Traced;
-use super::{App, body, etcd, faults, kv, origin, peers, reads, seed, txn};
+use super::{App, body, etcd, faults, kv, origin, params, peers, reads, seed, txn};
 use crate::os::process;
 use crate::peer::Rpc;
 use crate::store::ErrorCode;
@@ -195,12 +195,18 @@ async fn observed(
     let took = started.elapsed();
     endpoint.answered(response.status().as_u16(), took, traced.exemplar(&app.traces));
     let trace = traced.end(&method, route, &mut response, took);
-    // The names of the nodes are not for strangers, and the leader knows them.
-    let is_acknowledgement = route == Rpc::Replicate.path() && response.status().is_success();
-    if !is_stranger && !is_acknowledgement {
+    // The names of the nodes are not for strangers.
+    if !is_stranger && !knows_who(route, &response) {
         say_who(app, trace, &mut response);
     }
     response
+}
+
+/// Whether the client knows who has answered: the leader knows its followers, and a message of gRPC
+/// names the member and the term.
+fn knows_who(route: &str, response: &Response) -> bool {
+    response.status().is_success()
+        && (route == Rpc::Replicate.path() || params::is_grpc(response.headers()))
 }
 
 /// Adds the names of this node and the leader, unless the leader has already answered with them.
