@@ -129,11 +129,15 @@ impl Shared {
     /// Maximum size of the next batch. On a nearly full disk, requests are written one at a time.
     /// `None` if the next request does not fit.
     fn room(&self, log: &Handle) -> Option<u64> {
-        if self.disk.has_room(BATCH_BYTES) {
+        let waiting = self.queue.lock().unwrap();
+        // Records have headers, and do not fill a file to its end.
+        let mut bytes = waiting.requests.iter().map(|request| request.payload_bytes() * 2);
+        // The last request of a batch may be of any size.
+        if self.disk.has_room(BATCH_BYTES + bytes.clone().sum::<u64>()) {
             return Some(BATCH_BYTES);
         }
-        let next = self.queue.lock().unwrap().requests.front().map_or(0, Request::payload_bytes);
-        let next = next * 2 + FRAMES_BYTES;
+        let next = bytes.next().unwrap_or(0) + FRAMES_BYTES;
+        drop(waiting);
         (log.room() >= next || self.disk.has_room(next)).then_some(1)
     }
 
