@@ -202,8 +202,8 @@ async fn observed(
     response
 }
 
-/// Whether the client knows who has answered: the leader knows its followers, and a message of gRPC
-/// names the member and the term.
+/// Whether the answer needs no headers with the names of nodes. The leader does not read them in a
+/// follower's acknowledgement. A gRPC message already contains the member's id and the term.
 fn knows_who(route: &str, response: &Response) -> bool {
     response.status().is_success()
         && (route == Rpc::Replicate.path() || params::is_grpc(response.headers()))

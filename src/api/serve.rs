@@ -243,7 +243,7 @@ impl Server {
         let closed = open.remove(&id)?;
         closed.evicted.store(true, Ordering::Relaxed);
         closed.end.notify_one();
-        // If the limit is still reached, the new connection gets the place of the closed one.
+        // If the limit is still reached, the new connection gets the same kind of place.
         Some(if closed.is_for_peers && count > max { Place::ForPeers } else { Place::ForAnybody })
     }
 

@@ -172,7 +172,7 @@ impl Pool {
     }
 }
 
-/// The addresses of a node, the best one first.
+/// The addresses of a node, in the order in which they are tried.
 async fn addresses(node: &NodeUrl) -> io::Result<Vec<SocketAddr>> {
     Ok(match node.authority().strip_prefix("localhost:").map(str::parse) {
         Some(Ok(port)) => LOCALHOST.map(|it| SocketAddr::new(it.ip(), port)).into(),

@@ -76,7 +76,7 @@ impl Call {
         Access::of(&self.app, &self.head.extensions)
     }
 
-    /// The id of the member that the client has asked, which may have forwarded the call.
+    /// The id of the member that the client asked. For a forwarded call, this is the follower.
     pub(super) fn asked_member(&self) -> u64 {
         let store = &self.app.store;
         let follower = self.head.headers.get(HOP).and_then(|name| {

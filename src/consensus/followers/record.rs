@@ -173,7 +173,7 @@ impl Followers {
     }
 
     fn announce(&self, is_news: bool) {
-        // Most writes do not wait for more than a majority. A later receiver looks at the board.
+        // Usually no write waits here. A write that begins to wait later reads the board first.
         if is_news && !self.changed.is_closed() {
             self.changed.send_modify(|count| *count = count.wrapping_add(1));
         }
