@@ -139,8 +139,10 @@ impl Consensus {
         let cluster = Cluster::new(raft.clone(), disks.clone(), leadership.clone(), identity, home);
         let consensus = Self { raft, disks, leadership, cluster };
         consensus.keep_watch(config.log);
-        consensus.cluster.watch();
         consensus.disks.watch().await;
+        // After the last wait: the other members look for this node when it first asks them, and
+        // the node answers them only after this function has returned.
+        consensus.cluster.watch();
         consensus.leadership.watch();
         Ok(consensus)
     }

@@ -600,3 +600,16 @@ fn the_address_of_a_load_balancer_is_never_taken_for_that_of_a_member() {
         }
     }
 }
+
+#[test]
+fn a_node_that_starts_again_does_not_warn_of_its_own_address() {
+    let mut cluster = Cluster::three();
+    let follower = cluster.followers()[0];
+    for _ in 0..20 {
+        cluster.nodes[follower].kill();
+        cluster.nodes[follower].start();
+        cluster.wait_until_ready();
+    }
+    let log = cluster.nodes[follower].log_text();
+    assert!(!log.contains("do not find this node"), "{log}");
+}
