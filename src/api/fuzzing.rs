@@ -14,6 +14,7 @@ use axum::http::{HeaderMap, HeaderValue, Uri};
 use bytes::{Buf, Bytes};
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 
+use super::authority;
 use super::faults::Reading;
 use super::kv;
 use super::names::KEYS;
@@ -34,7 +35,10 @@ pub(crate) fn inputs(bytes: &[u8]) {
     match kind % 9 {
         0 => query(input),
         1 => path(input),
-        2 => headers(input),
+        2 => {
+            headers(input);
+            frame(input);
+        }
         3 => body(&Bytes::copy_from_slice(input)),
         4 => fault(input),
         5 => {
@@ -49,6 +53,15 @@ pub(crate) fn inputs(bytes: &[u8]) {
         7 => words(&text),
         _ => transaction(input),
     }
+}
+
+fn frame(bytes: &[u8]) {
+    let mut once = bytes.to_vec();
+    let Some(length) = authority::check_frame(&mut once) else { return };
+    assert_eq!(once.get(length..), bytes.get(length..), "AU1: the next frame has changed");
+    let mut twice = once.clone();
+    assert_eq!(authority::check_frame(&mut twice), Some(length), "AU1: the length has changed");
+    assert_eq!(once, twice, "AU1: the new authority is invalid too");
 }
 
 fn transaction(bytes: &[u8]) {

@@ -11,6 +11,7 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use super::authority::Received;
 use super::stream::Line;
 use crate::os::lock;
 
@@ -25,6 +26,7 @@ pub(super) struct Gathering(Arc<Mutex<Gathered>>);
 
 struct Gathered {
     line: Line,
+    received: Received,
     unsent: BytesMut,
 }
 
@@ -44,7 +46,8 @@ impl Gathered {
 
 impl Gathering {
     pub(super) fn new(line: Line) -> Self {
-        Self(Arc::new(Mutex::new(Gathered { line, unsent: BytesMut::new() })))
+        let (received, unsent) = (Received::new(), BytesMut::new());
+        Self(Arc::new(Mutex::new(Gathered { line, received, unsent })))
     }
 
     /// Runs the future that uses the connection, and sends its writes whenever it pauses.
@@ -70,7 +73,8 @@ impl AsyncRead for Gathering {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut lock(&self.0).line).poll_read(cx, buffer)
+        let Gathered { line, received, .. } = &mut *lock(&self.0);
+        received.poll_read(line, cx, buffer)
     }
 }
 

@@ -7,6 +7,7 @@ mod activity;
 mod admit;
 mod app;
 mod audit;
+mod authority;
 mod backup;
 mod batch;
 mod bearer;

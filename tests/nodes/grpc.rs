@@ -2,6 +2,9 @@
 
 use crate::support;
 
+use std::io::{Read, Write};
+use std::net::TcpStream;
+
 use bitacora::etcd::messages::{
     AlarmAction, AlarmRequest, AlarmResponse, AlarmType, CampaignRequest, CampaignResponse,
     CompactionRequest, Compare, DeleteRangeRequest, DeleteRangeResponse, EventType, HeaderResponse,
@@ -12,7 +15,7 @@ use bitacora::etcd::messages::{
 };
 use support::cluster::{CALM, Cluster, Node};
 use support::grpc::{Client, Stream};
-use support::http::{Connection, delete, get, post};
+use support::http::{Connection, PATIENCE, delete, get, post};
 use support::process::Signal;
 use support::{SOON, eventually, secret};
 
@@ -429,4 +432,55 @@ fn the_watches_of_all_streams_together_have_a_limit() {
     };
     assert!((0..399).find(is_refused).is_some());
     assert!(watch(&mut second, &key, 0).cancel_reason.contains("too many watches"));
+}
+
+/// A connection of HTTP/2 without a library, which would refuse to send these requests.
+fn greet(port: u16) -> TcpStream {
+    let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").unwrap();
+    stream
+}
+
+fn frame(kind: u8, flags: u8, id: u8, payload: &[u8]) -> Vec<u8> {
+    [&[0, 0, u8::try_from(payload.len()).unwrap(), kind, flags, 0, 0, 0, id], payload].concat()
+}
+
+/// The frames of a call that asks for the members.
+fn members_call(id: u8, authority: &[u8]) -> Vec<u8> {
+    let others = b"\x83\x86\x04\x20/etcdserverpb.Cluster/MemberList\x0f\x10\x10application/grpc";
+    [frame(1, 4, id, &[authority, others].concat()), frame(0, 1, id, &[0; 5])].concat()
+}
+
+/// Asks for the members. Returns the message of the answer, or the error.
+fn ask_members(stream: &mut TcpStream, id: u8, authority: &[u8]) -> String {
+    stream.write_all(&members_call(id, authority)).unwrap();
+    loop {
+        let mut head = [0; 9];
+        stream.read_exact(&mut head).unwrap();
+        let mut payload = vec![0; usize::from(u16::from_be_bytes([head[1], head[2]]))];
+        stream.read_exact(&mut payload).unwrap();
+        // DATA or RST_STREAM of this call, or GOAWAY.
+        if [(0, id), (3, id), (7, 0)].contains(&(head[3], head[8])) {
+            return String::from_utf8_lossy(&payload).into_owned();
+        }
+    }
+}
+
+#[test]
+fn a_call_is_answered_whatever_its_authority_is() {
+    let cluster = Cluster::start(1, &[]);
+    let mut stream = greet(cluster.nodes[0].port);
+    let of_go = b"\x41\x9b\xff\xa3\x54\x64\x98\x74\x51\xea\x0f\xfd\xce\x94\xd7\x71\x86\x02\x27\x57\
+                  \x02\xe0\x5c\x37\x04\xcb\xaf\xff\xf3";
+    let authorities: [(&str, &[u8]); 4] = [
+        ("empty, as jetcd sends it", b"\x81"),
+        ("#initially=[http://127.0.0.1:2379], as the Go client 3.5.0 sends it", of_go),
+        ("the same again, by its index", b"\xbe"),
+        ("a list of endpoints", b"\x40\x0a:authority\x0da:2379,b:2379"),
+    ];
+    for (id, (what, authority)) in (1..).step_by(2).zip(authorities) {
+        let answer = ask_members(&mut stream, id, authority);
+        assert!(answer.contains(&cluster.nodes[0].name), "{what}: {answer:?}");
+    }
 }
