@@ -23,6 +23,7 @@ use tokio::time::{sleep, timeout};
 
 use super::etcd::{enter, leave};
 use super::gather::Gathering;
+use super::routes::Routes;
 use super::serve::{Connection, HEAD_MAX_BYTES, LINGER, Server, refusal};
 use super::stream::{LOOKS, Line, WRITE_TIMEOUT};
 use crate::tasks::{OnError, Tasks, Worker};
@@ -42,6 +43,15 @@ thread_local! {
 impl Server {
     /// Serves a connection until it ends.
     pub(super) async fn serve_http2(&self, line: Line, state: &Arc<Connection>) -> io::Result<()> {
+        // A client of gRPC sends calls to every node that has greeted it, and does not repeat a
+        // write that was refused. So a node that is starting says nothing, as etcd does.
+        let mut routes = self.routes.clone();
+        // Both branches are cancel-safe.
+        tokio::select! {
+            biased;
+            _ = routes.wait_for(Routes::serve_keys) => {}
+            () = state.end.notified() => return Ok(()),
+        }
         let line = Gathering::new(line);
         line.drive(async {
             self.serve_streams(line.clone(), state).await.map_err(io::Error::other)

@@ -58,6 +58,11 @@ impl Routes {
         Self { keys: Some(app.clone()), all: router(app) }
     }
 
+    /// Whether the node has started as a member of a cluster.
+    pub(super) const fn serve_keys(&self) -> bool {
+        self.keys.is_some()
+    }
+
     /// Answers a request.
     pub fn answer(&self, mut request: Request) -> BoxFuture<'static, Response> {
         etcd::rename(&mut request);

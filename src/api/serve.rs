@@ -80,7 +80,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// The HTTP server. Its routes may be replaced while it runs.
 #[derive(Clone)]
 pub struct Server {
-    routes: watch::Receiver<Routes>,
+    pub(super) routes: watch::Receiver<Routes>,
     pub(super) limits: LimitsConfig,
     clock: Arc<dyn Clock>,
     metrics: Arc<Metrics>,

@@ -484,3 +484,24 @@ fn a_call_is_answered_whatever_its_authority_is() {
         assert!(answer.contains(&cluster.nodes[0].name), "{what}: {answer:?}");
     }
 }
+
+#[test]
+fn a_node_that_is_starting_greets_no_client_of_grpc() {
+    let mut cluster = Cluster::planned(2, &["--header-timeout-ms", "300"]);
+    cluster.nodes[1].start();
+    eventually("the node listens", SOON, || cluster.nodes[1].is_live().then_some(()));
+    // The node closes the connection without a word.
+    let said = greet(cluster.nodes[1].port).read(&mut [0]).map_err(|error| error.kind());
+    assert!(matches!(said, Ok(0) | Err(std::io::ErrorKind::ConnectionReset)), "{said:?}");
+}
+
+#[test]
+fn a_call_to_a_node_that_is_starting_is_answered_when_the_node_has_started() {
+    let mut cluster = Cluster::planned(2, &[]);
+    cluster.nodes[1].start();
+    eventually("the node listens", SOON, || cluster.nodes[1].is_live().then_some(()));
+    let mut stream = greet(cluster.nodes[1].port);
+    cluster.nodes[0].start();
+    cluster.wait_until_ready();
+    assert!(ask_members(&mut stream, 1, b"\x81").contains(&cluster.nodes[0].name));
+}
