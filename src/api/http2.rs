@@ -34,6 +34,11 @@ const PING: Duration = Duration::from_secs(30);
 const PART_BYTES: usize = 64 << 10;
 /// One connection may use one quarter of the places for requests.
 const PART_OF_PLACES: u64 = 4;
+/// How much of a request a client may send before the node has read it.
+const STREAM_WINDOW_BYTES: u32 = 64 << 10;
+/// The same for a connection. h2 counts each unread short message as 256 bytes, and closes the
+/// connection at half of this number. A stream's window full of keep-alives must stay below that.
+const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 
 thread_local! {
     /// What the client has taken of the answer that [`send`] is polling. hyper is between the two.
@@ -69,6 +74,10 @@ impl Server {
             .auto_date_header(false)
             .keep_alive_interval(PING)
             .max_concurrent_streams(u32::try_from(streams_max).ok())
+            // After a short pause of the node, many waiting calls may be canceled already.
+            .max_pending_accept_reset_streams(usize::try_from(streams_max).ok())
+            .initial_stream_window_size(STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .max_header_list_size(u32::try_from(HEAD_MAX_BYTES).unwrap_or(u32::MAX))
             .serve_connection(TokioIo::new(line), service);
         let mut connection = pin!(connection);

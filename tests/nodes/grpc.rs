@@ -505,3 +505,25 @@ fn a_call_to_a_node_that_is_starting_is_answered_when_the_node_has_started() {
     cluster.wait_until_ready();
     assert!(ask_members(&mut stream, 1, b"\x81").contains(&cluster.nodes[0].name));
 }
+
+#[test]
+fn many_calls_that_are_canceled_at_once_do_not_end_their_connection() {
+    let cluster = Cluster::start(1, &[]);
+    let mut stream = greet(cluster.nodes[0].port);
+    let canceled = |id| [members_call(id, b"\x01\x01a"), frame(3, 0, id, &[0, 0, 0, 8])].concat();
+    stream.write_all(&(1..200).step_by(2).flat_map(canceled).collect::<Vec<_>>()).unwrap();
+    let answer = ask_members(&mut stream, 201, b"\x01\x01a");
+    assert!(answer.contains(&cluster.nodes[0].name), "{answer:?}");
+}
+
+#[test]
+fn a_client_may_send_thousands_of_keep_alives_at_once() {
+    // More than the window of a stream holds.
+    const COUNT: usize = 12_000;
+    let cluster = Cluster::start(1, &[]);
+    let mut client = Client::connect(cluster.nodes[0].port);
+    grant(&mut client, 1);
+    let mut leases = client.begin("Lease/LeaseKeepAlive");
+    (0..COUNT).for_each(|_| leases.send(&LeaseRequest { id: 1, keys: false }, false));
+    (0..COUNT).for_each(|_| assert_eq!(leases.next::<LeaseGrantResponse>().unwrap().id, 1));
+}

@@ -99,7 +99,9 @@ async fn shake_hands(
     runtime: &Runtime,
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
 ) -> SendRequest<Bytes> {
-    let (requests, connection) = h2::client::handshake(stream).await.unwrap();
+    // Like etcd's clients, this one takes any number of short messages at a time.
+    let shaking = h2::client::Builder::new().data_frame_budget(usize::MAX).handshake(stream);
+    let (requests, connection) = shaking.await.unwrap();
     runtime.spawn(connection);
     requests
 }
