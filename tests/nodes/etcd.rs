@@ -28,6 +28,8 @@ fn told(node: &Node, name: &str, body: &Json) -> (Json, u64) {
 fn an_answer_names_the_member_that_the_client_has_asked() {
     let cluster = Cluster::three();
     let (key, lease) = (json!({"key": b("a")}), json!({"ID": 1}));
+    let election = json!({"name": b("jobs")});
+    cluster.nodes[0].ask(&call("election/campaign", &election)).expect(200);
     for node in &cluster.nodes {
         let member = |name, body| {
             node.ask(&call(name, body)).expect(200).json()["header"]["member_id"].clone()
@@ -37,6 +39,7 @@ fn an_answer_names_the_member_that_the_client_has_asked() {
         for (name, body) in [("kv/put", &key), ("kv/range", &key), ("lease/timetolive", &lease)] {
             assert_eq!(member(name, body), own, "{name}");
         }
+        assert_eq!(member("election/leader", &election), own);
     }
 }
 

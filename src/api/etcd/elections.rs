@@ -55,7 +55,9 @@ pub(super) async fn leader(call: Call) -> Result<Response, ApiError> {
     match call.lead(|| call.app.store.line(&name)).await? {
         Served::Elsewhere(response) => Ok(response),
         Served::Here(line) => {
-            Ok(call.form.answer(&shown(&call.app, line.first().ok_or(NOBODY_ELECTED)?)))
+            let header = Some(call.header(call.app.store.revision().0));
+            let first = shown(&call.app, line.first().ok_or(NOBODY_ELECTED)?);
+            Ok(call.form.answer(&LeaderResponse { header, ..first }))
         }
     }
 }
