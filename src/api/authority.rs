@@ -1,8 +1,8 @@
 //! Replaces the `:authority` of an HTTP/2 request if it is no host name.
 //!
 //! Several clients of etcd send nothing there, or the list of all their endpoints. etcd ignores the
-//! field, but the library h2 refuses such a request and has no option for it. So this module changes
-//! the bytes before h2 reads them: `docs/adr/0026-any-authority.md`.
+//! field, but the library h2 refuses such a request and has no option for it. So this module
+//! changes the bytes before h2 reads them: `docs/adr/0026-any-authority.md`.
 //!
 //! Formats: RFC 9113 for frames, RFC 7541 for fields.
 //!
@@ -86,8 +86,8 @@ impl Received {
     }
 }
 
-/// Checks the frame at the beginning of `bytes`, and returns its length. `None` if more of the frame
-/// must arrive first.
+/// Checks the frame at the beginning of `bytes`, and returns its length. `None` if more of the
+/// frame must arrive first.
 pub(super) fn check_frame(bytes: &mut [u8]) -> Option<usize> {
     let ([high, middle, low, kind, flags, ..], rest) =
         bytes.split_first_chunk_mut::<HEAD_BYTES>()?;

@@ -1,7 +1,8 @@
 //! Sends all that an HTTP/2 connection has to say with one system call.
 //!
 //! The library flushes after each message of 256 bytes or more. With a thousand watches on a few
-//! connections, these system calls took as long as all other work.
+//! connections, these system calls took as long as all other work. What the client sends
+//! passes through `authority`.
 
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};

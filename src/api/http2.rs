@@ -54,7 +54,7 @@ impl Server {
         // Both branches are cancel-safe.
         tokio::select! {
             biased;
-            _ = routes.wait_for(Routes::serve_keys) => {}
+            _ = routes.wait_for(Routes::are_of_member) => {}
             () = state.end.notified() => return Ok(()),
         }
         let line = Gathering::new(line);

@@ -59,7 +59,7 @@ impl Routes {
     }
 
     /// Whether the node has started as a member of a cluster.
-    pub(super) const fn serve_keys(&self) -> bool {
+    pub(super) const fn are_of_member(&self) -> bool {
         self.keys.is_some()
     }
 
