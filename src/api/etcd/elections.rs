@@ -20,7 +20,7 @@ use crate::api::follow::{self, Chunks, Feed, Framing, MAX_STALENESS_DEFAULT};
 use crate::api::forward::Served;
 use crate::etcd::errors::{NO_LEADER_KEY, NOBODY_ELECTED, NOT_ELECTED};
 use crate::etcd::messages::{
-    CampaignRequest, CampaignResponse, HeaderResponse, KeyValue, LeaderKey, LeaderRequest,
+    CampaignRequest, CampaignResponse, Header, HeaderResponse, KeyValue, LeaderKey, LeaderRequest,
     LeaderResponse, ProclaimRequest, RangeRequest,
 };
 use crate::etcd::range::{self, key_value};
@@ -55,9 +55,8 @@ pub(super) async fn leader(call: Call) -> Result<Response, ApiError> {
     match call.lead(|| call.app.store.line(&name)).await? {
         Served::Elsewhere(response) => Ok(response),
         Served::Here(line) => {
-            let header = Some(call.header(call.app.store.revision().0));
-            let first = shown(&call.app, line.first().ok_or(NOBODY_ELECTED)?);
-            Ok(call.form.answer(&LeaderResponse { header, ..first }))
+            let header = call.header(call.app.store.revision().0);
+            Ok(call.form.answer(&shown(header, line.first().ok_or(NOBODY_ELECTED)?)))
         }
     }
 }
@@ -69,9 +68,8 @@ fn name(call: &Call) -> Result<Vec<u8>, ApiError> {
     Ok(name)
 }
 
-fn shown(app: &App, (key, entry): &(Key, Entry)) -> LeaderResponse {
-    let header = Some(header(app, app.store.revision().0));
-    LeaderResponse { header, kv: Some(key_value(key, entry, false)) }
+fn shown(header: Header, (key, entry): &(Key, Entry)) -> LeaderResponse {
+    LeaderResponse { header: Some(header), kv: Some(key_value(key, entry, false)) }
 }
 
 /// A stream with the current leader, and with each later leader or value.
@@ -110,7 +108,8 @@ impl Observer {
     }
 
     fn tell(&mut self, leader: (Key, Entry)) -> Bytes {
-        self.form.line(&shown(&self.app, self.leader.insert(leader)))
+        let header = header(&self.app, self.app.store.revision().0);
+        self.form.line(&shown(header, self.leader.insert(leader)))
     }
 }
 
