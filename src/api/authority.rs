@@ -32,8 +32,9 @@ const PRIORITY: u8 = 0x20;
 const PRIORITY_BYTES: usize = 5;
 /// The index of `:authority`, with an empty value, in the table that all clients know.
 const AUTHORITY: usize = 1;
-/// The characters whose Huffman codes have 1, 2, 3, … bits, in the order of their codes. No
-/// character of a host name has a longer code.
+/// A part of the Huffman table in RFC 7541, appendix B. The first row has the characters with a
+/// code of 1 bit, and the last row has those with 13 bits. Each row is sorted by code. Host names
+/// use only these characters.
 const BY_BITS: [&[u8]; 13] = [
     b"",
     b"",

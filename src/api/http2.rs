@@ -36,8 +36,9 @@ const PART_BYTES: usize = 64 << 10;
 const PART_OF_PLACES: u64 = 4;
 /// How much of a request a client may send before the node has read it.
 const STREAM_WINDOW_BYTES: u32 = 64 << 10;
-/// The same for a connection. h2 counts each unread short message as 256 bytes, and closes the
-/// connection at half of this number. A stream's window full of keep-alives must stay below that.
+/// How much a client may send on all streams together. h2 counts each unread short message as 256
+/// bytes, and closes the connection when the sum reaches 4 MiB: half of this window. The
+/// keep-alives in one full stream count as about 2.3 MiB.
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 
 thread_local! {
@@ -48,8 +49,8 @@ thread_local! {
 impl Server {
     /// Serves a connection until it ends.
     pub(super) async fn serve_http2(&self, line: Line, state: &Arc<Connection>) -> io::Result<()> {
-        // A client of gRPC sends calls to every node that has greeted it, and does not repeat a
-        // write that was refused. So a node that is starting says nothing, as etcd does.
+        // A gRPC client uses every node that answers the handshake, and does not repeat a refused
+        // write. So the node answers the handshake only after it has started, as etcd does.
         let mut routes = self.routes.clone();
         // Both branches are cancel-safe.
         tokio::select! {

@@ -140,8 +140,8 @@ impl Consensus {
         let consensus = Self { raft, disks, leadership, cluster };
         consensus.keep_watch(config.log);
         consensus.disks.watch().await;
-        // After the last wait: the other members look for this node when it first asks them, and
-        // the node answers them only after this function has returned.
+        // This must follow the last `await`. It makes the other members check this node's address,
+        // and this node can answer them only after `start` has returned.
         consensus.cluster.watch();
         consensus.leadership.watch();
         Ok(consensus)
