@@ -1,4 +1,5 @@
-//! The baseline: the cost of HTTP alone. This server reads a body, stores nothing and returns 200.
+//! The baseline: the cost of HTTP alone. This server stores nothing. It reads the body of a put,
+//! and answers each get with the same value.
 
 use std::net::SocketAddr;
 
@@ -9,11 +10,12 @@ use axum::http::StatusCode;
 use axum::routing::put;
 use tokio::net::TcpListener;
 
-pub(crate) async fn serve(address: SocketAddr) -> Result<()> {
+pub(crate) async fn serve(address: SocketAddr, value: Bytes) -> Result<()> {
     let listener =
         TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address}"))?;
     // With `Bytes`, axum reads the whole body before it responds.
-    let routes = Router::new().route("/v1/kv/{key}", put(async |_: Bytes| StatusCode::OK));
+    let key = put(async |_: Bytes| StatusCode::OK).get(async move || value);
+    let routes = Router::new().route("/v1/kv/{key}", key);
     axum::serve(listener, routes).await?;
     Ok(())
 }

@@ -29,7 +29,7 @@ use crate::usage::Servers;
 #[derive(Parser)]
 #[command(about = "Puts or gets in a closed loop, for benches/peers/run")]
 struct Arguments {
-    /// The protocol to use; `floor` starts a server instead, which reads a body and returns 200
+    /// The protocol to use; `floor` starts a server instead, which stores nothing
     system: System,
     /// The server to measure; for `floor`, the address to listen on
     address: SocketAddr,
@@ -121,7 +121,7 @@ async fn run(arguments: Arguments) -> Result<()> {
         servers: Servers { pids: arguments.server_pids, disk: arguments.disk },
     };
     let report = match (arguments.system, arguments.operation) {
-        (System::Floor, _) => return floor::serve(address).await,
+        (System::Floor, _) => return floor::serve(address, request.value).await,
         (System::Etcd, Operation::Watch) => {
             let writer = etcd::connect(address, 1, 1, &request).await?.pop();
             let watchers = etcd::connect(address, clients, arguments.connections, &request).await?;
