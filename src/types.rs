@@ -424,7 +424,7 @@ mod tests {
 
     #[test]
     fn a_key_with_its_entry_is_small_because_a_state_has_millions_of_them() {
-        assert_eq!((size_of::<(Key, Entry)>(), size_of::<Option<Entry>>()), (40, 16));
+        assert_eq!((size_of::<(Key, Entry)>(), size_of::<Option<Entry>>()), (32, 8));
     }
 
     #[test]

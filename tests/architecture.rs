@@ -155,6 +155,7 @@ const DOORS: &[(&str, &[&str])] = &[
     ("clap_complete", &["cli/completions.rs"]),
     ("clap_mangen", &["cli/completions.rs"]),
     ("toml", &["config/load.rs"]),
+    ("triomphe", &["types/value.rs"]),
     (
         "imbl",
         &[

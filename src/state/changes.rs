@@ -16,7 +16,7 @@ use imbl::Vector;
 use crate::command::Format;
 use crate::types::{Entry, Index, Key};
 
-/// Memory of a change, besides its key and its former value: 72 bytes in the list, 64 for the
+/// Memory of a change, besides its key and its former value: 56 bytes in the list, 64 for the
 /// counters, numbers and digest of the former value, and what the allocator adds. The state, or the
 /// next change, shares the new value.
 const CHANGE_BYTES: u64 = 192;

@@ -17,7 +17,7 @@ use crate::command::Format;
 use crate::command::txn::KeyRange;
 use crate::types::{Entry, Index, Key, LeaseId, Numbers, Position, Value};
 
-/// Memory of a key, besides its bytes and its value: 40 bytes in tree nodes that are about 60 %
+/// Memory of a key, besides its bytes and its value: 32 bytes in tree nodes that are about 60 %
 /// full, 64 for the counters, the numbers and the digest in the buffer of the value, and what the
 /// allocator adds to buffers of usual size.
 const KEY_BYTES: u64 = 192;

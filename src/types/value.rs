@@ -1,38 +1,49 @@
 //! The types [`Value`] and [`Entry`].
 //!
 //! A state has millions of entries. The nodes of its map are about 60 % full, so each byte of an
-//! item takes almost two bytes of memory. For this reason, an entry is only a pointer to a buffer:
-//!
-//! ```text
-//! u64 create | u64 modify | u56 version | u8 content type length | u64 lease, or 0
-//! u128 digest | value | content type
-//! ```
-//!
-//! With its two counters, the buffer of a value of 256 bytes has 320 bytes: exactly a block of the
-//! allocator.
+//! item takes almost two bytes of memory. For this reason, an entry is only a pointer to a buffer.
+//! The buffer has a counter, its length, a [`Head`], the value and its content type. With a value
+//! of 256 bytes it has 320 bytes: exactly a block of the allocator.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::LazyLock;
 
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
+use triomphe::{Arc, ThinArc};
 
 use super::{Index, Invalid, LeaseId, VALUE_MAX_BYTES};
 
-/// Length of [`Numbers`] in a buffer.
-const NUMBERS_BYTES: usize = 4 * 8;
-/// The highest byte of the version.
-const CONTENT_TYPE_LEN_AT: usize = 2 * 8 + 7;
-/// The version has the other bytes. No key is set as often.
+/// The highest version that fits into a [`Head`]. No key is set as often.
 const VERSION_MAX: u64 = (1 << 56) - 1;
-/// Length of everything before the value.
-const HEAD_BYTES: usize = NUMBERS_BYTES + size_of::<u128>();
+
+/// All empty values without a content type share this buffer.
+static EMPTY: LazyLock<Value> =
+    LazyLock::new(|| Value(ThinArc::from_header_and_slice(Head::default(), &[])));
+
+/// What a buffer has before the value. Only an [`Entry`] uses the numbers and the digest.
+#[derive(Clone, Copy, Default)]
+struct Head {
+    create_index: Index,
+    modify_index: Index,
+    /// Little endian. Seven bytes leave room for the next field.
+    version: [u8; 7],
+    content_type_len: u8,
+    lease: Option<LeaseId>,
+    /// Little endian. A `u128` would need padding.
+    digest: [u8; 16],
+}
 
 /// A value: any bytes, up to [`VALUE_MAX_BYTES`], and what they are. Cloning is cheap.
 ///
 /// Its buffer has room for the numbers of an [`Entry`]. Equal values may have different ones there.
-/// An empty value without a content type needs no buffer. [`Bytes`] would take more memory.
-#[derive(Clone, Default)]
-pub struct Value(Arc<[u8]>);
+#[derive(Clone)]
+pub struct Value(ThinArc<Head, u8>);
+
+impl Default for Value {
+    fn default() -> Self {
+        EMPTY.clone()
+    }
+}
 
 impl From<i64> for Value {
     /// The number as text.
@@ -45,62 +56,55 @@ impl From<i64> for Value {
 impl Value {
     /// Checks the length, and copies the bytes.
     pub fn new(bytes: impl AsRef<[u8]>) -> Result<Self, Invalid> {
-        Self::typed(bytes, "")
+        Self::joined(bytes.as_ref(), 0)
     }
 
     /// The same with a content type; empty if it is not known.
     pub fn typed(bytes: impl AsRef<[u8]>, content_type: &str) -> Result<Self, Invalid> {
-        let bytes = bytes.as_ref();
-        if bytes.len() > VALUE_MAX_BYTES {
-            return Err(Invalid::ValueTooLong(bytes.len()));
+        if content_type.is_empty() {
+            return Self::new(bytes);
         }
-        let is_text = content_type.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic());
-        match u8::try_from(content_type.len()) {
-            Ok(0) if bytes.is_empty() => Ok(Self::default()),
-            Ok(length) if is_text => {
-                let mut head = [0_u8; HEAD_BYTES];
-                if let Some(place) = head.get_mut(CONTENT_TYPE_LEN_AT) {
-                    *place = length;
-                }
-                Ok(Self(concat([&head, bytes, content_type.as_bytes()])))
-            }
-            _ => Err(Invalid::ContentType),
-        }
+        Self::joined(&[bytes.as_ref(), content_type.as_bytes()].concat(), content_type.len())
     }
 
     /// A value that is followed by its content type, which has this length.
     pub fn joined(both: &[u8], content_type_len: usize) -> Result<Self, Invalid> {
         let (bytes, content_type) = both.split_at(both.len().saturating_sub(content_type_len));
-        let content_type = std::str::from_utf8(content_type).map_err(|_| Invalid::ContentType)?;
-        Self::typed(bytes, content_type)
+        if bytes.len() > VALUE_MAX_BYTES {
+            return Err(Invalid::ValueTooLong(bytes.len()));
+        }
+        if both.is_empty() {
+            return Ok(Self::default());
+        }
+        let is_text = content_type.iter().all(|byte| *byte == b' ' || byte.is_ascii_graphic());
+        let content_type_len = u8::try_from(content_type.len()).ok().filter(|_| is_text);
+        let content_type_len = content_type_len.ok_or(Invalid::ContentType)?;
+        let head = Head { content_type_len, ..Head::default() };
+        Ok(Self(ThinArc::from_header_and_slice(head, both)))
     }
 
     /// A copy without a content type.
     #[must_use]
     pub fn untyped(&self) -> Self {
-        // Always valid, because `typed` has checked its length.
+        // Always valid, because `joined` has checked its length.
         Self::new(self).unwrap_or_default()
     }
 
     /// The value, then its content type.
     pub fn stored(&self) -> &[u8] {
-        self.0.get(HEAD_BYTES..).unwrap_or_default()
+        &self.0.slice
     }
 
     /// What the value is, like `application/json`; empty if that is not known.
     pub fn content_type(&self) -> &str {
-        // Always valid UTF-8, because `typed` takes only text.
+        // Always valid UTF-8, because `joined` takes only text.
         std::str::from_utf8(self.parts().1).unwrap_or_default()
     }
 
     /// The value and its content type.
     fn parts(&self) -> (&[u8], &[u8]) {
         let both = self.stored();
-        both.split_at(both.len().saturating_sub(self.content_type_len().into()))
-    }
-
-    fn content_type_len(&self) -> u8 {
-        self.0.get(CONTENT_TYPE_LEN_AT).copied().unwrap_or_default()
+        both.split_at(both.len().saturating_sub(self.head().content_type_len.into()))
     }
 
     /// The bytes of the value. Shares the buffer.
@@ -112,17 +116,20 @@ impl Value {
     pub fn as_bytes(&self) -> &[u8] {
         self.parts().0
     }
-}
 
-/// Copies the parts once. An `Arc` that is made from a `Vec` copies them a second time.
-fn concat(parts: [&[u8]; 3]) -> Arc<[u8]> {
-    let length = parts.iter().map(|part| part.len()).sum();
-    let mut buffer: Arc<[u8]> = std::iter::repeat_n(0, length).collect();
-    let mut rest = Arc::make_mut(&mut buffer);
-    for part in parts {
-        rest.put_slice(part);
+    fn head(&self) -> Head {
+        self.0.header.header
     }
-    buffer
+
+    /// Replaces the head. Copies the buffer if it is shared.
+    fn set_head(&mut self, head: Head) {
+        let is_set = self.0.with_arc_mut(|buffer| {
+            Arc::get_mut(buffer).map(|own| *own.header_mut() = head).is_some()
+        });
+        if !is_set {
+            self.0 = ThinArc::from_header_and_slice(head, self.stored());
+        }
+    }
 }
 
 impl AsRef<[u8]> for Value {
@@ -164,35 +171,22 @@ pub struct Entry(Value);
 
 impl Entry {
     /// Writes the numbers into the buffer of the value, or into a copy if the buffer is shared.
-    pub fn new(value: Value, numbers: Numbers) -> Self {
+    pub fn new(mut value: Value, numbers: Numbers) -> Self {
         let Numbers { create_index, modify_index, version, lease } = numbers;
-        let lease = lease.map_or(0, LeaseId::get);
-        let content_type_len = u64::from(value.content_type_len());
-        let version = version.min(VERSION_MAX) | (content_type_len << 56);
-        let numbers = [create_index.get(), modify_index.get(), version, lease];
-        let mut buffer = value.0;
-        if buffer.is_empty() {
-            buffer = [0_u8; HEAD_BYTES].into();
-        }
-        if let Some(place) = Arc::make_mut(&mut buffer).get_mut(..NUMBERS_BYTES) {
-            place.copy_from_slice(numbers.map(u64::to_le_bytes).as_flattened());
-        }
-        Self(Value(buffer))
+        let [version @ .., _] = version.min(VERSION_MAX).to_le_bytes();
+        value.set_head(Head { create_index, modify_index, version, lease, ..value.head() });
+        Self(value)
     }
 
     /// Keeps a digest of the entry in its buffer. Without it, a key could only be removed after its
     /// whole value was hashed again. Copies the buffer if it is shared.
     pub fn keep_digest(&mut self, digest: u128) {
-        let buffer = Arc::make_mut(&mut self.0.0);
-        if let Some(place) = buffer.get_mut(NUMBERS_BYTES..HEAD_BYTES) {
-            place.copy_from_slice(&digest.to_le_bytes());
-        }
+        self.0.set_head(Head { digest: digest.to_le_bytes(), ..self.0.head() });
     }
 
     /// What [`Entry::keep_digest`] has kept; 0 before.
     pub fn digest(&self) -> u128 {
-        let bytes = self.0.0.get(NUMBERS_BYTES..).and_then(<[u8]>::first_chunk::<16>);
-        bytes.map_or(0, |bytes| u128::from_le_bytes(*bytes))
+        u128::from_le_bytes(self.0.head().digest)
     }
 
     /// The value. Its clones share the buffer.
@@ -202,17 +196,10 @@ impl Entry {
 
     /// The numbers.
     pub fn numbers(&self) -> Numbers {
-        let Value(buffer) = &self.0;
-        let number = |place: usize| {
-            let bytes = buffer.get(place..).and_then(<[u8]>::first_chunk::<8>);
-            bytes.map_or(0, |bytes| u64::from_le_bytes(*bytes))
-        };
-        Numbers {
-            create_index: Index::new(number(0)),
-            modify_index: Index::new(number(8)),
-            version: number(16) & VERSION_MAX,
-            lease: LeaseId::new(number(24)),
-        }
+        let Head { create_index, modify_index, version: low, lease, .. } = self.0.head();
+        let mut version = [0; 8];
+        version[..7].copy_from_slice(&low);
+        Numbers { create_index, modify_index, version: u64::from_le_bytes(version), lease }
     }
 }
 
@@ -241,6 +228,19 @@ mod tests {
             version: number + 2,
             lease: LeaseId::new(number + 3),
         }
+    }
+
+    #[test]
+    fn a_buffer_has_64_bytes_before_the_value() {
+        let value = Value::new("x").unwrap();
+        assert_eq!(value.stored().as_ptr().addr() - value.0.heap_ptr().addr(), 64);
+    }
+
+    #[test]
+    fn the_highest_version_and_the_longest_content_type_do_not_disturb_each_other() {
+        let value = Value::typed("x", &"t".repeat(255)).unwrap();
+        let entry = Entry::new(value.clone(), Numbers { version: u64::MAX, ..numbers(1) });
+        assert_eq!((entry.value(), entry.numbers().version), (&value, VERSION_MAX));
     }
 
     #[test]
