@@ -119,7 +119,7 @@ pub(super) struct Source {
 
 impl StateView {
     /// The value and the numbers of a key.
-    pub fn get(&self, key: &[u8]) -> Option<&Entry> {
+    pub fn get(&self, key: &Key) -> Option<&Entry> {
         self.map.get(key)
     }
 
@@ -218,7 +218,7 @@ impl StateView {
         lease: Option<LeaseId>,
     ) -> Option<Index> {
         let at = by.index;
-        let Some(place) = self.map.get_mut(key.as_bytes()) else {
+        let Some(place) = self.map.get_mut(key) else {
             let numbers = Numbers { create_index: at, modify_index: at, version: 1, lease };
             let entry = with_digest(key, Entry::new(value, numbers));
             self.insert_new(key.clone(), entry.clone());
@@ -255,7 +255,7 @@ impl StateView {
 
     /// Removes a key and returns the index of its last change.
     pub(super) fn remove(&mut self, by: Source, key: &Key) -> Option<Index> {
-        let entry = self.map.remove(key.as_bytes())?;
+        let entry = self.map.remove(key)?;
         self.key_bytes = self.key_bytes.saturating_sub(key.as_bytes().len() as u64);
         self.value_bytes = self.value_bytes.saturating_sub(value_len(&entry));
         self.digests = self.digests.wrapping_sub(entry.digest());

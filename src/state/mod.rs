@@ -201,7 +201,7 @@ impl State {
     /// Checks the precondition of an operation. Most writes have none, and then the key is not
     /// looked up.
     fn check(&self, operation: u32, key: &Key, precondition: Precondition) -> Result<(), Outcome> {
-        let actual = || self.now.get(key.as_bytes()).map(|entry| entry.numbers().modify_index);
+        let actual = || self.now.get(key).map(|entry| entry.numbers().modify_index);
         let holds = match precondition {
             Precondition::None => true,
             Precondition::Absent => actual().is_none(),

@@ -87,7 +87,7 @@ fn a_write_with_a_key_given_twice_keeps_the_last_value_and_counts_one_change() {
     let (state, outcomes) =
         run(&[write(&[("a", "1"), ("b", "2"), ("a", "3")]), write(&[("a", "4")])]);
     assert_eq!(outcomes, [Outcome::Written { pairs: 3 }, Outcome::Written { pairs: 1 }]);
-    let entry = state.current().get(b"a").unwrap();
+    let entry = state.current().get(&key("a")).unwrap();
     let (create_index, modify_index) = (Index::new(0), Index::new(1));
     let numbers = Numbers { create_index, modify_index, version: 2, lease: None };
     assert_eq!(*entry, Entry::new(value("4"), numbers));
@@ -149,8 +149,8 @@ fn a_batch_is_done_whole_or_not_at_all() {
     let rejected = Outcome::Rejected { operation: 1, actual };
     let done = Outcome::Done { operations: 2 };
     assert_eq!(outcomes, [done.clone(), rejected, done]);
-    assert!(state.current().get(b"a").is_none());
-    let b = state.current().get(b"b").unwrap();
+    assert!(state.current().get(&key("a")).is_none());
+    let b = state.current().get(&key("b")).unwrap();
     assert_eq!((b.value(), b.numbers().version), (&value("3"), 2));
     assert_eq!(b.numbers().modify_index, Index::new(2));
 }
@@ -171,7 +171,7 @@ fn a_view_stays_as_it_was_while_the_state_goes_on_s7() {
     let before = snapshot_bytes(&view, b"");
     state.apply(at(1), write(&[("a", "2"), ("b", "3")]));
     assert_eq!(snapshot_bytes(&view, b""), before);
-    assert_eq!(view.get(b"b"), None);
+    assert_eq!(view.get(&key("b")), None);
     assert_eq!(view.applied(), Some(at(0)));
 }
 
@@ -180,16 +180,17 @@ fn a_value_that_is_read_and_written_again_changes_no_older_view_s7() {
     let (mut state, _) = run(&[write(&[("a", "1")])]);
     let view = state.view();
     // Shares its buffer with the entry in the state.
-    let read = view.get(b"a").unwrap().value().clone();
+    let read = view.get(&key("a")).unwrap().value().clone();
     let pairs = vec![(key("a"), read.clone()), (key("b"), read.clone())];
     state.apply(at(1), Some(proposal(Command::Write { pairs })));
-    let numbers = |view: &StateView, key: &[u8]| {
-        let Numbers { create_index, modify_index, version, .. } = view.get(key).unwrap().numbers();
+    let numbers = |view: &StateView, name| {
+        let entry = view.get(&key(name)).unwrap();
+        let Numbers { create_index, modify_index, version, .. } = entry.numbers();
         (create_index.get(), modify_index.get(), version)
     };
-    assert_eq!((numbers(&view, b"a"), read), ((0, 0, 1), value("1")));
-    assert_eq!(numbers(state.current(), b"a"), (0, 1, 2));
-    assert_eq!(numbers(state.current(), b"b"), (1, 1, 1));
+    assert_eq!((numbers(&view, "a"), read), ((0, 0, 1), value("1")));
+    assert_eq!(numbers(state.current(), "a"), (0, 1, 2));
+    assert_eq!(numbers(state.current(), "b"), (1, 1, 1));
 }
 
 #[test]
@@ -1115,14 +1116,12 @@ proptest! {
             revision = if changes.is_empty() { revision } else { index };
             prop_assert_eq!(then.revision(), revision);
             for change in &changes {
-                let key = change.key.as_bytes();
+                let key = &change.key;
                 prop_assert_eq!(change.before.as_ref(), before.and_then(|view| view.get(key)));
                 prop_assert_eq!(change.after.as_ref(), then.get(key));
                 prop_assert!(now.history(&change.key, index.next()).next() == Some(change));
             }
-            let differ = |key: &&Key| {
-                before.and_then(|view| view.get(key.as_bytes())) != then.get(key.as_bytes())
-            };
+            let differ = |key: &&Key| before.and_then(|view| view.get(key)) != then.get(key);
             let old = before.into_iter().flat_map(StateView::iter).map(|(key, _)| key);
             let all: BTreeSet<_> = old.chain(then.iter().map(|(key, _)| key)).collect();
             prop_assert_eq!(all.into_iter().filter(differ).count(), changes.len());

@@ -90,7 +90,7 @@ impl Run<'_> {
                 Ok(StepResult::Put { created })
             }
             Step::Update { key, value, lease } => {
-                let Some(entry) = self.state.get(key.as_bytes()).cloned() else {
+                let Some(entry) = self.state.get(key).cloned() else {
                     return Err(Undone::NoSuchKey(key.clone()));
                 };
                 if let Some(Some(lease)) = lease {
@@ -125,7 +125,7 @@ impl Run<'_> {
             Step::Add { key, amount } => self.add(key, *amount),
             Step::Delete { keys } => self.delete(keys),
             Step::Get { key } => {
-                let Some(entry) = self.state.get(key.as_bytes()).cloned() else {
+                let Some(entry) = self.state.get(key).cloned() else {
                     return Ok(StepResult::Got(None));
                 };
                 self.read(size_of(key, &entry))?;
@@ -138,7 +138,7 @@ impl Run<'_> {
     }
 
     fn add(&mut self, key: &Key, amount: i64) -> Result<StepResult, Undone> {
-        let (before, lease) = match self.state.get(key.as_bytes()) {
+        let (before, lease) = match self.state.get(key) {
             None => (0, None),
             Some(entry) => {
                 let found = number(entry.value());

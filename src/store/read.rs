@@ -163,7 +163,7 @@ impl Store {
         let staleness = self.staleness_of(consistency);
         let found = |state: &StateView| {
             let index = state.applied().map(|at| at.index);
-            Read { value: state.get(key.as_bytes()).cloned(), index, staleness }
+            Read { value: state.get(key).cloned(), index, staleness }
         };
         self.inner.consensus.raft.look(found)
     }

@@ -66,6 +66,14 @@ impl Bytes {
             _ => Self::Long(key.into()),
         }
     }
+
+    /// A short key as numbers with the same order, which need no call of `memcmp`. The bytes after
+    /// the key are zero, so the length decides between `a` and `a\0`.
+    fn as_numbers(&self) -> Option<(u128, u64, u8)> {
+        let Self::Short { length, bytes } = self else { return None };
+        let (first, last) = (bytes.first_chunk()?, bytes.last_chunk()?);
+        Some((u128::from_be_bytes(*first), u64::from_be_bytes(*last), *length))
+    }
 }
 
 impl FromStr for Key {
@@ -98,8 +106,12 @@ impl PartialOrd for Key {
 }
 
 impl Ord for Key {
+    #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
-        self.as_bytes().cmp(other.as_bytes())
+        match (self.0.as_numbers(), other.0.as_numbers()) {
+            (Some(one), Some(other)) => one.cmp(&other),
+            _ => self.as_bytes().cmp(other.as_bytes()),
+        }
     }
 }
 
@@ -126,6 +138,19 @@ mod tests {
         let long = "k".repeat(KEY_MAX_BYTES + 1);
         assert_eq!(Key::new(long), Err(Invalid::KeyTooLong(KEY_MAX_BYTES + 1)));
         assert_eq!(Key::new(b"a\xff").unwrap().as_bytes(), b"a\xff");
+    }
+
+    #[test]
+    fn keys_that_differ_in_one_byte_or_in_zeros_at_their_end_are_ordered_like_their_bytes() {
+        let mut all = Vec::new();
+        for zeros in 0..=SHORT_BYTES + 1 {
+            for end in [&[0][..], &[1], &[0x80], &[1, 0], &[1, 0xff]] {
+                all.push(Key::new([&vec![0; zeros], end].concat()).unwrap());
+            }
+        }
+        for (one, other) in all.iter().flat_map(|one| all.iter().map(move |other| (one, other))) {
+            assert_eq!(one.cmp(other), one.as_bytes().cmp(other.as_bytes()), "{one:?} {other:?}");
+        }
     }
 
     #[test]

@@ -314,7 +314,7 @@ impl<R: Read> Input<R> {
                 Some((.., entry)) => Some(entry.clone()),
                 None => later.remove(&change.key),
             };
-            let now = || view.get(change.key.as_bytes());
+            let now = || view.get(&change.key);
             if change.after.is_none()
                 && now().is_some_and(|now| now.numbers().modify_index <= change.index)
             {
