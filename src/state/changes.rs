@@ -16,9 +16,9 @@ use imbl::Vector;
 use crate::command::Format;
 use crate::types::{Entry, Index, Key};
 
-/// Memory of a change, besides its key and its former value: 56 bytes in the list, 64 for the
-/// counters, numbers and digest of the former value, and what the allocator adds. The state, or the
-/// next change, shares the new value.
+/// Memory of a change, besides its key and its former value: 56 bytes in the list, 64 before the
+/// former value in its buffer, and what the allocator adds. The state, or the next change, shares
+/// the new value.
 const CHANGE_BYTES: u64 = 192;
 
 /// More changes of one entry are sorted by key, so that each watch finds its own quickly.

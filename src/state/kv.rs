@@ -18,8 +18,8 @@ use crate::command::txn::KeyRange;
 use crate::types::{Entry, Index, Key, LeaseId, Numbers, Position, Value};
 
 /// Memory of a key, besides its bytes and its value: 32 bytes in tree nodes that are about 60 %
-/// full, 64 for the counters, the numbers and the digest in the buffer of the value, and what the
-/// allocator adds to buffers of usual size.
+/// full, 64 before the value in its buffer, and what the allocator adds to buffers of usual
+/// size.
 const KEY_BYTES: u64 = 192;
 /// Entries up to this size are hashed in one call.
 const SHORT_BYTES: usize = 512;

@@ -68,7 +68,7 @@ impl Bytes {
     }
 
     /// A short key as numbers with the same order, which need no call of `memcmp`. The bytes after
-    /// the key are zero, so the length decides between `a` and `a\0`.
+    /// the key are zero, so the length decides between `a` and `a\0`. The two chunks overlap.
     fn as_numbers(&self) -> Option<(u128, u64, u8)> {
         let Self::Short { length, bytes } = self else { return None };
         let (first, last) = (bytes.first_chunk()?, bytes.last_chunk()?);

@@ -25,7 +25,7 @@ static EMPTY: LazyLock<Value> =
 struct Head {
     create_index: Index,
     modify_index: Index,
-    /// Little endian. Seven bytes leave room for the next field.
+    /// Little endian. It shares eight bytes with `content_type_len`.
     version: [u8; 7],
     content_type_len: u8,
     lease: Option<LeaseId>,
