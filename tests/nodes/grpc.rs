@@ -517,6 +517,22 @@ fn many_calls_that_are_canceled_at_once_do_not_end_their_connection() {
 }
 
 #[test]
+fn hundreds_of_large_calls_on_one_connection_do_not_block_each_other() {
+    let cluster = Cluster::start(1, &[]);
+    let mut client = Client::connect(cluster.nodes[0].port);
+    // The node reads each call to its end. Without a key, it need not write anything.
+    let large = put("", &"x".repeat(400 << 10));
+    let mut calls: Vec<_> = (0..300).map(|_| client.begin("KV/Put")).collect();
+    for call in &mut calls {
+        call.send(&large, true);
+    }
+    for call in &mut calls {
+        let refused = call.next::<PutResponse>().unwrap_err();
+        assert_eq!(refused, (3, "etcdserver: key is not provided".to_owned()));
+    }
+}
+
+#[test]
 fn a_client_may_send_thousands_of_keep_alives_at_once() {
     // More than the window of a stream holds.
     const COUNT: usize = 12_000;
