@@ -9,6 +9,8 @@
 //! # Invariants
 //! - AU1 Every frame keeps its length, and only an invalid `:authority` changes.
 //! - AU2 At most one frame is held back.
+//! - AU3 After [`TURN_FRAMES`] frames, other tasks run. So the requests take or refuse their frames
+//!   before more come: h2 needs 280 bytes for a frame with one byte, and keeps that memory.
 
 use std::io;
 use std::ops::Range;
@@ -25,6 +27,8 @@ const HEAD_BYTES: usize = 9;
 /// h2 refuses a longer frame.
 const FRAME_MAX_BYTES: usize = 16 << 10;
 const READ_MIN_BYTES: usize = 8 << 10;
+/// How many frames a connection reads in one turn of its task. The last read may add more.
+const TURN_FRAMES: usize = 1000;
 /// The type of the frame that begins a request, and two of its flags.
 const HEADERS: u8 = 1;
 const PADDED: u8 = 0x08;
@@ -56,11 +60,18 @@ pub(super) struct Received {
     bytes: BytesMut,
     /// Offset of the first frame that was not checked. It may lie behind the end of `bytes`.
     checked: usize,
+    /// Frames that were read in this turn.
+    frames: usize,
 }
 
 impl Received {
     pub(super) fn new() -> Self {
-        Self { bytes: BytesMut::new(), checked: PREFACE_BYTES }
+        Self { bytes: BytesMut::new(), checked: PREFACE_BYTES, frames: 0 }
+    }
+
+    /// The task of the connection runs again, after other tasks (AU3).
+    pub(super) const fn begin_turn(&mut self) {
+        self.frames = 0;
     }
 
     /// Reads from `line`, and puts checked bytes into `buffer`.
@@ -71,12 +82,17 @@ impl Received {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         while self.checked == 0 || self.bytes.is_empty() {
+            if self.frames >= TURN_FRAMES {
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
             self.bytes.reserve(READ_MIN_BYTES);
             if ready!(pin!(line.read_buf(&mut self.bytes)).poll(cx))? == 0 {
                 return Poll::Ready(Ok(()));
             }
             while let Some(length) = self.bytes.get_mut(self.checked..).and_then(check_frame) {
                 self.checked = self.checked.saturating_add(length);
+                self.frames = self.frames.saturating_add(1);
             }
         }
         let length = self.checked.min(self.bytes.len()).min(buffer.remaining());
@@ -287,6 +303,25 @@ mod tests {
         }
         let empty = checked(frame(HEADERS, PRIORITY, &[b"12345\x81", GET]));
         assert_eq!(empty, frame(HEADERS, PRIORITY | PADDED, &[b"\x0012345", GET]));
+    }
+
+    #[test]
+    fn many_short_frames_are_read_in_several_turns_au3() {
+        let short = frame(0, 0, &[b"x"]);
+        let sent = [vec![1; PREFACE_BYTES], short.repeat(20 * TURN_FRAMES)].concat();
+        let (mut received, mut rest) = (Received::new(), sent.as_slice());
+        let (mut cx, mut space) = (Context::from_waker(Waker::noop()), vec![0; sent.len()]);
+        let mut buffer = ReadBuf::new(&mut space);
+        while buffer.remaining() > 0 {
+            let before = buffer.remaining();
+            while buffer.remaining() > 0
+                && received.poll_read(&mut rest, &mut cx, &mut buffer).is_ready()
+            {}
+            let frames = (before - buffer.remaining()) / short.len();
+            assert!((1..3 * TURN_FRAMES).contains(&frames), "{frames} frames in one turn");
+            received.begin_turn();
+        }
+        assert_eq!(buffer.filled(), sent);
     }
 
     #[test]

@@ -58,6 +58,7 @@ impl Gathering {
     ) -> io::Result<()> {
         let mut serve = pin!(serve);
         std::future::poll_fn(|cx| {
+            lock(&self.0).received.begin_turn();
             let served = serve.as_mut().poll(cx);
             match lock(&self.0).poll_send(cx) {
                 Poll::Ready(Err(error)) if served.is_pending() => Poll::Ready(Err(error)),
