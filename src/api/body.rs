@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use axum::BoxError;
 use axum::body::{Body, HttpBody as _};
 use axum::extract::Request;
 use axum::http::{HeaderMap, header};
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt as _, stream};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use serde::de::DeserializeOwned;
@@ -89,30 +90,31 @@ enum Begun {
 
 /// Receives the beginning of a body of unknown length.
 async fn begin(mut body: Body, max_bytes: u64, until: Instant) -> Begun {
-    let (mut begun, mut bytes) = (Vec::new(), 0_u64);
+    let mut begun = BytesMut::new();
     let at_most = loop {
         // After a timeout, the caller notices it too when it reads the rest.
         let Ok(Some(frame)) = tokio::time::timeout_at(until, body.frame()).await else {
-            break bytes;
+            break begun.len() as u64;
         };
-        let data = frame.map(|frame| frame.into_data().unwrap_or_default());
-        bytes = bytes.saturating_add(data.as_ref().map_or(0, |data| data.len() as u64));
+        let data = match frame {
+            Ok(frame) => frame.into_data().unwrap_or_default(),
+            Err(error) => {
+                return Begun::Open(Body::from_stream(stream::iter([Err::<Bytes, _>(error)])), 0);
+            }
+        };
         let is_whole = begun.is_empty() && body.is_end_stream();
-        match data {
-            Ok(data) if is_whole && bytes <= SMALL_BYTES.min(max_bytes) => {
-                return Begun::Whole(data);
-            }
-            Ok(_) => begun.push(data),
-            Err(_) => {
-                begun.push(data);
-                return Begun::Open(Body::from_stream(stream::iter(begun)), bytes);
-            }
+        if is_whole && data.len() as u64 <= SMALL_BYTES.min(max_bytes) {
+            return Begun::Whole(data);
         }
+        // Copied, as in `join`.
+        begun.extend_from_slice(&data);
+        let bytes = begun.len() as u64;
         if bytes > SMALL_BYTES {
             break if is_whole { bytes.min(max_bytes) } else { max_bytes };
         }
     };
-    Begun::Open(Body::from_stream(stream::iter(begun).chain(body.into_data_stream())), at_most)
+    let begun = stream::iter([Ok(begun.freeze())]);
+    Begun::Open(Body::from_stream(begun.chain(body.into_data_stream())), at_most)
 }
 
 /// Waits until the bodies that are being read leave room for this one. Without this limit, many
@@ -170,8 +172,8 @@ pub(super) async fn read_up_to(
         return Err(too_large());
     }
     let limited = Limited::new(body, usize::try_from(max_bytes).unwrap_or(usize::MAX));
-    match tokio::time::timeout_at(until, limited.collect()).await {
-        Ok(Ok(collected)) => Ok(collected.to_bytes()),
+    match tokio::time::timeout_at(until, join(limited)).await {
+        Ok(Ok(whole)) => Ok(whole),
         Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large()),
         Ok(Err(error)) => {
             let detail =
@@ -184,6 +186,22 @@ pub(super) async fn read_up_to(
             Err(ApiError::new(ErrorCode::BodyTimeout, detail))
         }
     }
+}
+
+/// Joins the pieces of a body while they arrive. `collect` would keep each piece until the end, and
+/// a piece of one byte takes 40 bytes.
+async fn join(mut body: Limited<Body>) -> Result<Bytes, BoxError> {
+    let mut joined = BytesMut::new();
+    while let Some(frame) = body.frame().await {
+        let data = frame?.into_data().unwrap_or_default();
+        if joined.is_empty() && body.is_end_stream() {
+            return Ok(data);
+        }
+        let rest = usize::try_from(body.size_hint().lower()).unwrap_or(0);
+        joined.reserve(data.len().saturating_add(rest));
+        joined.extend_from_slice(&data);
+    }
+    Ok(joined.freeze())
 }
 
 /// Parses a JSON object. `shape` is an example of it.
@@ -201,6 +219,8 @@ pub(super) fn object<T: DeserializeOwned>(body: &Bytes, shape: &str) -> Result<T
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
 
     #[tokio::test(start_paused = true)]
@@ -227,6 +247,21 @@ mod tests {
             assert_eq!(bytes, expected);
             assert_eq!(body.collect().await.unwrap().to_bytes().len(), pieces * 1000);
         }
+    }
+
+    #[tokio::test]
+    async fn the_pieces_of_a_body_are_not_kept_until_its_end() {
+        let byte: Arc<[u8]> = Arc::new([7]);
+        let pieces = stream::iter(0..100_000).map(move |_| {
+            assert_eq!(Arc::strong_count(&byte), 1, "an earlier piece is still there");
+            Ok::<_, std::io::Error>(Bytes::from_owner(byte.clone()))
+        });
+        let until = Instant::now() + 10 * BODY_TIMEOUT;
+        let Begun::Open(body, _) = begin(Body::from_stream(pieces), 1 << 20, until).await else {
+            panic!("a stream may go on");
+        };
+        let whole = read_up_to(body, &HeaderMap::new(), 1 << 20, until).await;
+        assert_eq!(whole.ok(), Some(vec![7; 100_000].into()));
     }
 
     #[tokio::test]
