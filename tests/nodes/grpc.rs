@@ -486,6 +486,22 @@ fn a_call_is_answered_whatever_its_authority_is() {
 }
 
 #[test]
+fn a_put_that_its_client_resets_in_the_middle_stores_nothing() {
+    let cluster = Cluster::start(1, &[]);
+    let node = &cluster.nodes[0];
+    let mut stream = greet(node.port);
+    let head = frame(1, 4, 1, b"\x02\x03PUT\x86\x04\x0a/v1/kv/cut\x0f\x0d\x019");
+    stream.write_all(&[head, frame(0, 0, 1, b"half")].concat()).unwrap();
+    ask_members(&mut stream, 3, b"");
+    // `RST_STREAM` with `NO_ERROR`.
+    stream.write_all(&frame(3, 0, 1, &[0; 4])).unwrap();
+    ask_members(&mut stream, 5, b"");
+    // The log has this write after the put, if the node has proposed the put.
+    set(&mut Client::connect(node.port), "later", "1");
+    node.ask(&get("/v1/kv/cut")).expect(404);
+}
+
+#[test]
 fn a_node_that_is_starting_greets_no_client_of_grpc() {
     let mut cluster = Cluster::planned(2, &["--header-timeout-ms", "300"]);
     cluster.nodes[1].start();
