@@ -5,7 +5,8 @@ use std::time::Duration;
 use axum::BoxError;
 use axum::body::{Body, HttpBody as _};
 use axum::extract::Request;
-use axum::http::{HeaderMap, header};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, Version, header};
 use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt as _, stream};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
@@ -16,6 +17,7 @@ use tokio::time::Instant;
 use super::App;
 use super::error::ApiError;
 use super::names::HOP;
+use super::params;
 use crate::config::BODY_MAX_BYTES;
 use crate::store::{ErrorCode, StoreError, WriteOutcome};
 
@@ -45,7 +47,7 @@ pub(super) fn refusal(request: &Request) -> Option<ApiError> {
 /// contacted. A forwarded body may be as large as `BODY_MAX_BYTES`.
 pub(super) async fn read(
     body: Body,
-    headers: &HeaderMap,
+    Parts { headers, version, .. }: &Parts,
     app: &App,
     until: Instant,
 ) -> Result<Bytes, ApiError> {
@@ -55,18 +57,21 @@ pub(super) async fn read(
     let (body, bytes) = if has_length {
         (body, announced(headers).min(max_bytes))
     } else {
-        match begin(body, max_bytes, until).await {
+        match begin(body, params::is_grpc(headers), max_bytes, until).await {
             Begun::Whole(body) => return Ok(body),
             Begun::Open(body, bytes) => (body, bytes),
         }
     };
-    let _place = place(bytes, &app.places.bodies, until).await?;
+    // Bodies that wait would fill the window of an HTTP/2 connection, and block those with a place.
+    let wait_until = (*version != Version::HTTP_2).then_some(until);
+    let place = place(bytes, &app.places.bodies, wait_until).await?;
     if headers.contains_key(HOP) {
         let turn = turn(headers, max_bytes, &app.places.large_bodies, until).await?;
         let max_bytes = if turn.is_some() { BODY_MAX_BYTES } else { max_bytes };
         return read_up_to(body, headers, max_bytes, until).await;
     }
-    let read = read_up_to(body, headers, max_bytes, until).await;
+    let at_most = if place.is_some() { bytes } else { max_bytes };
+    let read = read_up_to(body, headers, at_most, until).await;
     read.map_err(|error| match error.code() {
         ErrorCode::BodyTooLarge => {
             let me = &app.me.name;
@@ -89,7 +94,7 @@ enum Begun {
 }
 
 /// Receives the beginning of a body of unknown length.
-async fn begin(mut body: Body, max_bytes: u64, until: Instant) -> Begun {
+async fn begin(mut body: Body, is_grpc: bool, max_bytes: u64, until: Instant) -> Begun {
     let mut begun = BytesMut::new();
     let at_most = loop {
         // After a timeout, the caller notices it too when it reads the rest.
@@ -110,28 +115,41 @@ async fn begin(mut body: Body, max_bytes: u64, until: Instant) -> Begun {
         begun.extend_from_slice(&data);
         let bytes = begun.len() as u64;
         if bytes > SMALL_BYTES {
-            break if is_whole { bytes.min(max_bytes) } else { max_bytes };
+            let known =
+                if is_whole { Some(bytes) } else { grpc_length(&begun).filter(|_| is_grpc) };
+            break known.unwrap_or(max_bytes).max(bytes).min(max_bytes);
         }
     };
     let begun = stream::iter([Ok(begun.freeze())]);
     Begun::Open(Body::from_stream(begun.chain(body.into_data_stream())), at_most)
 }
 
-/// Waits until the bodies that are being read leave room for this one. Without this limit, many
-/// clients together could fill the memory before any write is admitted. `None` for a small body.
+/// The length of a call of gRPC: a flag, the length of the message, and the message.
+fn grpc_length(begun: &[u8]) -> Option<u64> {
+    let [_, length @ ..] = *begun.first_chunk::<5>()?;
+    Some(5 + u64::from(u32::from_be_bytes(length)))
+}
+
+/// Reserves memory for a body. Without this limit, many clients together could fill the memory
+/// before any write is admitted. `None` for a small body.
 async fn place(
     bytes: u64,
     bodies: &Semaphore,
-    until: Instant,
+    wait_until: Option<Instant>,
 ) -> Result<Option<SemaphorePermit<'_>>, ApiError> {
     if bytes <= SMALL_BYTES {
         return Ok(None);
     }
     let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
-    match tokio::time::timeout_at(until, bodies.acquire_many(bytes)).await {
-        Ok(Ok(place)) => Ok(Some(place)),
-        _ => Err(StoreError::Overloaded { what: "other large bodies are being read" }.into()),
-    }
+    let place = match wait_until {
+        Some(until) => {
+            let place = tokio::time::timeout_at(until, bodies.acquire_many(bytes)).await;
+            place.ok().and_then(Result::ok)
+        }
+        None => bodies.try_acquire_many(bytes).ok(),
+    };
+    let what = "other large bodies are being read";
+    Ok(Some(place.ok_or(StoreError::Overloaded { what })?))
 }
 
 /// Waits for permission to read a body from another node that is larger than `usual`. Only one such
@@ -228,7 +246,7 @@ mod tests {
         let bodies = Semaphore::new(1 << 20);
         let place = async |bytes| {
             let until = Instant::now() + BODY_TIMEOUT;
-            place(bytes, &bodies, until).await.map_err(|error| error.code())
+            place(bytes, &bodies, Some(until)).await.map_err(|error| error.code())
         };
         let first = place(700_000).await.unwrap();
         assert!(first.is_some() && place(1000).await.unwrap().is_none());
@@ -242,10 +260,20 @@ mod tests {
         for (pieces, expected) in [(0, 0), (10, 10_000), (200, 1 << 20)] {
             let piece = |_| Ok::<_, std::io::Error>(Bytes::from(vec![7; 1000]));
             let body = Body::from_stream(stream::iter((0..pieces).map(piece)));
-            let begun = begin(body, 1 << 20, Instant::now() + BODY_TIMEOUT).await;
+            let begun = begin(body, false, 1 << 20, Instant::now() + BODY_TIMEOUT).await;
             let Begun::Open(body, bytes) = begun else { panic!("a stream may go on") };
             assert_eq!(bytes, expected);
             assert_eq!(body.collect().await.unwrap().to_bytes().len(), pieces * 1000);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_call_of_grpc_reserves_its_length_and_at_least_what_has_come() {
+        for (length, expected) in [(200_000, 200_005), (1, 100_005), (u32::MAX, 1 << 20)] {
+            let first = [&[0][..], &length.to_be_bytes(), &vec![7; 100_000]].concat();
+            let body = Body::from_stream(stream::iter([Ok::<_, std::io::Error>(first)]));
+            let begun = begin(body, true, 1 << 20, Instant::now() + BODY_TIMEOUT).await;
+            assert!(matches!(begun, Begun::Open(_, bytes) if bytes == expected), "{length}");
         }
     }
 
@@ -257,7 +285,8 @@ mod tests {
             Ok::<_, std::io::Error>(Bytes::from_owner(byte.clone()))
         });
         let until = Instant::now() + 10 * BODY_TIMEOUT;
-        let Begun::Open(body, _) = begin(Body::from_stream(pieces), 1 << 20, until).await else {
+        let Begun::Open(body, _) = begin(Body::from_stream(pieces), false, 1 << 20, until).await
+        else {
             panic!("a stream may go on");
         };
         let whole = read_up_to(body, &HeaderMap::new(), 1 << 20, until).await;
@@ -267,7 +296,8 @@ mod tests {
     #[tokio::test]
     async fn a_body_in_one_piece_is_taken_at_once_only_if_it_is_small_and_allowed() {
         let is_whole = async |bytes, max_bytes| {
-            let begun = begin(vec![7; bytes].into(), max_bytes, Instant::now() + BODY_TIMEOUT);
+            let begun =
+                begin(vec![7; bytes].into(), false, max_bytes, Instant::now() + BODY_TIMEOUT);
             matches!(begun.await, Begun::Whole(whole) if whole.len() == bytes)
         };
         assert!(is_whole(1000, 1000).await);

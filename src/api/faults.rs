@@ -100,7 +100,7 @@ async fn route(app: &App, request: Request) -> Result<Served<Bytes>, ApiError> {
     let name = params.text("node")?.filter(|name| name != app.me.name.as_str());
     let until = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
     params.finish(WHERE)?;
-    let body = body::read(incoming, &head.headers, app, until).await?;
+    let body = body::read(incoming, &head, app, until).await?;
     let Some(name) = name else { return Ok(Served::Here(body)) };
     let members = app.store.status().members;
     // A node that has lost its disk is a voter under its old id, and runs as a learner.

@@ -35,16 +35,12 @@ const PING: Duration = Duration::from_secs(30);
 const PART_BYTES: usize = 64 << 10;
 /// One connection may use one quarter of the places for requests.
 const PART_OF_PLACES: u64 = 4;
-/// Maximum requests of one connection at a time. The client waits with further ones.
-const STREAMS_MAX: u32 = 1024;
 /// How much of a request a client may send before the node has read it.
 const STREAM_WINDOW_BYTES: u32 = 64 << 10;
-/// How much a client may send on all streams together. With a smaller window, large requests that
-/// wait for memory would block the requests that have it.
-///
-/// h2 counts each unread short message as 256 bytes, and closes the connection when the sum reaches
-/// half of this window. The keep-alives in one full stream count as about 2.3 MiB.
-const CONNECTION_WINDOW_BYTES: u32 = STREAMS_MAX * STREAM_WINDOW_BYTES;
+/// How much a client may send on all streams together. h2 counts each unread short message as 256
+/// bytes, and closes the connection when the sum reaches 4 MiB: half of this window. The
+/// keep-alives in one full stream count as about 2.3 MiB.
+const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 
 thread_local! {
     /// What the client has taken of the answer that [`send`] is polling. hyper is between the two.
@@ -74,8 +70,7 @@ impl Server {
         let service = service_fn(|request: Request<Incoming>| {
             self.answer(state, request.map(|body| Body::new(Uncut(body)))).never_error()
         });
-        let streams_max =
-            (self.limits.connections_max / PART_OF_PLACES).clamp(1, STREAMS_MAX.into());
+        let streams_max = (self.limits.connections_max / PART_OF_PLACES).max(1);
         let connection = http2::Builder::new(Here(self.tasks.clone()))
             .timer(TokioTimer::new())
             .auto_date_header(false)

@@ -197,7 +197,7 @@ async fn write_inner(
     let until = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
     let may_forward = params.flag("forward", true)?;
     let may_forward = kind.may_forward.unwrap_or(may_forward);
-    let body = body::read(body, &head.headers, app, until).await?;
+    let body = body::read(body, head, app, until).await?;
     let command = build(head, body.clone(), &mut params)?;
     params.finish(kind.query)?;
     submit(app, head, &body, &command, &Submission { acks, may_forward, until }).await

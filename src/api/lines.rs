@@ -78,7 +78,7 @@ async fn begin(app: App, request: Request) -> Result<Response, ApiError> {
     let (head, body) = request.into_parts();
     let until = Instant::now() + timeout;
     if head.headers.contains_key(HOP) {
-        let lines = body::read(body, &head.headers, &app, until).await?;
+        let lines = body::read(body, &head, &app, until).await?;
         let group = Group { app: &app, head: &head, lines, first, until };
         return Ok(match group.done().await {
             Ok(answers) => answers.into_response(),

@@ -83,7 +83,7 @@ pub(super) async fn take(State(app): State<App>, request: Request) -> Result<Res
     if lease.is_some() && ttl_ms.is_some() && !head.headers.contains_key(HOP) {
         return Err(params::bad("ttl", "use lease or ttl, not both"));
     }
-    let body = body::read(incoming, &head.headers, &app, until).await?;
+    let body = body::read(incoming, &head, &app, until).await?;
     if body.len() > LOCK_VALUE_MAX_BYTES {
         let detail = format!("the body of a lock may have at most {LOCK_VALUE_MAX_BYTES} bytes");
         return Err(ApiError::new(ErrorCode::ValueTooLarge, detail));

@@ -245,7 +245,7 @@ async fn take(app: &App, request: Request) -> Result<(Parts, Asked, Bytes), ApiE
         may_forward: params.flag("forward", true)?,
     };
     params.finish(CHANGE)?;
-    let body = body::read(incoming, &head.headers, app, asked.until).await?;
+    let body = body::read(incoming, &head, app, asked.until).await?;
     Ok((head, asked, body))
 }
 

@@ -536,16 +536,23 @@ fn many_calls_that_are_canceled_at_once_do_not_end_their_connection() {
 fn hundreds_of_large_calls_on_one_connection_do_not_block_each_other() {
     let cluster = Cluster::start(1, &[]);
     let mut client = Client::connect(cluster.nodes[0].port);
-    // The node reads each call to its end. Without a key, it need not write anything.
-    let large = put("", &"x".repeat(400 << 10));
-    let mut calls: Vec<_> = (0..300).map(|_| client.begin("KV/Put")).collect();
-    for call in &mut calls {
-        call.send(&large, true);
+    let mut refusals = |bytes| -> Vec<_> {
+        // The node reads a call to its end. Without a key, it need not write anything.
+        let large = put("", &"x".repeat(bytes));
+        let mut calls: Vec<_> = (0..300).map(|_| client.begin("KV/Put")).collect();
+        for call in &mut calls {
+            call.send(&large, true);
+        }
+        calls.iter_mut().map(|call| call.next::<PutResponse>().unwrap_err()).collect()
+    };
+    let read = (3, "etcdserver: key is not provided".to_owned());
+    // Together they are more than `proposals_max_bytes`.
+    let too_many = refusals(400 << 10);
+    assert!(too_many.contains(&read));
+    for refusal in too_many {
+        assert!(refusal == read || refusal.1.contains("other large bodies"), "{refusal:?}");
     }
-    for call in &mut calls {
-        let refused = call.next::<PutResponse>().unwrap_err();
-        assert_eq!(refused, (3, "etcdserver: key is not provided".to_owned()));
-    }
+    assert_eq!(refusals(200 << 10), vec![read; 300]);
 }
 
 #[test]

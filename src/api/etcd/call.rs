@@ -51,7 +51,7 @@ impl Call {
         let until = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
         params.finish(PARAMS)?;
         let (body, max_bytes) = if is_long {
-            (body::read(body, &head.headers, &app, until).await?, app.config.limits.body_max_bytes)
+            (body::read(body, &head, &app, until).await?, app.config.limits.body_max_bytes)
         } else {
             (body::read_up_to(body, &head.headers, SHORT_MAX_BYTES, until).await?, SHORT_MAX_BYTES)
         };
