@@ -2,31 +2,27 @@
 
 FROM rust:1.95-slim-bookworm AS build
 WORKDIR /bitacora
-# The compiler is faster if its allocator, jemalloc, uses huge pages.
-ENV MALLOC_CONF=thp:always,metadata_thp:always
 
 # Builds the dependencies first, with empty crates instead of the source. This layer is built again
 # only when a manifest, the lock file or a vendored crate changes. Cache mounts are not used, because
 # not every builder supports them.
 COPY Cargo.toml Cargo.lock ./
 COPY clients/rust/Cargo.toml clients/rust/
-COPY .cargo .cargo
 COPY vendor vendor
 RUN mkdir src clients/rust/src \
     && touch src/lib.rs clients/rust/src/lib.rs \
     && echo 'fn main() {}' >src/main.rs \
-    && cargo build --profile dist --locked \
-    && rm -rf src target/dist/bitacora target/dist/deps/*bitacora* target/dist/.fingerprint/bitacora-*
+    && cargo build --release --locked \
+    && rm -rf src target/release/bitacora target/release/deps/*bitacora* target/release/.fingerprint/bitacora-*
 
 # The source revision, for the metric bitacora_build_info.
 ARG BITACORA_REVISION=unknown
 ENV BITACORA_REVISION=$BITACORA_REVISION
-# build.rs is optional. COPY needs at least one existing file, so Cargo.toml is copied again.
-COPY Cargo.toml build.r[s] ./
+COPY build.rs ./
 COPY clients/rust clients/rust
 COPY src src
-RUN cargo build --profile dist --locked --bin bitacora \
-    && objcopy --strip-debug target/dist/bitacora /usr/local/bin/bitacora \
+RUN cargo build --release --locked --bin bitacora \
+    && objcopy --strip-debug target/release/bitacora /usr/local/bin/bitacora \
     && install -d -o 65532 -g 65532 -m 0750 /image/var/lib/bitacora
 
 

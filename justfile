@@ -26,7 +26,7 @@ partitions *ARGS:
 
 # Measures the leader's speed while a follower catches up on 500,000 writes, or from an empty disk.
 catch-up:
-    cargo test --profile dist --locked --test nodes catch_up:: -- --ignored --nocapture
+    cargo test --release --locked --test nodes catch_up:: -- --ignored --nocapture
 
 # Tests real nodes with power loss, kills, network cuts and bad disks. Checks all answers. As root.
 torture:
@@ -71,7 +71,7 @@ demo *ARGS:
 
 # Measures a running cluster. Run `just up` in another terminal first.
 bench *ARGS:
-    cargo run --profile dist -- bench {{ARGS}}
+    cargo run --release -- bench {{ARGS}}
 
 # Compares the speed with etcd, NATS JetStream and Redis on this machine: docs/performance.md.
 peers *ARGS:

@@ -258,3 +258,9 @@ fn a_held_gauge_comes_back_however_the_work_ends() {
     drop(held);
     assert!(metrics.render().contains("bitacora_http_requests_in_flight 0\n"));
 }
+
+#[test]
+fn the_build_info_names_the_profile_of_this_build() {
+    let profile = if cfg!(debug_assertions) { "debug" } else { "release" };
+    assert!(Metrics::new().render().contains(&format!(",profile=\"{profile}\"}} 1\n")));
+}

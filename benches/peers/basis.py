@@ -37,15 +37,15 @@ def say(text):
     print(text, file=sys.stderr, flush=True)
 
 
-def build(manifest, program, target, profile="release"):
+def build(manifest, program, target):
     say(f"building {program}")
-    command = ["cargo", "build", "--profile", profile, "--locked", "--manifest-path", manifest, "--target-dir", target]
+    command = ["cargo", "build", "--release", "--locked", "--manifest-path", manifest, "--target-dir", target]
     subprocess.run(command, check=True)
-    return target / profile / program
+    return target / "release" / program
 
 
 def build_bitacora():
-    return build(ROOT / "Cargo.toml", "bitacora", ROOT / "target", profile="dist")
+    return build(ROOT / "Cargo.toml", "bitacora", ROOT / "target")
 
 
 def describe_machine(data):
