@@ -9,7 +9,6 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use axum::BoxError;
 use axum::body::{Body, HttpBody};
 use axum::http::{HeaderValue, Request, Response, header};
 use bytes::Bytes;
@@ -68,7 +67,7 @@ impl Server {
 
     async fn serve_streams(&self, line: Gathering, state: &Arc<Connection>) -> hyper::Result<()> {
         let service = service_fn(|request: Request<Incoming>| {
-            self.answer(state, request.map(|body| Body::new(Uncut(body)))).never_error()
+            self.answer(state, request.map(Body::new)).never_error()
         });
         let streams_max = (self.limits.connections_max / PART_OF_PLACES).max(1);
         let connection = http2::Builder::new(Here(self.tasks.clone()))
@@ -138,33 +137,6 @@ impl Server {
             let response = if is_call { leave(response).await } else { response };
             response.map(Parts::new)
         }
-    }
-}
-
-/// The body of a request, which fails if the client resets its stream before the end. With the
-/// reason `NO_ERROR`, hyper reports a normal end, and a put would store a part of its value.
-struct Uncut(Incoming);
-
-impl HttpBody for Uncut {
-    type Data = Bytes;
-    type Error = BoxError;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        Poll::Ready(match ready!(Pin::new(&mut self.0).poll_frame(cx)) {
-            None if !self.0.is_end_stream() => Some(Err("the client has reset its stream".into())),
-            frame => frame.map(|frame| Ok(frame?)),
-        })
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.0.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.0.size_hint()
     }
 }
 
