@@ -149,6 +149,9 @@ const DOORS: &[(&str, &[&str])] = &[
     ("rand", &["os/", "security/"]),
     ("tokio::spawn", &["os/scope.rs"]),
     ("task::spawn_blocking", &[]),
+    ("metrics_exporter_prometheus", &["telemetry/recorder.rs"]),
+    // Our own module of this name is always reached through `super` or `crate`.
+    ("use metrics::", &["telemetry/recorder.rs"]),
     ("opentelemetry", &["telemetry/traces/"]),
     ("tracing_subscriber", &["telemetry/diagnostics.rs", "telemetry/traces/requests.rs"]),
     ("clap", &["cli/", "config/load.rs"]),

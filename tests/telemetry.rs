@@ -231,6 +231,7 @@ fn nothing_is_lost_when_threads_record_in_the_same_series_during_scrapes_me1() {
     std::thread::scope(|scope| {
         let threads = [50, 100, 400, 9_000_000].map(|micros| scope.spawn(move || record(micros)));
         while threads.iter().any(|thread| !thread.is_finished()) {
+            (0..20).for_each(|_| metrics.run_upkeep());
             let text = metrics.render();
             let value = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)).unwrap();
             let all = value("bitacora_wal_fsync_duration_seconds_bucket{le=\"+Inf\"}");
@@ -241,13 +242,15 @@ fn nothing_is_lost_when_threads_record_in_the_same_series_during_scrapes_me1() {
     for line in [
         "bitacora_wal_fsync_duration_seconds_bucket{le=\"0.00005\"} 20000",
         "bitacora_wal_fsync_duration_seconds_bucket{le=\"+Inf\"} 80000",
-        "bitacora_wal_fsync_duration_seconds_sum 180011",
         "bitacora_wal_fsync_duration_seconds_count 80000",
         "bitacora_wal_batch_entries_bucket{le=\"4\"} 80000",
         "bitacora_http_requests_in_flight 80000",
     ] {
         assert!(text.contains(&format!("\n{line}\n")), "{line}\n{text}");
     }
+    // The sum is a float. One lost observation would change it by 0.00005 or more.
+    let sum = text.lines().find_map(|it| it.strip_prefix("bitacora_wal_fsync_duration_seconds_sum "));
+    assert!((sum.unwrap().parse::<f64>().unwrap() - 180_011.0).abs() < 0.000_01, "{sum:?}");
 }
 
 #[test]

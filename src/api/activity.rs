@@ -42,7 +42,7 @@ fn own(app: &App) -> Json {
         "now_ms": rounded_ms(app.store.monotonic()),
         "report": doctor::own_report(app),
         "view": cluster::own_view(app),
-        "heartbeats": app.metrics.follower.heartbeats.get(),
+        "heartbeats": activity.heartbeats,
         "writes": activity.writes.iter().map(write).collect::<Json>(),
         "syncs": activity.syncs.iter().map(sync).collect::<Json>(),
         "votes": activity.ballots.iter().map(vote).collect::<Json>(),

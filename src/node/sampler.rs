@@ -16,7 +16,7 @@ use crate::os::Os;
 use crate::os::clock::Clock;
 use crate::os::disk::{About, Disk};
 use crate::os::process;
-use crate::tasks::{OnError, Tasks, Worker};
+use crate::tasks::{OnError, TaskFailure, Tasks, Worker};
 use crate::telemetry::Metrics;
 use crate::telemetry::metrics::StorageComponent;
 
@@ -43,6 +43,18 @@ pub(super) fn start(
         tasks.spawn_on(thread, "metrics-lag", OnError::Log, lag(tick));
     }
     tasks.spawn("metrics-sampler", OnError::Log, sample(tasks.clone(), look));
+    tasks.spawn("metrics-upkeep", OnError::Log, upkeep(tasks.clone(), metrics.clone()));
+}
+
+/// Bounds the memory of histograms if nobody scrapes. Not a part of `sample`, which can wait for a
+/// disk that hangs.
+async fn upkeep(tasks: Tasks, metrics: Arc<Metrics>) -> Result<(), TaskFailure> {
+    let mut stop = tasks.stop();
+    while stop.pause(LOOK).await {
+        let metrics = metrics.clone();
+        tasks.spawn_blocking("metrics-upkeep", move || metrics.run_upkeep()).await?;
+    }
+    Ok(())
 }
 
 async fn measure_lag(

@@ -1,18 +1,17 @@
 //! All metrics of a node, created once and passed to the other modules.
 //!
-//! Counting is an atomic addition: while a request is processed, no text is built and no name is
-//! looked up.
+//! While a request is processed, no text is built and no name is looked up.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use super::metrics::{
-    ApiMetrics, BUILD_INFO, CLUSTER_INFO, FaultMetrics, FollowerMetrics, MachineMetrics,
+    ApiMetrics, BUILD_INFO, CLUSTER_INFO, FaultMetrics, FollowerMetrics, METRICS, MachineMetrics,
     OutputMetrics, RaftMetrics, StateMetrics, WalMetrics,
 };
 use super::peers::Peer;
 use super::recorder::{Gauge, Recorder, Series};
-use super::text::Format;
+use super::text::{self, Format};
 use super::vitals::Vitals;
 use crate::types::{ClusterId, NodeName};
 
@@ -42,7 +41,7 @@ pub struct Metrics {
 impl Metrics {
     /// The metrics of a new node. All counters are 0.
     pub fn new() -> Self {
-        let recorder = Arc::new(Recorder::default());
+        let recorder = Arc::new(Recorder::new(METRICS));
         let build = [
             ("version", env!("CARGO_PKG_VERSION")),
             ("revision", option_env!("BITACORA_REVISION").unwrap_or("unknown")),
@@ -78,12 +77,18 @@ impl Metrics {
 
     /// All series in the Prometheus text format.
     pub fn render(&self) -> String {
-        self.recorder.render(Format::Prometheus, &self.hidden_peers())
+        text::render(&self.recorder, Format::Prometheus, &self.hidden_peers())
     }
 
     /// All series in the OpenMetrics format, which can link buckets to traces.
     pub fn render_open_metrics(&self) -> String {
-        self.recorder.render(Format::OpenMetrics, &self.hidden_peers())
+        text::render(&self.recorder, Format::OpenMetrics, &self.hidden_peers())
+    }
+
+    /// Sorts the observations of histograms into their buckets. Call it regularly: until then, or
+    /// until the next scrape, each observation takes 16 bytes.
+    pub fn run_upkeep(&self) {
+        self.recorder.run_upkeep();
     }
 }
 

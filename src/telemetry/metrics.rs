@@ -414,7 +414,7 @@ pub fn reference() -> String {
     }
     out.push_str("\n## Buckets\n\n");
     for buckets in [Buckets::Disk, Buckets::Net, Buckets::Size, Buckets::Long] {
-        let bounds: Vec<_> = buckets.bounds().iter().map(|bound| buckets.format(*bound)).collect();
+        let bounds: Vec<_> = buckets.bounds().iter().map(f64::to_string).collect();
         let _ = writeln!(out, "- {buckets:?}: {}", bounds.join(", "));
     }
     out.push_str("\n## Label values\n\n");

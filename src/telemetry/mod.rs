@@ -6,6 +6,7 @@
 mod context;
 pub mod diagnostics;
 pub mod endpoints;
+mod exemplars;
 mod handles;
 mod labels;
 pub mod metrics;

@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use super::handles::Metrics;
 use super::metrics::PeerMetrics;
-use super::text;
 use crate::os::lock;
 use crate::types::NodeName;
 
@@ -46,7 +45,7 @@ impl Metrics {
     pub(super) fn hidden_peers(&self) -> Vec<String> {
         let peers = lock(&self.peers);
         let hidden = peers.iter().filter(|(_, peer)| !peer.is_shown);
-        hidden.map(|(name, _)| text::labels(&[("peer", name.as_str())])).collect()
+        hidden.map(|(name, _)| format!("{{peer=\"{name}\"")).collect()
     }
 }
 

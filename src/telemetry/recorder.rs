@@ -1,29 +1,32 @@
-//! The series of a node: creates them and records in them. `text` formats them.
+//! Typed handles over the crates `metrics` and `metrics-exporter-prometheus`, which record and
+//! render all series.
 //!
 //! A recorder is a value, never the global one of the process.
 //!
 //! # Invariants
-//! - ME1 Nothing is lost when several threads record in the same series. Recording takes no lock,
-//!   except for an observation with an exemplar.
-//! - ME2 An exemplar belongs to the bucket that counts its value.
+//! - ME1 Nothing is lost when several threads record in the same series.
 
-use std::collections::BTreeMap;
 use std::marker::PhantomData;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use metrics::{Key, Level, Metadata, Recorder as _};
+use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusRecorder};
+
 use super::context::Exemplar;
+use super::exemplars::{Exemplars, HistogramExemplars};
 use super::labels::Label;
-use super::text;
 use crate::os::lock;
+
+const METADATA: Metadata<'static> = Metadata::new("bitacora", Level::INFO, None);
 
 /// The kind of a metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MetricKind {
     /// Only increases while the process runs.
     Counter,
-    /// A counter of seconds, with decimals.
+    /// A counter of seconds. The counters of the library are integers, so it is registered as a
+    /// gauge.
     SecondsCounter,
     /// Can increase and decrease.
     Gauge,
@@ -39,11 +42,6 @@ impl MetricKind {
             Self::Gauge => "gauge",
             Self::Histogram(_) => "histogram",
         }
-    }
-
-    /// The bounds of the buckets of a histogram.
-    const fn bounds(self) -> &'static [u64] {
-        if let Self::Histogram(buckets) = self { buckets.bounds() } else { &[] }
     }
 }
 
@@ -61,40 +59,21 @@ pub enum Buckets {
 }
 
 impl Buckets {
-    /// The upper bounds of the buckets in ascending order, without infinity. Those of durations are
-    /// in nanoseconds.
-    #[rustfmt::skip]
-    pub const fn bounds(self) -> &'static [u64] {
-        const US: u64 = 1_000; const MS: u64 = 1_000 * US; const SEC: u64 = 1_000 * MS;
+    /// The upper bounds of the buckets in ascending order, without infinity.
+    pub const fn bounds(self) -> &'static [f64] {
         match self {
             Self::Disk => &[
-                50 * US, 100 * US, 250 * US, 500 * US, MS, 2_500 * US, 5 * MS, 10 * MS, 25 * MS,
-                50 * MS, 100 * MS, 250 * MS, 500 * MS, SEC, 2_500 * MS, 5 * SEC,
+                0.000_05, 0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05,
+                0.1, 0.25, 0.5, 1.0, 2.5, 5.0,
             ],
             Self::Net => &[
-                50 * US, 250 * US, 500 * US, MS, 2_500 * US, 5 * MS, 10 * MS, 25 * MS, 50 * MS,
-                100 * MS, 150 * MS, 250 * MS, 500 * MS, SEC, 2_500 * MS, 5 * SEC, 10 * SEC,
+                0.000_05, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.15,
+                0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
             ],
-            Self::Size => &[1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1024],
-            Self::Long => &[
-                MS, 10 * MS, 50 * MS, 100 * MS, 250 * MS, SEC, 2_500 * MS, 10 * SEC, 60 * SEC,
-            ],
+            Self::Size => &[1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0],
+            Self::Long => &[0.001, 0.01, 0.05, 0.1, 0.25, 1.0, 2.5, 10.0, 60.0],
         }
     }
-
-    /// Formats a bound or a value: a duration in seconds, or a number.
-    pub fn format(self, value: u64) -> String {
-        if self == Self::Size { value.to_string() } else { seconds(value).to_string() }
-    }
-}
-
-/// Converts nanoseconds to seconds.
-pub(super) fn seconds(nanos: u64) -> f64 {
-    Duration::from_nanos(nanos).as_secs_f64()
-}
-
-fn nanos(duration: Duration) -> u64 {
-    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
 /// One metric.
@@ -110,48 +89,55 @@ pub struct Row {
     pub help: &'static str,
 }
 
-/// All series of a node, by name and labels.
-#[derive(Default)]
-pub(super) struct Recorder(pub(super) Mutex<BTreeMap<(&'static str, String), Arc<Recorded>>>);
-
-/// What was recorded in one series. All its handles share it.
-#[derive(Debug)]
-pub(super) struct Recorded {
-    pub(super) row: Row,
-    /// A number, nanoseconds, or the bits of a gauge's float. For a histogram the sum. It can wrap
-    /// after some months, which Prometheus treats like a restart.
-    pub(super) value: AtomicU64,
-    /// The buckets of a histogram. The last one has no bound.
-    pub(super) buckets: Box<[Bucket]>,
-}
-
-/// The observations between two bounds.
-#[derive(Debug, Default)]
-pub(super) struct Bucket {
-    pub(super) count: AtomicU64,
-    /// The last observation that has an exemplar.
-    pub(super) exemplar: Mutex<Option<(u64, Exemplar)>>,
+/// All series of a node.
+pub(super) struct Recorder {
+    inner: PrometheusRecorder,
+    pub(super) exemplars: Exemplars,
 }
 
 impl Recorder {
-    /// Returns the series with these labels. The first call creates it.
-    fn series(&self, row: &Row, labels: &[(&'static str, &str)]) -> Arc<Recorded> {
-        let names: Vec<_> = labels.iter().map(|(name, _)| *name).collect();
-        debug_assert_eq!(names, row.labels, "{}: the labels must be those of its row", row.name);
-        let new = || Arc::new(Recorded::new(*row));
-        lock(&self.0).entry((row.name, text::labels(labels))).or_insert_with(new).clone()
+    /// Registers the help text and the buckets of every row. There are no series yet.
+    pub(super) fn new(rows: &[Row]) -> Self {
+        let mut builder = PrometheusBuilder::new();
+        for row in rows {
+            if let MetricKind::Histogram(buckets) = row.kind {
+                let name = Matcher::Full(row.name.to_owned());
+                // Fails only for an empty list of bounds, which no row has.
+                builder = builder
+                    .set_buckets_for_metric(name, buckets.bounds())
+                    .unwrap_or_else(|_| PrometheusBuilder::new());
+            }
+        }
+        let recorder = builder.build_recorder();
+        for row in rows {
+            let (name, help) = (row.name.into(), row.help.into());
+            match row.kind {
+                MetricKind::Counter => recorder.describe_counter(name, None, help),
+                MetricKind::SecondsCounter | MetricKind::Gauge => {
+                    recorder.describe_gauge(name, None, help);
+                }
+                MetricKind::Histogram(_) => recorder.describe_histogram(name, None, help),
+            }
+        }
+        Self { inner: recorder, exemplars: Exemplars::default() }
+    }
+
+    /// All series in the Prometheus text format, in no particular order.
+    pub(super) fn render(&self) -> String {
+        self.inner.handle().render()
+    }
+
+    pub(super) fn run_upkeep(&self) {
+        self.inner.handle().run_upkeep();
     }
 }
 
-impl Recorded {
-    fn new(row: Row) -> Self {
-        // The system may not report a value of the process. An unknown value must not look like 0.
-        let is_unknown = row.kind == MetricKind::Gauge && row.name.starts_with("process_");
-        let value = if is_unknown { f64::NAN.to_bits() } else { 0 };
-        let last = matches!(row.kind, MetricKind::Histogram(_)).then(Bucket::default);
-        let buckets = row.kind.bounds().iter().map(|_| Bucket::default()).chain(last).collect();
-        Self { row, value: value.into(), buckets }
-    }
+fn key(row: &Row, labels: &[(&'static str, &str)]) -> Key {
+    let names: Vec<_> = labels.iter().map(|(name, _)| *name).collect();
+    debug_assert_eq!(names, row.labels, "{}: the labels must be those of its row", row.name);
+    let label =
+        |(name, value): &(&'static str, &str)| metrics::Label::new(*name, (*value).to_owned());
+    Key::from_parts(row.name, labels.iter().map(label).collect::<Vec<_>>())
 }
 
 /// A handle to one series, or to several.
@@ -160,51 +146,53 @@ pub(super) trait Series {
     fn new(recorder: &Recorder, row: &Row, with: &[(&'static str, &str)]) -> Self;
 }
 
-macro_rules! one_series {
-    ($($handle:ident)+) => { $(impl Series for $handle {
-        fn new(recorder: &Recorder, row: &Row, with: &[(&'static str, &str)]) -> Self {
-            Self(recorder.series(row, with))
-        }
-    })+ };
-}
-
-one_series! { Counter Gauge SecondsCounter Histogram }
-
 /// A value that only increases.
 #[derive(Debug, Clone)]
-pub struct Counter(Arc<Recorded>);
+pub struct Counter(metrics::Counter);
+
+impl Series for Counter {
+    fn new(recorder: &Recorder, row: &Row, with: &[(&'static str, &str)]) -> Self {
+        Self(recorder.inner.register_counter(&key(row, with), &METADATA))
+    }
+}
 
 impl Counter {
     /// Adds 1.
     pub fn increment(&self) {
-        self.add(1);
+        self.0.increment(1);
     }
 
     /// Adds `more`.
     pub fn add(&self, more: u64) {
-        self.0.value.fetch_add(more, Ordering::Relaxed);
-    }
-
-    /// The value.
-    pub fn get(&self) -> u64 {
-        self.0.value.load(Ordering::Relaxed)
+        self.0.increment(more);
     }
 }
 
 /// A value that can increase and decrease.
 #[derive(Debug, Clone)]
-pub struct Gauge(Arc<Recorded>);
+pub struct Gauge(metrics::Gauge);
+
+impl Series for Gauge {
+    fn new(recorder: &Recorder, row: &Row, with: &[(&'static str, &str)]) -> Self {
+        let gauge = recorder.inner.register_gauge(&key(row, with), &METADATA);
+        // The system may not report a value of the process. An unknown value must not look like 0.
+        if row.name.starts_with("process_") && row.kind == MetricKind::Gauge {
+            gauge.set(f64::NAN);
+        }
+        Self(gauge)
+    }
+}
 
 impl Gauge {
     /// Sets the value. Exact up to 2^53.
     #[expect(clippy::cast_precision_loss, reason = "a gauge is a float, and no value reaches 2^53")]
     pub fn set(&self, value: u64) {
-        self.store(value as f64);
+        self.0.set(value as f64);
     }
 
     /// Sets the value to a duration, in seconds.
     pub fn set_duration(&self, duration: Duration) {
-        self.store(duration.as_secs_f64());
+        self.0.set(duration.as_secs_f64());
     }
 
     /// Sets the value to a Unix time. The argument is in milliseconds, the metric in seconds.
@@ -219,12 +207,12 @@ impl Gauge {
 
     /// Adds 1. See also [`Gauge::hold`].
     pub fn increment(&self) {
-        self.add(1.0);
+        self.0.increment(1.0);
     }
 
     /// Subtracts 1.
     pub fn decrement(&self) {
-        self.add(-1.0);
+        self.0.decrement(1.0);
     }
 
     /// Adds 1 until the guard is dropped.
@@ -232,16 +220,6 @@ impl Gauge {
     pub fn hold(&self) -> Held {
         self.increment();
         Held(self.clone())
-    }
-
-    fn store(&self, value: f64) {
-        self.0.value.store(value.to_bits(), Ordering::Relaxed);
-    }
-
-    fn add(&self, more: f64) {
-        let sum = |bits| Some((f64::from_bits(bits) + more).to_bits());
-        // Fails only if `sum` returns `None`.
-        let _ = self.0.value.fetch_update(Ordering::Relaxed, Ordering::Relaxed, sum);
     }
 }
 
@@ -256,45 +234,61 @@ impl Drop for Held {
 
 /// A number of seconds that only increases.
 #[derive(Debug, Clone)]
-pub struct SecondsCounter(Arc<Recorded>);
+pub struct SecondsCounter {
+    gauge: Gauge,
+    total: Arc<Mutex<Duration>>,
+}
+
+impl Series for SecondsCounter {
+    fn new(recorder: &Recorder, row: &Row, with: &[(&'static str, &str)]) -> Self {
+        Self { gauge: Gauge::new(recorder, row, with), total: Arc::default() }
+    }
+}
 
 impl SecondsCounter {
     /// Sets the value, unless it is already greater.
-    pub fn set(&self, total: Duration) {
-        self.0.value.fetch_max(nanos(total), Ordering::Relaxed);
+    pub fn set(&self, value: Duration) {
+        let mut total = lock(&self.total);
+        *total = value.max(*total);
+        self.gauge.set_duration(*total);
     }
 }
 
 /// Counts durations or numbers in buckets.
 #[derive(Debug, Clone)]
-pub struct Histogram(Arc<Recorded>);
+pub struct Histogram {
+    inner: metrics::Histogram,
+    exemplars: Arc<HistogramExemplars>,
+}
+
+impl Series for Histogram {
+    fn new(recorder: &Recorder, row: &Row, with: &[(&'static str, &str)]) -> Self {
+        let bounds =
+            if let MetricKind::Histogram(buckets) = row.kind { buckets.bounds() } else { &[] };
+        let inner = recorder.inner.register_histogram(&key(row, with), &METADATA);
+        Self { inner, exemplars: recorder.exemplars.register(row.name, with, bounds) }
+    }
+}
 
 impl Histogram {
-    /// Records a duration.
+    /// Records a duration, in seconds.
     pub fn observe(&self, duration: Duration) {
-        self.record(nanos(duration), None);
+        self.inner.record(duration.as_secs_f64());
     }
 
     /// Records a duration. If it was measured in a recorded trace, `exemplar` links its bucket to
     /// that trace.
     pub fn observe_in(&self, duration: Duration, exemplar: Option<Exemplar>) {
-        self.record(nanos(duration), exemplar);
+        self.observe(duration);
+        if let Some(exemplar) = exemplar {
+            self.exemplars.record(duration.as_secs_f64(), exemplar);
+        }
     }
 
     /// Records a number.
+    #[expect(clippy::cast_precision_loss, reason = "buckets do not need this precision")]
     pub fn observe_count(&self, count: u64) {
-        self.record(count, None);
-    }
-
-    fn record(&self, value: u64, exemplar: Option<Exemplar>) {
-        let place = self.0.row.kind.bounds().partition_point(|bound| *bound < value);
-        if let Some(bucket) = self.0.buckets.get(place) {
-            bucket.count.fetch_add(1, Ordering::Relaxed);
-            if let Some(exemplar) = exemplar {
-                *lock(&bucket.exemplar) = Some((value, exemplar));
-            }
-        }
-        self.0.value.fetch_add(value, Ordering::Relaxed);
+        self.inner.record(count as f64);
     }
 }
 

@@ -38,6 +38,8 @@ pub struct Activity {
     pub syncs: Vec<LogSync>,
     /// The newest votes that it has asked for.
     pub ballots: Vec<Ballot>,
+    /// Number of heartbeats that it has received.
+    pub heartbeats: u64,
 }
 
 /// The way of an applied write to each voter.
@@ -70,6 +72,7 @@ impl Raft {
             writes: writes.filter(has_majority).collect(),
             syncs: followers.syncs(self.inner.context.me.node),
             ballots: followers.ballots.all(),
+            heartbeats: self.inner.leader.pulse.count(),
         }
     }
 

@@ -22,6 +22,8 @@ struct Heard {
     due_from: Option<Duration>,
     /// Number of heartbeats since then that were counted as missed.
     missed: u128,
+    /// Number of all heartbeats that came.
+    count: u64,
 }
 
 impl Pulse {
@@ -39,8 +41,9 @@ impl Pulse {
     pub(super) fn heartbeat(&self, now: Duration, interval: Duration) -> (Option<Duration>, u64) {
         let mut heard = self.lock();
         let (before, missed) = (heard.heartbeat, heard.newly_missed(now, interval));
-        *heard = Heard { sign: Some(now), heartbeat: Some(now), due_from: Some(now), missed: 0 };
-        (before.map(|before| now.saturating_sub(before)), missed)
+        let (now, count) = (Some(now), heard.count.saturating_add(1));
+        *heard = Heard { sign: now, heartbeat: now, due_from: now, missed: 0, count };
+        (now.zip(before).map(|(now, before)| now.saturating_sub(before)), missed)
     }
 
     /// Records that this node leads at `now`: heartbeats are due again when it no longer leads.
@@ -49,7 +52,12 @@ impl Pulse {
     pub(super) fn leads(&self, now: Duration, sign: Option<Duration>) {
         let mut heard = self.lock();
         let sign = heard.sign.max(sign);
-        *heard = Heard { sign, heartbeat: None, due_from: Some(now), missed: 0 };
+        *heard = Heard { sign, heartbeat: None, due_from: Some(now), missed: 0, ..*heard };
+    }
+
+    /// Number of heartbeats that this node has received.
+    pub(super) fn count(&self) -> u64 {
+        self.lock().count
     }
 
     /// When this node last heard a leader, or was itself a leader with a majority.
