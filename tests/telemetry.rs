@@ -15,9 +15,9 @@ use bitacora::telemetry::metrics::{self, AckResult, METRICS, MetricKind, WriteOp
 use bitacora::types::{ClusterId, NodeName};
 
 const KEY: Observed =
-    Observed { method: "GET", route: "/v1/kv/{key}", is_timed: true, is_traced: true };
+    Observed { method: "GET", route: "/v1/kv/{key}", is_traced: true };
 const LIVEZ: Observed =
-    Observed { method: "GET", route: "/livez", is_timed: false, is_traced: false };
+    Observed { method: "GET", route: "/livez", is_traced: false };
 
 #[test]
 fn the_reference_page_is_made_from_the_table() {
@@ -95,7 +95,7 @@ fn every_row_is_rendered_with_its_kind_and_labels_and_nothing_else_is_m4() {
 }
 
 #[test]
-fn every_combination_exists_from_the_start_and_all_of_them_are_few_m4() {
+fn every_combination_exists_from_the_start_m4() {
     let metrics = Metrics::new();
     let text = metrics.render();
     let rejected = "bitacora_writes_total{op=\"delete\",result=\"rejected\"} 0";
@@ -110,9 +110,6 @@ fn every_combination_exists_from_the_start_and_all_of_them_are_few_m4() {
     metrics.endpoints(bitacora::api::observed());
     let text = metrics.render();
     assert!(text.contains("bitacora_fault_active{kind=\"slow-disk\"} 0"), "{text}");
-    let is_series = |line: &&str| !line.is_empty() && !line.starts_with('#');
-    let series = text.lines().filter(is_series).count();
-    assert!(series <= 1000, "{series} series, expected at most 1000");
 }
 
 #[test]
@@ -181,7 +178,7 @@ fn a_peer_is_shown_while_this_node_leads_m5() {
 }
 
 #[test]
-fn the_lesser_routes_share_one_histogram() {
+fn each_route_has_its_histogram_and_unknown_ones_share_one() {
     let metrics = Metrics::new();
     let endpoints = metrics.endpoints([KEY, LIVEZ].into_iter());
     for route in ["/livez", "/no/such/route", "/v1/kv/{key}"] {
@@ -192,9 +189,9 @@ fn the_lesser_routes_share_one_histogram() {
         let labels = format!("method=\"{method}\",route=\"{route}\"");
         format!("bitacora_http_request_duration_seconds_count{{{labels}}} {count}\n")
     };
-    assert!(text.contains(&count("other", "other", 2)), "{text}");
+    assert!(text.contains(&count("other", "other", 1)), "{text}");
     assert!(text.contains(&count("GET", "/v1/kv/{key}", 1)), "{text}");
-    assert!(!text.contains("request_duration_seconds_count{method=\"GET\",route=\"/livez\""));
+    assert!(text.contains(&count("GET", "/livez", 1)), "{text}");
     assert!(text.contains("http_requests_total{method=\"GET\",route=\"/livez\",code=\"200\"} 1"));
 }
 

@@ -73,7 +73,7 @@ impl Endpoint {
         make_route: MakeRoute,
         summary: Str,
     ) -> Self {
-        let observed = Observed { method: name, route: path, is_timed: false, is_traced: false };
+        let observed = Observed { method: name, route: path, is_traced: false };
         Self {
             method,
             path,
@@ -128,11 +128,6 @@ impl Endpoint {
 
     pub(super) const fn errors(self, errors: &'static [&'static [ErrorCode]]) -> Self {
         Self { errors, ..self }
-    }
-
-    /// Gives the endpoint its own histogram of durations.
-    pub(super) const fn timed(self) -> Self {
-        Self { observed: Observed { is_timed: true, ..self.observed }, ..self }
     }
 
     /// Lets a trace begin at the endpoint.

@@ -104,20 +104,17 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         .answers(&[(200, ANY, "Bytes"), (304, "", "")])
         .sends(STATE)
         .errors(&[LEADER, KEY, &[ChangesForgotten, KeyNotFound]])
-        .timed()
         .traced(),
     put("/v1/kv/{key}", Token, |m| on(m, kv::put), "Sets a key")
         .write()
         .query(params::PUT)
         .headers(CONDITIONS)
         .may_take(&[(BYTES, "Bytes")])
-        .errors(&[LEADER, WRITES, KEY, TXN, &[PreconditionFailed]])
-        .timed(),
+        .errors(&[LEADER, WRITES, KEY, TXN, &[PreconditionFailed]]),
     delete("/v1/kv/{key}", Token, |m| on(m, kv::delete), "Deletes a key, if it exists")
         .write()
         .headers(CONDITIONS)
-        .errors(&[LEADER, WRITES, KEY, &[PreconditionFailed]])
-        .timed(),
+        .errors(&[LEADER, WRITES, KEY, &[PreconditionFailed]]),
     post("/v1/kv/{key}", Token, |m| on(m, txn::add), "Increments a number: adds the body, or 1")
         .write()
         .query(txn::ADD)
@@ -136,7 +133,6 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
             "Bitacora-Next-Cursor",
         ])
         .errors(&[LEADER, KEY, &[ChangesForgotten]])
-        .timed()
         .traced(),
     get("/v1/watch", Token, |m| on(m, watch::watch), "The changes of keys, as they happen")
         .query(watch::WATCH)
@@ -175,8 +171,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     )
     .write()
     .takes(&[(JSON, "Pairs")])
-    .errors(&[LEADER, WRITES, KEY, OBJECT, &[ValueTooLarge]])
-    .timed(),
+    .errors(&[LEADER, WRITES, KEY, OBJECT, &[ValueTooLarge]]),
     post("/v1/batch", Token, |m| on(m, batch::batch), "Sets and deletes keys, all or none")
         .write()
         .takes(&[(JSON, "Batch"), (LINES, "Operation")])
@@ -202,7 +197,6 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
             "X-Accel-Buffering",
         ])
         .errors(&[&[BadParameter, LogTrimmed, NotReady, ShuttingDown, Internal]])
-        .timed()
         .traced(),
     get("/v1/backup", Admin, |m| on(m, backup::backup), "The state of this node, as a file")
         .query(backup::BACKUP)
@@ -437,12 +431,8 @@ pub fn description() -> Json {
 
 /// All endpoints for metrics and traces, with those for messages between nodes.
 pub fn observed() -> impl Iterator<Item = Observed> {
-    let message = |rpc: &Rpc| {
-        let is_timed = matches!(rpc, Rpc::Replicate | Rpc::Heartbeat | Rpc::Snapshot);
-        Observed { method: "POST", route: rpc.path(), is_timed, is_traced: false }
-    };
-    let replicar = Observed { route: REPLICAR, is_timed: false, ..message(&Rpc::Replicate) };
-    let messages = Rpc::ALL.iter().map(message).chain([replicar]);
+    let message = |route| Observed { method: "POST", route, is_traced: false };
+    let messages = Rpc::ALL.into_iter().map(Rpc::path).chain([REPLICAR]).map(message);
     ENDPOINTS.iter().map(|endpoint| endpoint.observed).chain(messages)
 }
 

@@ -49,7 +49,7 @@ pub(super) async fn metrics(State(app): State<App>, headers: HeaderMap) -> Respo
         lab.show();
     }
     let metrics = app.metrics.clone();
-    // Rendering a thousand lines takes 1 to 2 ms, which is too long for the runtime's thread.
+    // Rendering takes milliseconds, which is too long for the runtime's thread.
     let (media, render): (_, fn(&Metrics) -> String) =
         if params::accepts(&headers, "application/openmetrics-text") {
             (OPEN_METRICS, Metrics::render_open_metrics)

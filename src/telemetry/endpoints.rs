@@ -12,9 +12,7 @@ use crate::os::lock;
 
 /// The metrics for these status codes exist from the start. The metric for another code is created
 /// with the first response that has it.
-const CODES: &[u16] = &[200];
-/// The same for endpoints with their own histogram.
-const TIMED_CODES: &[u16] = &[200, 500, 503, 504];
+const CODES: [u16; 4] = [200, 500, 503, 504];
 
 /// How the requests of an endpoint are counted and traced. `api` has the table of all endpoints.
 #[derive(Debug, Clone, Copy)]
@@ -23,16 +21,13 @@ pub struct Observed {
     pub method: &'static str,
     /// The path, with parameters like `{key}`.
     pub route: &'static str,
-    /// Whether it has its own histogram of durations. The others share one, to limit the number of
-    /// series.
-    pub is_timed: bool,
     /// Whether a trace may begin here.
     pub is_traced: bool,
 }
 
 /// Stands for all requests that match no endpoint.
 const OTHER: Observed =
-    Observed { method: "other", route: "other", is_timed: true, is_traced: false };
+    Observed { method: "other", route: "other", is_traced: false };
 
 /// The metrics of all endpoints.
 pub struct Endpoints {
@@ -54,12 +49,8 @@ impl Metrics {
     /// Returns the metrics of the endpoints of the HTTP server. Their series exist from the first
     /// call on.
     pub fn endpoints(&self, all: impl Iterator<Item = Observed>) -> Endpoints {
-        let other = EndpointMetrics::new(&self.recorder, OTHER, None);
-        let one = |endpoint: Observed| {
-            let shared = (!endpoint.is_timed).then(|| other.duration.clone());
-            EndpointMetrics::new(&self.recorder, endpoint, shared)
-        };
-        Endpoints { all: all.map(one).collect(), other }
+        let one = |endpoint| EndpointMetrics::new(&self.recorder, endpoint);
+        Endpoints { all: all.map(one).collect(), other: one(OTHER) }
     }
 }
 
@@ -73,15 +64,13 @@ impl Endpoints {
 }
 
 impl EndpointMetrics {
-    /// Creates a new histogram, unless `shared` is given.
-    fn new(recorder: &Arc<Recorder>, endpoint: Observed, shared: Option<Histogram>) -> Self {
+    fn new(recorder: &Arc<Recorder>, endpoint: Observed) -> Self {
         let labels = [("method", endpoint.method), ("route", endpoint.route)];
-        let duration =
-            shared.unwrap_or_else(|| Histogram::new(recorder, &HTTP_REQUEST_DURATION, &labels));
+        let duration = Histogram::new(recorder, &HTTP_REQUEST_DURATION, &labels);
         let metrics =
             Self { endpoint, duration, codes: Mutex::default(), recorder: recorder.clone() };
-        for code in if endpoint.is_timed { TIMED_CODES } else { CODES } {
-            metrics.count(*code, 0);
+        for code in CODES {
+            metrics.count(code, 0);
         }
         metrics
     }

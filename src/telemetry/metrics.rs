@@ -84,8 +84,7 @@ table! {
             "Answered HTTP requests, by route and status code.";
         HTTP_REQUEST_DURATION: Histogram(Net) ["method" "route"]
             = "bitacora_http_request_duration_seconds"
-            "Time from the head of a request to the head of its response. Less important routes \
-             are counted together as `other`.";
+            "Time from the head of a request to the head of its response.";
         CLUSTER_INFO: Gauge ["cluster_id" "node_id"] = "bitacora_cluster_info"
             "Always 1. The labels are the cluster id and the name of this node. Missing until the \
              node belongs to a cluster.";
@@ -398,8 +397,7 @@ pub fn reference() -> String {
          UPDATE_GENERATED=1 cargo test --test telemetry -->\n\n\
          `GET /metrics` returns the Prometheus text format. All series exist from the start with\n\
          the value 0, except those for rare values of `code`. Series with the label `peer` show\n\
-         the leader's view of its followers, and exist only on the leader. A node has at most\n\
-         1000 series in a cluster of three.\n\n\
+         the leader's view of its followers, and exist only on the leader.\n\n\
          | metric | kind | labels | meaning |\n|---|---|---|---|\n",
     );
     for row in METRICS {

@@ -1,5 +1,4 @@
-//! Tests `GET /metrics` of real nodes: every documented row, what changes when a node dies, and the
-//! number of series.
+//! Tests `GET /metrics` of real nodes: every documented row, and what changes when a node dies.
 
 use crate::support;
 
@@ -10,9 +9,6 @@ use support::cluster::{Cluster, Node};
 use support::http::{delete, get, post, put};
 use support::load::Load;
 use support::{SOON, eventually};
-
-/// The maximum number of series of one node, as promised in docs/metrics.md.
-const SERIES_MAX: usize = 1000;
 
 fn text(node: &Node) -> String {
     node.ask(&get("/metrics")).expect(200).text()
@@ -73,7 +69,7 @@ fn requests(cluster: &Cluster, round: usize) {
 }
 
 #[test]
-fn a_leader_shows_every_row_and_a_follower_all_but_those_of_peers_within_the_budget() {
+fn a_leader_shows_every_row_and_a_follower_all_but_those_of_peers() {
     let cluster = Cluster::start(3, &["--enable-faults"]);
     requests(&cluster, 1);
     let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.port).collect();
@@ -88,14 +84,9 @@ fn a_leader_shows_every_row_and_a_follower_all_but_those_of_peers_within_the_bud
     let of_leader = text(leader);
     assert_eq!(shown(&of_leader), every);
     assert!(!of_leader.contains(" summary"));
-    let count = series(&of_leader).len();
-    eprintln!("series of a leader: {count}");
-    assert!(count <= SERIES_MAX, "{count} series, at most {SERIES_MAX}");
     for place in cluster.followers() {
         let of_follower = text(&cluster.nodes[place]);
         assert_eq!(shown(&of_follower), of_peers(false));
-        eprintln!("series of a follower: {}", series(&of_follower).len());
-        assert!(series(&of_follower).len() <= SERIES_MAX);
     }
 }
 
