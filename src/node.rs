@@ -286,7 +286,7 @@ impl Node {
         let address = Address { cluster: identity.cluster, node: identity.node };
         let inbox = Inbox::new(Some(address), Arc::new(consensus.clone()));
         let inbox = inbox.over(Wire::new(self.faults.clone()));
-        drop(routes.send_replace(self.routes(store.clone(), inbox, guard)?));
+        drop(routes.send_replace(self.routes(store.clone(), inbox, guard)));
         tracing::info!(
             event = "started",
             cluster_id = %identity.cluster,
@@ -442,9 +442,9 @@ impl Node {
         Ok(Consensus::start(parts).await?)
     }
 
-    fn routes(&self, store: Store, inbox: Inbox, guard: Guard) -> Result<Routes, NodeError> {
-        let passage = self.outside.passage(guard.keyring())?;
-        Ok(Routes::new(App::new(api::Parts {
+    fn routes(&self, store: Store, inbox: Inbox, guard: Guard) -> Routes {
+        let passage = self.outside.passage(guard.keyring());
+        Routes::new(App::new(api::Parts {
             store,
             inbox,
             guard,
@@ -456,7 +456,7 @@ impl Node {
             traces: self.traces.clone(),
             tasks: self.tasks.clone(),
             lab: self.lab(),
-        })))
+        }))
     }
 }
 

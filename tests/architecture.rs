@@ -82,8 +82,6 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "tasks",
             "wal",
             "state",
-            // For the connections of `bench`.
-            "peer",
             "consensus",
             "store",
             "api",
@@ -126,7 +124,7 @@ const DOORS: &[(&str, &[&str])] = &[
     ("tokio_rustls", &["security/"]),
     ("rcgen", &["security/"]),
     ("ring::", &["security/", "../clients/rust/src/access.rs"]),
-    ("reqwest", &["peer/proxy.rs", "telemetry/traces/otlp.rs", "../clients/rust/src/client.rs"]),
+    ("reqwest", &["peer/", "telemetry/traces/otlp.rs", "../clients/rust/src/client.rs"]),
     (
         "std::fs",
         &["os/disk.rs", "os/process.rs", "config/load.rs", "cli/", "../clients/rust/src/access.rs"],
@@ -169,6 +167,19 @@ const DOORS: &[(&str, &[&str])] = &[
             "state/writes.rs",
         ],
     ),
+];
+
+/// The packages that the project requires, each with a file in which it does its job.
+const REQUIRED_PACKAGES: [(&str, &str); 9] = [
+    ("axum", "api/routes.rs"),
+    ("tokio", "tasks.rs"),
+    ("reqwest", "peer/client.rs"),
+    ("serde", "api/receipt.rs"),
+    ("opentelemetry", "telemetry/traces/otlp.rs"),
+    ("opentelemetry-otlp", "telemetry/traces/otlp.rs"),
+    ("tracing-opentelemetry", "telemetry/traces/requests.rs"),
+    ("metrics", "telemetry/recorder.rs"),
+    ("metrics-exporter-prometheus", "telemetry/recorder.rs"),
 ];
 
 /// Path prefixes, each with the words that must not appear in the files below it.
@@ -643,6 +654,20 @@ fn the_program_that_tests_start_has_the_features_that_people_get() {
     assert_eq!(itself, None, "this switches features on for the program of the tests too");
     let is_fuzzed = cfg!(feature = "fuzzing");
     assert!(!is_fuzzed, "built with --features or --all-features");
+}
+
+#[test]
+fn every_required_package_is_a_dependency_and_is_used() {
+    let manifest = fs::read_to_string("Cargo.toml").unwrap();
+    let dependencies = manifest.split("\n[").find(|it| it.starts_with("dependencies]")).unwrap();
+    let (contributing, sources) = (fs::read_to_string("CONTRIBUTING.md").unwrap(), sources());
+    for (package, used_in) in REQUIRED_PACKAGES {
+        assert!(dependencies.contains(&format!("\n{package} = ")), "{package} is no dependency");
+        assert!(contributing.contains(&format!("`{package}`")), "{package}: CONTRIBUTING.md");
+        let import = format!("use {}::", package.replace('-', "_"));
+        let source = sources.iter().find(|source| source.path == used_in).unwrap();
+        assert!(source.code.contains(&import), "src/{used_in} does not use {package}");
+    }
 }
 
 #[test]

@@ -14,10 +14,8 @@ use bitacora::telemetry::endpoints::Observed;
 use bitacora::telemetry::metrics::{self, AckResult, METRICS, MetricKind, WriteOp, WriteResult};
 use bitacora::types::{ClusterId, NodeName};
 
-const KEY: Observed =
-    Observed { method: "GET", route: "/v1/kv/{key}", is_traced: true };
-const LIVEZ: Observed =
-    Observed { method: "GET", route: "/livez", is_traced: false };
+const KEY: Observed = Observed { method: "GET", route: "/v1/kv/{key}", is_traced: true };
+const LIVEZ: Observed = Observed { method: "GET", route: "/livez", is_traced: false };
 
 #[test]
 fn the_reference_page_is_made_from_the_table() {
@@ -246,7 +244,8 @@ fn nothing_is_lost_when_threads_record_in_the_same_series_during_scrapes_me1() {
         assert!(text.contains(&format!("\n{line}\n")), "{line}\n{text}");
     }
     // The sum is a float. One lost observation would change it by 0.00005 or more.
-    let sum = text.lines().find_map(|it| it.strip_prefix("bitacora_wal_fsync_duration_seconds_sum "));
+    let sum =
+        text.lines().find_map(|it| it.strip_prefix("bitacora_wal_fsync_duration_seconds_sum "));
     assert!((sum.unwrap().parse::<f64>().unwrap() - 180_011.0).abs() < 0.000_01, "{sum:?}");
 }
 

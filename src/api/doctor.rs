@@ -19,7 +19,7 @@ use super::forward;
 use super::params::{self, Param, Params};
 use super::{App, Lab};
 use crate::peer;
-use crate::peer::proxy::{Forwarded, HttpAnswer};
+use crate::peer::{HttpRequest, HttpResponse};
 use crate::security::keyring::Keyring;
 use crate::store::doctor::{self, Finding, Options, Patient, Report, Security};
 use crate::store::{Member, Room, Seen};
@@ -202,8 +202,13 @@ async fn report(app: &App, url: &NodeUrl, within: Duration) -> Result<Report, St
     read(&answer)
 }
 
-async fn ask(app: &App, url: &NodeUrl, path: &str, within: Duration) -> Result<HttpAnswer, String> {
-    let request = Forwarded {
+async fn ask(
+    app: &App,
+    url: &NodeUrl,
+    path: &str,
+    within: Duration,
+) -> Result<HttpResponse, String> {
+    let request = HttpRequest {
         method: Method::GET,
         path_and_query: path.to_owned(),
         headers: HeaderMap::new(),
@@ -213,7 +218,7 @@ async fn ask(app: &App, url: &NodeUrl, path: &str, within: Duration) -> Result<H
 }
 
 /// The document in the answer of a member, or why there is none.
-pub(super) fn read<T: DeserializeOwned>(answer: &HttpAnswer) -> Result<T, String> {
+pub(super) fn read<T: DeserializeOwned>(answer: &HttpResponse) -> Result<T, String> {
     if answer.status == 200 {
         return serde_json::from_slice(&answer.body).map_err(|why| why.to_string());
     }

@@ -24,8 +24,7 @@ use super::params;
 use super::traced::trace_of;
 use crate::command::Format;
 use crate::os::lock;
-use crate::peer::PeerError;
-use crate::peer::proxy::{Forwarded, HttpAnswer};
+use crate::peer::{HttpRequest, HttpResponse, PeerError};
 use crate::store::{
     ErrorCode, Leadership, Member, READ_FIRST, Role, Route, StoreError, WriteOutcome, is_decided,
 };
@@ -290,7 +289,7 @@ async fn send_in_turn(
     leadership: &Leadership,
     request: &Request<'_>,
     is_lost: &mut bool,
-) -> Result<Option<Result<HttpAnswer, PeerError>>, ApiError> {
+) -> Result<Option<Result<HttpResponse, PeerError>>, ApiError> {
     let now = Instant::now();
     let (places, wait_until) = if request.is_of_stream {
         // A refusal would end the stream, so the group waits as long as it can.
@@ -402,10 +401,10 @@ pub(super) async fn to_member(
     member: &Member,
     (method, path, body): (Method, &str, Bytes),
     timeout: Duration,
-) -> Result<HttpAnswer, PeerError> {
+) -> Result<HttpResponse, PeerError> {
     let addressee = HeaderValue::from_str(&addressee(app, member.node));
     let headers = addressee.into_iter().map(|it| (ADDRESSEE, it)).collect();
-    let request = Forwarded { method, path_and_query: path.to_owned(), headers, body };
+    let request = HttpRequest { method, path_and_query: path.to_owned(), headers, body };
     app.proxy.send_past_faults(&member.url, request, timeout).await
 }
 
@@ -459,7 +458,7 @@ fn lost(request: &Request<'_>, leader: &NodeUrl, error: &PeerError) -> ApiError 
 }
 
 /// Whether the other node has answered with one of these errors.
-fn says(answer: &HttpAnswer, codes: &[ErrorCode]) -> bool {
+fn says(answer: &HttpResponse, codes: &[ErrorCode]) -> bool {
     let code = answer.headers.get(CODE).and_then(|code| code.to_str().ok());
     codes.iter().any(|known| code == Some(known.as_str()))
 }
@@ -473,7 +472,11 @@ fn says(answer: &HttpAnswer, codes: &[ErrorCode]) -> bool {
         server.address = %member.url,
     )
 )]
-async fn send(app: &App, member: &Member, request: &Request<'_>) -> Result<HttpAnswer, PeerError> {
+async fn send(
+    app: &App,
+    member: &Member,
+    request: &Request<'_>,
+) -> Result<HttpResponse, PeerError> {
     let leader = &member.url;
     let left = request.until.saturating_duration_since(Instant::now());
     let mut headers = HeaderMap::new();
@@ -494,7 +497,7 @@ async fn send(app: &App, member: &Member, request: &Request<'_>) -> Result<HttpA
     }
     let [least, most] = WAY_BACK;
     let way_back = (left / 10).clamp(least, most);
-    let forwarded = Forwarded {
+    let forwarded = HttpRequest {
         method: request.method.clone(),
         path_and_query: with_timeout(request.uri, left.saturating_sub(way_back)),
         headers,
@@ -533,7 +536,7 @@ fn literal(path: &str) -> Cow<'_, str> {
 }
 
 /// The answer of another node, for the client.
-pub(super) fn respond(answer: HttpAnswer) -> Response {
+pub(super) fn respond(answer: HttpResponse) -> Response {
     let status = StatusCode::from_u16(answer.status).unwrap_or(StatusCode::BAD_GATEWAY);
     // Bytes alone would get a content type, also if there is no body.
     let mut response = (status, Body::from(answer.body)).into_response();

@@ -6,7 +6,6 @@ use crate::consensus::error::StartError;
 use crate::consensus::identity::IdentityError;
 use crate::consensus::members::founding::FoundingError;
 use crate::os::disk;
-use crate::peer::proxy::ClientError;
 use crate::security::keyring::KeyringError;
 use crate::tasks::TaskFailure;
 use crate::wal::WalError;
@@ -35,8 +34,6 @@ pub enum NodeError {
     Founding(#[from] FoundingError),
     #[error(transparent)]
     Start(#[from] StartError),
-    #[error(transparent)]
-    Client(#[from] ClientError),
     #[error(transparent)]
     Keys(#[from] KeyringError),
     #[error("cannot start a thread for connections: {0}; use a smaller http_threads")]
@@ -104,7 +101,6 @@ impl NodeError {
             | Self::OtherNode { .. }
             | Self::Founding(_)
             | Self::Start(_)
-            | Self::Client(_)
             | Self::Keys(_)
             | Self::Thread(_)
             | Self::Damaged(_)

@@ -13,7 +13,7 @@ use crate::api::Routes;
 use crate::consensus::Consensus;
 use crate::os::socket::notice_dead_clients;
 use crate::peer::client::HttpTransport;
-use crate::peer::proxy::{ClientError, HttpPassage, Passage};
+use crate::peer::proxy::{HttpPassage, Passage};
 use crate::peer::{BoxFuture, Transport};
 use crate::security::keyring::Keyring;
 use crate::tasks::Worker;
@@ -42,10 +42,7 @@ pub trait Outside: Send + Sync + 'static {
     fn transport(&self, thread: Worker, keyring: Option<&Keyring>) -> Arc<dyn Transport>;
 
     /// Creates the client that forwards requests to the leader, over TLS if there are keys.
-    ///
-    /// # Errors
-    /// The HTTP client cannot be created.
-    fn passage(&self, keyring: Option<&Keyring>) -> Result<Arc<dyn Passage>, ClientError>;
+    fn passage(&self, keyring: Option<&Keyring>) -> Arc<dyn Passage>;
 
     /// Listens on an address.
     fn listen(&self, at: SocketAddr) -> BoxFuture<io::Result<Listener>>;
@@ -68,8 +65,8 @@ impl Outside for Machine {
         Arc::new(HttpTransport::new(thread, keyring))
     }
 
-    fn passage(&self, keyring: Option<&Keyring>) -> Result<Arc<dyn Passage>, ClientError> {
-        Ok(Arc::new(HttpPassage::new(keyring)?))
+    fn passage(&self, keyring: Option<&Keyring>) -> Arc<dyn Passage> {
+        Arc::new(HttpPassage::new(keyring))
     }
 
     fn listen(&self, at: SocketAddr) -> BoxFuture<io::Result<Listener>> {

@@ -18,16 +18,6 @@ pub fn notice_dead_clients(socket: impl AsFd) -> io::Result<()> {
     SockRef::from(&socket).set_tcp_keepalive(&keepalive)
 }
 
-/// Makes the system close a connection if the other machine does not acknowledge data within
-/// `limit`. Only Linux can do that.
-pub fn give_up_after(socket: impl AsFd, limit: Duration) -> io::Result<()> {
-    #[cfg(target_os = "linux")]
-    SockRef::from(&socket).set_tcp_user_timeout(Some(limit))?;
-    #[cfg(not(target_os = "linux"))]
-    let _ = (socket, limit);
-    Ok(())
-}
-
 /// Sends as many bytes as the system takes at once. tokio tries this only after the other side has
 /// read about a third of the system's buffer, which is megabytes.
 pub fn send_now(socket: impl AsFd, bytes: &[u8]) -> io::Result<usize> {

@@ -7,49 +7,47 @@
 //! - PC1 A connection is used again only after the whole answer to its last message was read. So a
 //!   late answer never counts for another message.
 
-use std::fmt::Write as _;
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Buf, Bytes};
-use futures_util::stream::{FuturesUnordered, StreamExt};
+use bytes::Bytes;
+use reqwest::Method;
+use reqwest::header::HeaderMap;
 use tokio::net::{TcpStream, lookup_host};
-use tokio::time::{Instant, timeout};
 
-use super::connection::{Connection, Reply};
-use super::scheme::{Scheme, Schemes, unanswered, unconnected};
-use super::{
-    BoxFuture, CONNECT_TIMEOUT, IDLE_TIMEOUT, Lane, Message, PeerError, Rpc, Transport, within,
-};
-use crate::os::{lock, socket};
-use crate::security::connect::{Connector, Wire};
+use super::pool::{Limits, Pool};
+use super::{BoxFuture, HttpRequest, HttpResponse, Lane, Message, PeerError, Transport, within};
 use crate::security::keyring::Keyring;
 use crate::tasks::Worker;
 use crate::telemetry::traces::TRACEPARENT;
 use crate::types::{LOCALHOST, NodeUrl};
 
-/// Maximum size of an answer. Nodes do not send larger ones.
-const ANSWER_MAX_BYTES: usize = 1 << 20;
-/// Maximum number of idle connections. A node usually has two or three to each member.
-const IDLE_MAX: usize = 256;
-/// The system forgets a message that the other machine has not acknowledged for this long.
-const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(30);
-/// Enough for the head of most messages.
-const HEAD_BYTES: usize = 128;
+const LIMITS: Limits =
+    Limits { response_max_bytes: 1 << 20, tcp_user_timeout: Duration::from_secs(30) };
 
 /// Sends messages over HTTP.
 pub struct HttpTransport {
-    pool: Arc<Pool>,
+    log: Arc<Pool>,
+    control: Arc<Pool>,
+    snapshot: Arc<Pool>,
     thread: Worker,
 }
 
 impl HttpTransport {
     /// Messages are sent from `thread`, over TLS if there is a `keyring`.
     pub fn new(thread: Worker, keyring: Option<&Keyring>) -> Self {
-        let pool = Pool { schemes: Schemes::new(keyring), idle: Mutex::default() };
-        Self { pool: Arc::new(pool), thread }
+        let pool = || Arc::new(Pool::new(keyring, LIMITS));
+        Self { log: pool(), control: pool(), snapshot: pool(), thread }
+    }
+
+    fn pool(&self, lane: Lane) -> Arc<Pool> {
+        match lane {
+            Lane::Log => self.log.clone(),
+            Lane::Control => self.control.clone(),
+            Lane::Snapshot => self.snapshot.clone(),
+        }
     }
 }
 
@@ -60,11 +58,8 @@ impl Transport for HttpTransport {
         message: Message,
         timeout: Duration,
     ) -> BoxFuture<Result<Bytes, PeerError>> {
-        let (thread, pool, to) = (self.thread.clone(), self.pool.clone(), to.clone());
-        let call = async move {
-            let send = |scheme| pool.send(&to, scheme, &message);
-            within(timeout, pool.schemes.exchange(&to, send, code_of)).await
-        };
+        let (thread, pool, to) = (self.thread.clone(), self.pool(message.rpc.lane()), to.clone());
+        let call = async move { body(within(timeout, pool.send(&to, &request(message))).await?) };
         let ended = || PeerError::Broken("this node is stopping".to_owned());
         Box::pin(async move { thread.run(call).await.unwrap_or_else(|| Err(ended())) })
     }
@@ -92,86 +87,6 @@ async fn is_refused(to: &NodeUrl) -> bool {
     refused > 0
 }
 
-/// The connections to all other nodes.
-struct Pool {
-    schemes: Schemes,
-    /// The oldest comes first.
-    idle: Mutex<Vec<Idle>>,
-}
-
-/// What a connection may be used for.
-#[derive(PartialEq, Eq)]
-struct Purpose {
-    lane: Lane,
-    scheme: Scheme,
-    /// See [`Schemes::version`].
-    version: u64,
-    to: NodeUrl,
-}
-
-struct Idle {
-    purpose: Purpose,
-    connection: Connection,
-    since: Instant,
-}
-
-impl Pool {
-    /// Sends a message once. If the future is dropped, the connection is closed (PC1).
-    async fn send(
-        &self,
-        to: &NodeUrl,
-        scheme: Scheme,
-        message: &Message,
-    ) -> Result<Bytes, PeerError> {
-        let (lane, version) = (message.rpc.lane(), self.schemes.version());
-        let purpose = Purpose { lane, scheme, version, to: to.clone() };
-        let mut connection = match self.take(&purpose) {
-            Some(connection) => connection,
-            // Boxed: a handshake needs much memory, and is rare.
-            None => Box::pin(self.open(to, scheme)).await?,
-        };
-        let head = head(to, message);
-        let reply = connection.exchange(head.as_bytes().chain(&*message.body)).await;
-        let answer = read(reply.map_err(|error| unanswered(&error))?)?;
-        // The other node closes an idle connection only after it has accepted a member's message.
-        let may_stay = message.rpc != Rpc::Found && !connection.closes;
-        let mut idle = lock(&self.idle);
-        if may_stay && idle.len() < IDLE_MAX {
-            idle.push(Idle { purpose, connection, since: Instant::now() });
-        }
-        Ok(answer)
-    }
-
-    /// The newest idle connection that is still open. Closes those that were idle for too long.
-    fn take(&self, purpose: &Purpose) -> Option<Connection> {
-        let (mut idle, now) = (lock(&self.idle), Instant::now());
-        idle.retain(|it| now.saturating_duration_since(it.since) < IDLE_TIMEOUT);
-        loop {
-            let place = idle.iter().rposition(|it| it.purpose == *purpose)?;
-            let mut connection = idle.remove(place).connection;
-            if !connection.has_ended() {
-                return Some(connection);
-            }
-        }
-    }
-
-    async fn open(&self, to: &NodeUrl, scheme: Scheme) -> Result<Connection, PeerError> {
-        let keyring = self.schemes.keyring.as_ref().filter(|_| scheme == Scheme::Https);
-        let open = async {
-            let stream = connect(addresses(to).await?).await?;
-            stream.set_nodelay(true)?;
-            socket::give_up_after(&stream, UNACKNOWLEDGED_MAX)?;
-            match keyring.map(|keyring| Connector::new(keyring.current().to_nodes())) {
-                Some(connector) => connector.encrypt(to.host(), stream).await,
-                None => Ok(Box::new(stream) as Box<dyn Wire>),
-            }
-        };
-        let late = |_| Err(io::Error::new(io::ErrorKind::TimedOut, "connecting timed out"));
-        let opened = timeout(CONNECT_TIMEOUT, open).await.unwrap_or_else(late);
-        Ok(Connection::new(opened.map_err(|error| unconnected(&error))?, ANSWER_MAX_BYTES))
-    }
-}
-
 /// The addresses of a node, in the order in which they are tried.
 async fn addresses(node: &NodeUrl) -> io::Result<Vec<SocketAddr>> {
     Ok(match node.authority().strip_prefix("localhost:").map(str::parse) {
@@ -180,57 +95,32 @@ async fn addresses(node: &NodeUrl) -> io::Result<Vec<SocketAddr>> {
     })
 }
 
-/// Tries the addresses of a node in turn. The next attempt begins when one has failed, or has taken
-/// its share of the time; a slow attempt goes on (RFC 8305).
-async fn connect(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
-    let share = CONNECT_TIMEOUT / u32::try_from(addresses.len().max(1)).unwrap_or(u32::MAX);
-    let (mut left, mut attempts) = (addresses.into_iter(), FuturesUnordered::new());
-    let mut first_error = None;
-    loop {
-        attempts.extend(left.next().map(TcpStream::connect));
-        match timeout(share, attempts.next()).await {
-            Ok(Some(Ok(stream))) => return Ok(stream),
-            Ok(Some(Err(error))) => first_error = first_error.or(Some(error)),
-            Ok(None) => return Err(first_error.unwrap_or(io::ErrorKind::NotFound.into())),
-            Err(_) => {}
-        }
+fn request(Message { rpc, body, trace }: Message) -> HttpRequest {
+    let mut headers = HeaderMap::new();
+    if let Some(Ok(trace)) = trace.map(|trace| trace.header().parse()) {
+        headers.insert(TRACEPARENT, trace);
     }
+    HttpRequest { method: Method::POST, path_and_query: rpc.path().to_owned(), headers, body }
 }
 
-/// The head of the request for a message.
-fn head(to: &NodeUrl, Message { rpc, body, trace }: &Message) -> String {
-    let mut head = String::with_capacity(HEAD_BYTES);
-    head.extend(["POST ", rpc.path(), " HTTP/1.1\r\nhost: ", to.authority(), "\r\n"]);
-    // Writing to a string cannot fail.
-    if let Some(trace) = trace {
-        let _ = write!(head, "{TRACEPARENT}: {}\r\n", trace.header());
-    }
-    let _ = write!(head, "content-length: {}\r\n\r\n", body.len());
-    head
-}
-
-fn read(Reply { status, body }: Reply<'_>) -> Result<Bytes, PeerError> {
+/// The body of a success, or the refusal that the response describes.
+fn body(HttpResponse { status, body, .. }: HttpResponse) -> Result<Bytes, PeerError> {
     if (200..300).contains(&status) {
-        return Ok(Bytes::copy_from_slice(body));
+        return Ok(body);
     }
-    let problem: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
+    let problem: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
     let text = |name: &str| problem.get(name).and_then(|v| v.as_str()).unwrap_or("").to_owned();
     Err(PeerError::Refused { status, code: text("code"), detail: text("detail") })
-}
-
-fn code_of(answer: &Result<Bytes, PeerError>) -> Option<&str> {
-    match answer {
-        Err(PeerError::Refused { code, .. }) => Some(code),
-        _ => None,
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
+    use tokio::time::timeout;
 
     use super::*;
+    use crate::peer::Rpc;
 
     const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -274,7 +164,7 @@ mod tests {
 
     async fn hear(stream: &mut TcpStream) {
         let mut request = Vec::new();
-        while !request.ends_with(b"content-length: 8\r\n\r\nmessage.") {
+        while !request.ends_with(b"\r\n\r\nmessage.") {
             assert!(timeout(PATIENCE, stream.read_buf(&mut request)).await.unwrap().unwrap() > 0);
         }
     }
@@ -312,25 +202,10 @@ mod tests {
     #[tokio::test]
     async fn a_connection_that_the_other_node_has_closed_is_replaced_without_an_error() {
         let pair = Pair::new().await;
-        drop(pair.answer(Rpc::Vote, &ok("one")).await);
-        let is_noticed = || lock(&pair.transport.pool.idle)[0].connection.has_ended();
-        let until = Instant::now() + PATIENCE;
-        while !is_noticed() {
-            assert!(Instant::now() < until);
-            tokio::task::yield_now().await;
-        }
+        let (_, mut stream) = pair.answer(Rpc::Vote, &ok("one")).await;
+        stream.shutdown().await.unwrap();
+        assert_eq!(timeout(PATIENCE, stream.read(&mut [0])).await.unwrap().unwrap(), 0, "noticed");
         assert_eq!(pair.answer(Rpc::Vote, &ok("two")).await.0.unwrap(), "two");
-    }
-
-    #[tokio::test]
-    async fn the_first_address_that_accepts_a_connection_is_used() {
-        let (first, second) = (Pair::new().await, Pair::new().await);
-        let [first, second] = [&first, &second].map(|it| it.listener.local_addr().unwrap());
-        let closed = "127.0.0.1:1".parse().unwrap();
-        let stream = connect(vec![closed, first, second]).await.unwrap();
-        assert_eq!(stream.peer_addr().unwrap(), first);
-        let refused = connect(vec![closed, closed]).await.unwrap_err();
-        assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);
     }
 
     #[tokio::test]
@@ -360,22 +235,10 @@ mod tests {
             let (mut stream, _) = pair.listener.accept().await.unwrap();
             stream.read_u8().await.unwrap();
             stream.write_all(b"HTTP/1.1 503 No\r\ncontent-length: 0\r\n\r\n").await.unwrap();
+            stream
         };
-        let (answer, ()) = tokio::join!(pair.transport.call(&pair.url, large, PATIENCE), node);
+        let (answer, _open) = tokio::join!(pair.transport.call(&pair.url, large, PATIENCE), node);
         assert!(matches!(answer, Err(PeerError::Refused { status: 503, .. })), "{answer:?}");
-    }
-
-    #[tokio::test]
-    async fn no_connection_is_kept_that_the_other_node_closes_or_takes_for_a_clients() {
-        let pair = Pair::new().await;
-        for (rpc, raw) in [
-            (Rpc::Found, ok("yes")),
-            (Rpc::Vote, ok("yes").replace("200", "503")),
-            (Rpc::Vote, ok("yes").replace("OK", "OK\r\nconnection: close")),
-        ] {
-            let (_, mut stream) = pair.answer(rpc, &raw).await;
-            assert_eq!(timeout(PATIENCE, stream.read(&mut [0])).await.unwrap().unwrap(), 0);
-        }
     }
 
     #[tokio::test]
@@ -384,11 +247,12 @@ mod tests {
         let chunks = "transfer-encoding: chunked\r\n\r\n2\r\nno\r\n0\r\n\r\n";
         let (page, _open) = pair.answer(Rpc::Found, &format!("HTTP/1.1 404 No\r\n{chunks}")).await;
         assert!(matches!(page, Err(PeerError::Refused { status: 404, .. })), "{page:?}");
+        let large = "x".repeat(LIMITS.response_max_bytes + 1);
         for (raw, why) in [
-            (format!("HTTP/1.1 200 OK\r\n{chunks}"), "no length"),
-            ("HTTP/1.1 200 OK\r\ncontent-length: 9000000000\r\n\r\n".to_owned(), "too large"),
-            (format!("HTTP/1.1 200 OK\r\nserver: {}", "x".repeat(70_000)), "too long"),
-            ("SSH-2.0\r\n".to_owned(), "not HTTP"),
+            (format!("HTTP/1.1 200 OK\r\n\r\n{large}"), "too large"),
+            (format!("HTTP/1.1 200 OK\r\ncontent-length: 9000000000\r\n\r\n{large}"), "too large"),
+            (format!("HTTP/1.1 200 OK\r\nserver: {large}"), "too large"),
+            ("SSH-2.0\r\n".to_owned(), "invalid HTTP"),
         ] {
             let (answer, _) = pair.answer(Rpc::Found, &raw).await;
             assert!(

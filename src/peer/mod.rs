@@ -8,10 +8,10 @@
 //! - PM2 Every call has a deadline.
 
 pub mod client;
-pub mod connection;
 pub mod envelope;
 pub mod faulty;
 pub mod inbox;
+mod pool;
 pub mod proxy;
 mod scheme;
 
@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+pub use self::pool::{HttpRequest, HttpResponse};
 use crate::telemetry::TraceContext;
 use crate::types::{NodeUrl, RaftId};
 
@@ -31,14 +32,6 @@ pub const MESSAGE_MAX_BYTES: u64 = 128 << 20;
 
 /// The slowest network that a cluster can use: 1 MB per second.
 const SLOWEST_BYTES_PER_MS: u64 = 1000;
-
-/// How long an idle connection is used again: longer than any heartbeat interval, but shorter than
-/// the time after which the other node closes it. No request is sent over a connection that is
-/// closing.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum time to connect. A machine that is down does not refuse a connection. Without this
-/// limit, a call would wait until its deadline, and could not report that nothing was sent.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The reason why two nodes cannot speak with each other.
 pub const OTHER_SECRET: &str =

@@ -44,14 +44,6 @@ impl Connector {
         if !speaks_tls {
             return Ok(Box::new(stream));
         }
-        self.encrypt(host, stream).await
-    }
-
-    /// Makes the handshake with the node that has the name or address `host`.
-    ///
-    /// # Errors
-    /// The node speaks no TLS, or its certificate is not trusted.
-    pub async fn encrypt(&self, host: &str, stream: TcpStream) -> io::Result<Box<dyn Wire>> {
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         Ok(Box::new(self.0.connect(name, stream).await?))
     }

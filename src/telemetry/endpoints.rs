@@ -26,8 +26,7 @@ pub struct Observed {
 }
 
 /// Stands for all requests that match no endpoint.
-const OTHER: Observed =
-    Observed { method: "other", route: "other", is_traced: false };
+const OTHER: Observed = Observed { method: "other", route: "other", is_traced: false };
 
 /// The metrics of all endpoints.
 pub struct Endpoints {

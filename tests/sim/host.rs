@@ -15,7 +15,6 @@ use bitacora::os::clock::Clock;
 use bitacora::os::fake::{MemDisk, Tear};
 use bitacora::os::random::Random;
 use bitacora::os::scope::Scope;
-use bitacora::peer::proxy::ClientError;
 use bitacora::peer::proxy::Passage;
 use bitacora::peer::{BoxFuture, Transport};
 use bitacora::security::keyring::Keyring;
@@ -250,8 +249,8 @@ impl Outside for SimOutside {
         Arc::new(SimTransport { net: self.net.clone(), me: self.me })
     }
 
-    fn passage(&self, _: Option<&Keyring>) -> Result<Arc<dyn Passage>, ClientError> {
-        Ok(Arc::new(SimTransport { net: self.net.clone(), me: self.me }))
+    fn passage(&self, _: Option<&Keyring>) -> Arc<dyn Passage> {
+        Arc::new(SimTransport { net: self.net.clone(), me: self.me })
     }
 
     fn listen(&self, _at: SocketAddr) -> BoxFuture<io::Result<Listener>> {

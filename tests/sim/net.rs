@@ -9,8 +9,8 @@ use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, Method, Request, header};
 use bitacora::api::{Routes, Via};
 use bitacora::os::scope::Scope;
-use bitacora::peer::proxy::{self, Forwarded, Passage};
-use bitacora::peer::{BoxFuture, Message, PeerError, Rpc, Transport};
+use bitacora::peer::proxy::Passage;
+use bitacora::peer::{BoxFuture, HttpRequest, HttpResponse, Message, PeerError, Rpc, Transport};
 use bitacora::security::keyring::Keyring;
 use bitacora::security::secret::KeyId;
 use bitacora::types::NodeUrl;
@@ -422,19 +422,17 @@ impl Passage for SimTransport {
     fn pass(
         &self,
         leader: &NodeUrl,
-        request: Forwarded,
-    ) -> BoxFuture<Result<proxy::HttpAnswer, PeerError>> {
+        request: HttpRequest,
+    ) -> BoxFuture<Result<HttpResponse, PeerError>> {
         let (net, me, to) = (self.net.clone(), self.me, self.net.place(leader));
         Box::pin(async move {
             let to = to.ok_or_else(|| PeerError::Unreachable("no such host".to_owned()))?;
-            let Forwarded { method, path_and_query, headers, body } = request;
+            let HttpRequest { method, path_and_query, headers, body } = request;
             let mut request = Request::builder().method(method).uri(path_and_query);
             *request.headers_mut().unwrap() = headers;
             net.count("forwarded");
             match net.exchange((me, to), request.body(body).unwrap()).await {
-                Ok(Answer { status, headers, body }) => {
-                    Ok(proxy::HttpAnswer { status, headers, body })
-                }
+                Ok(Answer { status, headers, body }) => Ok(HttpResponse { status, headers, body }),
                 Err(NoAnswer::Refused) => Err(PeerError::Unreachable("refused".to_owned())),
                 Err(NoAnswer::Broken) => Err(PeerError::Broken("reset".to_owned())),
             }

@@ -9,9 +9,9 @@ use tokio::time::{Instant, timeout};
 use crate::cli::failure::Failure;
 
 use super::Shared;
+use super::connection::{ConnectionError, Reply};
 use super::link::{Fate, Link};
 use super::load::Draft;
-use crate::peer::connection::{ConnectionError, Reply};
 
 /// Sends requests until the run is over.
 pub async fn client(shared: Arc<Shared>, number: usize) -> Result<(), Failure> {

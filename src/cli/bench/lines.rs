@@ -2,7 +2,7 @@
 
 use httparse::Status;
 
-use crate::peer::connection::{ConnectionError, Head, parse_head};
+use super::connection::{ConnectionError, Head, parse_head};
 
 /// Splits a response into lines. Incomplete chunks and lines are kept until the rest comes.
 #[derive(Default)]

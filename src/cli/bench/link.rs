@@ -7,8 +7,8 @@ use bitacora_client::tools::authority;
 use tokio::time::timeout;
 
 use super::Shared;
+use super::connection::Connection;
 use super::route::Target;
-use crate::peer::connection::Connection;
 
 /// The pause after a response with status 503. Without it, a closed loop would send without a
 /// break.

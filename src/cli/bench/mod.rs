@@ -6,6 +6,7 @@
 
 pub mod client;
 pub mod compare;
+pub mod connection;
 pub mod cpu;
 pub mod lines;
 pub mod link;

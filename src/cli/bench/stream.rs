@@ -17,9 +17,9 @@ use crate::cli::failure::Failure;
 use crate::security::connect::Wire;
 
 use super::Shared;
+use super::connection::ConnectionError;
 use super::lines::Lines;
 use super::link::{Fate, Link};
-use crate::peer::connection::ConnectionError;
 
 /// The smallest buffer for a read.
 const READ_MIN_BYTES: usize = 16 * 1024;

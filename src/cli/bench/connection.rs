@@ -1,8 +1,7 @@
-//! A minimal HTTP/1.1 client connection with keep-alive, for messages to other nodes and for
-//! `bitacora bench`.
+//! A minimal HTTP/1.1 client connection with keep-alive.
 //!
-//! It reads only what bitacora sends, and reuses its memory. Any other response is an error. Why
-//! not a library: `docs/adr/0025-a-small-client-for-messages.md`.
+//! A general HTTP client needs as much CPU time as the server that is measured. This one reads only
+//! what bitacora sends, and reuses its memory. Any other response is an error.
 
 use std::io;
 use std::mem::MaybeUninit;
@@ -50,7 +49,7 @@ pub struct Connection {
     /// The length of the last response, which is still in the buffer.
     answered: usize,
     /// Whether the last response was the last one on this connection.
-    pub(super) closes: bool,
+    closes: bool,
 }
 
 impl Connection {
