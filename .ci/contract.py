@@ -49,7 +49,7 @@ INSTEAD = {
 }
 # Calls of etcd's API that wait for other clients, also as they stand in a URL.
 WAITING = {call.replace("/", slash) for call in ("lock/lock", "election/campaign", "election/observe") for slash in ("/", "%2F")}
-FAULTS = ["disconnect", "drop", "slow-peer", "slow-disk", "pause", "crash"]
+FAULTS = ["disconnect", "drop", "slow-peer", "slow-disk", "pause", "crash", "panic"]
 
 document = {}
 schemathesis.openapi.media_type(

@@ -412,7 +412,7 @@ impl Node {
             self.config.limits.clone(),
             self.os.clock.clone(),
             self.metrics.clone(),
-            self.tasks.clone(),
+            self.tasks.for_requests(),
         );
         let server = server.on(threads, keyring);
         let (lost, stop) = (server.lost(), self.tasks.stop());
@@ -454,7 +454,7 @@ impl Node {
             metrics: self.metrics.clone(),
             endpoints: self.metrics.endpoints(api::observed()),
             traces: self.traces.clone(),
-            tasks: self.tasks.clone(),
+            tasks: self.tasks.for_requests(),
             lab: self.lab(),
         }))
     }

@@ -6,7 +6,8 @@
 //!
 //! # Invariants
 //! - TK1 If a task fails or panics, this is logged once, with the name of the task. The same is
-//!   true for blocking closures.
+//!   true for blocking closures. In a running node, only the tasks of [`Tasks::for_requests`]
+//!   survive a panic (`os::panic`).
 //! - TK2 With [`OnError::StopNode`], the first failure reaches [`Tasks::failed`] and stays there.
 //! - TK3 After [`Tasks::shutdown`] no spawned future runs: it has ended or was aborted. A blocking
 //!   closure cannot be aborted. [`Tasks::shutdown`] waits for it until the deadline and then leaves
@@ -29,6 +30,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::AbortHandle;
 
 pub use self::worker::Worker;
+use crate::os::panic::OnPanic;
 use crate::os::{lock, scope};
 
 /// Maximum time to drop aborted tasks.
@@ -57,6 +59,7 @@ pub struct TaskFailure {
 #[derive(Clone)]
 pub struct Tasks {
     shared: Arc<Shared>,
+    on_panic: OnPanic,
 }
 
 struct Shared {
@@ -87,7 +90,13 @@ impl Tasks {
             is_idle: watch::Sender::new(true),
             running: Mutex::default(),
         };
-        Self { shared: Arc::new(shared) }
+        Self { shared: Arc::new(shared), on_panic: OnPanic::Abort }
+    }
+
+    /// A handle whose tasks serve clients: a panic ends only the task.
+    #[must_use]
+    pub fn for_requests(&self) -> Self {
+        Self { shared: self.shared.clone(), on_panic: OnPanic::Unwind }
     }
 
     /// Signals a task when it must end.
@@ -141,7 +150,7 @@ impl Tasks {
             };
             tasks.report(TaskFailure { task: name, cause }, on_error);
         };
-        let handle = start(run.boxed());
+        let handle = start(self.on_panic.scope(run.boxed()).boxed());
         let mut running = lock(&self.shared.running);
         if running.is_over {
             handle.abort();
@@ -170,7 +179,7 @@ impl Tasks {
         // Boxed, so that tokio's code for a task is compiled once for all closures.
         let run: Box<dyn FnOnce() + Send> = Box::new(move || {
             let _entered = entered;
-            let closure = AssertUnwindSafe(|| span.in_scope(closure));
+            let closure = AssertUnwindSafe(|| tasks.on_panic.call(|| span.in_scope(closure)));
             let result = std::panic::catch_unwind(closure).map_err(|panic| {
                 let failure = TaskFailure { task: name, cause: panic_text(&*panic) };
                 tasks.report(failure.clone(), OnError::Log);

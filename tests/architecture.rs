@@ -656,6 +656,16 @@ fn the_program_that_tests_start_has_the_features_that_people_get() {
     assert!(!is_fuzzed, "built with --features or --all-features");
 }
 
+/// Cargo ignores `panic` in tests, and nothing else would notice a lower `opt-level`.
+#[test]
+fn the_release_build_is_optimised_and_unwinds() {
+    let manifest = fs::read_to_string("Cargo.toml").unwrap();
+    let is_release = |table: &&str| table.starts_with("profile.release");
+    for table in manifest.split("\n[").filter(is_release) {
+        assert!(!table.contains("opt-level") && !table.contains("panic"), "{table}");
+    }
+}
+
 #[test]
 fn every_required_package_is_a_dependency_and_is_used() {
     let manifest = fs::read_to_string("Cargo.toml").unwrap();

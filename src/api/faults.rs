@@ -18,7 +18,7 @@ use super::names::HOP;
 use super::params::{self, Kind, Param, Params};
 use super::{App, Lab};
 use crate::faults::{
-    Active, Direction, Effect, FaultKind, Faults, Link, Other, Peer as FaultPeer, Way,
+    Active, Direction, Effect, FaultKind, Faults, Link, Other, PanicSite, Peer as FaultPeer, Way,
 };
 use crate::os::clock::Clock;
 use crate::os::process;
@@ -51,7 +51,7 @@ const LOOK_AGAIN: Duration = Duration::from_millis(200);
 /// How long the sender of a lost request gets no answer. The sender gives up earlier.
 const LOST: Duration = Duration::from_mins(1);
 /// The allowed members of a request.
-const MEMBERS: [&str; 6] = ["kind", "for", "delay", "percent", "peer", "direction"];
+const MEMBERS: [&str; 7] = ["kind", "for", "delay", "percent", "peer", "direction", "in"];
 
 impl Lab {
     /// Creates a lab for these faults.
@@ -176,7 +176,11 @@ fn play(app: &App, lab: &Lab, effect: Effect, lasts: Duration) {
                 // Blocks the runtime's thread on purpose.
                 process::stand_still(faults.pause_left());
             }
-            FaultKind::Disconnect | FaultKind::SlowDisk | FaultKind::SlowPeer | FaultKind::Drop => {
+            FaultKind::Disconnect
+            | FaultKind::SlowDisk
+            | FaultKind::SlowPeer
+            | FaultKind::Drop
+            | FaultKind::Panic => {
                 wait_for_end(&faults, number, &mut stop).await;
             }
         }
@@ -219,6 +223,7 @@ fn document(active: &Active) -> Json {
         ("direction", link.map(|link| json!(link.direction.as_str()))),
         ("delay_ms", effect.delay().map(|delay| json!(whole_ms(delay)))),
         ("percent", effect.percent().map(Json::from)),
+        ("in", effect.site().map(|site| json!(site.as_str()))),
         ("left_ms", lasts.then(|| json!(whole_ms(active.left)))),
     ];
     members.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
@@ -244,6 +249,8 @@ impl Reading<'_> {
         let peer = self.read("peer", &mut told, |peer| self.peer(peer));
         let direction =
             self.read("direction", &mut told, |way| one_of(way, Direction::ALL, |it| it.as_str()));
+        let site =
+            self.read("in", &mut told, |site| one_of(site, PanicSite::ALL, |it| it.as_str()));
         for name in self.body.keys() {
             let is_used = |kind: FaultKind| members(kind).contains(&name.as_str());
             if !MEMBERS.contains(&name.as_str()) {
@@ -265,6 +272,7 @@ impl Reading<'_> {
             FaultKind::SlowPeer => Effect::SlowPeer(link, delay),
             FaultKind::Drop => Effect::Drop(link, percent.unwrap_or(PERCENT_DEFAULT)),
             FaultKind::Crash => Effect::Crash,
+            FaultKind::Panic => Effect::Panic(site.unwrap_or(PanicSite::Request)),
         };
         Ok((effect, lasts.unwrap_or(LASTS_DEFAULT)))
     }
@@ -302,6 +310,7 @@ const fn members(kind: FaultKind) -> &'static [&'static str] {
         FaultKind::SlowPeer => &["kind", "for", "delay", "peer", "direction"],
         FaultKind::Drop => &["kind", "for", "percent", "peer", "direction"],
         FaultKind::SlowDisk => &["kind", "for", "delay"],
+        FaultKind::Panic => &["kind", "for", "in"],
         FaultKind::Pause | FaultKind::Crash => &["kind", "for"],
     }
 }
@@ -367,6 +376,7 @@ mod tests {
             ("slow-peer", Effect::SlowPeer(both.clone(), DELAY_DEFAULT)),
             ("drop", Effect::Drop(both, 30)),
             ("crash", Effect::Crash),
+            ("panic", Effect::Panic(PanicSite::Request)),
         ];
         for (kind, effect) in expected {
             assert_eq!(read(json!({ "kind": kind })).unwrap(), (effect, ten), "{kind}");

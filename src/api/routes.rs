@@ -5,6 +5,7 @@
 //! thousand of them a second, and the router took an eighth of a write.
 
 use std::convert::Infallible;
+use std::panic::AssertUnwindSafe;
 
 use axum::Router;
 use axum::extract::{MatchedPath, Request, State};
@@ -24,9 +25,10 @@ use super::admit::admit;
 use super::endpoint::Endpoint;
 use super::endpoints::ENDPOINTS;
 use super::error::{ApiError, ProblemDocument};
-use super::names::{CODE, ETCD, ETCD_ROUTE, HOP, KEY_ROUTE, KEYS, REPLICAR, TERM};
+use super::names::{CODE, ETCD, ETCD_ROUTE, KEY_ROUTE, KEYS, REPLICAR, TERM};
 use super::traced::Traced;
 use super::{App, body, etcd, faults, kv, origin, params, peers, reads, seed, txn};
+use crate::faults::PanicSite;
 use crate::os::process;
 use crate::peer::Rpc;
 use crate::store::ErrorCode;
@@ -170,28 +172,24 @@ async fn observed(
         // The main thread stands still too.
         process::stand_still(lab.faults.pause_left());
     }
-    let is_member = |host: &str| {
-        let members = app.store.status().members;
-        members.iter().any(|it| it.url.host() == host || it.client_url.host() == host)
-    };
-    let refused = origin::refusal(&request, &app.guard, is_member);
-    let refused = refused.or_else(|| body::refusal(&request));
-    let refused = match refused {
-        // Boxed: only a node with a cluster secret needs this future.
-        None if app.guard.keyring().is_some() => {
-            Box::pin(admit(app, route, &mut request)).await.err()
+    let mut is_stranger = true;
+    let respond = async {
+        let refused = refusal(app, route, &mut request).await;
+        is_stranger = matches!(Access::of(app, request.extensions()), Access::None);
+        match (refused, &app.lab) {
+            (Some(refused), _) => refused.into_response(),
+            (None, Some(lab)) => {
+                if endpoint.endpoint.is_traced {
+                    lab.faults.inject_panic(PanicSite::Request);
+                    lab.faults.inject_panic(PanicSite::Lock);
+                }
+                Box::pin(faults::over_the_wire(lab, request, answer)).await
+            }
+            (None, None) => answer(request).await,
         }
-        refused => refused,
     };
-    let is_stranger = matches!(Access::of(app, request.extensions()), Access::None);
-    let mut response = match (refused, &app.lab) {
-        (Some(refused), _) => refused.into_response(),
-        (None, Some(lab)) if request.headers().contains_key(HOP) => {
-            let answered = Box::pin(faults::over_the_wire(lab, request, answer));
-            answered.instrument(traced.span.clone()).await
-        }
-        (None, _) => answer(request).instrument(traced.span.clone()).await,
-    };
+    let response = AssertUnwindSafe(respond).catch_unwind().instrument(traced.span.clone()).await;
+    let mut response = response.unwrap_or_else(|_| panicked(&method).into_response());
     if route.starts_with(ETCD) {
         response = etcd::in_their_words(response);
     }
@@ -205,6 +203,27 @@ async fn observed(
         say_who(app, trace, &mut response);
     }
     response
+}
+
+/// Checks the origin, the encoding and the token of a request.
+async fn refusal(app: &App, route: &str, request: &mut Request) -> Option<ApiError> {
+    let is_member = |host: &str| {
+        let members = app.store.status().members;
+        members.iter().any(|it| it.url.host() == host || it.client_url.host() == host)
+    };
+    match origin::refusal(request, &app.guard, is_member).or_else(|| body::refusal(request)) {
+        // Boxed: only a node with a cluster secret needs this future.
+        None if app.guard.keyring().is_some() => Box::pin(admit(app, route, request)).await.err(),
+        refused => refused,
+    }
+}
+
+/// The error for a request whose handler has panicked. A write may have been proposed before.
+fn panicked(method: &Method) -> ApiError {
+    let detail = "this request has hit a bug in bitacora, and the node continues; please report \
+                  the panic that the node has logged";
+    let error = ApiError::new(ErrorCode::Internal, detail);
+    if method.is_safe() { error } else { error.of_write() }
 }
 
 /// Whether the answer needs no headers with the names of nodes. The leader does not read them in a

@@ -9,7 +9,7 @@ use super::json_schema::{
 };
 use super::{activity, etcd};
 use crate::command::EndReason;
-use crate::faults::{Direction, FaultKind};
+use crate::faults::{Direction, FaultKind, PanicSite};
 use crate::store::WriteOutcome;
 use crate::store::doctor::Severity;
 use crate::types::{KEY_MAX_BYTES, NODE_NAME_MAX_BYTES, NODE_URL_MAX_BYTES, WRITE_ID_MAX_BYTES};
@@ -489,6 +489,7 @@ fn members() -> Json {
 
 fn faults() -> Json {
     let kinds: Vec<_> = FaultKind::ALL.iter().map(|one| one.as_str()).collect();
+    let sites: Vec<_> = PanicSite::ALL.iter().map(|one| one.as_str()).collect();
     let directions: Vec<_> = Direction::ALL.iter().map(|one| one.as_str()).collect();
     let duration = |default, limits| {
         with(like("Duration"), json!({"default": default, "description": limits}))
@@ -498,13 +499,13 @@ fn faults() -> Json {
         "NewFault": request(json!({
             "kind": one_word(&kinds), "for?": duration("10s", "`100ms` to `10m`"),
             "delay?": duration("200ms", "`1ms` to `10s`"), "percent?": percent,
-            "peer?": like("Name"),
+            "peer?": like("Name"), "in?": with(one_word(&sites), json!({"default": "request"})),
             "direction?": with(one_word(&directions), json!({"default": "both"})),
         })),
         "Fault": object(json!({
             "kind": one_word(&kinds), "peer?": or_null(like("Name")),
             "direction?": one_word(&directions), "delay_ms?": whole(), "percent?": whole(),
-            "left_ms?": whole(),
+            "in?": one_word(&sites), "left_ms?": whole(),
         })),
         "Faults": object(json!({
             "node": like("Name"), "active": list(like("Fault")), "began?": like("Fault"),

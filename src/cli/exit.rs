@@ -110,6 +110,7 @@ Exit codes:
   76  this node was removed from its cluster
   77  the token is missing, has ended, or does not allow this
   130 ended by Ctrl-C
+  134 serve: aborted by a panic, which is a bug
   143 ended by SIGTERM";
 
 #[cfg(test)]

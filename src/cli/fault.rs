@@ -59,6 +59,9 @@ pub struct FaultArgs {
     /// [default: both]
     #[arg(long, value_name = "in|out|both")]
     direction: Option<String>,
+    /// For panic: the part of the node that panics [default: request]
+    #[arg(long = "in", value_name = "request|lock|log|consensus")]
+    site: Option<String>,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -78,6 +81,8 @@ enum What {
     Drop,
     /// End the process at once, like kill -9
     Crash,
+    /// Make a part of the node panic, as a bug would
+    Panic,
     /// Show the active faults
     List,
     /// End all faults of the node
@@ -133,7 +138,7 @@ fn request(args: &FaultArgs) -> Request {
         What::Heal => heal(),
         kind => begin(json!({
             "kind": kind, "for": args.lasts, "delay": args.delay, "peer": args.peer,
-            "direction": args.direction, "percent": args.percent,
+            "direction": args.direction, "percent": args.percent, "in": args.site,
         })),
     }
 }
@@ -223,6 +228,7 @@ pub fn sentence(fault: &Fault) -> String {
         "slow-peer" => format!("each message to or from {peer} takes {delay} ms longer{way}"),
         "drop" => format!("{percent} % of the messages to and from {peer} are lost{way}"),
         "crash" => "the process ends at once, like kill -9".to_owned(),
+        "panic" => format!("panic in: {}", fault.site.as_deref().unwrap_or("request")),
         other => other.to_owned(),
     };
     match fault.left_ms {

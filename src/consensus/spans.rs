@@ -14,10 +14,10 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::os::lock;
+use crate::os::{LockGuard, lock};
 use crate::telemetry::traces::Kind;
 use crate::telemetry::{Exemplar, Span, TraceContext, Traces};
 use crate::types::{Index, NodeName};
@@ -176,7 +176,7 @@ fn describe(span: &Span, marks: &[Mark], first: Index, last: Index) {
 }
 
 impl Marks {
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Mark>> {
+    fn lock(&self) -> LockGuard<'_, VecDeque<Mark>> {
         lock(&self.ring)
     }
 

@@ -8,7 +8,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::Faults;
+use super::{Faults, PanicSite};
 use crate::os::disk::{About, Disk, DiskFile, Open, Space};
 use crate::os::process::stand_still;
 
@@ -79,6 +79,7 @@ impl DiskFile for FaultyFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
+        self.faults.inject_panic(PanicSite::Log);
         let synced = self.inner.sync_data();
         stand_still(self.faults.disk_delay());
         synced

@@ -38,6 +38,22 @@ names! {
         Drop = "drop",
         /// The process ends as after `kill -9`.
         Crash = "crash",
+        /// A part of the node panics.
+        Panic = "panic",
+    }
+}
+
+names! {
+    /// Where an injected panic happens.
+    PanicSite {
+        /// In each read or write of a client.
+        Request = "request",
+        /// The same, while the request holds a shared lock.
+        Lock = "lock",
+        /// In the next sync of the log.
+        Log = "log",
+        /// In the next message to or from another node.
+        Consensus = "consensus",
     }
 }
 
@@ -128,6 +144,8 @@ pub enum Effect {
     Drop(Link, u8),
     /// The process ends at once.
     Crash,
+    /// The code at this site panics.
+    Panic(PanicSite),
 }
 
 impl Effect {
@@ -140,6 +158,7 @@ impl Effect {
             Self::SlowPeer(..) => FaultKind::SlowPeer,
             Self::Drop(..) => FaultKind::Drop,
             Self::Crash => FaultKind::Crash,
+            Self::Panic(_) => FaultKind::Panic,
         }
     }
 
@@ -147,7 +166,7 @@ impl Effect {
     pub const fn link(&self) -> Option<&Link> {
         match self {
             Self::Disconnect(link) | Self::SlowPeer(link, _) | Self::Drop(link, _) => Some(link),
-            Self::Pause | Self::SlowDisk(_) | Self::Crash => None,
+            Self::Pause | Self::SlowDisk(_) | Self::Crash | Self::Panic(_) => None,
         }
     }
 
@@ -155,8 +174,15 @@ impl Effect {
     pub const fn delay(&self) -> Option<Duration> {
         match self {
             Self::SlowDisk(delay) | Self::SlowPeer(_, delay) => Some(*delay),
-            Self::Disconnect(_) | Self::Pause | Self::Drop(..) | Self::Crash => None,
+            Self::Disconnect(_) | Self::Pause | Self::Drop(..) | Self::Crash | Self::Panic(_) => {
+                None
+            }
         }
+    }
+
+    /// Where it panics, if it is of kind [`FaultKind::Panic`].
+    pub const fn site(&self) -> Option<PanicSite> {
+        if let Self::Panic(site) = self { Some(*site) } else { None }
     }
 
     /// The percentage of lost messages, if it is of kind [`FaultKind::Drop`].
@@ -255,7 +281,11 @@ impl Faults {
                 Effect::Disconnect(_) => return Fate::Lost,
                 Effect::Drop(_, percent) if self.is_lost(percent) => return Fate::Lost,
                 Effect::SlowPeer(_, by) => delay = delay.saturating_add(by),
-                Effect::Drop(..) | Effect::Pause | Effect::SlowDisk(_) | Effect::Crash => {}
+                Effect::Drop(..)
+                | Effect::Pause
+                | Effect::SlowDisk(_)
+                | Effect::Crash
+                | Effect::Panic(_) => {}
             }
         }
         Fate::After(delay)
@@ -271,11 +301,25 @@ impl Faults {
         let delay = |active: Active| match active.effect {
             Effect::SlowDisk(by) => by.min(active.left),
             Effect::Pause => active.left,
-            Effect::Disconnect(_) | Effect::SlowPeer(..) | Effect::Drop(..) | Effect::Crash => {
-                Duration::ZERO
-            }
+            Effect::Disconnect(_)
+            | Effect::SlowPeer(..)
+            | Effect::Drop(..)
+            | Effect::Crash
+            | Effect::Panic(_) => Duration::ZERO,
         };
         self.active().into_iter().map(delay).max().unwrap_or_default()
+    }
+
+    /// Called at each [`PanicSite`].
+    ///
+    /// # Panics
+    /// If a fault for this site is active.
+    #[expect(clippy::panic, reason = "the panic is the fault")]
+    pub fn inject_panic(&self, site: PanicSite) {
+        if self.active().iter().any(|active| active.effect == Effect::Panic(site)) {
+            let _locked = (site == PanicSite::Lock).then(|| lock(&self.0.on));
+            panic!("injected panic in: {}", site.as_str());
+        }
     }
 
     /// How long the process is still suspended.

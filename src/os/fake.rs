@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rand::rngs::StdRng;
@@ -30,7 +30,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::clock::Clock;
 use super::disk::{About, Disk, DiskFile, EIO, Open, Space};
-use super::lock;
+use super::{LockGuard, lock};
 
 mod file;
 
@@ -215,7 +215,7 @@ impl MemDisk {
         Self::default()
     }
 
-    fn machine(&self) -> MutexGuard<'_, Machine> {
+    fn machine(&self) -> LockGuard<'_, Machine> {
         lock(&self.0)
     }
 
@@ -451,16 +451,16 @@ impl Disk for MemDisk {
         if !self.machine().locked.insert(path.to_owned()) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        Ok(Box::new(LockGuard { disk: self.clone(), path: path.to_owned() }))
+        Ok(Box::new(DirectoryLock { disk: self.clone(), path: path.to_owned() }))
     }
 }
 
-struct LockGuard {
+struct DirectoryLock {
     disk: MemDisk,
     path: PathBuf,
 }
 
-impl Drop for LockGuard {
+impl Drop for DirectoryLock {
     fn drop(&mut self) {
         self.disk.machine().locked.remove(&self.path);
     }

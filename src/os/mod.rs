@@ -6,21 +6,26 @@
 pub mod clock;
 pub mod disk;
 pub mod fake;
+pub mod panic;
 pub mod process;
 pub mod random;
 pub mod scope;
 pub mod signal;
 pub mod socket;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use clock::{Clock, SystemClock};
 use disk::{Disk, SystemDisk};
+use panic::Locked;
 use random::Random;
 
-/// Locks a mutex. If a thread panicked while it held the lock, the data is used as it is.
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+/// The guard that [`lock`] returns.
+pub type LockGuard<'a, T> = Locked<MutexGuard<'a, T>>;
+
+/// Locks a mutex. A panic while the guard exists aborts a node.
+pub fn lock<T>(mutex: &Mutex<T>) -> LockGuard<'_, T> {
+    Locked::new(mutex.lock())
 }
 
 /// The machine that a node uses.

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{BoxFuture, Message, PeerError, Transport, within};
-use crate::faults::{Fate, Faults, Other, Way};
+use crate::faults::{Fate, Faults, Other, PanicSite, Way};
 use crate::types::NodeUrl;
 
 /// The faults between this node and other nodes, if the fault lab is on.
@@ -28,6 +28,13 @@ impl Wire {
     /// Whether the fault lab is on.
     pub fn is_under_the_lab(&self) -> bool {
         self.0.is_some()
+    }
+
+    /// Panics if a fault says that consensus must.
+    pub(super) fn inject_panic(&self) {
+        if let Some(faults) = &self.0 {
+            faults.inject_panic(PanicSite::Consensus);
+        }
     }
 
     /// Passes a message on and its answer back. The fault lab may delay or lose both. The message
@@ -77,6 +84,7 @@ impl Transport for FaultyTransport {
     ) -> BoxFuture<Result<Bytes, PeerError>> {
         let (inner, wire, to) = (self.inner.clone(), self.wire.clone(), to.clone());
         Box::pin(async move {
+            wire.inject_panic();
             let call = async { inner.call(&to, message, timeout).await };
             within(timeout, wire.exchange(Way::Out, Other::Url(&to), call)).await
         })

@@ -1,5 +1,6 @@
 //! Receives messages: opens the envelope and passes the body on.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,8 +8,9 @@ use bytes::Bytes;
 
 use super::envelope::{self, Address};
 use super::faulty::Wire;
-use super::{Handler, Message, Refusal, RefusalReason, Rpc};
+use super::{BoxFuture, Handler, Message, Refusal, RefusalReason, Rpc};
 use crate::faults::{Other, Way};
+use crate::os::panic::OnPanic;
 
 /// How long the sender of a lost message gets no answer. The sender gives up earlier.
 const LOST: Duration = Duration::from_secs(10);
@@ -38,8 +40,7 @@ impl Inbox {
     /// Answers a message. A refused message changes nothing.
     pub async fn receive(&self, sealed: Message) -> Result<Bytes, Refusal> {
         if sealed.rpc == Rpc::Found {
-            let handling = async { self.handler.found(sealed.body).await };
-            return self.answered(Other::Unknown, handling).await;
+            return self.answered(Other::Unknown, || self.handler.found(sealed.body)).await;
         }
         let Some(me) = self.me else {
             let why = "this node belongs to no cluster yet";
@@ -47,7 +48,7 @@ impl Inbox {
         };
         let (from, body) = envelope::open(me, &sealed.body)?;
         let message = Message { body, ..sealed };
-        self.answered(Other::Id(from), async { self.handler.handle(from, message).await }).await
+        self.answered(Other::Id(from), || self.handler.handle(from, message)).await
     }
 
     /// Handles a message. The fault lab may delay or lose the message or its answer. A lost message
@@ -55,8 +56,14 @@ impl Inbox {
     async fn answered(
         &self,
         from: Other<'_>,
-        handling: impl Future<Output = Result<Bytes, Refusal>>,
+        handle: impl FnOnce() -> BoxFuture<Result<Bytes, Refusal>>,
     ) -> Result<Bytes, Refusal> {
+        let handling = pin!(async {
+            self.wire.inject_panic();
+            handle().await
+        });
+        // The message comes as a request, but its handler is a part of consensus.
+        let handling = OnPanic::Abort.scope(handling);
         let exchange = self.wire.exchange(Way::In, from, handling);
         if !self.wire.is_under_the_lab() {
             return exchange.await;

@@ -12,14 +12,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::sync::MutexGuard;
 use std::time::Duration;
 
 use super::{Role, Store, StoreError};
 use crate::command::Command;
 use crate::command::txn::Step;
 use crate::consensus::error::ProposeError;
-use crate::os::lock;
+use crate::os::{LockGuard, lock};
 use crate::state::{Lease, StateView};
 use crate::tasks::{OnError, Stop, Tasks};
 use crate::types::{Index, Key, LeaseId, Term};
@@ -216,7 +215,7 @@ impl Store {
     }
 
     /// The deadlines, brought up to date, and the state. `None` if this node leads no majority.
-    fn deadlines(&self) -> Option<(MutexGuard<'_, Deadlines>, StateView)> {
+    fn deadlines(&self) -> Option<(LockGuard<'_, Deadlines>, StateView)> {
         let raft = &self.inner.consensus.raft;
         let mut deadlines = lock(&self.inner.leases);
         let status = raft.status();

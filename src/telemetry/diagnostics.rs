@@ -9,8 +9,10 @@
 //! - G2 At most [`QUEUE_BYTES`] of lines wait in the queue. Every lost line is counted.
 //! - G3 Dropping the guard waits until all lines are written, but at most for [`FLUSH_DEADLINE`].
 
+use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{self, IsTerminal, Write};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::panic::PanicHookInfo;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tracing::{Level, Metadata};
@@ -24,7 +26,7 @@ use super::metrics::EventLevel;
 use super::recorder::{By, Counter};
 use super::traces::{RequestLayer, current_trace};
 use crate::config::{LogFormat, TelemetryConfig};
-use crate::os::lock;
+use crate::os::panic;
 use crate::types::NodeName;
 
 /// Estimated size of what is added to an event.
@@ -53,6 +55,8 @@ pub enum DiagnosticsError {
 /// Starts the diagnostics of the process on standard error. Every line contains the name `node`;
 /// use `None` if the process runs several nodes. `traces` receives the spans of requests. Keep the
 /// guard until the process ends.
+///
+/// Also installs the panic hook, which logs each panic and aborts unless it may unwind.
 pub fn start(
     config: &TelemetryConfig,
     node: Option<&NodeName>,
@@ -64,7 +68,28 @@ pub fn start(
     layers.extend(traces);
     tracing::subscriber::set_global_default(Registry::default().with(layers))
         .map_err(DiagnosticsError::AlreadyStarted)?;
+    let queue = Arc::clone(&guard.0);
+    std::panic::set_hook(Box::new(move |info| on_panic(info, &queue)));
     Ok(guard)
+}
+
+/// Runs before anything unwinds, so a lock that the thread holds stays locked until the abort.
+fn on_panic(info: &PanicHookInfo<'_>, queue: &Queue) {
+    let may_unwind = panic::may_unwind();
+    let backtrace =
+        Some(Backtrace::capture()).filter(|it| it.status() == BacktraceStatus::Captured);
+    tracing::error!(
+        event = "panic",
+        error = info.payload_as_str(),
+        location = info.location().map(tracing::field::display),
+        backtrace = backtrace.map(tracing::field::display),
+        "a panic has ended {}; please report this bug",
+        if may_unwind { "one request" } else { "this node" }
+    );
+    if !may_unwind {
+        queue.close();
+        std::process::abort();
+    }
 }
 
 /// Creates the layer that formats events as configured, queues the lines and counts the events.
@@ -119,7 +144,7 @@ impl Guard {
                 let _ = to.write_all(&lines);
                 let _ = to.flush();
             }
-            lock(&waiting.state).closed = true;
+            waiting.lock().closed = true;
             waiting.changed.notify_all();
         };
         let thread = std::thread::Builder::new().name("diagnostics".to_owned()).spawn(write);
@@ -130,11 +155,7 @@ impl Guard {
 
 impl Drop for Guard {
     fn drop(&mut self) {
-        let mut state = lock(&self.0.state);
-        state.closing = true;
-        self.0.changed.notify_all();
-        // After the deadline the remaining lines are lost (G3).
-        let _ = self.0.changed.wait_timeout_while(state, FLUSH_DEADLINE, |state| !state.closed);
+        self.0.close();
     }
 }
 
@@ -153,10 +174,23 @@ struct QueueState {
 }
 
 impl Queue {
+    /// Not `os::lock`, because a `Condvar` needs the plain guard.
+    fn lock(&self) -> MutexGuard<'_, QueueState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits until the waiting lines are written. After the deadline they are lost (G3).
+    fn close(&self) {
+        let mut state = self.lock();
+        state.closing = true;
+        self.changed.notify_all();
+        drop(self.changed.wait_timeout_while(state, FLUSH_DEADLINE, |state| !state.closed));
+    }
+
     /// Waits for lines and returns all of them; `None` when the queue is closed and empty.
     fn take(&self) -> Option<Vec<u8>> {
         let idle = |state: &mut QueueState| state.lines.is_empty() && !state.closing;
-        let waited = self.changed.wait_while(lock(&self.state), idle);
+        let waited = self.changed.wait_while(self.lock(), idle);
         let mut state = waited.unwrap_or_else(PoisonError::into_inner);
         if state.lines.is_empty() {
             return None;
@@ -165,7 +199,7 @@ impl Queue {
     }
 
     fn push(&self, line: &[u8]) {
-        let mut state = lock(&self.state);
+        let mut state = self.lock();
         if state.lines.len().saturating_add(line.len()) > QUEUE_BYTES || state.closing {
             self.dropped.increment();
             return;

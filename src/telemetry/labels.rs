@@ -89,7 +89,7 @@ label! { /// The result of a read.
 label! { /// An injected fault that lasts for some time. A crash does not.
 "kind" LastingFault {
     Disconnect = "disconnect", Pause = "pause", SlowDisk = "slow-disk", SlowPeer = "slow-peer",
-    Drop = "drop",
+    Drop = "drop", Panic = "panic",
 } }
 label! { /// Why a message from another node was refused.
 "reason" RefusedReason {

@@ -159,9 +159,16 @@ impl Spares {
 
     /// Waits a moment for room on the disk or for a new spare.
     pub(crate) fn pause(&self) {
-        let ready = lock(&self.ready);
-        if self.waits.load(Ordering::Relaxed) {
-            let _ = self.changed.wait_timeout(ready, LOOK_FOR_ROOM);
+        self.wait(LOOK_FOR_ROOM);
+    }
+
+    /// Waits for a change, unless the log closes.
+    fn wait(&self, timeout: Duration) {
+        // Not `os::lock`, because a `Condvar` needs the plain guard.
+        if let Ok(ready) = self.ready.lock()
+            && self.waits.load(Ordering::Relaxed)
+        {
+            drop(self.changed.wait_timeout(ready, timeout));
         }
     }
 
@@ -191,7 +198,7 @@ impl Spares {
             }
             if self.left.load(Ordering::Relaxed) > self.size / 2 {
                 file.sync_data()?;
-                let _ = self.changed.wait_timeout(lock(&self.ready), GENTLE_PAUSE);
+                self.wait(GENTLE_PAUSE);
             }
             Ok(())
         });

@@ -37,6 +37,7 @@ mod lost_entries;
 mod membership;
 mod metrics;
 mod openapi;
+mod panics;
 mod partitions;
 mod recipes;
 mod regressions;

@@ -162,6 +162,19 @@ impl Asked {
     }
 }
 
+thread_local! {
+    /// The first panic of the run on this thread.
+    static PANIC: std::cell::RefCell<Option<String>> = const { std::cell::RefCell::new(None) };
+}
+
+fn record_panics() {
+    let print = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |info| {
+        PANIC.with_borrow_mut(|first| _ = first.get_or_insert_with(|| info.to_string()));
+        print(info);
+    }));
+}
+
 /// Runs one seed on this thread.
 fn simulate(plan: Plan) -> Report {
     let seed = plan.seed;
@@ -171,10 +184,14 @@ fn simulate(plan: Plan) -> Report {
         .rng_seed(tokio::runtime::RngSeed::from_bytes(&seed.to_le_bytes()))
         .build()
         .unwrap();
-    runtime.block_on(run::run(plan))
+    let mut report = runtime.block_on(run::run(plan));
+    // A node turns some panics into errors, which the checks might accept.
+    report.violations.extend(PANIC.take());
+    report
 }
 
 fn main() -> ExitCode {
+    record_panics();
     let asked = match Asked::read() {
         Ok(asked) => asked,
         Err(error) => {

@@ -71,7 +71,7 @@ pub struct Heartbeat {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct Fault {
-    /// `disconnect`, `pause`, `slow-disk`, `slow-peer`, `drop` or `crash`.
+    /// `disconnect`, `pause`, `slow-disk`, `slow-peer`, `drop`, `crash` or `panic`.
     pub kind: String,
     /// The other node that it concerns; `None` means all of them.
     pub peer: Option<String>,
@@ -80,6 +80,9 @@ pub struct Fault {
     pub delay_ms: Option<u64>,
     /// The percentage of messages that are lost.
     pub percent: Option<u64>,
+    /// The part of the node that panics.
+    #[serde(rename = "in")]
+    pub site: Option<String>,
     pub left_ms: Option<u64>,
 }
 

@@ -21,7 +21,7 @@ pub mod tally;
 mod tests;
 
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bitacora_client::{Client, Method, Request};
@@ -29,10 +29,10 @@ use futures_util::FutureExt;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-use crate::os::lock;
 use crate::os::process::raise_open_files;
 use crate::os::random::Random;
 use crate::os::signal::stop_requested;
+use crate::os::{LockGuard, lock};
 
 use super::exit::Exit;
 use super::failure::Failure;
@@ -67,7 +67,7 @@ pub struct Shared {
 
 impl Shared {
     /// The counters.
-    pub fn tally(&self) -> MutexGuard<'_, Tally> {
+    pub fn tally(&self) -> LockGuard<'_, Tally> {
         lock(&self.tally)
     }
 

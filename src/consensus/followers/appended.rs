@@ -9,10 +9,10 @@
 //!   the oldest entry that the follower lacks. This age stays known while the leader appends more.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::time::Duration;
 
-use crate::os::lock;
+use crate::os::{LockGuard, lock};
 use crate::types::Index;
 
 /// Number of batches that are kept. Each `append` is a batch, so these are some seconds of full
@@ -50,7 +50,7 @@ pub(crate) struct Behind {
 }
 
 impl Appended {
-    fn lock(&self) -> MutexGuard<'_, Batches> {
+    fn lock(&self) -> LockGuard<'_, Batches> {
         lock(&self.0)
     }
 

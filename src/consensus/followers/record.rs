@@ -14,7 +14,7 @@
 //!   truncate entries that are not committed.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -24,7 +24,7 @@ use super::ballots::Ballots;
 use super::disk::DiskSpace;
 use super::transfer::Transfer;
 use crate::command::Format;
-use crate::os::lock;
+use crate::os::{LockGuard, lock};
 use crate::types::{Index, Position, RaftId, Term};
 
 /// Acknowledgements kept for each member: some seconds of full load.
@@ -142,7 +142,7 @@ impl Default for Followers {
 }
 
 impl Followers {
-    fn board(&self) -> MutexGuard<'_, Board> {
+    fn board(&self) -> LockGuard<'_, Board> {
         lock(&self.board)
     }
 

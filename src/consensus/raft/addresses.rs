@@ -9,10 +9,10 @@
 //! - AD1 An address in a newer membership replaces an address that was seen before.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 
 use super::types::{MemberNode, StoredMembership};
-use crate::os::lock;
+use crate::os::{LockGuard, lock};
 use crate::types::{NodeUrl, RaftId};
 
 /// The addresses that a member reports for itself.
@@ -39,7 +39,7 @@ struct Known {
 }
 
 impl Addresses {
-    fn known(&self) -> MutexGuard<'_, Known> {
+    fn known(&self) -> LockGuard<'_, Known> {
         lock(&self.0)
     }
 

@@ -1,12 +1,12 @@
 //! The gate for proposals: shut while this leader hands leadership over.
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::os::lock;
+use crate::os::{LockGuard, lock};
 use crate::types::RaftId;
 
 /// How often [`Gate::settled`] looks again.
@@ -47,7 +47,7 @@ impl Gate {
         *self.lock()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<RaftId>> {
+    fn lock(&self) -> LockGuard<'_, Option<RaftId>> {
         lock(&self.successor)
     }
 

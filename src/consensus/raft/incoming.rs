@@ -11,7 +11,7 @@
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -20,7 +20,7 @@ use super::messages::{Arrival, SnapshotChunk};
 use super::snapshots::{Growing, SnapshotFile, Snapshots};
 use super::types::{SnapshotMeta, Vote};
 use crate::consensus::followers::Transfer;
-use crate::os::lock;
+use crate::os::{LockGuard, lock};
 use crate::peer::Refusal;
 use crate::types::Index;
 
@@ -179,7 +179,7 @@ impl Installation {
         Self { which, vote, decoded, is_superseded, ended, progress }
     }
 
-    pub(super) fn vote(&self) -> MutexGuard<'_, Vote> {
+    pub(super) fn vote(&self) -> LockGuard<'_, Vote> {
         lock(&self.vote)
     }
 

@@ -2,10 +2,10 @@
 //!
 //! Elections do not depend on this module: openraft starts them by its own clock.
 
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::time::Duration;
 
-use crate::os::lock;
+use crate::os::{LockGuard, lock};
 use crate::types::Term;
 
 /// The leader's heartbeats, as this node gets them.
@@ -27,7 +27,7 @@ struct Heard {
 }
 
 impl Pulse {
-    fn lock(&self) -> MutexGuard<'_, Heard> {
+    fn lock(&self) -> LockGuard<'_, Heard> {
         lock(&self.0)
     }
 

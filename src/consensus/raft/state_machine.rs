@@ -18,7 +18,7 @@
 
 use std::io;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
 use futures_util::{Stream, TryStreamExt};
@@ -35,8 +35,9 @@ use crate::config::LogConfig;
 use crate::consensus::context::Context;
 use crate::consensus::followers::DiskSpace;
 use crate::os::disk;
-use crate::os::lock;
+use crate::os::panic::Locked;
 use crate::os::process;
+use crate::os::{LockGuard, lock};
 use crate::state::{State, StateView, snapshot};
 use crate::telemetry::metrics::{OkOrError, SnapshotOp};
 use crate::types::Index;
@@ -136,7 +137,7 @@ enum Gaps {
 }
 
 impl Shared {
-    fn since_snapshot(&self) -> MutexGuard<'_, Since> {
+    fn since_snapshot(&self) -> LockGuard<'_, Since> {
         lock(&self.since_snapshot)
     }
 
@@ -202,25 +203,25 @@ impl StateMachine {
 
     /// The current state. Later changes do not show in it.
     pub(super) fn view(&self) -> StateView {
-        self.shared.state.read().unwrap_or_else(PoisonError::into_inner).view()
+        Locked::new(self.shared.state.read()).view()
     }
 
     /// Looks at the current state. Unlike a view, this costs the next write nothing, but the write
     /// waits for the end of `look`.
     pub(super) fn look<T>(&self, look: impl FnOnce(&StateView) -> T) -> T {
-        look(self.shared.state.read().unwrap_or_else(PoisonError::into_inner).current())
+        look(Locked::new(self.shared.state.read()).current())
     }
 
     /// Sets the memory that recent changes may take, up to `changes_max_bytes`.
     pub(super) fn limit_changes(&self, max_bytes: u64) {
         let max_bytes = max_bytes.min(self.shared.context.changes_max_bytes);
-        let mut state = self.shared.state.write().unwrap_or_else(PoisonError::into_inner);
+        let mut state = Locked::new(self.shared.state.write());
         state.limit_changes(max_bytes);
     }
 
     /// The current state, and the metadata for a snapshot of it.
     pub(super) fn cut(&self) -> (StateView, SnapshotMeta) {
-        let state = self.shared.state.read().unwrap_or_else(PoisonError::into_inner);
+        let state = Locked::new(self.shared.state.read());
         let last = self.last();
         let (log_id, membership) = (last.log_id, last.membership.clone());
         (state.view(), SnapshotMeta { last_log_id: log_id, last_membership: membership })
@@ -228,7 +229,7 @@ impl StateMachine {
 
     /// The range of entries that were applied and that the log can show, if it still has them.
     pub(super) fn told(&self) -> Range<Index> {
-        let state = self.shared.state.read().unwrap_or_else(PoisonError::into_inner);
+        let state = Locked::new(self.shared.state.read());
         let applied = state.current().applied();
         self.last().told_from..applied.map_or(Index::default(), |at| at.index.next())
     }
@@ -261,7 +262,7 @@ impl StateMachine {
         self.shared.since_snapshot().is_over(log, space, now) || self.shared.snapshots.is_rotten()
     }
 
-    fn last(&self) -> MutexGuard<'_, Applied> {
+    fn last(&self) -> LockGuard<'_, Applied> {
         lock(&self.shared.last)
     }
 
@@ -274,7 +275,7 @@ impl StateMachine {
             }
             EntryPayload::Blank | EntryPayload::Membership(_) => None,
         };
-        let mut state = self.shared.state.write().unwrap_or_else(PoisonError::into_inner);
+        let mut state = Locked::new(self.shared.state.write());
         if let EntryPayload::Membership(founders) = &entry.payload
             && state.current().applied().is_none()
         {
@@ -375,7 +376,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let now = shared.context.os.clock.monotonic();
         *shared.since_snapshot() = Since::snapshot(&state.view(), Some(now));
         let before = {
-            let mut current = shared.state.write().unwrap_or_else(PoisonError::into_inner);
+            let mut current = Locked::new(shared.state.write());
             let (log_id, membership) = (meta.last_log_id, meta.last_membership.clone());
             let told_from = log_id.map_or(Index::default(), |id| Index::new(id.index).next());
             *self.last() = Applied { log_id, membership, told_from };

@@ -8,11 +8,13 @@
 //! - WA1 A receiver learns of each change that it has not seen, also after the last sender is gone.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, RwLock, RwLockReadGuard};
 
 use openraft::async_runtime::watch::{RecvError, SendError, Watch, WatchReceiver, WatchSender};
 use tokio::sync::Notify;
 use tokio::task::coop::cooperative;
+
+use crate::os::panic::Locked;
 
 /// See the documentation of the module.
 pub struct Channel;
@@ -28,8 +30,8 @@ struct Shared<T> {
 }
 
 impl<T> Shared<T> {
-    fn read(&self) -> RwLockReadGuard<'_, T> {
-        self.value.read().unwrap_or_else(PoisonError::into_inner)
+    fn read(&self) -> Locked<RwLockReadGuard<'_, T>> {
+        Locked::new(self.value.read())
     }
 
     fn version(&self) -> u64 {
@@ -40,7 +42,7 @@ impl<T> Shared<T> {
 impl Watch for Channel {
     type Sender<T: Send + Sync> = Sender<T>;
     type Receiver<T: Send + Sync> = Receiver<T>;
-    type Ref<'a, T: Send + 'a> = RwLockReadGuard<'a, T>;
+    type Ref<'a, T: Send + 'a> = Locked<RwLockReadGuard<'a, T>>;
 
     fn channel<T: Send + Sync>(first: T) -> (Sender<T>, Receiver<T>) {
         let sender = Sender(Arc::new(Shared {
@@ -72,7 +74,7 @@ impl<T: Send + Sync> WatchSender<Channel, T> for Sender<T> {
     }
 
     fn send_if_modified<F: FnOnce(&mut T) -> bool>(&self, modify: F) -> bool {
-        let mut value = self.0.value.write().unwrap_or_else(PoisonError::into_inner);
+        let mut value = Locked::new(self.0.value.write());
         if !modify(&mut value) {
             return false;
         }
@@ -82,7 +84,7 @@ impl<T: Send + Sync> WatchSender<Channel, T> for Sender<T> {
         true
     }
 
-    fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {
+    fn borrow_watched(&self) -> Locked<RwLockReadGuard<'_, T>> {
         self.0.read()
     }
 
@@ -141,11 +143,11 @@ impl<T: Send + Sync> WatchReceiver<Channel, T> for Receiver<T> {
         .await
     }
 
-    fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {
+    fn borrow_watched(&self) -> Locked<RwLockReadGuard<'_, T>> {
         self.shared.read()
     }
 
-    fn borrow_and_update(&mut self) -> RwLockReadGuard<'_, T> {
+    fn borrow_and_update(&mut self) -> Locked<RwLockReadGuard<'_, T>> {
         let value = self.shared.read();
         self.seen = self.shared.version();
         value

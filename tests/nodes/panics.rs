@@ -1,0 +1,67 @@
+//! Tests what a panic does to a real node. `.ci/night load` runs these tests on the release build.
+
+use crate::support;
+
+use std::os::unix::process::ExitStatusExt;
+
+use serde_json::json;
+use support::SOON;
+use support::cluster::{Cluster, Node};
+use support::http::{delete, get, post, put};
+use support::process::Signal;
+
+fn inject(node: &Node, site: &str) {
+    let fault = json!({"kind": "panic", "in": site, "for": "10m"});
+    // The node may abort before it responds.
+    if let Ok(response) = node.try_ask(&post("/v1/faults", fault.to_string())) {
+        response.expect(200);
+    }
+}
+
+fn assert_aborts(node: &mut Node, site: &str) {
+    let status = node.process.take().unwrap().wait(SOON);
+    assert_eq!(status.signal(), Some(Signal::ABORT.as_raw()), "{site}: {status}");
+    let log = node.log_text();
+    let message = format!("injected panic in: {site}");
+    let line = log.lines().find(|line| line.contains(&message)).unwrap();
+    assert!(line.contains("a panic has ended this node"), "{line}");
+}
+
+#[test]
+fn a_panic_in_a_request_gives_that_client_a_500_and_the_node_continues() {
+    let cluster = Cluster::start(3, &["--enable-faults"]);
+    let (leader, follower) =
+        (&cluster.nodes[cluster.leader()], &cluster.nodes[cluster.followers()[0]]);
+    inject(leader, "request");
+    for node in [leader, follower] {
+        let write = node.ask(&put("/v1/kv/key", "value")).expect(500);
+        assert_eq!([write.member("code"), write.member("outcome")], ["internal", "unknown"]);
+        assert!(node.ask(&get("/v1/kv/key")).expect(500).json()["outcome"].is_null());
+    }
+    let etcd = leader.ask(&post("/v3/kv/put", r#"{"key":"YQ==","value":"YQ=="}"#)).expect(500);
+    assert!(etcd.member("code").is_number(), "{etcd}");
+    assert_eq!(leader.metric("bitacora_http_requests_total", "code=\"500\""), 5.0);
+    leader.ask(&delete("/v1/faults")).expect(200);
+    follower.ask(&put("/v1/kv/key", "value")).expect(200);
+    assert!(leader.log_text().contains("a panic has ended one request"));
+}
+
+#[test]
+fn a_panic_under_a_lock_in_the_log_or_in_consensus_aborts_the_node_and_loses_no_write() {
+    let mut cluster = Cluster::start(3, &["--enable-faults"]);
+    for (site, on_leader) in
+        [("lock", true), ("log", true), ("consensus", true), ("consensus", false)]
+    {
+        let at = if on_leader { cluster.leader() } else { cluster.followers()[0] };
+        let node = &mut cluster.nodes[at];
+        node.ask(&put("/v1/kv/before", site)).expect(200);
+        inject(node, site);
+        // The node may have aborted already.
+        let _ = node.try_ask(&put("/v1/kv/during", site));
+        assert_aborts(node, site);
+        node.start();
+        cluster.wait_until_all_follow(SOON);
+        cluster.wait_until_ready();
+        assert_eq!(cluster.nodes[at].ask(&get("/v1/kv/before")).expect(200).text(), site);
+    }
+}
