@@ -474,7 +474,11 @@ impl Running {
         };
         let late = node.tasks.shutdown(node.config.limits.drain_timeout).await;
         if !late.is_empty() {
-            tracing::warn!(event = "tasks_late", ?late, "some tasks did not end in time");
+            tracing::warn!(
+                event = "tasks_late",
+                late = late.join(", "),
+                "some tasks did not end in time"
+            );
         }
         // A successor that was late may have taken over while this node answered its last requests.
         let status = self.consensus.raft.status();

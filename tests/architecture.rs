@@ -98,6 +98,7 @@ const ROOMS: &[&str] = &[
     "identity",
     "status",
     "spans",
+    "transcript",
     "context",
     "followers",
     "questions",

@@ -24,7 +24,7 @@ use super::parse::{self, plain};
 use super::traced::trace_of;
 use super::{App, body, receipt};
 use crate::command::Command;
-use crate::store::{Acks, ErrorCode, How, Receipt, WriteOutcome};
+use crate::store::{Acks, ErrorCode, Event, How, Receipt, WriteOutcome};
 use crate::telemetry::metrics::{WriteOp, WriteResult};
 use crate::types::{Invalid, Key, Value};
 
@@ -228,11 +228,18 @@ pub(super) async fn submit(
     let how = How { by, acks, trace: routed.trace, until };
     let write = || app.store.write(&admitted, command, &how);
     let served = forward::on_leader(app, &routed, write).await;
-    let served = served.map_err(|error| error.with_link(id.as_ref()))?;
+    let served = served.map_err(|error| error.with_link(id.as_ref()));
+    let served = served.inspect_err(|error| log_failure(app, command, error.code()))?;
     if matches!(served, Served::Here(_)) {
         app.metrics.api.write_bytes.add(bytes as u64);
     }
     Ok(served)
+}
+
+fn log_failure(app: &App, command: &Command, code: ErrorCode) {
+    let lacks_confirmations =
+        matches!(code, ErrorCode::Timeout | ErrorCode::NoLeader | ErrorCode::NoQuorum);
+    app.store.log_event(&Event::WriteFailed { command, code: code.as_str(), lacks_confirmations });
 }
 
 /// Parses the members of a JSON object: a string becomes its text, any other value compact JSON.

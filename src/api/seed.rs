@@ -16,7 +16,7 @@ use super::params::Params;
 use super::{App, error, peers};
 use crate::command::Command;
 use crate::peer::Rpc;
-use crate::store::{Acks, ErrorCode, Role};
+use crate::store::{Acks, ErrorCode, Event, Role};
 
 const WRITTEN: &str = "Datos escritos y replicados exitosamente.";
 const NOT_A_LEADER: &str = "Este nodo no es un líder.";
@@ -33,6 +33,7 @@ pub(super) async fn write(State(app): State<App>, request: Request) -> Response 
     // confirmations".
     let status = app.store.status();
     if status.role != Role::Leader && status.leader.is_some() {
+        app.store.log_event(&Event::NotLeader(status.leader().map(Into::into)));
         return say(StatusCode::FORBIDDEN, "error", NOT_A_LEADER);
     }
     let confirmations = app.config.seed_confirmations;

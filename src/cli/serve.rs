@@ -53,7 +53,7 @@ pub async fn serve(command: ServeCommand) -> Result<Exit, Failure> {
     config.limits.connections_max = connections(config.limits.connections_max, files);
     let stop = async {
         match signal::stop_requested().await {
-            Ok(asked) => tracing::info!(event = "signal", ?asked, "asked to stop"),
+            Ok(asked) => tracing::info!(event = "signal", signal = asked.as_str(), "asked to stop"),
             Err(error) => {
                 // Without signals the node cannot be stopped cleanly, but it can serve.
                 tracing::error!(event = "signal", %error, "cannot wait for signals");

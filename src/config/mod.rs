@@ -214,6 +214,18 @@ pub struct TelemetryConfig {
     pub log_level: String,
     /// `log_format`.
     pub log_format: LogFormat,
+    /// Spanish if `ES_LIDER` is set.
+    pub language: Language,
+}
+
+/// The language of the lines about the messages between nodes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Language {
+    /// Most of these lines are at the level `debug`.
+    #[default]
+    English,
+    /// They are at the level `info`, and short.
+    Spanish,
 }
 
 /// Who may speak with this node.
@@ -309,7 +321,11 @@ impl Default for BackupConfig {
 
 impl Default for TelemetryConfig {
     fn default() -> Self {
-        Self { log_level: "info".to_owned(), log_format: LogFormat::Auto }
+        Self {
+            log_level: "info".to_owned(),
+            log_format: LogFormat::Auto,
+            language: Language::English,
+        }
     }
 }
 

@@ -18,7 +18,7 @@ use std::num::NonZeroU16;
 use std::time::Duration;
 
 use super::validate::Found;
-use super::{DEFAULT_DATA_DIR, DEFAULT_LISTEN, Founding, TimingConfig};
+use super::{DEFAULT_DATA_DIR, DEFAULT_LISTEN, Founding, Language, TimingConfig};
 use crate::types::NodeUrl;
 
 /// Maximum of the seed's heartbeat variables, in seconds.
@@ -46,6 +46,11 @@ pub(super) fn gather(environment: &BTreeMap<String, String>, found: &mut Found) 
     };
     if seed.get("ARCHIVO_LOG").is_some() || !found.settings.contains_key("data_dir") {
         found.set("data_dir", "environment ARCHIVO_LOG", format!("{directory}/{name}"));
+    }
+    if seed.get("ES_LIDER").is_some() {
+        found.language = Language::Spanish;
+        // People read these lines, also through a pipe.
+        found.set("log_format", "environment ES_LIDER", "text");
     }
     seed.founding(found);
     seed.confirmations(found);

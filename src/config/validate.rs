@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use super::options::{Draft, OPTIONS};
 use super::{
-    Config, DEFAULT_DATA_DIR, DEFAULT_LISTEN, DEFAULT_NODE_NAME, Founding, Insecure, NodeConfig,
-    SecurityConfig,
+    Config, DEFAULT_DATA_DIR, DEFAULT_LISTEN, DEFAULT_NODE_NAME, Founding, Insecure, Language,
+    NodeConfig, SecurityConfig, TelemetryConfig,
 };
 use crate::types::{NodeName, NodeUrl};
 
@@ -33,6 +33,8 @@ pub(super) struct Found {
     pub(super) seed_founding: Option<Founding>,
     /// `MIN_CONFIRMACIONES_REQUERIDAS` of the seed.
     pub(super) seed_confirmations: Option<u32>,
+    /// Spanish if `ES_LIDER` is set.
+    pub(super) language: Language,
 }
 
 impl Found {
@@ -73,7 +75,7 @@ pub(super) fn build(found: Found) -> Result<Config, ConfigError> {
             limits: draft.limits,
             backups: draft.backups,
             security,
-            telemetry: draft.telemetry,
+            telemetry: TelemetryConfig { language: found.language, ..draft.telemetry },
             seed_confirmations: found.seed_confirmations,
             etcd_listen: draft.etcd_listen,
             http_threads: draft.http_threads,

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::spans::Spans;
+use super::transcript::Transcript;
 use crate::config::TimingConfig;
 use crate::os::Os;
 use crate::os::disk::DiskHealth;
@@ -24,6 +25,7 @@ pub(crate) struct Context {
     pub(crate) tasks: Tasks,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) spans: Spans,
+    pub(crate) transcript: Transcript,
     pub(crate) health: DiskHealth,
 }
 
@@ -68,6 +70,7 @@ pub(crate) mod tests {
             tasks: Tasks::new(),
             metrics: Arc::new(Metrics::new()),
             spans: Spans::new(Traces::off()),
+            transcript: Transcript::new(crate::config::Language::English),
             health: DiskHealth::default(),
         }
     }

@@ -3,6 +3,7 @@
 //! | folder | content |
 //! |---|---|
 //! | `followers` | one record for each member: what it has acknowledged, its disk, its lag |
+//! | `transcript` | log lines about writes, responses, votes and lost peers |
 //! | `raft` | openraft over the log, the state and the network |
 //! | `disk_space` | what a leader may accept, given the space on all disks; purges the log |
 //! | `leadership` | when a leader hands leadership over, and when a follower stands for election |
@@ -34,6 +35,7 @@ mod questions;
 pub mod raft;
 pub mod spans;
 mod status;
+pub mod transcript;
 mod upgrade;
 mod watcher;
 
@@ -57,6 +59,7 @@ use self::members::Cluster;
 use self::members::home::Home;
 use self::raft::{Committed, Raft};
 use self::spans::Spans;
+use self::transcript::{Event, Transcript};
 use crate::command::{self, Outcome, Proposal};
 use crate::config::{self, Config};
 use crate::os::Os;
@@ -127,6 +130,7 @@ impl Consensus {
             tasks: parts.tasks,
             metrics: parts.metrics,
             spans: parts.spans,
+            transcript: Transcript::new(config.telemetry.language),
             health: parts.health,
         };
         // The disk of a node with a log may have lost votes. Such a node stands for election only
@@ -182,6 +186,7 @@ impl Consensus {
     }
 
     fn encode(&self, proposal: &Proposal) -> Result<Bytes, ProposeError> {
+        self.raft.context().transcript.log(&Event::WriteReceived(&proposal.command));
         let bytes = command::encode_proposal(proposal);
         match self.disks.lacks_file_for(bytes.len() as u64) {
             Some(space) => Err(ProposeError::DiskFull(self.cluster.identity().name.clone(), space)),

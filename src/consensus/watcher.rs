@@ -9,14 +9,16 @@ use super::Consensus;
 use super::error::StartError;
 use super::followers::Shape;
 use super::status::{Role, Status};
+use super::transcript::{Event, REMINDER_INTERVAL};
 use crate::config::LogConfig;
 use crate::tasks::OnError;
-use crate::telemetry::Metrics;
 use crate::telemetry::metrics::{ElectionResult, MemberRole, RaftState};
 use crate::types::{Index, RaftId, Term};
 
 /// Maximum interval between two checks if no change is announced.
 const WATCH_INTERVAL: Duration = Duration::from_millis(200);
+/// A node that has known no leader since its start warns after this many election timeouts.
+const START_LEASES: u32 = 5;
 
 impl Consensus {
     pub(super) fn keep_watch(&self, log: LogConfig) {
@@ -121,8 +123,8 @@ impl Consensus {
 struct Watch {
     /// The last known leader and its term.
     leader: Option<(Term, RaftId)>,
-    /// Whether the loss of that leader was logged.
-    leaderless: bool,
+    /// When the lack of a leader was last logged; `None` while there is one.
+    warned_at: Option<Duration>,
     /// The term in which this node leads.
     leads: Option<Term>,
     /// The commit index when that leadership began.
@@ -138,7 +140,7 @@ struct Watch {
 impl Watch {
     fn new(began: Duration) -> Self {
         let (leader, leads, floor, asks, lost) = (None, None, None, None, None);
-        Self { leader, leaderless: false, leads, floor, asks, lost, began }
+        Self { leader, warned_at: None, leads, floor, asks, lost, began }
     }
 
     fn look(&mut self, consensus: &Consensus, status: &Status) {
@@ -146,8 +148,12 @@ impl Watch {
         self.count_elections(status, consensus);
         self.count_silence(consensus, status, now);
         consensus.show(status, now, self.floor);
-        let context = consensus.raft.context();
-        self.narrate(status, &context.metrics, context.me.node);
+        match self.lost {
+            None => self.log_leader(consensus, status),
+            Some(lost) => self.warn_leaderless(consensus, status, now.saturating_sub(lost)),
+        }
+        let (raft, leader) = (&consensus.raft, status.leader().map(|leader| &leader.name));
+        raft.context().transcript.tick(leader, raft.heartbeats_received(), now);
     }
 
     fn count_elections(&mut self, status: &Status, consensus: &Consensus) {
@@ -201,36 +207,35 @@ impl Watch {
         }
     }
 
-    /// Logs one line for each change of the leader.
-    fn narrate(&mut self, status: &Status, metrics: &Metrics, me: RaftId) {
-        let leader = status.leader.map(|leader| (status.term, leader));
-        match leader {
-            Some(leader) if self.leader != Some(leader) => {
-                let name = status.leader().map(|member| member.name.to_string());
-                let is_me = leader.1 == me;
-                // The first leader that this process sees is not a change.
-                if self.leader.is_some() {
-                    metrics.raft.leader_changes.increment();
-                }
-                tracing::info!(
-                    event = "leader_elected",
-                    leader = name,
-                    term = status.term.get(),
-                    is_me,
-                    "a leader is known"
-                );
-                self.leader = Some(leader);
-                self.leaderless = false;
-            }
-            None if self.leader.is_some() && !self.leaderless => {
-                tracing::warn!(
-                    event = "leader_lost",
-                    term = status.term.get(),
-                    "no leader is known"
-                );
-                self.leaderless = true;
-            }
-            _ => {}
+    /// Logs one line for each change of the leader, and when a lost leader is back.
+    fn log_leader(&mut self, consensus: &Consensus, status: &Status) {
+        let (context, term) = (consensus.raft.context(), status.term);
+        let Some(leader) = status.leader() else { return };
+        let (peer, is_me) = (leader.into(), leader.node == context.me.node);
+        let was_lost = self.warned_at.take().is_some();
+        let before = self.leader.replace((term, leader.node));
+        if before != self.leader {
+            // The first leader that this process sees is not a change.
+            context.metrics.raft.leader_changes.add(u64::from(before.is_some()));
+            context.transcript.log(&Event::LeaderElected { peer, term, is_me });
+        } else if was_lost {
+            context.transcript.log(&Event::LeaderBack { peer, is_me });
         }
+    }
+
+    /// Warns if there has been no leader with a majority for longer than an election takes.
+    fn warn_leaderless(&mut self, consensus: &Consensus, status: &Status, since: Duration) {
+        let (raft, now) = (&consensus.raft, consensus.raft.now());
+        // After a start, the other nodes may still be starting.
+        let grace = if self.leader.is_some() { raft.lease() } else { raft.lease() * START_LEASES };
+        if since < grace || self.warned_at.is_some_and(|at| now < at + REMINDER_INTERVAL) {
+            return;
+        }
+        self.warned_at = Some(now);
+        let last = self.leader.and_then(|(_, leader)| status.member(leader));
+        raft.context().transcript.log(&match status.role {
+            Role::Leader => Event::MajorityLost { since },
+            _ => Event::LeaderLost { last: last.map(Into::into), since },
+        });
     }
 }

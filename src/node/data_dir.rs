@@ -9,6 +9,7 @@ use crate::consensus::error::StartError;
 use crate::consensus::identity::{self, Identity};
 use crate::consensus::members::founding::FoundingError;
 use crate::consensus::spans::Spans;
+use crate::types::whole_ms;
 use crate::wal::{self, Presence};
 
 impl Node {
@@ -74,7 +75,13 @@ impl Node {
         metrics.recovery_duration.set_duration(recovered.duration);
         metrics.recovered_entries.set(recovered.entries);
         metrics.torn_tail.set_bool(recovered.torn.is_some());
-        tracing::info!(event = "log_opened", recovered = ?opened.recovered, "the log is open");
+        tracing::info!(
+            event = "log_opened",
+            entries = recovered.entries,
+            torn_bytes = recovered.torn.as_ref().map(|torn| torn.bytes),
+            duration_ms = whole_ms(recovered.duration),
+            "the log is open"
+        );
         if !identity.has_log {
             // If the log is missing from now on, data was lost. Saved before the first vote; see
             // `identity`.

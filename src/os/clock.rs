@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
+use time::UtcDateTime;
 
 use crate::types::whole_ms;
 
@@ -28,6 +29,15 @@ pub trait Clock: Send + Sync + 'static {
     fn wall_unix_ms(&self) -> u64 {
         whole_ms(self.wall_unix())
     }
+}
+
+/// Formats milliseconds since 1970 like `2026-12-31T23:59:59.123Z`. A time after the year 9999
+/// becomes the end of that year.
+pub fn rfc3339(unix_ms: u64) -> String {
+    let at = UtcDateTime::from_unix_timestamp_nanos(i128::from(unix_ms) * 1_000_000);
+    let at = at.unwrap_or(UtcDateTime::MAX);
+    let (hour, minute, second, ms) = at.as_hms_milli();
+    format!("{}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z", at.date())
 }
 
 /// The system's clocks.
@@ -63,5 +73,16 @@ impl Clock for SystemClock {
     fn wall_unix(&self) -> Duration {
         let since_epoch = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
         since_epoch.unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_time_has_a_text() {
+        assert_eq!(rfc3339(1_709_164_800_007), "2024-02-29T00:00:00.007Z");
+        assert_eq!(rfc3339(u64::MAX), "9999-12-31T23:59:59.999Z");
     }
 }

@@ -14,6 +14,16 @@ pub enum StopSignal {
     Terminate,
 }
 
+impl StopSignal {
+    /// The name of the signal.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Interrupt => "SIGINT",
+            Self::Terminate => "SIGTERM",
+        }
+    }
+}
+
 /// Waits for SIGINT or SIGTERM. After the first call, these signals no longer end the process by
 /// themselves.
 pub async fn stop_requested() -> io::Result<StopSignal> {

@@ -35,6 +35,7 @@ pub use self::write::{Acks, How, Receipt, rejection};
 pub use crate::consensus::archive::backup::Backup;
 pub use crate::consensus::followers::{Ballot, DiskSpace, LogSync, Room, Transfer};
 pub use crate::consensus::raft::{Ack, Activity, EntryKind, Journey, LogEntry};
+pub use crate::consensus::transcript::Event;
 pub use crate::consensus::{Member, Members, Role, Status};
 pub use crate::state::{KeyChange, StateView, Token, UNSORTED_MAX};
 
@@ -217,6 +218,11 @@ impl Store {
     /// What has just happened on this node.
     pub fn activity(&self) -> Activity {
         self.inner.consensus.raft.activity()
+    }
+
+    /// Adds an event to the transcript of this node.
+    pub fn log_event(&self, event: &Event<'_>) {
+        self.inner.consensus.raft.context().transcript.log(event);
     }
 
     /// The identity of this node in its cluster.

@@ -199,6 +199,7 @@ impl Store {
             _ => Box::pin(raft.wait_for_acks(&committed, wanted, until)).await,
         };
         self.describe(&committed);
+        raft.log_confirmations(committed.position, wanted);
         let mut receipt = self.receipt(committed, how.trace.map(|trace| trace.trace));
         receipt.is_repeated = done_at.is_some();
         receipt.position = done_at.unwrap_or(receipt.position);

@@ -10,6 +10,7 @@
 //! - G3 Dropping the guard waits until all lines are written, but at most for [`FLUSH_DEADLINE`].
 
 use std::backtrace::{Backtrace, BacktraceStatus};
+use std::fmt;
 use std::io::{self, IsTerminal, Write};
 use std::panic::PanicHookInfo;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -18,6 +19,7 @@ use std::time::Duration;
 use tracing::{Level, Metadata};
 use tracing_subscriber::filter::{FilterExt, Targets, filter_fn};
 use tracing_subscriber::fmt::MakeWriter;
+use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::{Layer, Registry};
 
@@ -25,7 +27,8 @@ use super::handles::Metrics;
 use super::metrics::EventLevel;
 use super::recorder::{By, Counter};
 use super::traces::{RequestLayer, current_trace};
-use crate::config::{LogFormat, TelemetryConfig};
+use crate::config::{Language, LogFormat, TelemetryConfig};
+use crate::os::clock::{Clock, SystemClock, rfc3339};
 use crate::os::panic;
 use crate::types::NodeName;
 
@@ -120,9 +123,19 @@ fn printer(
     let printed = tracing_subscriber::fmt::layer().with_writer(writer);
     Ok(if is_json {
         printed.json().flatten_event(true).with_filter(filter).boxed()
+    } else if config.language == Language::Spanish {
+        // Short lines, for three terminals side by side.
+        let time: fn(&mut Writer<'_>) -> fmt::Result = time_of_day;
+        printed.with_ansi(false).with_target(false).with_timer(time).with_filter(filter).boxed()
     } else {
         printed.with_ansi(false).with_filter(filter).boxed()
     })
+}
+
+/// Writes the time like `23:59:59.123Z`.
+fn time_of_day(out: &mut Writer<'_>) -> fmt::Result {
+    let now = rfc3339(SystemClock::new().wall_unix_ms());
+    out.write_str(now.split_once('T').map_or(&now, |(_, time)| time))
 }
 
 /// When dropped, waits until the last lines are written (G3).
@@ -284,7 +297,11 @@ mod tests {
 
     fn printed(format: LogFormat, level: &str, log: impl FnOnce()) -> String {
         let out = Shared::default();
-        let config = TelemetryConfig { log_level: level.to_owned(), log_format: format };
+        let config = TelemetryConfig {
+            log_level: level.to_owned(),
+            log_format: format,
+            ..TelemetryConfig::default()
+        };
         let metrics = Metrics::new();
         let guard = Guard::start(out.clone(), &metrics).unwrap();
         let node = "node1".parse().unwrap();
@@ -337,7 +354,11 @@ mod tests {
         for (log_level, expected) in [("info", Level::INFO), ("warn,h2=debug", Level::DEBUG)] {
             let (metrics, log_level) = (Metrics::new(), log_level.to_owned());
             let guard = Guard::start(io::sink(), &metrics).unwrap();
-            let config = TelemetryConfig { log_level, log_format: LogFormat::Json };
+            let config = TelemetryConfig {
+                log_level,
+                log_format: LogFormat::Json,
+                ..TelemetryConfig::default()
+            };
             let printer = printer(&config, None, &guard, &metrics).unwrap();
             let subscriber =
                 Registry::default().with(vec![printer, requests::tests::collecting().0]);
@@ -393,7 +414,11 @@ mod tests {
     fn events_are_counted_by_level_if_they_pass_the_filter() {
         let (metrics, config) = (
             Metrics::new(),
-            TelemetryConfig { log_level: "warn".to_owned(), log_format: LogFormat::Json },
+            TelemetryConfig {
+                log_level: "warn".to_owned(),
+                log_format: LogFormat::Json,
+                ..TelemetryConfig::default()
+            },
         );
         let guard = Guard::start(io::sink(), &metrics).unwrap();
         let printer = printer(&config, None, &guard, &metrics).unwrap();
@@ -413,7 +438,11 @@ mod tests {
 
     #[test]
     fn a_filter_that_is_none_is_refused() {
-        let config = TelemetryConfig { log_level: "a=b=c".to_owned(), log_format: LogFormat::Json };
+        let config = TelemetryConfig {
+            log_level: "a=b=c".to_owned(),
+            log_format: LogFormat::Json,
+            ..TelemetryConfig::default()
+        };
         let metrics = Metrics::new();
         let guard = Guard::start(io::sink(), &metrics).unwrap();
         let refused = printer(&config, None, &guard, &metrics).err().unwrap();

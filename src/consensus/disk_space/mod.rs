@@ -266,7 +266,7 @@ fn narrate_others(now: &Intake) {
     } else {
         tracing::warn!(
             event = "majority_short",
-            ?short,
+            short = short.join(", "),
             "no majority of the voters has enough space: writes are refused until one has"
         );
     }

@@ -21,6 +21,7 @@ use tokio::time::Instant;
 use super::Leadership;
 use crate::consensus::raft::error::StartError;
 use crate::consensus::status::{Member, Role, Status};
+use crate::consensus::transcript::Event;
 use crate::tasks::OnError;
 use crate::types::RaftId;
 
@@ -85,16 +86,12 @@ impl Leadership {
         }
     }
 
-    async fn stand_in_turn(&self, before: &Status, leader: &Member, since: Duration) {
+    async fn stand_in_turn(&self, before: &Status, leader: &Arc<Member>, since: Duration) {
         if !self.raft.take_back_vote(before.term, leader.node).await {
             return;
         }
-        tracing::warn!(
-            event = "leader_gone",
-            leader = %leader.name,
-            term = before.term.get(),
-            "the leader's process is gone"
-        );
+        let gone = Event::LeaderGone { peer: leader.into(), term: before.term };
+        self.raft.context().transcript.log(&gone);
         let (turn, turns) = turn_of(before, self.raft.context().me.node, leader.node);
         // An election after the election timeout would be over by then.
         let until =

@@ -21,6 +21,7 @@ use super::Leadership;
 use crate::consensus::followers::{Room, Seen, VOTER_LAG_MAX_ENTRIES};
 use crate::consensus::questions::{Question, ask};
 use crate::consensus::status::{Role, Status};
+use crate::consensus::transcript::Event;
 use crate::peer::PeerError;
 use crate::telemetry::metrics::OkOrError;
 use crate::types::RaftId;
@@ -180,8 +181,9 @@ impl Leadership {
         let is_over = |status: &Status| status.term > before.term && status.leader.is_some();
         for to in successors {
             self.raft.gate().turn_to(*to);
-            let name = before.member(*to).map(|member| member.name.to_string());
-            tracing::info!(event = "hand_over", to = name, "handing leadership over");
+            if let Some(successor) = before.member(*to) {
+                self.raft.context().transcript.log(&Event::HandOver(successor.into()));
+            }
             if self.raft.transfer_leadership(*to).await.is_err() {
                 break;
             }

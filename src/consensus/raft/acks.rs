@@ -8,8 +8,10 @@ use tokio::time::Instant;
 use super::commit_hint;
 use super::node::{Committed, Raft};
 use super::types::{LogId, position};
+use crate::consensus::context::Context;
 use crate::consensus::status::Member;
-use crate::types::{Index, RaftId};
+use crate::consensus::transcript::Event;
+use crate::types::{Index, Position, RaftId};
 use crate::wal::Slot;
 
 /// A member's acknowledgement of an entry, as the leader saw it.
@@ -39,6 +41,21 @@ impl Raft {
         };
         let members = voters.members.iter().filter(|member| member.is_voter);
         (members.map(ack).collect(), voters.quorum)
+    }
+
+    /// Logs how many followers have a committed entry, and how many must. `wanted` counts the
+    /// leader too, and is 0 for a majority.
+    pub fn log_confirmations(&self, position: Position, wanted: usize) {
+        let Context { transcript, me, .. } = &*self.inner.context;
+        if !transcript.is_detailed() {
+            return;
+        }
+        let status = self.status();
+        let has = |node| self.inner.followers.reached(node, position).is_some();
+        let followers = status.members.iter().filter(|it| it.is_voter && it.node != me.node);
+        let count = followers.filter(|follower| has(follower.node)).count();
+        let required = wanted.max(status.quorum).saturating_sub(1);
+        transcript.log(&Event::Confirmations { index: position.index, count, required });
     }
 
     /// Waits until `wanted` voters have the entry on disk, at most until `until`. True if they

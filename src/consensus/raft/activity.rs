@@ -72,7 +72,7 @@ impl Raft {
             writes: writes.filter(has_majority).collect(),
             syncs: followers.syncs(self.inner.context.me.node),
             ballots: followers.ballots.all(),
-            heartbeats: self.inner.leader.pulse.count(),
+            heartbeats: self.heartbeats_received(),
         }
     }
 

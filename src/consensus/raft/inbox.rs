@@ -5,15 +5,17 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
+use openraft::EntryPayload;
 use openraft::raft::{AppendEntriesResponse, VoteResponse};
 
 use super::messages::{self, Append};
 use super::node::Raft;
 use super::types::{Entry, TypeConfig, Vote};
+use crate::consensus::transcript::Event;
 use crate::peer::{Refusal, RefusalReason, Rpc};
 use crate::telemetry::TraceContext;
 use crate::telemetry::metrics::{AppendResult, Label, VoteKind, VoteResult};
-use crate::types::{Index, RaftId};
+use crate::types::{Index, RaftId, Term};
 
 /// How long the answer to a heartbeat waits for the disk. An idle disk is faster.
 const DISK_PATIENCE: Duration = Duration::from_millis(5);
@@ -162,11 +164,30 @@ impl Raft {
     ) -> Result<AppendEntriesResponse<TypeConfig>, Refusal> {
         check_sender(from, &append.request.vote, Sender::Leader)?;
         let news = self.news(&append);
+        let is_logged = self.inner.context.transcript.is_detailed();
+        let entries = if is_logged { append.request.entries.clone() } else { Vec::new() };
         let answer = self.inner.openraft.append_entries(append.request).await.map_err(stopped)?;
         if answer.is_success() {
             self.tell(news);
+            self.log_replicated(from, &entries);
         }
         Ok(answer)
+    }
+
+    fn log_replicated(&self, from: RaftId, entries: &[Entry]) {
+        if entries.is_empty() {
+            return;
+        }
+        let status = self.status();
+        let leader = status.member(from).map(|leader| &leader.name);
+        for entry in entries {
+            let proposal = match &entry.payload {
+                EntryPayload::Normal(payload) => Some(&payload.bytes),
+                EntryPayload::Blank | EntryPayload::Membership(_) => None,
+            };
+            let index = Index::new(entry.log_id.index);
+            self.inner.context.transcript.log(&Event::Replicated { index, leader, proposal });
+        }
     }
 
     /// What is committed according to a leader's message, and when that was true.
@@ -194,7 +215,8 @@ impl Raft {
     pub(crate) async fn vote(&self, from: RaftId, rpc: Rpc, body: Bytes) -> Result<Bytes, Refusal> {
         let request = messages::decode_vote_request(body).map_err(malformed)?;
         check_sender(from, &request.vote, Sender::Candidate)?;
-        let kind = if rpc == Rpc::PreVote { VoteKind::PreVote } else { VoteKind::Vote };
+        let (term, is_pre_vote) = (Term::new(request.vote.leader_id.term), rpc == Rpc::PreVote);
+        let kind = if is_pre_vote { VoteKind::PreVote } else { VoteKind::Vote };
         let answer = match (self.stands_by(), kind) {
             (Some(vote), _) => Ok(VoteResponse { vote, vote_granted: false, last_log_id: None }),
             (None, VoteKind::PreVote) => self.inner.openraft.pre_vote(request).await,
@@ -203,6 +225,11 @@ impl Raft {
         let answer = answer.map_err(stopped)?;
         let result = if answer.vote_granted { VoteResult::Granted } else { VoteResult::Rejected };
         self.inner.context.metrics.raft.votes.increment(kind, result);
+        if let Some(candidate) = self.status().member(from) {
+            let (peer, is_granted) = (candidate.into(), answer.vote_granted);
+            let event = Event::VoteCast { peer, term, is_pre_vote, is_granted };
+            self.inner.context.transcript.log(&event);
+        }
         Ok(messages::encode_vote_response(&answer))
     }
 

@@ -28,6 +28,7 @@ use super::snapshots::SnapshotFile;
 use super::types::{MemberNode, TypeConfig, Vote, position};
 use crate::consensus::context::Context;
 use crate::consensus::followers::{Ballot, Followers, Transfer};
+use crate::consensus::transcript::{Event, Peer};
 use crate::os::process;
 use crate::peer::envelope;
 use crate::peer::{self, Message, PeerError, Rpc};
@@ -80,6 +81,7 @@ impl Network {
             purpose,
             name: node.name.clone(),
             pacing: Pacing::default(),
+            failed_at: None,
         }
     }
 }
@@ -101,11 +103,17 @@ pub(super) struct PeerClient {
     metrics: Arc<PeerMetrics>,
     name: NodeName,
     pacing: Pacing,
+    /// The end of this node's log when a failure was last logged.
+    failed_at: Option<Index>,
 }
 
 impl PeerClient {
     fn now(&self) -> Duration {
         self.shared.context.os.clock.monotonic()
+    }
+
+    fn url(&self) -> NodeUrl {
+        self.shared.addresses.of(self.target).unwrap_or_else(|| self.url.clone())
     }
 
     pub(super) async fn call(
@@ -125,11 +133,10 @@ impl PeerClient {
         body: &[u8],
         timeout: Duration,
     ) -> Result<Bytes, PeerError> {
-        let url = self.shared.addresses.of(self.target);
         let body = envelope::seal(self.shared.context.me, self.target, body);
         let sealed = Message { rpc, body, trace: span.context() };
         let transport = &self.shared.context.transport;
-        transport.call(url.as_ref().unwrap_or(&self.url), sealed, timeout).await
+        transport.call(&self.url(), sealed, timeout).await
     }
 
     fn encode(&self, request: &AppendEntriesRequest<TypeConfig>, now: Duration) -> Bytes {
@@ -142,7 +149,7 @@ impl PeerClient {
     }
 
     async fn append(
-        &self,
+        &mut self,
         request: AppendEntriesRequest<TypeConfig>,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         let sent = self.now();
@@ -163,6 +170,7 @@ impl PeerClient {
         if !request.entries.is_empty() {
             self.metrics.acks.increment(result);
         }
+        self.log_response(&request, read.as_ref(), now.saturating_sub(sent));
         span.set("bitacora.replication.result", result.as_str());
         let response = read.map_err(|error| {
             span.fail(error.to_string());
@@ -175,6 +183,33 @@ impl PeerClient {
             self.metrics.ack_duration.observe_in(took, exemplar);
         }
         Ok(response)
+    }
+
+    /// Logs a response to entries. Logs a failure only if the log has grown, not for each retry.
+    fn log_response(
+        &mut self,
+        request: &AppendEntriesRequest<TypeConfig>,
+        response: Result<&AppendEntriesResponse<TypeConfig>, &PeerError>,
+        took: Duration,
+    ) {
+        let transcript = &self.shared.context.transcript;
+        if !transcript.is_detailed() {
+            return;
+        }
+        let peer = Peer { name: &self.name, url: &self.url() };
+        match (response, request.entries.last()) {
+            (Ok(response), Some(last)) => {
+                let (last, result) = (Index::new(last.log_id.index), ack_of(response));
+                transcript.log(&Event::Response { peer, last, result, took });
+            }
+            (Ok(_), None) => {}
+            (Err(error), _) => {
+                let end = self.shared.followers.appended.last();
+                if std::mem::replace(&mut self.failed_at, end) != end {
+                    transcript.log(&Event::ReplicationFailed { peer, error });
+                }
+            }
+        }
     }
 
     /// Checks the answer for two things that openraft relies on. First, a follower has the entries
@@ -250,12 +285,16 @@ impl PeerClient {
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         let sent = self.now();
         self.metrics.heartbeats_sent.increment();
-        if self.shared.own_beat.is_late(Term::new(request.vote.leader_id.term), sent) {
+        let term = Term::new(request.vote.leader_id.term);
+        if self.shared.own_beat.is_late(term, sent) {
             self.shared.context.metrics.raft.heartbeat_send_delays.increment();
         }
         let answer = self.call(Rpc::Heartbeat, &self.encode(&request, sent), timeout).await;
         let now = self.now();
-        let response = match read(answer, messages::decode_append_response) {
+        let response = read(answer, messages::decode_append_response);
+        let peer = Peer { name: &self.name, url: &self.url() };
+        self.shared.context.transcript.heartbeat_sent(peer, term, response.as_ref().err(), now);
+        let response = match response {
             Ok(response) => response,
             Err(error) => {
                 self.metrics.heartbeat_misses.increment(heartbeat_miss(&error));
@@ -300,8 +339,19 @@ impl PeerClient {
         let ballots = &self.shared.followers.ballots;
         ballots.asked(ballot.clone());
         let answer = self.call(rpc, &messages::encode_vote_request(request), timeout).await;
-        let answer = read(answer, messages::decode_vote_response).map_err(|it| rpc_error(&it))?;
-        ballots.answered(&ballot, answer.vote_granted, self.now());
+        let (&Ballot { term, is_pre_vote, .. }, transcript) =
+            (&ballot, &self.shared.context.transcript);
+        let peer = Peer { name: &self.name, url: &self.url() };
+        let answer = read(answer, messages::decode_vote_response).map_err(|error| {
+            // A node without a majority repeats its pre-votes for as long as that lasts.
+            if !is_pre_vote {
+                transcript.log(&Event::VoteFailed { peer, error: &error });
+            }
+            rpc_error(&error)
+        })?;
+        let is_granted = answer.vote_granted;
+        transcript.log(&Event::VoteReceived { peer, term, is_pre_vote, is_granted });
+        ballots.answered(&ballot, is_granted, self.now());
         Ok(answer)
     }
 }

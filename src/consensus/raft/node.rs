@@ -174,6 +174,7 @@ impl Raft {
         if let Some(Ok((last, _))) = results.last() {
             self.phases(*last, proposed_at);
         }
+        results.iter().flatten().for_each(|(position, _)| self.log_confirmations(*position, 0));
         Ok(results)
     }
 
@@ -355,6 +356,11 @@ impl Raft {
     /// This node leads, and a majority last answered at `sign`: no heartbeat is due.
     pub(crate) fn leads(&self, now: Duration, sign: Option<Duration>) {
         self.inner.leader.pulse.leads(now, sign);
+    }
+
+    /// Number of heartbeats that this node has received.
+    pub(crate) fn heartbeats_received(&self) -> u64 {
+        self.inner.leader.pulse.count()
     }
 
     /// Heartbeats that are overdue and were not counted before.

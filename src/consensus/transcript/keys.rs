@@ -1,0 +1,75 @@
+//! Describes a command by its keys, never by its values (TR1).
+
+use crate::command::Command;
+use crate::command::txn::{Step, Txn};
+use crate::config::Language;
+use crate::types::Key;
+
+/// A line names at most this many keys.
+const KEYS_MAX: usize = 3;
+/// A longer key is shortened.
+const KEY_MAX_BYTES: usize = 64;
+
+/// For example `set "a", "b", "c" (+2)`. `None` is an entry without a command.
+pub(super) fn describe(command: Option<&Command>, language: Language) -> String {
+    let (english, spanish, keys): (_, _, Vec<&[u8]>) = match command.map(Command::inner) {
+        Some(Command::Write { pairs }) => {
+            ("set", "guardar", pairs.iter().map(|(key, _)| key).map(Key::as_bytes).collect())
+        }
+        Some(Command::Put { key, .. }) => ("set", "guardar", vec![key.as_bytes()]),
+        Some(Command::Delete { key, .. }) => ("delete", "borrar", vec![key.as_bytes()]),
+        Some(Command::Batch { operations }) => {
+            ("batch", "lote", operations.iter().map(|it| it.key.as_bytes()).collect())
+        }
+        Some(Command::Txn(txn)) => ("transaction", "transacción", written_keys(txn)),
+        Some(_) => ("internal command", "operación interna", Vec::new()),
+        None => ("new term or new members", "nuevo término o nuevos miembros", Vec::new()),
+    };
+    let verb = if language == Language::Spanish { spanish } else { english };
+    let named: Vec<_> = keys.iter().take(KEYS_MAX).map(|key| quoted(key)).collect();
+    match keys.len().saturating_sub(KEYS_MAX) {
+        0 => format!("{verb} {}", named.join(", ")).trim_end().to_owned(),
+        more => format!("{verb} {} (+{more})", named.join(", ")),
+    }
+}
+
+/// The keys that a transaction may change. For a range, its first key.
+fn written_keys(txn: &Txn) -> Vec<&[u8]> {
+    let mut written = Vec::new();
+    for step in txn.then.iter().chain(&txn.otherwise) {
+        match step {
+            Step::Put { key, .. } | Step::Update { key, .. } | Step::Add { key, .. } => {
+                written.push(key.as_bytes());
+            }
+            Step::Delete { keys } => written.push(&keys.start),
+            Step::Txn(txn) | Step::Branch(txn) => written.extend(written_keys(txn)),
+            Step::Get { .. }
+            | Step::List { .. }
+            | Step::Grant { .. }
+            | Step::Revoke { .. }
+            | Step::Compact { .. } => {}
+        }
+    }
+    written
+}
+
+/// Escapes control characters: a key must not forge a line or control the terminal.
+fn quoted(key: &[u8]) -> String {
+    let shown = String::from_utf8_lossy(key.get(..KEY_MAX_BYTES).unwrap_or(key));
+    format!("{shown:?}{}", if key.len() > KEY_MAX_BYTES { "…" } else { "" })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::Value;
+
+    #[test]
+    fn a_description_has_a_few_escaped_keys_and_no_value_tr1() {
+        let long = "k".repeat(100);
+        let pair = |key: &str| (Key::new(key).unwrap(), Value::new(b"secret").unwrap());
+        let pairs = ["año", "a\n\x1b[2J", &long, "d", "e"].map(pair).into();
+        let text = describe(Some(&Command::Write { pairs }), Language::Spanish);
+        assert_eq!(text, format!(r#"guardar "año", "a\n\u{{1b}}[2J", "{}"… (+2)"#, &long[..64]));
+    }
+}

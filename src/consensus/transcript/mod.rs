@@ -1,0 +1,229 @@
+//! Logs the messages between nodes for people: writes, responses, votes, heartbeats, lost peers.
+//!
+//! With `ES_LIDER` the lines are in Spanish, at `info`. Otherwise they are in English, and most are
+//! at `debug`. `event` has the texts.
+//!
+//! # Invariants
+//! - TR1 A line names keys, never values.
+//! - TR2 At most [`LINES_MAX`] lines about writes are logged in a second. Under more load, one
+//!   summary per second replaces them.
+//! - TR3 A peer that stops responding causes one warning, a reminder every [`REMINDER_INTERVAL`],
+//!   and one line when it responds again.
+
+mod event;
+mod keys;
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use tracing::Level;
+use tracing::level_filters::LevelFilter;
+
+pub use self::event::{Event, Heartbeats, Peer, Totals};
+use crate::config::Language;
+use crate::os::lock;
+use crate::peer::PeerError;
+use crate::types::{NodeName, Term};
+
+/// About ten writes on a leader of three nodes.
+const LINES_MAX: u64 = 40;
+const SUMMARY_INTERVAL: Duration = Duration::from_secs(1);
+const HEARTBEAT_LINE_INTERVAL: Duration = Duration::from_secs(5);
+/// A peer is lost when all heartbeats to it have failed for this long.
+const LOST_AFTER: Duration = Duration::from_secs(1);
+/// Time between two warnings about the same outage.
+pub(super) const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The transcript of one node. Times are on its monotonic clock.
+pub struct Transcript {
+    language: Language,
+    writes: Mutex<Throttle>,
+    heartbeats: Mutex<HeartbeatCounts>,
+    outages: Mutex<BTreeMap<NodeName, Outage>>,
+}
+
+impl Transcript {
+    /// Creates a transcript that logs with `tracing`.
+    pub fn new(language: Language) -> Self {
+        let (writes, heartbeats, outages) = Default::default();
+        Self { language, writes, heartbeats, outages }
+    }
+
+    /// Whether single messages may be logged. If not, the caller need not prepare their events.
+    pub fn is_detailed(&self) -> bool {
+        self.language == Language::Spanish || LevelFilter::current() >= Level::DEBUG
+    }
+
+    /// Logs an event, or counts it for the next summary (TR2).
+    pub fn log(&self, event: &Event<'_>) {
+        let level = event.level();
+        if level == Level::DEBUG && !(self.is_detailed() && lock(&self.writes).admit(event)) {
+            return;
+        }
+        let (name, (peer, term)) = (event.name(), event.fields());
+        let (peer, term) = (peer.map(NodeName::as_str), term.map(Term::get));
+        match (self.language, level) {
+            (Language::Spanish, Level::WARN) => tracing::warn!("{}", event.spanish()),
+            (Language::Spanish, _) => tracing::info!("{}", event.spanish()),
+            (_, Level::WARN) => tracing::warn!(event = name, peer, term, "{}", event.english()),
+            (_, Level::INFO) => tracing::info!(event = name, peer, term, "{}", event.english()),
+            _ => tracing::debug!(event = name, peer, term, "{}", event.english()),
+        }
+    }
+
+    /// Records the result of a heartbeat that this node has sent as the leader of `term` (TR3).
+    pub(crate) fn heartbeat_sent(
+        &self,
+        peer: Peer<'_>,
+        term: Term,
+        error: Option<&PeerError>,
+        now: Duration,
+    ) {
+        if self.is_detailed() {
+            let mut heartbeats = lock(&self.heartbeats);
+            let counts = heartbeats.sent.entry(peer.name.clone()).or_default();
+            counts.sent += 1;
+            counts.acknowledged += u64::from(error.is_none());
+        }
+        let mut outages = lock(&self.outages);
+        outages.retain(|_, outage| outage.term == term);
+        let event = if let Some(error) = error {
+            let new = Outage { term, since: now, warned_at: None };
+            outages.entry(peer.name.clone()).or_insert(new).warning(peer, error, now)
+        } else {
+            let ended = outages.remove(peer.name).filter(|outage| outage.warned_at.is_some());
+            ended.map(|outage| Event::PeerBack { peer, after: now.saturating_sub(outage.since) })
+        };
+        drop(outages);
+        if let Some(event) = event {
+            self.log(&event);
+        }
+    }
+
+    /// Logs the summaries that are due. `received` counts all heartbeats that this node has got.
+    pub(crate) fn tick(&self, leader: Option<&NodeName>, received: u64, now: Duration) {
+        let totals = lock(&self.writes).end_interval(now);
+        if let Some(totals) = totals {
+            self.log(&Event::Summary(totals));
+        }
+        let mut heartbeats = lock(&self.heartbeats);
+        let period = now.saturating_sub(heartbeats.since);
+        if period < HEARTBEAT_LINE_INTERVAL {
+            return;
+        }
+        let next = HeartbeatCounts { since: now, received, sent: BTreeMap::new() };
+        let before = std::mem::replace(&mut *heartbeats, next);
+        drop(heartbeats);
+        if !before.sent.is_empty() {
+            self.log(&Event::HeartbeatsSent { peers: &before.sent, period });
+        }
+        let count = received.saturating_sub(before.received);
+        if count > 0 {
+            self.log(&Event::HeartbeatsReceived { leader, count, period });
+        }
+    }
+}
+
+#[derive(Default)]
+struct HeartbeatCounts {
+    since: Duration,
+    sent: BTreeMap<NodeName, Heartbeats>,
+    /// The node's count of received heartbeats at `since`.
+    received: u64,
+}
+
+/// Heartbeats to one peer that have failed one after the other.
+struct Outage {
+    term: Term,
+    since: Duration,
+    warned_at: Option<Duration>,
+}
+
+impl Outage {
+    fn warning<'a>(
+        &mut self,
+        peer: Peer<'a>,
+        error: &'a PeerError,
+        now: Duration,
+    ) -> Option<Event<'a>> {
+        let due = self.warned_at.map_or(self.since + LOST_AFTER, |at| at + REMINDER_INTERVAL);
+        if now < due {
+            return None;
+        }
+        let is_reminder = self.warned_at.replace(now).is_some();
+        Some(Event::PeerLost { peer, error, since: now.saturating_sub(self.since), is_reminder })
+    }
+}
+
+/// Limits the lines about writes (TR2).
+#[derive(Default)]
+struct Throttle {
+    since: Duration,
+    /// Events in this interval, logged or not.
+    events: u64,
+    /// Whether the last interval had too many events. Then this one logs none.
+    is_busy: bool,
+    omitted: Totals,
+}
+
+impl Throttle {
+    /// Whether the event gets a line of its own.
+    fn admit(&mut self, event: &Event<'_>) -> bool {
+        let omitted = match event {
+            Event::WriteReceived(_) => &mut self.omitted.writes,
+            Event::Confirmations { .. } => &mut self.omitted.committed,
+            Event::WriteFailed { .. } | Event::NotLeader(_) => &mut self.omitted.failed,
+            Event::Response { .. } => &mut self.omitted.responses,
+            Event::ReplicationFailed { .. } => &mut self.omitted.errors,
+            Event::Replicated { .. } => &mut self.omitted.replicated,
+            _ => return true,
+        };
+        self.events += 1;
+        let is_logged = !self.is_busy && self.events <= LINES_MAX;
+        *omitted += u64::from(!is_logged);
+        is_logged
+    }
+
+    /// If the interval is over, begins the next one, and returns what was omitted.
+    fn end_interval(&mut self, now: Duration) -> Option<Totals> {
+        if now.saturating_sub(self.since) < SUMMARY_INTERVAL {
+            return None;
+        }
+        let next = Self { since: now, is_busy: self.events > LINES_MAX, ..Self::default() };
+        Some(std::mem::replace(self, next).omitted).filter(|it| *it != Totals::default())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn seconds(count: u64) -> Duration {
+        Duration::from_secs(count)
+    }
+
+    #[test]
+    fn under_load_one_summary_per_second_replaces_the_lines_until_the_load_ends_tr2() {
+        let mut throttle = Throttle::default();
+        let mut second = |number, events| {
+            let logged = (0..events).filter(|_| throttle.admit(&Event::NotLeader(None))).count();
+            (logged as u64, throttle.end_interval(seconds(number)).map(|totals| totals.failed))
+        };
+        assert_eq!(second(1, LINES_MAX), (LINES_MAX, None));
+        assert_eq!(second(2, 1000), (LINES_MAX, Some(1000 - LINES_MAX)));
+        assert_eq!(second(3, 1000), (0, Some(1000)));
+        assert_eq!(second(4, 2), (0, Some(2)));
+        assert_eq!(second(5, 2), (2, None));
+    }
+
+    #[test]
+    fn an_outage_has_one_warning_and_then_reminders_tr3() {
+        let (name, url) = ("node2".parse().unwrap(), "http://node2:5000".parse().unwrap());
+        let (peer, error) = (Peer { name: &name, url: &url }, PeerError::Timeout(seconds(1)));
+        let mut outage = Outage { term: Term::new(1), since: seconds(0), warned_at: None };
+        let warning = |at| Some((at, outage.warning(peer, &error, seconds(at))?.name()));
+        let warnings: Vec<_> = (0..70).filter_map(warning).collect();
+        assert_eq!(warnings, [(1, "peer_lost"), (31, "peer_still_lost"), (61, "peer_still_lost")]);
+    }
+}
