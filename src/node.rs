@@ -283,6 +283,9 @@ impl Node {
         store.end_leases(&self.tasks);
         store.end_tokens(&self.tasks);
         store.write_backups(&self.config.backups, &self.tasks);
+        if let Some(path) = &self.config.journal {
+            store.write_journal(path.clone(), &self.tasks);
+        }
         let address = Address { cluster: identity.cluster, node: identity.node };
         let inbox = Inbox::new(Some(address), Arc::new(consensus.clone()));
         let inbox = inbox.over(Wire::new(self.faults.clone()));

@@ -323,6 +323,7 @@ fn the_seeds_three_commands_make_a_leader_and_two_followers() {
     assert_eq!(leader.node.advertise.as_str(), "http://127.0.0.1:5000");
     assert_eq!(leader.node.data_dir, PathBuf::from("bitacora-data/node_1"));
     assert_eq!(leader.seed_confirmations, None);
+    assert_eq!(leader.journal, Some("registro_node_1.log".into()));
     let follower = from_environment(&[
         ("NODE_ID", "node_2"),
         ("ES_LIDER", "0"),
@@ -336,7 +337,7 @@ fn the_seeds_three_commands_make_a_leader_and_two_followers() {
 }
 
 #[test]
-fn the_seeds_other_variables_set_confirmations_heartbeats_and_the_directory() {
+fn the_seeds_other_variables_set_confirmations_heartbeats_and_the_journal() {
     let config = from_environment(&[
         ("NODE_ID", "node_1"),
         ("ES_LIDER", "1"),
@@ -350,14 +351,16 @@ fn the_seeds_other_variables_set_confirmations_heartbeats_and_the_directory() {
     assert_eq!(config.timing.heartbeat_interval, Duration::from_millis(500));
     assert_eq!(config.timing.election_timeout_min, Duration::from_secs(2));
     assert_eq!(config.timing.election_timeout_max, Duration::from_secs(4));
-    assert_eq!(config.node.data_dir, PathBuf::from("registro.log.d/node_1"));
+    assert_eq!(config.node.data_dir, PathBuf::from("bitacora-data/node_1"));
+    assert_eq!(config.journal, Some("registro.log".into()));
     let short = from_environment(&[
         ("PUERTO", "5001"),
         ("HEARTBEAT_INTERVAL", "5"),
         ("HEARTBEAT_TIMEOUT", "2"),
     ]);
     assert_eq!(short.timing.election_timeout_min, Duration::from_secs(15));
-    assert_eq!(short.node.name.as_str(), "node_5001");
+    assert_eq!((short.node.name.as_str(), short.journal), ("node_5001", None));
+    assert_eq!(from_environment(&[("ARCHIVO_LOG", "a")]).journal, Some("a".into()));
     let only_timeout = from_environment(&[("PUERTO", "5001"), ("HEARTBEAT_TIMEOUT", "0.06")]);
     assert_eq!(only_timeout.timing.heartbeat_interval, Duration::from_millis(20));
 }

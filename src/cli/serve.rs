@@ -8,6 +8,7 @@ use super::check::DAMAGED;
 use super::exit::Exit;
 use super::failure::Failure;
 use crate::config::load::{self, ServeArgs};
+use crate::config::seed;
 use crate::node::{self, NodeError};
 use crate::os::{Os, process, signal};
 use crate::telemetry::traces::{Exporter, Settings};
@@ -21,12 +22,20 @@ const TRACES_DEADLINE: Duration = Duration::from_secs(2);
 
 /// `bitacora serve`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = variables_help())]
 pub struct ServeCommand {
     #[command(flatten)]
     options: ServeArgs,
     /// Stop when the process with this id ends. `bitacora up` sets it for its nodes
     #[arg(long, value_name = "PID", hide = true)]
     exit_with_parent: Option<u32>,
+}
+
+fn variables_help() -> String {
+    let lines = seed::VARIABLES.map(|(name, text)| format!("  {name:<18}  {text}")).join("\n");
+    format!(
+        "Variables of the original Python program (guía en español: docs/es/README.md):\n{lines}"
+    )
 }
 
 /// Runs a node in the foreground.

@@ -9,7 +9,7 @@
 pub mod load;
 pub mod options;
 pub mod pages;
-mod seed;
+pub mod seed;
 pub mod validate;
 
 use std::collections::BTreeMap;
@@ -40,6 +40,8 @@ pub struct Config {
     /// of `/escribir` on disk before it is answered, not counting the leader. Never less than a
     /// majority requires.
     pub seed_confirmations: Option<u32>,
+    /// `ARCHIVO_LOG`: a text file with one line for each write.
+    pub journal: Option<PathBuf>,
     /// Who may speak with this node.
     pub security: SecurityConfig,
     /// `etcd_listen`: a second address of the HTTP server.
@@ -61,6 +63,7 @@ impl Config {
             backups: BackupConfig::default(),
             telemetry: TelemetryConfig::default(),
             seed_confirmations: None,
+            journal: None,
             security: SecurityConfig::default(),
             etcd_listen: None,
             http_threads: 0,

@@ -1,17 +1,14 @@
 //! Reads the Spanish environment variables of the seed, the Python program from which bitacora
 //! grew.
 //!
-//! They are used only if `NODE_ID`, `PUERTO` or `ES_LIDER` is set. They override the file;
-//! `BITACORA_*` variables and flags override them.
+//! Except for `ARCHIVO_LOG`, they are used only if `NODE_ID`, `PUERTO` or `ES_LIDER` is set. They
+//! override the file; `BITACORA_*` variables and flags override them.
 //!
 //! # Choices
 //! - `HEARTBEAT_INTERVAL` is the time between the leader's heartbeats, and `HEARTBEAT_TIMEOUT` the
 //!   time without one after which the leader counts as gone, both in seconds. If the timeout is
 //!   shorter than three intervals, it is raised to three: the seed accepted any values, and one
 //!   lost heartbeat must not cause an election. The longest election timeout is twice the timeout.
-//! - `ARCHIVO_LOG` was the name of one file. A node now uses a directory,
-//!   `<ARCHIVO_LOG>.d/<NODE_ID>`. The node's name keeps nodes apart that start in the same
-//!   directory with the same `ARCHIVO_LOG`.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU16;
@@ -21,12 +18,29 @@ use super::validate::Found;
 use super::{DEFAULT_DATA_DIR, DEFAULT_LISTEN, Founding, Language, TimingConfig};
 use crate::types::NodeUrl;
 
+/// All variables, each with its text for `bitacora serve --help`.
+pub const VARIABLES: [(&str, &str); 9] = [
+    ("NODE_ID", "the name of this node"),
+    ("PUERTO", "its port [default: 5000]"),
+    ("ES_LIDER", "1 on the leader, 0 on followers; prints messages in Spanish"),
+    ("SEGUIDORES", "on the leader: the URLs of the followers, as a JSON list"),
+    ("URL_LIDER", "on a follower: the URL of the leader"),
+    ("ARCHIVO_LOG", "a text file with each write [default: registro_<NODE_ID>.log]"),
+    ("MIN_CONFIRMACIONES_REQUERIDAS", "followers that must confirm a write of /escribir"),
+    ("HEARTBEAT_INTERVAL", "seconds between heartbeats"),
+    ("HEARTBEAT_TIMEOUT", "seconds without a heartbeat until an election"),
+];
+
 /// Maximum of the seed's heartbeat variables, in seconds.
 const SECONDS_MAX: f64 = 600.0;
 
 /// Adds the values of the seed's variables, if they are used.
 pub(super) fn gather(environment: &BTreeMap<String, String>, found: &mut Found) {
     let seed = Seed { environment };
+    match seed.get("ARCHIVO_LOG") {
+        Some("") => found.refuse("environment ARCHIVO_LOG", "expected a file name, found nothing"),
+        file => found.journal = file.map(Into::into),
+    }
     if ["NODE_ID", "PUERTO", "ES_LIDER"].iter().all(|name| seed.get(name).is_none()) {
         return;
     }
@@ -36,16 +50,8 @@ pub(super) fn gather(environment: &BTreeMap<String, String>, found: &mut Found) 
     }
     let name = seed.get("NODE_ID").map_or_else(|| format!("node_{port}"), str::to_owned);
     found.set("node_id", "environment NODE_ID", &name);
-    let directory = match seed.get("ARCHIVO_LOG") {
-        Some("") => {
-            found.refuse("environment ARCHIVO_LOG", "expected a file name, found nothing");
-            return;
-        }
-        Some(file) => format!("{file}.d"),
-        None => DEFAULT_DATA_DIR.to_owned(),
-    };
-    if seed.get("ARCHIVO_LOG").is_some() || !found.settings.contains_key("data_dir") {
-        found.set("data_dir", "environment ARCHIVO_LOG", format!("{directory}/{name}"));
+    if !found.settings.contains_key("data_dir") {
+        found.set("data_dir", "environment NODE_ID", format!("{DEFAULT_DATA_DIR}/{name}"));
     }
     if seed.get("ES_LIDER").is_some() {
         found.language = Language::Spanish;

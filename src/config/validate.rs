@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use super::options::{Draft, OPTIONS};
@@ -35,6 +36,8 @@ pub(super) struct Found {
     pub(super) seed_confirmations: Option<u32>,
     /// Spanish if `ES_LIDER` is set.
     pub(super) language: Language,
+    /// `ARCHIVO_LOG`.
+    pub(super) journal: Option<PathBuf>,
 }
 
 impl Found {
@@ -69,6 +72,11 @@ pub(super) fn build(found: Found) -> Result<Config, ConfigError> {
     let Check { draft, found, .. } = check;
     match node {
         Some(node) if found.errors.is_empty() => Ok(Config {
+            journal: found.journal.or_else(|| {
+                // Several nodes start in one directory.
+                let has_es_lider = found.language == Language::Spanish;
+                has_es_lider.then(|| format!("registro_{}.log", node.name).into())
+            }),
             node,
             timing: draft.timing,
             log: draft.log,

@@ -85,6 +85,10 @@ impl DiskFile for FaultyFile {
         synced
     }
 
+    fn truncate(&self, length: u64) -> io::Result<()> {
+        self.inner.truncate(length)
+    }
+
     fn len(&self) -> io::Result<u64> {
         self.inner.len()
     }

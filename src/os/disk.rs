@@ -43,6 +43,8 @@ pub struct About {
     pub length: u64,
     /// Time of the last write in milliseconds since 1970; 0 if unknown.
     pub written_unix_ms: u64,
+    /// False for a directory, a device or a pipe.
+    pub is_file: bool,
 }
 
 /// The files of one node.
@@ -64,8 +66,8 @@ pub trait Disk: Send + Sync + 'static {
     fn space(&self, dir: &Path) -> io::Result<Space>;
     /// Metadata of a file.
     fn about(&self, path: &Path) -> io::Result<About>;
-    /// Locks the directory for this process until the guard is dropped. Returns `WouldBlock` if
-    /// another process holds the lock.
+    /// Locks a file for this process until the guard is dropped, and creates it if necessary.
+    /// Returns `WouldBlock` if another process holds the lock.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>>;
 }
 
@@ -77,6 +79,8 @@ pub trait DiskFile: Send + Sync + 'static {
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
     /// Makes everything written to this file durable, including the metadata needed to read it.
     fn sync_data(&self) -> io::Result<()>;
+    /// Shortens the file to `length` bytes. Not durable before [`DiskFile::sync_data`].
+    fn truncate(&self, length: u64) -> io::Result<()>;
     /// Length in bytes.
     fn len(&self) -> io::Result<u64>;
     /// Whether the length is 0.
@@ -323,7 +327,11 @@ impl Disk for SystemDisk {
         let found = std::fs::metadata(path)?;
         let written = found.modified().ok();
         let since = written.and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok());
-        Ok(About { length: found.len(), written_unix_ms: since.map_or(0, whole_ms) })
+        Ok(About {
+            length: found.len(),
+            written_unix_ms: since.map_or(0, whole_ms),
+            is_file: found.is_file(),
+        })
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
@@ -362,6 +370,10 @@ impl DiskFile for SystemFile {
 
     fn sync_data(&self) -> io::Result<()> {
         self.0.sync_data()
+    }
+
+    fn truncate(&self, length: u64) -> io::Result<()> {
+        self.0.set_len(length)
     }
 
     fn len(&self) -> io::Result<u64> {

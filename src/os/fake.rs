@@ -444,23 +444,26 @@ impl Disk for MemDisk {
         let machine = self.machine();
         let inode = machine.inode_of(path)?;
         let length = machine.inodes.get(&inode).map_or(0, |inode| inode.bytes.len() as u64);
-        Ok(About { length, written_unix_ms: 0 })
+        Ok(About { length, written_unix_ms: 0, is_file: inode != DIRECTORY })
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
         if !self.machine().locked.insert(path.to_owned()) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        Ok(Box::new(DirectoryLock { disk: self.clone(), path: path.to_owned() }))
+        if self.about(path).is_err() {
+            self.put(path, &[]);
+        }
+        Ok(Box::new(FileLock { disk: self.clone(), path: path.to_owned() }))
     }
 }
 
-struct DirectoryLock {
+struct FileLock {
     disk: MemDisk,
     path: PathBuf,
 }
 
-impl Drop for DirectoryLock {
+impl Drop for FileLock {
     fn drop(&mut self) {
         self.disk.machine().locked.remove(&self.path);
     }

@@ -12,6 +12,7 @@ mod admission;
 mod backups;
 pub mod doctor;
 pub mod error;
+mod journal;
 mod leases;
 mod locks;
 mod members;

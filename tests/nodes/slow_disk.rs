@@ -115,6 +115,10 @@ impl DiskFile for SlowedFile {
         self.file.sync_data()
     }
 
+    fn truncate(&self, length: u64) -> io::Result<()> {
+        self.file.truncate(length)
+    }
+
     fn len(&self) -> io::Result<u64> {
         self.file.len()
     }

@@ -46,6 +46,7 @@ impl Node {
         let mut words = self.wrapper.iter().map(String::as_str).chain([program.as_str()]);
         let mut command = process::command(words.next().unwrap());
         command.args(words);
+        command.current_dir(self.log_file.parent().unwrap());
         command.arg("serve").args(&self.arguments);
         command.args(["--exit-with-parent", &std::process::id().to_string()]);
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
@@ -399,13 +400,11 @@ impl Cluster {
     /// original Python program (the seed). Does not start the nodes.
     pub fn from_environments(ports: Ports, nodes: Vec<(u16, Vec<(String, String)>)>) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let nodes = nodes.into_iter().map(|(port, mut environment)| {
+        let nodes = nodes.into_iter().map(|(port, environment)| {
             let name = environment.iter().find(|(name, _)| name == "NODE_ID").unwrap().1.clone();
-            let data = dir.path().join("datos").to_str().unwrap().to_owned();
-            environment.push(("ARCHIVO_LOG".to_owned(), data));
             Node {
                 port,
-                data_dir: dir.path().join("datos.d").join(&name),
+                data_dir: dir.path().join("bitacora-data").join(&name),
                 log_file: dir.path().join(format!("{name}.log")),
                 process: None,
                 token: None,

@@ -14,6 +14,7 @@ use bitacora_client::Client;
 use bitacora_client::answers::Heartbeat;
 use tokio::time::MissedTickBehavior;
 
+use crate::config::seed;
 use crate::os::clock::{Clock, SystemClock};
 
 use super::curl::quoted;
@@ -58,6 +59,7 @@ pub async fn up(args: UpArgs) -> Result<Exit, Failure> {
     let again = std::env::args_os().skip(1).map(|word| quoted(&word.to_string_lossy()));
     let again = again.collect::<Vec<_>>().join(" ");
     let plan = Plan::make(&args.data_dir, args.shape, args.serve)?;
+    note_ignored_variables();
     refuse_taken_ports(&plan).await?;
     let children = Children::start(&plan, !args.no_restart)?;
     let mut cluster = Cluster {
@@ -84,6 +86,17 @@ pub async fn up(args: UpArgs) -> Result<Exit, Failure> {
         if !cluster.children.any_left() {
             return Err(Failure::Failed("no node is left running".to_owned()));
         }
+    }
+}
+
+fn note_ignored_variables() {
+    let names = seed::VARIABLES.map(|(name, _)| name).into_iter();
+    let set: Vec<_> = names.filter(|name| std::env::var_os(name).is_some()).collect();
+    if !set.is_empty() {
+        let set = set.join(", ");
+        output::note(&format!(
+            "bitacora: `up` ignores {set}; `bitacora serve` uses these variables"
+        ));
     }
 }
 

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cli::failure::Failure;
 use crate::config::options::{OPTIONS, OptionRow};
+use crate::config::seed;
 use crate::consensus::identity;
 use crate::os::disk::{Disk, SystemDisk, read_whole, replace_file};
 use crate::types::NodeUrl;
@@ -35,9 +36,6 @@ const OPTIONS_OF_UP: [&str; 13] = [
     "tls_cert",
     "tls_key",
 ];
-/// `serve` reads the variables of the Python program that came before bitacora only if one of these
-/// is set. Here they are not meant for the nodes.
-const SEED_VARIABLES: [&str; 3] = ["NODE_ID", "ES_LIDER", "PUERTO"];
 
 /// The number of nodes and their ports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -218,7 +216,7 @@ pub fn is_withheld(variable: &OsStr) -> bool {
         return false;
     };
     let is_for_all = |row: &OptionRow| row.variable() == name && !OPTIONS_OF_UP.contains(&row.name);
-    SEED_VARIABLES.contains(&name)
+    seed::VARIABLES.iter().any(|(variable, _)| *variable == name)
         || (name.starts_with("BITACORA_") && !OPTIONS.iter().any(is_for_all))
 }
 

@@ -261,6 +261,17 @@ impl DiskFile for MemFile {
         result
     }
 
+    fn truncate(&self, length: u64) -> io::Result<()> {
+        // Simpler than a real disk: the file is synced first, and the new length is durable at once.
+        self.sync_data()?;
+        let mut machine = self.disk.machine();
+        let (inode, length) =
+            (machine.inode_mut(self.inode)?, usize::try_from(length).unwrap_or(usize::MAX));
+        inode.bytes.truncate(length);
+        inode.on_disk.iter_mut().for_each(|bytes| bytes.truncate(length));
+        Ok(())
+    }
+
     fn len(&self) -> io::Result<u64> {
         let machine = self.disk.machine();
         let inode = machine.inodes.get(&self.inode).ok_or_else(failed)?;

@@ -1,0 +1,234 @@
+//! The file of the journal: who owns it (JO3), and where it continues after a crash (JO1).
+
+use std::ffi::OsString;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::line;
+use crate::os::disk::{self, Disk, DiskFile, Open, SYNC_EVERY_BYTES};
+use crate::types::Index;
+
+/// A power loss can damage only this many bytes at the end, because the rest was synced.
+const UNSYNCED_MAX_BYTES: u64 = 2 * SYNC_EVERY_BYTES;
+
+/// The content of the hidden file `.NAME.owner` beside the journal. The journal itself names no
+/// node, so that the files of all nodes are equal.
+#[derive(PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Owner {
+    pub(super) node: String,
+    pub(super) cluster: String,
+}
+
+/// An open journal that this process has locked.
+pub(super) struct JournalFile {
+    path: PathBuf,
+    file: Arc<dyn DiskFile>,
+    length: u64,
+    next: Index,
+    _lock: Box<dyn Send + Sync>,
+}
+
+impl JournalFile {
+    /// Opens or creates the file, and cuts off an incomplete end. If `path` belongs to another
+    /// node, uses a name that contains the name of this node.
+    pub(super) fn open(disk: &dyn Disk, path: &Path, me: &Owner) -> io::Result<Self> {
+        let path = match read_owner(disk, path)?.filter(|owner| owner.node != me.node) {
+            None => path.to_owned(),
+            Some(owner) => {
+                let own = with_node_name(path, &me.node);
+                tracing::warn!(
+                    event = "journal_taken",
+                    "ARCHIVO_LOG {} belongs to {}, so this node writes {}",
+                    path.display(),
+                    owner.node,
+                    own.display()
+                );
+                own
+            }
+        };
+        let lock = claim(disk, &path, me)?;
+        let file = disk.open(&path, Open::Write)?;
+        let (length, next) = repair(&*file)?;
+        Ok(Self { path, file, length, next, _lock: lock })
+    }
+
+    /// The first entry that the file does not cover yet.
+    pub(super) const fn next(&self) -> Index {
+        self.next
+    }
+
+    /// False if somebody has removed, moved or edited the file.
+    pub(super) fn is_unchanged(&self, disk: &dyn Disk) -> bool {
+        disk.about(&self.path).is_ok_and(|about| about.length == self.length)
+    }
+
+    /// Appends the lines of the entries before `next`. They are not durable at once.
+    pub(super) fn append(&mut self, lines: &[u8], next: Index) -> io::Result<()> {
+        self.length = disk::write_in_steps(&*self.file, lines, self.length)?;
+        self.next = next;
+        Ok(())
+    }
+}
+
+/// Locks the file and makes it this node's. A file with other content gets another name first.
+fn claim(disk: &dyn Disk, path: &Path, me: &Owner) -> io::Result<Box<dyn Send + Sync>> {
+    let in_use = || io::Error::other("another node is using the file");
+    let lock = || match disk.lock(path) {
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(in_use()),
+        locked => locked,
+    };
+    let found = disk.about(path).ok();
+    if found.is_some_and(|about| !about.is_file) {
+        return Err(io::Error::other("it is not a regular file"));
+    }
+    let mut locked = lock()?;
+    match read_owner(disk, path)? {
+        Some(owner) if owner == *me => return Ok(locked),
+        Some(owner) if owner.node != me.node => return Err(in_use()),
+        _ => {}
+    }
+    let dir = path.parent().unwrap_or(path);
+    if let Some(about) = found {
+        if about.length == 0 {
+            // Its mode may let others read it.
+            disk.remove(path)?;
+        } else {
+            move_away(disk, path)?;
+        }
+        disk.sync_dir(dir)?;
+        drop(locked);
+        locked = lock()?;
+    }
+    disk::replace_file(disk, dir, &owner_name(path), &serde_json::to_vec(me)?)?;
+    Ok(locked)
+}
+
+/// Renames a file to the first free one of `NAME.1`, `NAME.2` and so on.
+fn move_away(disk: &dyn Disk, path: &Path) -> io::Result<()> {
+    let mut names = (1..u16::MAX).map(|number| path.with_added_extension(number.to_string()));
+    let free = names.find(|name| disk.about(name).is_err()).ok_or(io::ErrorKind::AlreadyExists)?;
+    disk.rename(path, &free)?;
+    tracing::warn!(
+        event = "journal_moved",
+        "ARCHIVO_LOG {} was not from this cluster, and is now {}",
+        path.display(),
+        free.display()
+    );
+    Ok(())
+}
+
+fn owner_name(path: &Path) -> String {
+    format!(".{}.owner", path.file_name().unwrap_or_default().display())
+}
+
+/// `None` if the file has no owner, or if that record is damaged.
+fn read_owner(disk: &dyn Disk, path: &Path) -> io::Result<Option<Owner>> {
+    let file = match disk.open(&path.with_file_name(owner_name(path)), Open::Read) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        file => file?,
+    };
+    let mut text = vec![0; 1024];
+    let length = file.read_at(&mut text, 0)?;
+    text.truncate(length);
+    Ok(serde_json::from_slice(&text).ok())
+}
+
+/// `registro.log` becomes `registro_node_2.log`.
+fn with_node_name(path: &Path, node: &str) -> PathBuf {
+    let mut name = OsString::from(path.file_stem().unwrap_or_default());
+    name.push(format!("_{node}"));
+    path.with_file_name(name).with_added_extension(path.extension().unwrap_or_default())
+}
+
+/// Cuts the file at the first damaged line of its unsynced end. Returns the new length, and the
+/// index after the last line.
+fn repair(file: &dyn DiskFile) -> io::Result<(u64, Index)> {
+    let length = file.len()?;
+    let synced = length.saturating_sub(UNSYNCED_MAX_BYTES);
+    let (begin, tail) = read_tail(file, synced, length)?;
+    let (mut end, mut next) = (begin, Index::default());
+    for line in tail.split_inclusive(|byte| *byte == b'\n') {
+        let line_end = end.saturating_add(line.len() as u64);
+        match line::next_index(line) {
+            Some(index) => next = index,
+            None if line_end > synced => break,
+            None => {}
+        }
+        end = line_end;
+    }
+    file.truncate(end)?;
+    // After a failed sync, the kernel shows bytes that it will not write unless they are written
+    // again.
+    let kept = tail.get(..usize::try_from(end - begin).unwrap_or(usize::MAX)).unwrap_or(&tail);
+    file.write_all_at(kept, begin)?;
+    file.sync_data()?;
+    Ok((end, next))
+}
+
+/// Reads the end of the file, far enough back to have a valid line before the offset `synced`.
+/// Returns the offset of the first byte too.
+fn read_tail(file: &dyn DiskFile, synced: u64, length: u64) -> io::Result<(u64, Vec<u8>)> {
+    let size = |bytes: u64| usize::try_from(bytes).map_err(io::Error::other);
+    let mut before = UNSYNCED_MAX_BYTES / 16;
+    loop {
+        let begin = synced.saturating_sub(before);
+        let tail = disk::read_exact_at(file, begin, size(length - begin)?)?;
+        let safe = tail.get(..size(synced - begin)?).unwrap_or_default();
+        let mut lines = safe.split_inclusive(|byte| *byte == b'\n').skip(1);
+        if begin == 0 || lines.any(|line| line::next_index(line).is_some()) {
+            return Ok((begin, tail));
+        }
+        before = before.saturating_mul(2);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::os::fake::{MemDisk, Tear};
+
+    const PATH: &str = "/registro.log";
+
+    fn open(disk: &MemDisk, node: &str, cluster: &str) -> io::Result<JournalFile> {
+        let owner = Owner { node: node.to_owned(), cluster: cluster.to_owned() };
+        JournalFile::open(disk, Path::new(PATH), &owner)
+    }
+
+    fn line(index: u64, bytes: usize) -> Vec<u8> {
+        format!("{{\"index\":{index},\"data\":{{\"k\":\"{}\"}}}}\n", "v".repeat(bytes)).into_bytes()
+    }
+
+    #[test]
+    fn after_any_crash_the_file_has_whole_lines_and_continues_after_the_last_one_jo1() {
+        let sizes = [10, 700, 1_200_000, 30, 200_000, 5];
+        let lines: Vec<_> = (0..).zip(sizes).map(|(index, size)| line(index, size)).collect();
+        for (calls, tear) in (0..12).zip(Tear::ALL.into_iter().cycle()) {
+            let disk = MemDisk::new();
+            let mut file = open(&disk, "a", "c").unwrap();
+            disk.crash_at(disk.calls() + calls);
+            let _ = lines.iter().try_for_each(|line| file.append(line, Index::default()));
+            let disk = disk.after_crash(tear, calls);
+            let count = usize::try_from(open(&disk, "a", "c").unwrap().next().get()).unwrap();
+            assert!(disk.bytes(Path::new(PATH)).unwrap() == lines[..count].concat(), "{calls}");
+        }
+    }
+
+    #[test]
+    fn another_node_gets_another_file_and_another_cluster_a_new_one_jo3() {
+        let disk = MemDisk::new();
+        disk.put(Path::new(PATH), b"of the original program\n");
+        open(&disk, "a", "old").unwrap().append(&line(7, 1), Index::new(8)).unwrap();
+        assert_eq!(open(&disk, "b", "old").unwrap().path, Path::new("/registro_b.log"));
+        let running = open(&disk, "a", "old").unwrap();
+        assert_eq!(running.next().get(), 8);
+        assert!(open(&disk, "a", "new").is_err());
+        drop(running);
+        assert_eq!(open(&disk, "a", "new").unwrap().next().get(), 0);
+        let bytes = |path| disk.bytes(Path::new(path)).unwrap();
+        assert_eq!(bytes("/registro.log.1"), b"of the original program\n");
+        assert_eq!(bytes("/registro.log.2"), line(7, 1));
+    }
+}

@@ -1,0 +1,119 @@
+//! The journal (`ARCHIVO_LOG`): a text file with one JSON line for each committed write that has
+//! changed a key.
+//!
+//! The journal is a view of the state's history. No request waits for it, and the node never reads
+//! data from it. After a start it continues after its own last line.
+//!
+//! # Invariants
+//! - JO1 The lines have no gap and no duplicate, also after a crash. If the history no longer has
+//!   some entries, one line says which.
+//! - JO2 The line of an entry is the same on all nodes.
+//! - JO3 A file belongs to one node of one cluster.
+//! - JO4 If the file cannot be written, the node warns, continues, and tries again.
+
+mod file;
+mod line;
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use self::file::{JournalFile, Owner};
+use super::Store;
+use crate::command::txn::KeyRange;
+use crate::os::disk::Disk;
+use crate::state::StateView;
+use crate::tasks::{OnError, TaskFailure, Tasks};
+
+/// Pause after each round, in which the next writes gather.
+const BATCH_DELAY: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// One write to the file has about this many changes or bytes of values, at most.
+const BATCH_CHANGES: usize = 4096;
+const BATCH_BYTES: usize = 1 << 20;
+
+impl Store {
+    /// Starts to write the journal to `path`.
+    pub fn write_journal(&self, path: PathBuf, tasks: &Tasks) {
+        let identity = self.identity();
+        let owner =
+            Owner { node: identity.name.to_string(), cluster: identity.cluster.to_string() };
+        let disk = self.inner.os.disk.clone();
+        let journal = Journal { disk, path, owner, file: None, has_failed: false };
+        tasks.spawn("journal", OnError::Log, follow(self.clone(), journal, tasks.clone()));
+    }
+}
+
+async fn follow(store: Store, mut journal: Journal, tasks: Tasks) -> Result<(), TaskFailure> {
+    let (mut applied, mut stop) = (store.applied(), tasks.stop());
+    loop {
+        let is_last_round = stop.is_requested();
+        applied.mark_unchanged();
+        let view = store.inner.consensus.raft.view();
+        journal = tasks.spawn_blocking("journal-write", move || journal.update(&view)).await?;
+        if is_last_round {
+            return Ok(());
+        }
+        if journal.has_failed {
+            stop.pause(RETRY_DELAY).await;
+            continue;
+        }
+        stop.pause(BATCH_DELAY).await;
+        // Both branches are cancel-safe.
+        tokio::select! {
+            _ = applied.changed() => {}
+            () = stop.requested() => {}
+        }
+    }
+}
+
+struct Journal {
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
+    owner: Owner,
+    file: Option<JournalFile>,
+    has_failed: bool,
+}
+
+impl Journal {
+    /// Writes what `view` has and the file lacks, and logs the start and the end of a failure
+    /// (JO4). Blocks.
+    fn update(mut self, view: &StateView) -> Self {
+        let (result, file) = (self.catch_up(view), self.path.display());
+        match (&result, self.has_failed) {
+            (Err(error), false) => tracing::warn!(
+                event = "journal_failed",
+                %file,
+                %error,
+                "cannot write ARCHIVO_LOG; the node continues, and completes the file when it can"
+            ),
+            (Ok(()), true) => {
+                tracing::info!(event = "journal_resumed", %file, "ARCHIVO_LOG is written again");
+            }
+            _ => {}
+        }
+        self.has_failed = result.is_err();
+        self
+    }
+
+    /// After an error the file is closed, so that the next call repairs its end.
+    fn catch_up(&mut self, view: &StateView) -> io::Result<()> {
+        let mut file = match self.file.take().filter(|file| file.is_unchanged(&*self.disk)) {
+            Some(file) => file,
+            None => JournalFile::open(&*self.disk, &self.path, &self.owner)?,
+        };
+        while file.next() < view.next_index() {
+            let from = file.next();
+            match view.changes(from, &KeyRange::all(), BATCH_CHANGES, BATCH_BYTES) {
+                Ok((changes, next)) => file.append(&line::writes(&changes)?, next)?,
+                Err(forgotten) => {
+                    let next = forgotten.complete_from;
+                    file.append(&line::skipped(from..next)?, next)?;
+                }
+            }
+        }
+        self.file = Some(file);
+        Ok(())
+    }
+}
