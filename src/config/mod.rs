@@ -40,6 +40,8 @@ pub struct Config {
     /// of `/escribir` on disk before it is answered, not counting the leader. Never less than a
     /// majority requires.
     pub seed_confirmations: Option<u32>,
+    /// `ES_LIDER=1`: this node requests leadership when it returns.
+    pub is_preferred_leader: bool,
     /// `ARCHIVO_LOG`: a text file with one line for each write.
     pub journal: Option<PathBuf>,
     /// Who may speak with this node.
@@ -63,6 +65,7 @@ impl Config {
             backups: BackupConfig::default(),
             telemetry: TelemetryConfig::default(),
             seed_confirmations: None,
+            is_preferred_leader: false,
             journal: None,
             security: SecurityConfig::default(),
             etcd_listen: None,

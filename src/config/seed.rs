@@ -15,7 +15,7 @@ use std::num::NonZeroU16;
 use std::time::Duration;
 
 use super::validate::Found;
-use super::{DEFAULT_DATA_DIR, DEFAULT_LISTEN, Founding, Language, TimingConfig};
+use super::{DEFAULT_DATA_DIR, DEFAULT_LISTEN, Founding, TimingConfig};
 use crate::types::NodeUrl;
 
 /// All variables, each with its text for `bitacora serve --help`.
@@ -53,12 +53,11 @@ pub(super) fn gather(environment: &BTreeMap<String, String>, found: &mut Found) 
     if !found.settings.contains_key("data_dir") {
         found.set("data_dir", "environment NODE_ID", format!("{DEFAULT_DATA_DIR}/{name}"));
     }
-    if seed.get("ES_LIDER").is_some() {
-        found.language = Language::Spanish;
+    seed.founding(found);
+    if found.seed_leads.is_some() {
         // People read these lines, also through a pipe.
         found.set("log_format", "environment ES_LIDER", "text");
     }
-    seed.founding(found);
     seed.confirmations(found);
     seed.heartbeats(found);
 }
@@ -104,6 +103,7 @@ impl<'a> Seed<'a> {
                 return;
             }
         };
+        found.seed_leads = self.get("ES_LIDER").map(|_| leads);
         found.seed_founding = match (leads, leader) {
             (true, _) if followers.is_empty() => Some(Founding::Alone),
             (true, _) => Some(Founding::Leader(followers)),

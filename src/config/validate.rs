@@ -34,8 +34,8 @@ pub(super) struct Found {
     pub(super) seed_founding: Option<Founding>,
     /// `MIN_CONFIRMACIONES_REQUERIDAS` of the seed.
     pub(super) seed_confirmations: Option<u32>,
-    /// Spanish if `ES_LIDER` is set.
-    pub(super) language: Language,
+    /// `ES_LIDER`.
+    pub(super) seed_leads: Option<bool>,
     /// `ARCHIVO_LOG`.
     pub(super) journal: Option<PathBuf>,
 }
@@ -70,20 +70,21 @@ pub(super) fn build(found: Found) -> Result<Config, ConfigError> {
     let node = check.node();
     let security = check.security();
     let Check { draft, found, .. } = check;
+    let language = found.seed_leads.map_or(Language::English, |_| Language::Spanish);
     match node {
         Some(node) if found.errors.is_empty() => Ok(Config {
-            journal: found.journal.or_else(|| {
-                // Several nodes start in one directory.
-                let has_es_lider = found.language == Language::Spanish;
-                has_es_lider.then(|| format!("registro_{}.log", node.name).into())
-            }),
+            // Several nodes start in one directory, so the default has the node's name.
+            journal: found
+                .journal
+                .or(found.seed_leads.map(|_| format!("registro_{}.log", node.name).into())),
+            is_preferred_leader: found.seed_leads == Some(true),
             node,
             timing: draft.timing,
             log: draft.log,
             limits: draft.limits,
             backups: draft.backups,
             security,
-            telemetry: TelemetryConfig { language: found.language, ..draft.telemetry },
+            telemetry: TelemetryConfig { language, ..draft.telemetry },
             seed_confirmations: found.seed_confirmations,
             etcd_listen: draft.etcd_listen,
             http_threads: draft.http_threads,

@@ -148,6 +148,9 @@ impl Consensus {
         // and this node can answer them only after `start` has returned.
         consensus.cluster.watch();
         consensus.leadership.watch();
+        if config.is_preferred_leader {
+            consensus.leadership.prefer_this_node();
+        }
         Ok(consensus)
     }
 

@@ -37,6 +37,8 @@ pub(crate) enum Question {
     Admit { cluster_id: String, raft_id: u64, node: String, url: String },
     /// From a learner that has caught up: make me a voter.
     Promote { cluster_id: String, raft_id: u64 },
+    /// From the preferred leader, which has caught up: hand leadership over to me.
+    HandOver { cluster_id: String, raft_id: u64 },
     /// Am I still a member? Asked by a node that has just started, hears no leader, is being
     /// removed, or has a new address. `joined_at` is the index of a membership that contains it,
     /// `at` is its address.
@@ -128,7 +130,10 @@ impl Question {
                 CALL_TIMEOUT
             }
             Self::Room { .. } | Self::Acknowledged { .. } => ROOM_TIMEOUT,
-            Self::Admit { .. } | Self::Promote { .. } | Self::GoOnWithout { .. } => CHANGE_TIMEOUT,
+            Self::Admit { .. }
+            | Self::Promote { .. }
+            | Self::HandOver { .. }
+            | Self::GoOnWithout { .. } => CHANGE_TIMEOUT,
         }
     }
 }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use support::cluster::{BRISK, Cluster};
 use support::history::judge;
+use support::http::put;
 use support::load::Load;
 use support::{SOON, count_from_environment, eventually, median};
 
@@ -109,4 +110,31 @@ fn every_acknowledged_write_is_on_all_nodes_after_all_were_killed_at_once_under_
     let acked = judge(&cluster, writes).counts.acknowledged;
     assert!(acked as u64 >= TRAFFIC * rounds as u64);
     report("start of all three until the first acknowledged write", &mut outages);
+}
+
+#[test]
+fn a_lost_peer_and_a_lost_majority_are_logged_once_and_so_is_their_return_tr3() {
+    let mut cluster = Cluster::start(3, &["--log-level", "info,bitacora=debug"]);
+    let (leader, followers) = (cluster.leader(), cluster.followers());
+    let lines = |cluster: &Cluster, event: &str| {
+        eventually(&format!("the leader logs {event}"), SOON, || {
+            let (text, event) =
+                (cluster.nodes[leader].log_text(), format!("\"event\":\"{event}\""));
+            let lines = text.lines().filter(|line| line.contains(&event)).map(str::to_owned);
+            Some(lines.collect::<Vec<_>>()).filter(|lines| !lines.is_empty())
+        })
+    };
+    cluster.nodes[leader].ask(&put("/v1/kv/colour", "blue")).expect(200);
+    assert!(lines(&cluster, "write_received")[0].contains("colour"));
+    cluster.nodes[followers[0]].kill();
+    let lost = lines(&cluster, "peer_lost").remove(0);
+    for part in ["WARN", &cluster.nodes[followers[0]].name, "refused"] {
+        assert!(lost.contains(part), "{lost}");
+    }
+    cluster.nodes[followers[0]].start();
+    assert_eq!(lines(&cluster, "peer_back").len(), 1);
+    assert_eq!(lines(&cluster, "peer_lost").len(), 1);
+    followers.iter().for_each(|at| cluster.nodes[*at].kill());
+    assert!(lines(&cluster, "majority_lost")[0].contains("WARN"));
+    assert!(!cluster.nodes[leader].log_text().contains("blue"));
 }

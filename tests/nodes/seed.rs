@@ -7,11 +7,11 @@ use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
-use support::cluster::Cluster;
-use support::http::{get, post};
+use support::cluster::{Cluster, Node};
+use support::http::{delete, get, post, put};
 use support::ports::{self, Ports};
 use support::process::command;
-use support::{SOON, eventually};
+use support::{BITACORA, SOON, eventually, throughout};
 
 const WRITTEN: &str = r#"{"success":"Datos escritos y replicados exitosamente."}"#;
 const NOT_A_LEADER: &str = r#"{"error":"Este nodo no es un líder."}"#;
@@ -193,9 +193,7 @@ fn without_confirmations_a_write_says_so_within_its_time_and_works_again_when_th
     for place in &followers {
         cluster.nodes[*place].start();
     }
-    cluster.wait_until_ready();
-    let leader = cluster.leader();
-    assert_eq!(curl(cluster.nodes[leader].port).0, "200");
+    first_node_takes_writes(&cluster);
 }
 
 #[test]
@@ -227,4 +225,171 @@ fn one_required_confirmation_is_no_more_than_the_majority() {
     let follower = cluster.followers()[0];
     cluster.nodes[follower].kill();
     assert_eq!(curl(cluster.nodes[leader].port), ("200".to_owned(), WRITTEN.to_owned()));
+}
+
+fn first_node_takes_writes(cluster: &Cluster) {
+    eventually("node_1 leads", SOON, || (cluster.find_leader() == Some(0)).then_some(()));
+    assert_eq!(curl(cluster.nodes[0].port), ("200".to_owned(), WRITTEN.to_owned()));
+}
+
+fn prints(node: &Node, text: &str) {
+    let what = format!("{} prints {text}", node.name);
+    eventually(&what, SOON, || node.log_text().contains(text).then_some(()));
+}
+
+#[test]
+fn the_terminals_show_the_messages_in_spanish_with_keys_and_without_values() {
+    let mut cluster = seed(&[]);
+    start_in([0, 1, 2], &mut cluster);
+    first_node_takes_writes(&cluster);
+    let url = |at: usize| format!("http://localhost:{}", cluster.nodes[at].port);
+    let (second, third) = (url(1), url(2));
+    prints(&cluster.nodes[0], r#"Escritura recibida: guardar "clave""#);
+    prints(&cluster.nodes[0], "(mínimo requerido: 1)");
+    for (at, url) in [(1, &second), (2, &third)] {
+        prints(&cluster.nodes[0], &format!("Respuesta de {url}: 200"));
+        prints(&cluster.nodes[at], r#"replicada desde node_1: guardar "clave""#);
+    }
+    prints(&cluster.nodes[0], "Heartbeats respondidos");
+    prints(&cluster.nodes[1], "Heartbeats recibidos");
+
+    cluster.nodes[2].kill();
+    first_node_takes_writes(&cluster);
+    prints(&cluster.nodes[0], &format!("Error al replicar a {third}: "));
+    prints(&cluster.nodes[0], &format!("node_3 ({third}) no responde"));
+    cluster.nodes[2].start();
+    prints(&cluster.nodes[0], &format!("node_3 ({third}) responde de nuevo"));
+
+    cluster.nodes[0].kill();
+    let leader = &cluster.nodes[cluster.leader()];
+    prints(leader, &format!("Nuevo líder: {} (este nodo)", leader.name));
+    prints(leader, "Voto de node_");
+    for node in &cluster.nodes {
+        let text = node.log_text();
+        assert!(!text.contains("valor") && !text.contains(" { "), "{text}");
+    }
+}
+
+#[test]
+fn the_first_node_leads_again_after_each_return_but_does_not_undo_a_transfer_pl1() {
+    let mut cluster = seed(&[]);
+    start_in([0, 1, 2], &mut cluster);
+    let another_leads = |cluster: &Cluster| {
+        let leads = |node: &Node| node.heartbeat().is_some_and(|beat| beat["role"] == "leader");
+        eventually("another node leads", SOON, || {
+            cluster.nodes[1..].iter().any(leads).then_some(())
+        });
+    };
+    cluster.nodes[0].kill();
+    another_leads(&cluster);
+    cluster.nodes[0].start();
+    first_node_takes_writes(&cluster);
+    cluster.nodes[0].pause();
+    another_leads(&cluster);
+    cluster.nodes[0].resume();
+    first_node_takes_writes(&cluster);
+
+    cluster.wait_until_all_follow(SOON);
+    let transfer = ["cluster", "transfer", "node_2", "--url", &cluster.nodes[0].url()];
+    assert!(command(BITACORA).args(transfer).output().unwrap().status.success());
+    throughout("node_1 follows", Duration::from_secs(3), || {
+        cluster.nodes[0].beat()["role"] != "leader"
+    });
+}
+
+fn journal(cluster: &Cluster, name: &str) -> String {
+    std::fs::read_to_string(cluster.path().join(name)).unwrap_or_default()
+}
+
+/// Waits until the file ends with a line for this key.
+fn journal_up_to(cluster: &Cluster, name: &str, key: &str) -> Vec<serde_json::Value> {
+    let text = eventually(&format!("{name} has {key}"), SOON, || {
+        let has_key = |text: &String| text.contains(&format!("\"{key}\":")) && text.ends_with('\n');
+        Some(journal(cluster, name)).filter(has_key)
+    });
+    text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+}
+
+#[test]
+fn the_journals_have_each_write_once_and_agree_after_kills_jo1_jo2() {
+    use std::os::unix::fs::PermissionsExt;
+    let mut cluster = seed(&[("BITACORA_ELECTION_TIMEOUT_MAX_MS", "6000")]);
+    start_in([0, 1, 2], &mut cluster);
+    let mut expected = Vec::new();
+    for round in 0..6 {
+        let leader = &cluster.nodes[0];
+        for number in 0..20 {
+            let key = format!("k{round}-{number}");
+            leader.ask(&put(format!("/v1/kv/{key}"), "v")).expect(200);
+            leader
+                .ask(&put(format!("/v1/kv/{key}"), "no").header("If-None-Match", "*"))
+                .expect(412);
+            expected.push(serde_json::json!({ key: "v" }));
+        }
+        cluster.nodes[round % 3].kill();
+        // As if the kill had come in the middle of a line.
+        let path = cluster.path().join(format!("registro_node_{}.log", round % 3 + 1));
+        let file = std::fs::OpenOptions::new().append(true).open(path);
+        file.unwrap().write_all(b"{\"index\":99").unwrap();
+        cluster.nodes[round % 3].start();
+        eventually("node_1 leads", SOON, || (cluster.find_leader() == Some(0)).then_some(()));
+    }
+    cluster.nodes[0].ask(&delete("/v1/kv/k0-0")).expect(200);
+    cluster.nodes[0].ask(&put("/v1/kv/end", "v")).expect(200);
+    expected.extend([serde_json::json!({"k0-0": null}), serde_json::json!({"end": "v"})]);
+    for name in ["registro_node_1.log", "registro_node_2.log", "registro_node_3.log"] {
+        let lines = journal_up_to(&cluster, name, "end");
+        assert_eq!(lines.iter().map(|line| line["data"].clone()).collect::<Vec<_>>(), expected);
+        assert_eq!(journal(&cluster, name), journal(&cluster, "registro_node_1.log"));
+        let mode = std::fs::metadata(cluster.path().join(name)).unwrap().permissions().mode();
+        assert_eq!(mode & 0o777, 0o600);
+    }
+}
+
+#[test]
+fn a_journal_that_cannot_be_written_is_completed_later_and_no_two_nodes_share_one_jo3_jo4() {
+    let mut cluster = seed(&[("ARCHIVO_LOG", "logs/registro.log")]);
+    start_in([0, 1, 2], &mut cluster);
+    first_node_takes_writes(&cluster);
+    cluster.nodes.iter().for_each(|node| prints(node, "cannot write ARCHIVO_LOG"));
+    std::fs::create_dir(cluster.path().join("logs")).unwrap();
+    assert_eq!(journal_up_to(&cluster, "logs/registro.log", "clave").len(), 1);
+    let owner = journal(&cluster, "logs/.registro.log.owner");
+    for node in cluster.nodes.iter().filter(|node| !owner.contains(&node.name)) {
+        let own = format!("logs/registro_{}.log", node.name);
+        assert_eq!(journal_up_to(&cluster, &own, "clave").len(), 1);
+    }
+}
+
+#[test]
+fn one_line_of_the_journal_says_what_a_snapshot_has_skipped_jo1() {
+    let mut cluster = seed(&[
+        ("BITACORA_SNAPSHOT_ENTRIES", "100"),
+        ("BITACORA_LOG_KEEP_ENTRIES", "0"),
+        ("BITACORA_CHANGES_MAX_BYTES", "1048576"),
+    ]);
+    start_in([0, 1, 2], &mut cluster);
+    first_node_takes_writes(&cluster);
+    journal_up_to(&cluster, "registro_node_3.log", "clave");
+    cluster.nodes[2].kill();
+    let leader = &cluster.nodes[0];
+    eventually("the log is trimmed", SOON, || {
+        (0..50).for_each(|_| _ = leader.ask(&put("/v1/kv/big", "v".repeat(20_000))).expect(200));
+        (leader.ask(&get("/v1/log?from=20&limit=1")).status == 410).then_some(())
+    });
+    leader.ask(&put("/v1/kv/end", "v")).expect(200);
+    cluster.nodes[2].start();
+    let lines = journal_up_to(&cluster, "registro_node_3.log", "end");
+    let number = |line: &serde_json::Value| line.as_u64().unwrap();
+    assert_eq!(number(&lines[1]["skipped"]["from"]), number(&lines[0]["index"]) + 1);
+    assert_eq!(number(&lines[1]["skipped"]["to"]) + 1, number(&lines[2]["index"]));
+}
+
+#[test]
+fn the_help_of_serve_names_the_variables() {
+    let help = command(BITACORA).args(["serve", "--help"]).output().unwrap().stdout;
+    let help = String::from_utf8(help).unwrap();
+    for (name, _) in bitacora::config::seed::VARIABLES {
+        assert!(help.contains(name), "{name}");
+    }
 }

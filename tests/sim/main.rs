@@ -25,6 +25,7 @@ mod checks;
 mod client;
 mod counter;
 mod disks;
+mod es_lider;
 mod etcd;
 mod filler;
 mod forgetting;
@@ -57,7 +58,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Counters that must not be zero if `floors` is set, besides those of the faults. Otherwise the
 /// faults had no effect.
-const SEEN: [&str; 33] = [
+const SEEN: [&str; 36] = [
     "accounts_opened_again",
     "changes_waited_for",
     "compactions",
@@ -68,6 +69,9 @@ const SEEN: [&str; 33] = [
     "forgetful_nodes_found",
     "forwarded",
     "histories_read",
+    "journal_gaps_told",
+    "journal_lines_checked",
+    "leadership_reclaimed",
     "keys_ended",
     "leases_ended",
     "leases_kept_alive",

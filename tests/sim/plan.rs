@@ -35,6 +35,8 @@ pub struct Plan {
     pub state_max_bytes: u64,
     /// Whether nodes and clients must prove themselves.
     pub has_secret: bool,
+    /// Whether nodes write a journal, and the first node is the preferred leader.
+    pub has_es_lider: bool,
     pub clients: usize,
     pub keys: u64,
     /// Mean pause of a client between two requests.
@@ -217,6 +219,7 @@ impl Plan {
                 _ => 0,
             },
             has_secret: seed % 3 == 1,
+            has_es_lider: seed % 5 == 2,
         }
     }
 
@@ -269,6 +272,8 @@ impl Plan {
         config.limits.state_max_bytes = self.state_max_bytes;
         config.limits.drain_timeout = ms(500);
         config.security.secret_file = self.has_secret.then(|| secrets::FILE.into());
+        config.journal = self.has_es_lider.then(|| crate::es_lider::JOURNAL.into());
+        config.is_preferred_leader = self.has_es_lider && at == 0;
         config
     }
 }

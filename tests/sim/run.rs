@@ -166,6 +166,10 @@ pub async fn run(plan: Plan) -> Report {
             client.await.unwrap();
         }
         run.finish(&clients, last_readers, watcher, (counted, money)).await;
+        if plan.has_es_lider {
+            run.check_journals(&clients).await;
+            run.check_preferred_leader().await;
+        }
     }
     for at in 0..run.hosts.len() {
         run.end(at, Tear::Everything).await;
@@ -577,7 +581,7 @@ impl Run {
 
     /// The members, as the newest leader knows them. `None` until all of them have applied the same
     /// entries, no membership change is unfinished, and no other node runs.
-    fn converged(&self) -> Option<Vec<usize>> {
+    pub fn converged(&self) -> Option<Vec<usize>> {
         let leads = self.leader()?;
         let leader = self.status(leads)?;
         if self.consensus(leads)?.cluster.is_changing() {

@@ -1,8 +1,8 @@
 //! When a leader hands leadership over, and when a follower stands for election at once.
 //!
 //! A leader hands leadership over when it stops, when an operator asks for it, when its disk is
-//! slow, and when its disk is short of space. A follower stands for election at once when its
-//! leader's process is gone.
+//! slow or short of space, and when the preferred leader returns. A follower stands for election at
+//! once when its leader's process is gone.
 //!
 //! `slow_disk` and `short_disk` only decide. One loop below gathers the facts for both, and does
 //! what they say.
@@ -10,6 +10,7 @@
 mod absence;
 mod facts;
 pub mod hand_over;
+mod preferred;
 mod short_disk;
 mod slow_disk;
 

@@ -12,6 +12,7 @@ use super::founding;
 use super::plan::Change;
 use crate::command::Format;
 use crate::consensus::identity::{DRAWN_FROM, FoundingMember, MemberRecord};
+use crate::consensus::leadership::hand_over::HandOverError;
 use crate::consensus::questions::{self, PeerAnswer, Question, Standing};
 use crate::consensus::raft::{LOOK_AGAIN, MemberNode};
 use crate::consensus::status::Member;
@@ -53,6 +54,7 @@ impl Cluster {
             }
             Question::Admit { cluster_id, .. }
             | Question::Promote { cluster_id, .. }
+            | Question::HandOver { cluster_id, .. }
             | Question::Standing { cluster_id, .. }
             | Question::Room { cluster_id }
             | Question::Acknowledged { cluster_id, .. }
@@ -73,6 +75,7 @@ impl Cluster {
                 self.admit(RaftId::new(raft_id), &name, &url, known).await
             }
             Question::Promote { raft_id, .. } => self.let_vote(RaftId::new(raft_id), known).await,
+            Question::HandOver { raft_id, .. } => self.hand_over(RaftId::new(raft_id), known).await,
             Question::Standing { raft_id, joined_at, at, .. } => {
                 let (node, joined_at) = (RaftId::new(raft_id), Index::new(joined_at));
                 self.answer_standing(node, joined_at, at, known).await
@@ -181,6 +184,14 @@ impl Cluster {
         match self.change(&change, false, Instant::now() + RETRIED_WITHIN).await {
             Ok(_) => known,
             Err(error) => self.not_yet(&error, known),
+        }
+    }
+
+    /// Sets `wait` only if the attempt has not disturbed any client, so that it may be repeated.
+    async fn hand_over(&self, to: RaftId, known: PeerAnswer) -> PeerAnswer {
+        match self.inner.leadership.hand_over(Some(to), Instant::now() + RETRIED_WITHIN).await {
+            Ok(_) | Err(HandOverError::Late | HandOverError::ElectedAgain) => known,
+            Err(error) => PeerAnswer { wait: Some(error.to_string()), ..known },
         }
     }
 

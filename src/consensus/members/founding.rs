@@ -373,6 +373,7 @@ impl Founder {
             }
             Question::Admit { .. }
             | Question::Promote { .. }
+            | Question::HandOver { .. }
             | Question::Standing { .. }
             | Question::Room { .. }
             | Question::Acknowledged { .. }
