@@ -152,8 +152,8 @@ impl Watch {
             None => self.log_leader(consensus, status),
             Some(lost) => self.warn_leaderless(consensus, status, now.saturating_sub(lost)),
         }
-        let (raft, leader) = (&consensus.raft, status.leader().map(|leader| &leader.name));
-        raft.context().transcript.tick(leader, raft.heartbeats_received(), now);
+        let raft = &consensus.raft;
+        raft.context().transcript.tick(status, raft.heartbeats_received(), now);
     }
 
     fn count_elections(&mut self, status: &Status, consensus: &Consensus) {

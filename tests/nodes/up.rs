@@ -24,6 +24,7 @@ impl Up {
     fn start(dir: &Path, base: u16) -> Self {
         let up = Self::begin(dir, base);
         up.wait_for("curl -X POST");
+        up.wait_for("`up` ignores ES_LIDER, ARCHIVO_LOG");
         up
     }
 
@@ -33,6 +34,7 @@ impl Up {
         let mut up = command(BITACORA);
         up.args(["up", "--nodes", "3", "--base-port", &base.to_string(), "--data-dir"]);
         up.arg(dir.join("data")).arg("--").args(CALM);
+        up.envs([("ES_LIDER", "0"), ("ARCHIVO_LOG", "")]);
         Self { process: Process::start(up, &log), log, base }
     }
 

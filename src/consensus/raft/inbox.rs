@@ -164,14 +164,23 @@ impl Raft {
     ) -> Result<AppendEntriesResponse<TypeConfig>, Refusal> {
         check_sender(from, &append.request.vote, Sender::Leader)?;
         let news = self.news(&append);
-        let is_logged = self.inner.context.transcript.is_detailed();
-        let entries = if is_logged { append.request.entries.clone() } else { Vec::new() };
+        let entries = self.entries_to_log(&append.request.entries);
         let answer = self.inner.openraft.append_entries(append.request).await.map_err(stopped)?;
         if answer.is_success() {
             self.tell(news);
             self.log_replicated(from, &entries);
         }
         Ok(answer)
+    }
+
+    /// Without those that this node has applied: a new leader may send them again.
+    fn entries_to_log(&self, entries: &[Entry]) -> Vec<Entry> {
+        if entries.is_empty() || !self.inner.context.transcript.is_detailed() {
+            return Vec::new();
+        }
+        let status = self.status();
+        let is_new = |entry: &&Entry| Some(Index::new(entry.log_id.index)) > status.applied;
+        entries.iter().filter(is_new).cloned().collect()
     }
 
     fn log_replicated(&self, from: RaftId, entries: &[Entry]) {

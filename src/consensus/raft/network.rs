@@ -196,7 +196,7 @@ impl PeerClient {
         if !transcript.is_detailed() {
             return;
         }
-        let peer = Peer { name: &self.name, url: &self.url() };
+        let peer = Peer { node: self.target, name: &self.name, url: &self.url() };
         match (response, request.entries.last()) {
             (Ok(response), Some(last)) => {
                 let (last, result) = (Index::new(last.log_id.index), ack_of(response));
@@ -285,15 +285,14 @@ impl PeerClient {
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         let sent = self.now();
         self.metrics.heartbeats_sent.increment();
-        let term = Term::new(request.vote.leader_id.term);
-        if self.shared.own_beat.is_late(term, sent) {
+        if self.shared.own_beat.is_late(Term::new(request.vote.leader_id.term), sent) {
             self.shared.context.metrics.raft.heartbeat_send_delays.increment();
         }
         let answer = self.call(Rpc::Heartbeat, &self.encode(&request, sent), timeout).await;
         let now = self.now();
         let response = read(answer, messages::decode_append_response);
-        let peer = Peer { name: &self.name, url: &self.url() };
-        self.shared.context.transcript.heartbeat_sent(peer, term, response.as_ref().err(), now);
+        let peer = Peer { node: self.target, name: &self.name, url: &self.url() };
+        self.shared.context.transcript.heartbeat_sent(peer, response.as_ref().err(), now);
         let response = match response {
             Ok(response) => response,
             Err(error) => {
@@ -341,7 +340,7 @@ impl PeerClient {
         let answer = self.call(rpc, &messages::encode_vote_request(request), timeout).await;
         let (&Ballot { term, is_pre_vote, .. }, transcript) =
             (&ballot, &self.shared.context.transcript);
-        let peer = Peer { name: &self.name, url: &self.url() };
+        let peer = Peer { node: self.target, name: &self.name, url: &self.url() };
         let answer = read(answer, messages::decode_vote_response).map_err(|error| {
             // A node without a majority repeats its pre-votes for as long as that lasts.
             if !is_pre_vote {

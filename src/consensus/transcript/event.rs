@@ -14,11 +14,13 @@ use crate::config::Language::{self, English, Spanish};
 use crate::consensus::status::Member;
 use crate::peer::PeerError;
 use crate::telemetry::metrics::AckResult;
-use crate::types::{Index, NodeName, NodeUrl, Term};
+use crate::types::{Index, NodeName, NodeUrl, RaftId, Term};
 
 /// Another node.
 #[derive(Debug, Clone, Copy)]
 pub struct Peer<'a> {
+    /// Its id.
+    pub node: RaftId,
     /// Its name.
     pub name: &'a NodeName,
     /// The URL at which this node reaches it.
@@ -27,7 +29,7 @@ pub struct Peer<'a> {
 
 impl<'a> From<&'a Arc<Member>> for Peer<'a> {
     fn from(member: &'a Arc<Member>) -> Self {
-        Self { name: &member.name, url: &member.url }
+        Self { node: member.node, name: &member.name, url: &member.url }
     }
 }
 
@@ -97,7 +99,7 @@ pub enum Event<'a> {
         period: Duration,
     },
     HeartbeatsReceived {
-        leader: Option<&'a NodeName>,
+        leader: &'a NodeName,
         count: u64,
         period: Duration,
     },
@@ -219,7 +221,6 @@ impl Event<'_> {
     pub(super) fn english(&self) -> String {
         let vote = |is_pre_vote| if is_pre_vote { "pre-vote" } else { "vote" };
         let granted = |is_granted| if is_granted { "granted" } else { "denied" };
-        let leader = |name: Option<&NodeName>| name.map_or("the leader".into(), NodeName::to_string);
         match *self {
             Self::WriteReceived(command) =>
                 format!("write received: {}", describe(Some(command), English)),
@@ -240,14 +241,15 @@ impl Event<'_> {
             Self::Confirmations { index, count, required } =>
                 format!("entry {index} is committed: {count} followers have it, {required} must"),
             Self::Replicated { index, leader: from, proposal } => format!(
-                "entry {index} replicated from {}: {}", leader(from), entry(proposal, English)),
+                "entry {index} replicated from {}: {}", from.map_or("the leader", NodeName::as_str),
+                entry(proposal, English)),
             Self::Summary(totals) => format!("in the last second: {}", totals.list([
                 "writes received", "committed", "failed", "responses of followers",
                 "replication errors", "entries replicated"])),
             Self::HeartbeatsSent { peers, period } => format!(
                 "heartbeats acknowledged in {}: {}", seconds(period), heartbeats(peers, "of")),
-            Self::HeartbeatsReceived { leader: from, count, period } => format!(
-                "heartbeats received in {}: {count}, from {}", seconds(period), leader(from)),
+            Self::HeartbeatsReceived { leader, count, period } => format!(
+                "heartbeats received in {}: {count}, from {leader}", seconds(period)),
             Self::VoteReceived { peer, term, is_pre_vote, is_granted } => format!(
                 "{} of {peer} for term {term}: {}", vote(is_pre_vote), granted(is_granted)),
             Self::VoteCast { peer, term, is_pre_vote, is_granted } => format!(
@@ -277,7 +279,6 @@ impl Event<'_> {
     pub(super) fn spanish(&self) -> String {
         let vote = |is_pre_vote| if is_pre_vote { "Prevoto" } else { "Voto" };
         let granted = |is_granted| if is_granted { "concedido" } else { "denegado" };
-        let leader = |name: Option<&NodeName>| name.map_or("el líder".into(), NodeName::to_string);
         match *self {
             Self::WriteReceived(command) =>
                 format!("Escritura recibida: {}", describe(Some(command), Spanish)),
@@ -288,7 +289,7 @@ impl Event<'_> {
                 format!("Escritura fallida: {} ({code})", describe(Some(command), Spanish)),
             Self::NotLeader(Some(peer)) => format!("Escritura rechazada (403): el líder es {peer}"),
             Self::NotLeader(None) => "Escritura rechazada (403): este nodo no es el líder".into(),
-            Self::Response { peer: Peer { name, url }, last, result, took } => {
+            Self::Response { peer: Peer { name, url, .. }, last, result, took } => {
                 let meaning = match result {
                     AckResult::Success => format!("{name} tiene la entrada {last} en disco"),
                     AckResult::Conflict => format!("a {name} le faltan entradas anteriores"),
@@ -301,14 +302,15 @@ impl Event<'_> {
             Self::Confirmations { index, count, required } => format!(
                 "Confirmaciones de la entrada {index}: {count} (mínimo requerido: {required})"),
             Self::Replicated { index, leader: from, proposal } => format!(
-                "Entrada {index} replicada desde {}: {}", leader(from), entry(proposal, Spanish)),
+                "Entrada {index} replicada desde {}: {}", from.map_or("el líder", NodeName::as_str),
+                entry(proposal, Spanish)),
             Self::Summary(totals) => format!("Resumen del último segundo: {}", totals.list([
                 "escrituras recibidas", "confirmadas", "fallidas", "respuestas de seguidores",
                 "errores al replicar", "entradas replicadas"])),
             Self::HeartbeatsSent { peers, period } => format!(
                 "Heartbeats respondidos en {}: {}", seconds(period), heartbeats(peers, "de")),
-            Self::HeartbeatsReceived { leader: from, count, period } => format!(
-                "Heartbeats recibidos en {}: {count}, desde {}", seconds(period), leader(from)),
+            Self::HeartbeatsReceived { leader, count, period } => format!(
+                "Heartbeats recibidos en {}: {count}, desde {leader}", seconds(period)),
             Self::VoteReceived { peer, term, is_pre_vote, is_granted } => format!(
                 "{} de {} en el término {term}: {}",
                 vote(is_pre_vote), peer.name, granted(is_granted)),

@@ -14,6 +14,7 @@ mod event;
 mod keys;
 
 use std::collections::BTreeMap;
+use std::mem::replace;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -21,16 +22,17 @@ use tracing::Level;
 use tracing::level_filters::LevelFilter;
 
 pub use self::event::{Event, Heartbeats, Peer, Totals};
+use super::status::{Role, Status};
 use crate::config::Language;
 use crate::os::lock;
 use crate::peer::PeerError;
-use crate::types::{NodeName, Term};
+use crate::types::{NodeName, RaftId, Term};
 
 /// About ten writes on a leader of three nodes.
 const LINES_MAX: u64 = 40;
 const SUMMARY_INTERVAL: Duration = Duration::from_secs(1);
 const HEARTBEAT_LINE_INTERVAL: Duration = Duration::from_secs(5);
-/// A peer is lost when all heartbeats to it have failed for this long.
+/// A peer is lost when a heartbeat to it has failed, and none has succeeded for this long since.
 const LOST_AFTER: Duration = Duration::from_secs(1);
 /// Time between two warnings about the same outage.
 pub(super) const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
@@ -40,7 +42,7 @@ pub struct Transcript {
     language: Language,
     writes: Mutex<Throttle>,
     heartbeats: Mutex<HeartbeatCounts>,
-    outages: Mutex<BTreeMap<NodeName, Outage>>,
+    outages: Mutex<BTreeMap<RaftId, Outage>>,
 }
 
 impl Transcript {
@@ -72,54 +74,57 @@ impl Transcript {
         }
     }
 
-    /// Records the result of a heartbeat that this node has sent as the leader of `term` (TR3).
-    pub(crate) fn heartbeat_sent(
-        &self,
-        peer: Peer<'_>,
-        term: Term,
-        error: Option<&PeerError>,
-        now: Duration,
-    ) {
+    /// Records the result of a heartbeat that this node has sent as the leader.
+    pub(crate) fn heartbeat_sent(&self, peer: Peer<'_>, error: Option<&PeerError>, now: Duration) {
         if self.is_detailed() {
             let mut heartbeats = lock(&self.heartbeats);
             let counts = heartbeats.sent.entry(peer.name.clone()).or_default();
             counts.sent += 1;
             counts.acknowledged += u64::from(error.is_none());
         }
-        let mut outages = lock(&self.outages);
-        outages.retain(|_, outage| outage.term == term);
-        let event = if let Some(error) = error {
-            let new = Outage { term, since: now, warned_at: None };
-            outages.entry(peer.name.clone()).or_insert(new).warning(peer, error, now)
-        } else {
-            let ended = outages.remove(peer.name).filter(|outage| outage.warned_at.is_some());
-            ended.map(|outage| Event::PeerBack { peer, after: now.saturating_sub(outage.since) })
-        };
-        drop(outages);
-        if let Some(event) = event {
-            self.log(&event);
+        if let Some(error) = error {
+            let new = || Outage { since: now, warned_at: None, error: error.clone() };
+            lock(&self.outages).entry(peer.node).or_insert_with(new).error = error.clone();
+            return;
+        }
+        let ended = lock(&self.outages).remove(&peer.node);
+        if let Some(outage) = ended.filter(|outage| outage.warned_at.is_some()) {
+            self.log(&Event::PeerBack { peer, after: now.saturating_sub(outage.since) });
         }
     }
 
-    /// Logs the summaries that are due. `received` counts all heartbeats that this node has got.
-    pub(crate) fn tick(&self, leader: Option<&NodeName>, received: u64, now: Duration) {
+    /// Logs the summaries and warnings that are due. `received` counts all heartbeats that this
+    /// node has got.
+    pub(crate) fn tick(&self, status: &Status, received: u64, now: Duration) {
         let totals = lock(&self.writes).end_interval(now);
         if let Some(totals) = totals {
             self.log(&Event::Summary(totals));
         }
+        self.log_heartbeats(status, received, now);
+        lock(&self.outages).retain(|node, outage| {
+            let follower = status.member(*node).filter(|_| status.role == Role::Leader);
+            if let Some(warning) = follower.and_then(|it| outage.warning(it.into(), now)) {
+                self.log(&warning);
+            }
+            follower.is_some()
+        });
+    }
+
+    fn log_heartbeats(&self, status: &Status, received: u64, now: Duration) {
         let mut heartbeats = lock(&self.heartbeats);
         let period = now.saturating_sub(heartbeats.since);
-        if period < HEARTBEAT_LINE_INTERVAL {
+        let is_same_leader = heartbeats.leader == status.leader;
+        if is_same_leader && period < HEARTBEAT_LINE_INTERVAL {
             return;
         }
-        let next = HeartbeatCounts { since: now, received, sent: BTreeMap::new() };
-        let before = std::mem::replace(&mut *heartbeats, next);
-        drop(heartbeats);
-        if !before.sent.is_empty() {
-            self.log(&Event::HeartbeatsSent { peers: &before.sent, period });
-        }
-        let count = received.saturating_sub(before.received);
-        if count > 0 {
+        let (leader, sent) = (status.leader, BTreeMap::new());
+        let next = HeartbeatCounts { since: now, leader, sent, received };
+        let HeartbeatCounts { sent, received: before, .. } = replace(&mut *heartbeats, next);
+        let Some(leader) = status.leader().filter(|_| is_same_leader) else { return };
+        if !sent.is_empty() {
+            self.log(&Event::HeartbeatsSent { peers: &sent, period });
+        } else if received > before {
+            let (leader, count) = (&leader.name, received - before);
             self.log(&Event::HeartbeatsReceived { leader, count, period });
         }
     }
@@ -128,6 +133,8 @@ impl Transcript {
 #[derive(Default)]
 struct HeartbeatCounts {
     since: Duration,
+    /// The counts begin again when it changes.
+    leader: Option<RaftId>,
     sent: BTreeMap<NodeName, Heartbeats>,
     /// The node's count of received heartbeats at `since`.
     received: u64,
@@ -135,24 +142,21 @@ struct HeartbeatCounts {
 
 /// Heartbeats to one peer that have failed one after the other.
 struct Outage {
-    term: Term,
     since: Duration,
     warned_at: Option<Duration>,
+    /// The newest error.
+    error: PeerError,
 }
 
 impl Outage {
-    fn warning<'a>(
-        &mut self,
-        peer: Peer<'a>,
-        error: &'a PeerError,
-        now: Duration,
-    ) -> Option<Event<'a>> {
+    fn warning<'a>(&'a mut self, peer: Peer<'a>, now: Duration) -> Option<Event<'a>> {
         let due = self.warned_at.map_or(self.since + LOST_AFTER, |at| at + REMINDER_INTERVAL);
         if now < due {
             return None;
         }
         let is_reminder = self.warned_at.replace(now).is_some();
-        Some(Event::PeerLost { peer, error, since: now.saturating_sub(self.since), is_reminder })
+        let (error, since) = (&self.error, now.saturating_sub(self.since));
+        Some(Event::PeerLost { peer, error, since, is_reminder })
     }
 }
 
@@ -191,7 +195,7 @@ impl Throttle {
             return None;
         }
         let next = Self { since: now, is_busy: self.events > LINES_MAX, ..Self::default() };
-        Some(std::mem::replace(self, next).omitted).filter(|it| *it != Totals::default())
+        Some(replace(self, next).omitted).filter(|it| *it != Totals::default())
     }
 }
 
@@ -220,9 +224,10 @@ mod tests {
     #[test]
     fn an_outage_has_one_warning_and_then_reminders_tr3() {
         let (name, url) = ("node2".parse().unwrap(), "http://node2:5000".parse().unwrap());
-        let (peer, error) = (Peer { name: &name, url: &url }, PeerError::Timeout(seconds(1)));
-        let mut outage = Outage { term: Term::new(1), since: seconds(0), warned_at: None };
-        let warning = |at| Some((at, outage.warning(peer, &error, seconds(at))?.name()));
+        let (peer, error) =
+            (Peer { node: RaftId::new(2), name: &name, url: &url }, PeerError::Timeout(seconds(1)));
+        let mut outage = Outage { since: seconds(0), warned_at: None, error };
+        let warning = |at| Some((at, outage.warning(peer, seconds(at))?.name()));
         let warnings: Vec<_> = (0..70).filter_map(warning).collect();
         assert_eq!(warnings, [(1, "peer_lost"), (31, "peer_still_lost"), (61, "peer_still_lost")]);
     }
