@@ -93,6 +93,6 @@ dist:
 doc:
     cargo doc --no-deps --open
 
-# Checks licences, duplicates and sources of dependencies. Needs cargo-deny.
+# Checks advisories, licences, duplicates and sources of dependencies. Needs cargo-deny.
 deny:
-    cargo deny check bans licenses sources
+    cargo deny check

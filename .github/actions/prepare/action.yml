@@ -1,0 +1,14 @@
+name: prepare
+description: Prepares a Debian container for the scripts in .ci, which install the rest themselves.
+
+runs:
+  using: composite
+  steps:
+    - uses: actions/setup-node@v6
+      with:
+        node-version: 22
+    - shell: bash
+      run: |
+        git config --global --add safe.directory "$GITHUB_WORKSPACE"
+        apt-get update
+        apt-get install -y --no-install-recommends python3-venv
