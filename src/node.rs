@@ -274,18 +274,7 @@ impl Node {
         };
         self.outside.show(&consensus);
         consensus.leadership.watch_leader(lost);
-        let store = Store::new(
-            consensus.clone(),
-            self.os.clone(),
-            &self.config.limits,
-            self.metrics.clone(),
-        );
-        store.end_leases(&self.tasks);
-        store.end_tokens(&self.tasks);
-        store.write_backups(&self.config.backups, &self.tasks);
-        if let Some(path) = &self.config.journal {
-            store.write_journal(path.clone(), &self.tasks);
-        }
+        let store = self.start_store(&consensus);
         let address = Address { cluster: identity.cluster, node: identity.node };
         let inbox = Inbox::new(Some(address), Arc::new(consensus.clone()));
         let inbox = inbox.over(Wire::new(self.faults.clone()));
@@ -309,6 +298,19 @@ impl Node {
             why = consensus.raft.failed() => return Err(NodeError::Consensus(why)),
         }
         Ok(Some(Running { consensus, store, log: driver, _lock: lock }))
+    }
+
+    /// Creates the store, and starts its background tasks.
+    fn start_store(&self, consensus: &Consensus) -> Store {
+        let (os, limits) = (self.os.clone(), &self.config.limits);
+        let store = Store::new(consensus.clone(), os, limits, self.metrics.clone());
+        store.end_leases(&self.tasks);
+        store.end_tokens(&self.tasks);
+        store.write_backups(&self.config.backups, &self.tasks);
+        if let Some(path) = &self.config.journal {
+            store.write_journal(path.clone(), &self.tasks);
+        }
+        store
     }
 
     /// Listens on one address, and perhaps on a second one for clients of etcd.

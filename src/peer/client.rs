@@ -244,7 +244,7 @@ mod tests {
     #[tokio::test]
     async fn the_answers_of_other_servers_are_errors_and_fill_no_memory() {
         let pair = Pair::new().await;
-        let chunks = "transfer-encoding: chunked\r\n\r\n2\r\nno\r\n0\r\n\r\n";
+        let chunks = "connection: close\r\ntransfer-encoding: chunked\r\n\r\n2\r\nno\r\n0\r\n\r\n";
         let (page, _open) = pair.answer(Rpc::Found, &format!("HTTP/1.1 404 No\r\n{chunks}")).await;
         assert!(matches!(page, Err(PeerError::Refused { status: 404, .. })), "{page:?}");
         let large = "x".repeat(LIMITS.response_max_bytes + 1);

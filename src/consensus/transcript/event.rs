@@ -321,7 +321,8 @@ impl Event<'_> {
                 format!("Error al pedir el voto a {}: {}", peer.url, in_spanish(error)),
             Self::LeaderElected { peer, term, is_me: true } =>
                 format!("Nuevo líder: {} (este nodo), término {term}", peer.name),
-            Self::LeaderElected { peer, term, .. } => format!("Nuevo líder: {peer}, término {term}"),
+            Self::LeaderElected { peer, term, .. } =>
+                format!("Nuevo líder: {peer}, término {term}"),
             Self::LeaderBack { is_me: true, .. } => "La mayoría responde de nuevo".into(),
             Self::LeaderBack { peer, .. } => format!("El líder {peer} responde de nuevo"),
             Self::LeaderGone { peer, .. } =>

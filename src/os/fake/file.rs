@@ -262,7 +262,7 @@ impl DiskFile for MemFile {
     }
 
     fn truncate(&self, length: u64) -> io::Result<()> {
-        // Simpler than a real disk: the file is synced first, and the new length is durable at once.
+        // Simpler than a real disk: syncs first, and the new length is durable at once.
         self.sync_data()?;
         let mut machine = self.disk.machine();
         let (inode, length) =
