@@ -156,7 +156,7 @@ fn leadership_does_not_go_to_a_node_that_has_just_died() {
     assert_eq!(cluster.nodes[leader].stop(), 0);
     let said = cluster.nodes[leader].log_text();
     let to = said.lines().find(|line| line.contains("\"event\":\"hand_over\"")).unwrap();
-    assert!(to.contains(&format!("\"to\":\"{alive}\"")), "{to}");
+    assert!(to.contains(&format!("\"peer\":\"{alive}\"")), "{to}");
 }
 
 /// Measures the time from each `kill -9` of the leader to the next acknowledged write.
@@ -276,7 +276,7 @@ fn a_voter_that_hangs_is_not_the_first_choice_for_a_successor() {
     assert_eq!(cluster.nodes[leader].wait_for_end(SOON), 0);
     let said = cluster.nodes[leader].log_text();
     assert!(!said.contains("hand_over_failed"), "{said}");
-    let to = |node: usize| format!(r#""event":"hand_over","to":"{}""#, cluster.nodes[node].name);
+    let to = |node: usize| format!(r#""event":"hand_over","peer":"{}""#, cluster.nodes[node].name);
     assert!(said.contains(&to(other)) && !said.contains(&to(hung)), "{said}");
     cluster.nodes[hung].resume();
     cluster.nodes[hung].ask(&put("/v1/kv/k?timeout=20s", "2").within(SOON)).expect(200);
