@@ -103,6 +103,8 @@ fn the_seeds_three_environments_form_a_cluster_in_every_order_and_its_curl_line_
         let mut cluster = seed(&[]);
         start_in(order, &mut cluster);
         works_as_the_seed_says(&cluster);
+        let log = cluster.nodes[0].log_text();
+        assert!(!log.contains("member_found"), "followers keep the URLs of SEGUIDORES: {log}");
     }
 }
 

@@ -50,8 +50,10 @@ impl Cluster {
     /// Where this node is reached. A guessed address is used only if the address in the membership
     /// does not lead to this node.
     async fn place(&self, tending: &mut Tending) -> Place {
-        let home = &self.inner.home;
-        let recorded = self.recorded().map(|recorded| recorded.url);
+        let (home, identity) = (&self.inner.home, &self.inner.identity);
+        // Until the first entries arrive, only the identity has the address.
+        let first = identity.members.iter().find(|member| member.node == identity.node);
+        let recorded = self.recorded().map(|it| it.url).or_else(|| first.map(|it| it.url.clone()));
         let Some(recorded) = recorded.filter(|url| !home.is_given && *url != home.place.url) else {
             return home.place.clone();
         };
