@@ -3,63 +3,24 @@
 //! A [`Command`] is replicated inside a [`Proposal`]. On every node `state` applies it and returns
 //! an [`Outcome`]. A rejection is not an error but an outcome: every node comes to the same one.
 
+mod batch;
 mod codec;
+mod format;
 mod rights;
 mod token;
 pub mod txn;
 
+pub use self::batch::Operation;
 pub use self::codec::{
     DecodeError, command_hash, decode_outcome, decode_proposal, decode_token, encode_outcome,
     encode_proposal, encode_token,
 };
+pub use self::format::{Format, UnsupportedFormat};
 pub use self::rights::Denied;
 pub use self::token::{By, EndReason, NewToken, TokenChange, TokenOutcome};
 
 use self::txn::{Done, KeyRange, Txn, Undone};
 use crate::types::{Index, Key, LeaseId, NodeName, Position, Value, WriteId};
-
-/// Limits of the oldest format.
-const OLDEST_KEY_MAX_BYTES: usize = 1024;
-const OLDEST_VALUE_MAX_BYTES: usize = 512 << 10;
-
-/// The format of entries and snapshots. A release that does not know a format refuses it, so a node
-/// proposes a command only if all members know its format. Each release names the newest one that
-/// it knows to the other members.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Format(u8);
-
-impl Format {
-    /// All releases know it.
-    pub const OLDEST: Self = Self(2);
-    /// Has transactions, leases, and writes that can be sent again. Keys may be any bytes. Keys and
-    /// values may be longer, and values have a content type.
-    pub const TXNS: Self = Self(3);
-    /// Has tokens, and entries that name the token of their request.
-    pub const TOKENS: Self = Self(4);
-    /// Has the compaction of the history, and operations that change a part of a key.
-    pub const COMPACTION: Self = Self(5);
-    /// Has [`txn::Step::Branch`]. From then on, a transaction may delete more keys, and its changes
-    /// keep their order.
-    pub const BRANCHES: Self = Self(6);
-    /// The newest one that this release knows.
-    pub const NEWEST: Self = Self::BRANCHES;
-
-    /// Wraps the number. `None` if this release does not know the format.
-    pub fn new(number: u8) -> Option<Self> {
-        (Self::OLDEST.0..=Self::NEWEST.0).contains(&number).then_some(Self(number))
-    }
-
-    /// The number.
-    pub const fn get(self) -> u8 {
-        self.0
-    }
-}
-
-impl Default for Format {
-    fn default() -> Self {
-        Self::OLDEST
-    }
-}
 
 /// A command with the data that the leader adds.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -76,23 +37,10 @@ pub struct Proposal {
     pub command: Command,
 }
 
-impl Proposal {
-    /// The format that the cluster must have for this proposal.
-    pub fn format(&self) -> Format {
-        let of_token = if self.by.is_some() { Format::TOKENS } else { Format::OLDEST };
-        self.command.format().max(of_token)
-    }
-}
-
 /// A change that a client asks for. New commands may be added; existing ones never change their
 /// meaning.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
-    /// `POST /write`: sets all pairs together.
-    Write {
-        /// The pairs in the order of the request. If a key is repeated, its last value wins.
-        pairs: Vec<(Key, Value)>,
-    },
     /// Sets one key.
     Put {
         /// The key.
@@ -111,13 +59,7 @@ pub enum Command {
         /// The command changes nothing if this does not hold.
         precondition: Precondition,
     },
-    /// `POST /v1/batch`: applies all operations, or none if a precondition does not hold. All
-    /// preconditions are checked against the state before the first operation.
-    Batch {
-        /// The operations in the order of the request.
-        operations: Vec<Operation>,
-    },
-    /// `POST /v1/txn`.
+    /// Changes several keys atomically.
     Txn(Txn),
     /// A write that is done only once, also if its client sends it several times.
     Once {
@@ -163,73 +105,28 @@ impl Growth {
     }
 }
 
-/// One change in a [`Command::Batch`], or in a line of `POST /v1/stream`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Operation {
-    /// The key.
-    pub key: Key,
-    /// The new value; `None` deletes the key.
-    pub value: Option<Value>,
-    /// The operation is allowed only if this holds.
-    pub precondition: Precondition,
-}
-
 impl Command {
-    /// The format that the cluster must have for this command.
+    /// The format that the cluster must have before this command is proposed.
     pub fn format(&self) -> Format {
-        let is_oldest = match self {
-            Self::Txn(txn) => return txn.format(),
-            Self::Once { command, .. } => return command.format().max(Format::TXNS),
-            Self::Cancel { .. } => false,
-            Self::Token(_) => return Format::TOKENS,
-            Self::Upgrade { .. } => true,
-            Self::Write { pairs } => pairs.iter().all(|(key, value)| is_oldest(key, Some(value))),
-            Self::Put { key, value, ends, .. } => {
-                *ends == Ends::Never && is_oldest(key, Some(value))
-            }
-            Self::Delete { key, .. } => is_oldest(key, None),
-            Self::Batch { operations } => {
-                operations.iter().all(|it| is_oldest(&it.key, it.value.as_ref()))
-            }
-        };
-        if is_oldest { Format::OLDEST } else { Format::TXNS }
-    }
-
-    /// Removes the content types of the values, which the oldest format does not have.
-    pub fn forget_content_types(&mut self) {
-        let values: Vec<&mut Value> = match self {
-            Self::Put { value, .. } => vec![value],
-            Self::Batch { operations } => {
-                operations.iter_mut().filter_map(|it| it.value.as_mut()).collect()
-            }
-            _ => Vec::new(),
-        };
-        for value in values {
-            *value = value.untyped();
+        match self {
+            Self::Once { command, .. } => command.format(),
+            Self::Put { .. }
+            | Self::Delete { .. }
+            | Self::Txn(_)
+            | Self::Cancel { .. }
+            | Self::Upgrade { .. }
+            | Self::Token(_) => Format::OLDEST,
         }
     }
-}
 
-fn is_oldest(key: &Key, value: Option<&Value>) -> bool {
-    let fits = |value: &Value| {
-        value.content_type().is_empty() && value.as_bytes().len() <= OLDEST_VALUE_MAX_BYTES
-    };
-    key.as_bytes().len() <= OLDEST_KEY_MAX_BYTES
-        && std::str::from_utf8(key.as_bytes()).is_ok()
-        && value.is_none_or(fits)
-}
-
-impl Command {
     /// A client's write, with the id that the client gave it. A `Cancel` has its own.
     #[must_use]
     pub fn once(self, id: Option<WriteId>) -> Self {
         let Some(id) = id else { return self };
         match self {
-            Self::Write { .. }
-            | Self::Put { .. }
-            | Self::Delete { .. }
-            | Self::Batch { .. }
-            | Self::Txn(_) => Self::Once { id, command: Box::new(self) },
+            Self::Put { .. } | Self::Delete { .. } | Self::Txn(_) => {
+                Self::Once { id, command: Box::new(self) }
+            }
             Self::Once { .. } | Self::Cancel { .. } | Self::Upgrade { .. } | Self::Token(_) => self,
         }
     }
@@ -238,9 +135,7 @@ impl Command {
     /// with their lease do not count.
     pub fn writes(&self, keys: &KeyRange) -> bool {
         match self.inner() {
-            Self::Write { pairs } => pairs.iter().any(|(key, _)| keys.contains(key)),
             Self::Put { key, .. } | Self::Delete { key, .. } => keys.contains(key),
-            Self::Batch { operations } => operations.iter().any(|one| keys.contains(&one.key)),
             Self::Txn(txn) => txn.writes(keys),
             Self::Once { .. } | Self::Cancel { .. } | Self::Upgrade { .. } | Self::Token(_) => {
                 false
@@ -252,7 +147,6 @@ impl Command {
     pub fn growth(&self) -> Growth {
         match self.inner() {
             Self::Put { ends: Ends::Never, .. }
-            | Self::Write { .. }
             | Self::Once { .. }
             | Self::Token(TokenChange::Create(_)) => Growth::Lasting,
             Self::Put { value, .. } => Growth::leased(value),
@@ -260,10 +154,6 @@ impl Command {
             | Self::Upgrade { .. }
             | Self::Cancel { .. }
             | Self::Token(TokenChange::End { .. }) => Growth::None,
-            Self::Batch { operations } if operations.iter().all(|it| it.value.is_none()) => {
-                Growth::None
-            }
-            Self::Batch { .. } => Growth::Lasting,
             Self::Txn(txn) => txn.growth(),
         }
     }
@@ -273,15 +163,6 @@ impl Command {
         match self {
             Self::Once { command, .. } => command,
             command => command,
-        }
-    }
-}
-
-impl From<Operation> for Command {
-    fn from(Operation { key, value, precondition }: Operation) -> Self {
-        match value {
-            Some(value) => Self::Put { key, value, precondition, ends: Ends::Never },
-            None => Self::Delete { key, precondition },
         }
     }
 }
@@ -318,11 +199,6 @@ pub enum Precondition {
 /// The result of a command. It is the same on every node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// `Write` was applied.
-    Written {
-        /// Number of pairs.
-        pairs: u32,
-    },
     /// `Put` set the key.
     Put {
         /// The index of the previous change; `None` if the key did not exist.
@@ -333,18 +209,15 @@ pub enum Outcome {
         /// The index of the last change; `None` if the key did not exist.
         previous: Option<Index>,
     },
-    /// `Batch` was applied.
-    Done {
-        /// Number of operations.
-        operations: u32,
-    },
+    /// A write or a batch was applied.
+    Applied,
     /// `Txn` was done.
     Txn(Done),
     /// `Txn` could not be done. Nothing changed.
     Undone(Undone),
     /// A precondition did not hold. Nothing changed.
     Rejected {
-        /// Position of the operation in the `Batch`, from 0. It is the first one whose precondition
+        /// Position of the operation in the batch, from 0. It is the first one whose precondition
         /// did not hold.
         operation: u32,
         /// The index of the key's last change; `None` if the key does not exist.

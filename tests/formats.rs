@@ -1,7 +1,7 @@
-//! Formats that must stay readable in later releases: golden files of version 1 and round trips.
+//! The data format: golden files and round trips.
 //!
-//! Never rewrite a golden file. If this program writes other bytes than a golden file has, the
-//! change breaks all existing logs and snapshots. Give the new format a new version instead.
+//! If this program writes other bytes than a golden file has, the change breaks all existing logs
+//! and snapshots, and needs a new `Format` (docs/formats.md).
 //! `UPDATE_GENERATED=1 cargo test --test formats` writes golden files that do not exist yet.
 
 #![expect(clippy::unwrap_used, clippy::panic, reason = "a test stops at the first surprise")]
@@ -10,8 +10,8 @@ use std::path::PathBuf;
 
 use bitacora::command::txn::{Condition, Field, KeyRange, Operand, Relation, Step, Txn};
 use bitacora::command::{
-    By, Command, DecodeError, EndReason, Ends, Format, NewToken, Operation, Outcome, Precondition,
-    Proposal, TokenChange, decode_proposal, encode_proposal,
+    By, Command, DecodeError, EndReason, Ends, Format, NewToken, Operation, Precondition, Proposal,
+    TokenChange, UnsupportedFormat, decode_proposal, encode_proposal,
 };
 use bitacora::state::{State, snapshot};
 use bitacora::types::{Index, Key, LeaseId, NodeName, Position, Rights, Term, TokenId, Value};
@@ -20,7 +20,7 @@ use proptest::option;
 use proptest::prelude::*;
 
 fn golden(name: &str, bytes: &[u8]) -> Vec<u8> {
-    let path = PathBuf::from("tests/data/formats/v1").join(name);
+    let path = PathBuf::from("tests/data/formats").join(name);
     if !path.exists() && std::env::var_os("UPDATE_GENERATED").is_some() {
         std::fs::write(&path, bytes).unwrap();
     }
@@ -56,8 +56,8 @@ fn delete(precondition: Precondition) -> Proposal {
 fn golden_proposals() -> Vec<(&'static str, Proposal)> {
     let pairs = vec![(key("clave"), value(b"valor")), (key("vacía"), value(b""))];
     vec![
-        ("proposal-write.bin", proposal(Command::Write { pairs })),
-        ("proposal-write-empty.bin", proposal(Command::Write { pairs: Vec::new() })),
+        ("proposal-write.bin", proposal(Command::write(pairs))),
+        ("proposal-write-empty.bin", proposal(Command::write(Vec::new()))),
         ("proposal-put.bin", put(Precondition::None)),
         ("proposal-put-absent.bin", put(Precondition::Absent)),
         ("proposal-put-present.bin", put(Precondition::Present)),
@@ -67,7 +67,6 @@ fn golden_proposals() -> Vec<(&'static str, Proposal)> {
     ]
 }
 
-/// Not part of the golden state, because the hash of that state belongs to version 1.
 fn golden_batches() -> Vec<(&'static str, Proposal)> {
     let some = Some(value(b"valor"));
     let at = Precondition::ModifiedAt(Index::new(42));
@@ -75,10 +74,10 @@ fn golden_batches() -> Vec<(&'static str, Proposal)> {
         Operation { key: key("clave"), value: some, precondition: Precondition::Absent },
         Operation { key: key("vieja"), value: None, precondition: at },
     ];
-    vec![("proposal-batch.bin", proposal(Command::Batch { operations }))]
+    vec![("proposal-batch.bin", proposal(Command::batch(operations)))]
 }
 
-/// Of format 3: they have all kinds of conditions and operations.
+/// They have all kinds of conditions and operations.
 fn golden_txns() -> Vec<(&'static str, Proposal)> {
     let one = || KeyRange::from(&key("clave"));
     let condition = |keys, relation, operand| Condition { keys, relation, operand };
@@ -109,6 +108,7 @@ fn golden_txns() -> Vec<(&'static str, Proposal)> {
             Step::List { keys: one(), limit: 10 },
         ],
         otherwise: vec![Step::Txn(inner)],
+        ..Txn::default()
     };
     let command = Box::new(put(Precondition::Absent).command);
     let put_that_ends = Command::Put {
@@ -129,13 +129,13 @@ fn golden_txns() -> Vec<(&'static str, Proposal)> {
         ("proposal-txn.bin", proposal(Command::Txn(txn))),
         ("proposal-put-ttl.bin", proposal(put_that_ends)),
         ("proposal-put-page.bin", proposal(put_page)),
-        ("proposal-upgrade.bin", proposal(Command::Upgrade { format: Format::TXNS })),
+        ("proposal-upgrade.bin", proposal(Command::Upgrade { format: Format::OLDEST })),
         ("proposal-once.bin", proposal(once)),
         ("proposal-cancel.bin", proposal(Command::Cancel { id: "pago-2".parse().unwrap() })),
     ]
 }
 
-/// Of format 4. The last one is allowed by the token of the first one.
+/// The last one is allowed by the token of the first one.
 fn golden_tokens() -> Vec<(&'static str, Proposal)> {
     let prefix = |text: &str| text.as_bytes().into();
     let (id, name) = (TokenId::new(0x0123_4567_89ab_cdef), "ci".parse().unwrap());
@@ -156,7 +156,6 @@ fn golden_tokens() -> Vec<(&'static str, Proposal)> {
     ]
 }
 
-/// Of format 5.
 fn golden_compaction() -> Vec<(&'static str, Proposal)> {
     let then = vec![
         Step::Put { key: key("clave"), value: value(b"vieja"), lease: None },
@@ -167,7 +166,7 @@ fn golden_compaction() -> Vec<(&'static str, Proposal)> {
     vec![("proposal-compact.bin", proposal(Command::Txn(then.into())))]
 }
 
-/// Of format 6. The changes are not in the order of their keys.
+/// The changes are not in the order of their keys.
 fn golden_branches() -> Vec<(&'static str, Proposal)> {
     let put = |name| Step::Put { key: key(name), value: value(b"valor"), lease: None };
     let then = vec![put("z"), Step::Branch(vec![put("a")].into())];
@@ -178,16 +177,23 @@ fn golden_state() -> State {
     let mut state = State::new();
     let at = |index| Position { term: Term::new(3), index: Index::new(index) };
     state.apply(at(0), None);
-    for (index, (_, proposal)) in (1..).zip(golden_proposals()) {
+    for (index, (_, proposal)) in (1..).zip(all_proposals()) {
         state.apply(at(index), Some(proposal));
     }
     state
 }
 
 fn all_proposals() -> impl Iterator<Item = (&'static str, Proposal)> {
-    let oldest = golden_proposals().into_iter().chain(golden_batches());
-    let newer = [golden_txns(), golden_tokens(), golden_compaction(), golden_branches()];
-    oldest.chain(newer.into_iter().flatten())
+    [
+        golden_proposals(),
+        golden_batches(),
+        golden_txns(),
+        golden_tokens(),
+        golden_compaction(),
+        golden_branches(),
+    ]
+    .into_iter()
+    .flatten()
 }
 
 fn snapshot_of(state: &State, extra: &[u8]) -> Vec<u8> {
@@ -199,7 +205,7 @@ fn proposals_have_the_bytes_of_the_golden_files() {
     for (name, proposal) in all_proposals() {
         let encoded = encode_proposal(&proposal);
         let golden = golden(name, &encoded);
-        assert_eq!(encoded, golden, "{name}: the bytes of version 1 have changed");
+        assert_eq!(encoded, golden, "{name}: the bytes have changed");
         assert_eq!(decode_proposal(&golden), Ok(proposal), "{name}");
     }
 }
@@ -208,36 +214,11 @@ fn proposals_have_the_bytes_of_the_golden_files() {
 fn snapshots_have_the_bytes_of_the_golden_files() {
     let full = golden_state();
     let empty = State::new();
-    let mut upgraded = golden_state();
-    let at = |index| Position { term: Term::new(3), index: Index::new(index) };
-    upgraded.apply(at(20), Some(proposal(Command::Upgrade { format: Format::TXNS })));
-    for (index, (_, proposal)) in (21..).zip(golden_txns()) {
-        upgraded.apply(at(index), Some(proposal));
-    }
-    let mut with_tokens = upgraded.clone();
-    for (index, (_, proposal)) in (30..).zip(golden_tokens()) {
-        with_tokens.apply(at(index), Some(proposal));
-    }
-    let mut compacted = with_tokens.clone();
-    for (index, (_, proposal)) in (40..).zip(golden_compaction()) {
-        assert!(matches!(compacted.apply(at(index), Some(proposal)), Outcome::Txn(_)));
-    }
-    let mut branched = compacted.clone();
-    for (index, (_, proposal)) in (50..).zip(golden_branches()) {
-        assert!(matches!(branched.apply(at(index), Some(proposal)), Outcome::Txn(_)));
-    }
-    let cases = [
-        ("snapshot.bin", &full, &b"extra"[..]),
-        ("snapshot-empty.bin", &empty, b""),
-        ("snapshot-format-3.bin", &upgraded, b"extra"),
-        ("snapshot-format-4.bin", &with_tokens, b"extra"),
-        ("snapshot-format-5.bin", &compacted, b"extra"),
-        ("snapshot-format-6.bin", &branched, b"extra"),
-    ];
+    let cases = [("snapshot.bin", &full, &b"extra"[..]), ("snapshot-empty.bin", &empty, b"")];
     for (name, state, extra) in cases {
         let encoded = snapshot_of(state, extra);
         let golden = golden(name, &encoded);
-        assert_eq!(encoded, golden, "{name}: the bytes of version 1 have changed");
+        assert_eq!(encoded, golden, "{name}: the bytes have changed");
         let (decoded, decoded_extra) = snapshot::decode(&*golden, u64::MAX).unwrap();
         assert_eq!(decoded.current(), state.current(), "{name}");
         assert_eq!(decoded.current().format(), state.current().format(), "{name}");
@@ -246,9 +227,9 @@ fn snapshots_have_the_bytes_of_the_golden_files() {
 }
 
 #[test]
-fn the_state_hash_of_version_1_does_not_change() {
-    assert_eq!(State::new().current().hash().to_string(), "a3d7e4cef35b1f44c2915ca0df7ad4c1");
-    assert_eq!(golden_state().current().hash().to_string(), "6275c7da6e0bb5d0e9974fb8fc411786");
+fn the_state_hash_does_not_change() {
+    assert_eq!(State::new().current().hash().to_string(), "88dfaa6c844acf1e318bebfe2acff36c");
+    assert_eq!(golden_state().current().hash().to_string(), "34741a8144c98560d9c9fec497aacf4c");
 }
 
 #[test]
@@ -259,22 +240,33 @@ fn decoding_says_what_it_did_not_understand() {
         change(&mut bytes);
         decode_proposal(&bytes).unwrap_err()
     };
-    assert_eq!(decode(&|bytes| bytes[0] = 7), DecodeError::UnknownVersion(7));
-    let batches_only = DecodeError::WrongVersion { kind: 3, version: 2 };
-    assert_eq!(decode(&|bytes| bytes[0] = 2), batches_only);
+    assert_eq!(decode(&|bytes| bytes[0] = 6), UnsupportedFormat::TooOld.into());
     assert_eq!(decode(&|bytes| bytes[1] = 13), DecodeError::UnknownKind(13));
     assert_eq!(decode(&|bytes| bytes[17] = 4), DecodeError::UnknownPrecondition(4));
     assert_eq!(decode(&|bytes| bytes.push(0)), DecodeError::TrailingBytes(1));
-    let newer = decode(&|bytes| bytes[0] = 7).to_string();
+    let newer = decode(&|bytes| bytes[0] = 8).to_string();
     assert_eq!(
         newer,
-        "expected proposal version 1 to 6, found 7; a newer release may have written it"
+        "the log has format 8, but this release reads only formats up to 7. Use a newer release"
     );
 }
 
 #[test]
-fn a_count_of_pairs_is_not_believed_before_their_bytes_are_there() {
-    let empty = encode_proposal(&proposal(Command::Write { pairs: Vec::new() }));
+fn an_upgrade_raises_the_format_and_an_older_release_refuses_its_entry_and_later_snapshots() {
+    let next = Format::new(Format::NEWEST.get() + 1);
+    let too_new = UnsupportedFormat::TooNew(next.get().into());
+    let upgrade = proposal(Command::Upgrade { format: next });
+    assert_eq!(decode_proposal(&encode_proposal(&upgrade)), Err(too_new.into()));
+    let mut state = State::new();
+    state.apply(Position { term: Term::new(1), index: Index::new(0) }, Some(upgrade));
+    assert_eq!(state.current().format(), next);
+    let refused = snapshot::decode(&*snapshot_of(&state, b""), u64::MAX).unwrap_err();
+    assert!(matches!(refused, snapshot::SnapshotError::Format(error) if error == too_new));
+}
+
+#[test]
+fn a_count_of_operations_is_not_believed_before_their_bytes_are_there() {
+    let empty = encode_proposal(&proposal(Command::write(Vec::new())));
     let mut bytes = empty.to_vec();
     let place = bytes.len() - 4;
     bytes[place..].copy_from_slice(&u32::MAX.to_le_bytes());
@@ -316,7 +308,7 @@ fn any_precondition() -> impl Strategy<Value = Precondition> {
 
 fn any_command() -> impl Strategy<Value = Command> {
     prop_oneof![
-        vec((any_key(), any_value()), 0..8).prop_map(|pairs| Command::Write { pairs }),
+        vec((any_key(), any_value()), 0..8).prop_map(Command::write),
         (any_key(), any_value(), any_precondition()).prop_map(|(key, value, precondition)| {
             Command::Put { key, value, precondition, ends: Ends::Never }
         }),
@@ -325,7 +317,7 @@ fn any_command() -> impl Strategy<Value = Command> {
         vec((any_key(), option::of(any_value()), any_precondition()), 0..8).prop_map(
             |operations| {
                 let operation = |(key, value, precondition)| Operation { key, value, precondition };
-                Command::Batch { operations: operations.into_iter().map(operation).collect() }
+                Command::batch(operations.into_iter().map(operation).collect())
             }
         ),
     ]
@@ -350,9 +342,10 @@ proptest! {
 
     #[test]
     fn arbitrary_bytes_never_panic(
-        bytes in vec(any::<u8>(), 0..200), version in 1_u8..7, kind in 0_u8..13,
+        bytes in vec(any::<u8>(), 0..200), kind in 0_u8..13,
     ) {
         let _ = decode_proposal(&bytes);
+        let version = Format::OLDEST.get();
         let with_head = [&[version, kind, 0, 0, 0, 0, 0, 0, 0, 0, 1, b'n'][..], &bytes].concat();
         if let Ok(proposal) = decode_proposal(&with_head) {
             prop_assert_eq!(&encode_proposal(&proposal)[..], &with_head[..]);

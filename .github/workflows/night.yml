@@ -22,9 +22,6 @@ jobs:
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@v6
-        with:
-          # `.ci/upgrade` builds an older revision.
-          fetch-depth: 0
       - uses: ./.github/actions/prepare
       - run: bash .ci/night
       - uses: actions/upload-artifact@v6

@@ -11,14 +11,13 @@ use tokio::time::Instant;
 
 use super::audit::Audit;
 use super::via::Guard;
-use crate::command::Format;
 use crate::config::{Config, LimitsConfig};
 use crate::faults::Faults;
 use crate::os::clock::Clock;
 use crate::peer::faulty::Wire;
 use crate::peer::inbox::Inbox;
 use crate::peer::proxy::Proxy;
-use crate::store::{Leadership, Store};
+use crate::store::Store;
 use crate::tasks::Tasks;
 use crate::telemetry::endpoints::Endpoints;
 use crate::telemetry::{FaultMetrics, Metrics, Traces};
@@ -153,8 +152,6 @@ pub(super) struct Places {
     /// The newest activity of all members, and when it was complete. The task that asks the
     /// members holds the lock meanwhile.
     pub(super) activity: Arc<tokio::sync::Mutex<Option<(Instant, Bytes)>>>,
-    /// The newest format about which this node has asked the leader, and which the leader knows.
-    pub(super) leader_knows: Mutex<Option<(Leadership, Format)>>,
 }
 
 impl Places {
@@ -188,7 +185,6 @@ impl Places {
             caught_up: Mutex::default(),
             audit: Audit::default(),
             activity: Arc::default(),
-            leader_knows: Mutex::default(),
         }
     }
 }

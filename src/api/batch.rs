@@ -23,7 +23,7 @@ use crate::store::ErrorCode;
 pub(super) async fn batch(State(app): State<App>, request: Request) -> Response {
     let build = |head: &Parts, body: Bytes, _: &mut Params| {
         params::no_precondition(&head.headers)?;
-        operations(&body).map(|operations| Command::Batch { operations })
+        operations(&body).map(Command::batch)
     };
     respond_to_write(app, WriteKind::default(), request, build).await
 }

@@ -20,10 +20,7 @@ use super::App;
 use super::access::Access;
 use super::error::ApiError;
 use super::names::{ADDRESSEE, BEFORE_KEY, CODE, HOP, INDEX, PREFER, TRACEPARENT, WRITE_ID};
-use super::params;
 use super::traced::trace_of;
-use crate::command::Format;
-use crate::os::lock;
 use crate::peer::{HttpRequest, HttpResponse, PeerError};
 use crate::store::{
     ErrorCode, Leadership, Member, READ_FIRST, Role, Route, StoreError, WriteOutcome, is_decided,
@@ -217,16 +214,6 @@ async fn look_further(
             return Err(StoreError::NoLeader.into());
         }
         let leadership = app.store.leadership();
-        if let Some(format) = needed(request.headers) {
-            match leader_knows(app, &leadership, &member, format).await {
-                Some(true) => {}
-                Some(false) => return Err(not_upgraded(&member)),
-                None => {
-                    pause(app, &leadership, request.until, &mut wait).await?;
-                    continue;
-                }
-            }
-        }
         let sent = send_in_turn(app, &member, &leadership, request, is_lost).await?;
         let Some(sent) = sent else { continue };
         let is_served = sent.as_ref().is_ok_and(|answer| !says(answer, MOVED));
@@ -249,33 +236,6 @@ async fn look_further(
             Ok(_) | Err(_) => pause(app, &leadership, request.until, &mut wait).await?,
         }
     }
-}
-
-/// Whether the leader knows a format. It is asked only once.
-async fn leader_knows(
-    app: &App,
-    leadership: &Leadership,
-    leader: &Member,
-    format: Format,
-) -> Option<bool> {
-    let is_it = |(of, known): &(Leadership, Format)| of == leadership && *known >= format;
-    if lock(&app.places.leader_knows).as_ref().is_some_and(is_it) {
-        return Some(true);
-    }
-    let knows = app.store.leader_knows(leader, format).await?;
-    if knows {
-        *lock(&app.places.leader_knows) = Some((*leadership, format));
-    }
-    Some(knows)
-}
-
-/// The format that the leader must know. An older release would ignore the id of a write, and does
-/// not understand the messages of gRPC.
-fn needed(headers: &HeaderMap) -> Option<Format> {
-    if params::is_grpc(headers) {
-        return Some(Format::COMPACTION);
-    }
-    headers.contains_key(WRITE_ID).then_some(Format::TXNS)
 }
 
 /// Sends the request to the leader. `None` if leadership has changed and the request may be sent to

@@ -35,7 +35,7 @@ pub(super) type Written = Result<Served<Receipt>, ApiError>;
 pub(super) fn write(State(app): State<App>, request: Request) -> impl Future<Output = Response> {
     let build = |head: &Parts, body: Bytes, _: &mut Params| {
         params::no_precondition(&head.headers)?;
-        pairs(&body).map(|pairs| Command::Write { pairs })
+        pairs(&body).map(Command::write)
     };
     respond_to_write(app, WriteKind::default(), request, build)
 }

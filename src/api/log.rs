@@ -17,6 +17,7 @@ use super::params::{self, Kind, Param, Params};
 use super::reads;
 use super::{App, txn};
 use crate::command::txn::KeyRange;
+use crate::command::txn::TxnKind;
 use crate::command::{Command, Ends, NewToken, Operation, Precondition, TokenChange};
 use crate::store::{EntryKind, LogEntry, LogPage, Store, StoreError};
 use crate::types::{Index, Key, NodeName, Value};
@@ -188,13 +189,14 @@ fn document(entry: &LogEntry) -> Json {
 
 fn describe(command: &Command) -> Map<String, Json> {
     match command {
-        Command::Write { pairs } => {
-            let pair = |(key, value): &(Key, Value)| {
-                let mut pair = only_key(key);
-                put_value(&mut pair, value);
+        Command::Txn(txn) if txn.kind == TxnKind::Write => {
+            let pair = |Operation { key, value, .. }| {
+                let mut pair = only_key(&key);
+                put_value(&mut pair, &value.unwrap_or_default());
                 pair
             };
-            given(json!({"kind": "write", "pairs": pairs.iter().map(pair).collect::<Vec<_>>()}))
+            let pairs: Vec<_> = txn.batch_operations().map(pair).collect();
+            given(json!({"kind": "write", "pairs": pairs}))
         }
         Command::Put { key, value, precondition, ends } => {
             change("kind", key, Some(value), *ends, *precondition)
@@ -202,11 +204,11 @@ fn describe(command: &Command) -> Map<String, Json> {
         Command::Delete { key, precondition } => {
             change("kind", key, None, Ends::Never, *precondition)
         }
-        Command::Batch { operations } => {
-            let operation = |Operation { key, value, precondition }: &Operation| {
-                change("op", key, value.as_ref(), Ends::Never, *precondition)
+        Command::Txn(txn) if txn.kind == TxnKind::Batch => {
+            let operation = |Operation { key, value, precondition }| {
+                change("op", &key, value.as_ref(), Ends::Never, precondition)
             };
-            let operations: Vec<_> = operations.iter().map(operation).collect();
+            let operations: Vec<_> = txn.batch_operations().map(operation).collect();
             given(json!({"kind": "batch", "operations": operations}))
         }
         Command::Txn(txn) => {

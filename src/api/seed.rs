@@ -39,8 +39,7 @@ pub(super) async fn write(State(app): State<App>, request: Request) -> Response 
     let confirmations = app.config.seed_confirmations;
     let acks = confirmations.map(|followers| Acks::Followers(u64::from(followers)));
     let kind = WriteKind { acks, may_forward: Some(false), ..WriteKind::default() };
-    let build =
-        |_: &Parts, body, _: &mut Params| kv::pairs(&body).map(|pairs| Command::Write { pairs });
+    let build = |_: &Parts, body, _: &mut Params| kv::pairs(&body).map(Command::write);
     match kv::perform_write(&app, kind, request, build).await {
         Ok(Served::Here(_)) => say(StatusCode::OK, "success", WRITTEN),
         Ok(Served::Elsewhere(response)) => response,

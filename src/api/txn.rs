@@ -232,7 +232,7 @@ fn parse_within(json: &[u8], depth: u32, parts_left: &mut usize) -> Result<Txn, 
     let conditions = each("if", &conditions, condition)?;
     let mut step = |document| step(document, depth, parts_left);
     let (then, otherwise) = (each("then", &then, &mut step)?, each("else", &otherwise, step)?);
-    Ok(Txn { conditions, then, otherwise })
+    Ok(Txn { conditions, then, otherwise, ..Txn::default() })
 }
 
 /// Parses the elements of a list. An error says which element is wrong.
@@ -410,7 +410,7 @@ fn step(document: StepDocument<'_>, depth: u32, parts_left: &mut usize) -> Resul
 }
 
 /// A transaction in the form in which it is sent.
-pub(super) fn describe(Txn { conditions, then, otherwise }: &Txn) -> Map<String, Json> {
+pub(super) fn describe(Txn { conditions, then, otherwise, .. }: &Txn) -> Map<String, Json> {
     let conditions: Vec<_> = conditions.iter().map(describe_condition).collect();
     let steps = |steps: &[Step]| steps.iter().map(describe_step).collect::<Vec<_>>();
     let lists = [("if", conditions), ("then", steps(then)), ("else", steps(otherwise))];

@@ -79,7 +79,7 @@ pub fn check(args: &CheckArgs) -> Result<Exit, Failure> {
         )));
     }
     let parts = [
-        identity_part(&disk, &args.dir),
+        identity_part(&disk, &args.dir)?,
         snapshot_part(&disk, &args.dir),
         log_part(&disk, &args.dir.join(LOG_FOLDER)),
     ];
@@ -108,14 +108,17 @@ pub fn check(args: &CheckArgs) -> Result<Exit, Failure> {
     Ok(if is_whole { Exit::Ok } else { Exit::Damaged })
 }
 
-fn identity_part(disk: &SystemDisk, dir: &Path) -> Part {
-    match identity::load(disk, dir) {
+fn identity_part(disk: &SystemDisk, dir: &Path) -> Result<Part, Failure> {
+    Ok(match identity::load(disk, dir) {
         Ok(Some(identity)) => Part::whole(told(&identity), document(&identity)),
         Ok(None) => {
             Part::whole("identity   none: this node never belonged to a cluster", Json::Null)
         }
+        Err(error @ identity::IdentityError::Format(_)) => {
+            return Err(Failure::Failed(error.to_string()));
+        }
         Err(error) => Part::damaged("identity", &error),
-    }
+    })
 }
 
 fn members(identity: &Identity) -> Vec<String> {

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use super::txn::{KeyRange, Step, Txn};
+use super::txn::{KeyRange, Step, Txn, TxnKind};
 use super::{Command, Precondition};
 use crate::types::{Key, LeaseId, Right, Rights};
 
@@ -99,14 +99,8 @@ impl Rights {
 
     fn check_command(&self, command: &Command) -> Result<(), Denied> {
         match command.inner() {
-            Command::Write { pairs } => {
-                pairs.iter().try_for_each(|(key, _)| self.check_change(key, Precondition::None))
-            }
             Command::Put { key, precondition, .. } | Command::Delete { key, precondition } => {
                 self.check_change(key, *precondition)
-            }
-            Command::Batch { operations } => {
-                operations.iter().try_for_each(|one| self.check_change(&one.key, one.precondition))
             }
             Command::Txn(txn) => self.check_txn(txn),
             Command::Cancel { .. } => self.check_any_write(),
@@ -131,7 +125,13 @@ impl Rights {
 
     fn check_txn(&self, txn: &Txn) -> Result<(), Denied> {
         txn.conditions.iter().try_for_each(|condition| self.check(Right::Read, &condition.keys))?;
-        txn.then.iter().chain(&txn.otherwise).try_for_each(|step| self.check_step(step))
+        txn.then.iter().chain(&txn.otherwise).try_for_each(|step| match (txn.kind, step) {
+            (TxnKind::Write | TxnKind::Batch, Step::Put { key, .. }) => {
+                self.check(Right::Write, &key.into())
+            }
+            (TxnKind::Batch, Step::Delete { keys }) => self.check(Right::Write, keys),
+            _ => self.check_step(step),
+        })
     }
 
     fn check_step(&self, step: &Step) -> Result<(), Denied> {
@@ -191,13 +191,13 @@ mod tests {
         let update = Step::Update { key: one.clone(), value: None, lease: None };
         // Each command, and whether it needs the right to read and to write.
         let table = [
-            (Command::Write { pairs: vec![(one.clone(), value.clone())] }, false, true),
+            (Command::write(vec![(one.clone(), value.clone())]), false, true),
             (put(Precondition::None), false, true),
             (put(Precondition::Absent), true, true),
             (put(Precondition::None).once("id".parse().ok()), false, true),
             (Command::Cancel { id: "id".parse().unwrap() }, false, true),
             (Command::Delete { key: one.clone(), precondition: Precondition::Present }, true, true),
-            (Command::Batch { operations: vec![operation] }, false, true),
+            (Command::batch(vec![operation]), false, true),
             (Command::Txn(Txn { conditions: vec![exists], ..Txn::default() }), true, false),
             (then(Step::Get { key: one.clone() }), true, false),
             (then(Step::List { keys: all.clone(), limit: 1 }), true, false),

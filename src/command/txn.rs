@@ -5,15 +5,30 @@
 
 use std::ops::RangeBounds;
 
-use super::{Format, Growth};
+use super::Growth;
 use crate::types::{Entry, Index, Invalid, KEY_MAX_BYTES, Key, LeaseId, Value, names};
 
 /// Maximum depth of transactions inside each other.
 pub const NESTING_MAX: u32 = 8;
 
-/// `POST /v1/txn`.
+/// The request that a transaction was made for. A write and a batch return no results, so they need
+/// no right to read the keys that they change, and a condition that does not hold rejects them.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum TxnKind {
+    /// Returns the result of each operation. All nested transactions have this kind.
+    #[default]
+    General,
+    /// `POST /write`.
+    Write,
+    /// `POST /v1/batch`.
+    Batch,
+}
+
+/// Conditions and operations that are applied atomically.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Txn {
+    /// Decides the form of the outcome.
+    pub kind: TxnKind,
     /// What must hold for `then`; otherwise `otherwise` is done. Nothing: `then` is done.
     pub conditions: Vec<Condition>,
     /// The operations if all conditions hold. Each one sees what the ones before it have done.
@@ -23,17 +38,6 @@ pub struct Txn {
 }
 
 impl Txn {
-    /// The format that the cluster must have for it.
-    pub(super) fn format(&self) -> Format {
-        let format = |step: &Step| match step {
-            Step::Update { .. } | Step::Compact { .. } => Format::COMPACTION,
-            Step::Txn(txn) => txn.format(),
-            Step::Branch(_) => Format::BRANCHES,
-            _ => Format::TXNS,
-        };
-        self.then.iter().chain(&self.otherwise).map(format).max().unwrap_or(Format::TXNS)
-    }
-
     /// How much space it may need.
     pub(super) fn growth(&self) -> Growth {
         let growth = |step: &Step| match step {

@@ -86,20 +86,16 @@ pub(crate) fn commands(bytes: &[u8]) {
         if let Ok(proposal) = &read {
             assert_eq!(encode_proposal(proposal), encoded, "Z1: a proposal");
             let given: usize = match proposal.command.inner() {
-                Command::Write { pairs } => {
-                    pairs.iter().map(|(k, v)| k.as_bytes().len() + v.as_bytes().len()).sum()
-                }
                 Command::Put { key, value, .. } => key.as_bytes().len() + value.as_bytes().len(),
                 Command::Delete { key, .. } => key.as_bytes().len(),
-                Command::Batch { operations } => {
-                    let bytes = |one: &Operation| {
+                Command::Txn(txn) => {
+                    let bytes = |one: Operation| {
                         one.key.as_bytes().len()
                             + one.value.as_ref().map_or(0, |value| value.as_bytes().len())
                     };
-                    operations.iter().map(bytes).sum()
+                    txn.batch_operations().map(bytes).sum()
                 }
-                Command::Txn(_)
-                | Command::Upgrade { .. }
+                Command::Upgrade { .. }
                 | Command::Once { .. }
                 | Command::Cancel { .. }
                 | Command::Token(_) => 0,
@@ -232,7 +228,7 @@ fn proposal(input: &mut &[u8]) -> Option<Proposal> {
     let command = match kind % 7 {
         0 => return None,
         1 => Command::Delete { key, precondition },
-        2 => Command::Write { pairs: vec![(key.clone(), Value::default()), (key, value)] },
+        2 => Command::write(vec![(key.clone(), Value::default()), (key, value)]),
         3 => Command::Token(TokenChange::Create(NewToken {
             id: TokenId::new(u64::from(kind)),
             name: key.text().parse().ok()?,

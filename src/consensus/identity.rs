@@ -8,6 +8,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
+use crate::command::{Format, UnsupportedFormat};
 use crate::config::JoinAs;
 use crate::os::disk::{self, Disk, Open};
 use crate::os::random::Random;
@@ -21,10 +22,6 @@ pub const SNAPSHOTS_FOLDER: &str = "snapshots";
 pub const SNAPSHOT_SUFFIX: &str = ".snap";
 /// The end of the name of an incomplete file.
 pub(crate) const TEMPORARY: &str = ".tmp";
-/// Version of the file of a founding member.
-const VERSION_FOUNDED: u8 = 1;
-/// Version of the file of a node that joined later: it has `joined_at` and `join_as`.
-const VERSION_JOINED: u8 = 2;
 /// Maximum size of the file: enough for 1,000 members.
 const MAX_BYTES: u64 = 1 << 20;
 
@@ -88,6 +85,9 @@ pub enum IdentityError {
     /// There is an identity already, and it is never replaced (FO2).
     #[error("this node has an identity already")]
     Taken,
+    /// This release cannot read the data directory.
+    #[error("the data directory has {0}. Nothing was changed")]
+    Format(#[from] UnsupportedFormat),
     /// The file is damaged.
     #[error("the identity file is damaged: {0}")]
     Corrupt(String),
@@ -115,6 +115,12 @@ struct File {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     join_as: Option<JoinAs>,
     members: Vec<MemberRecord>,
+}
+
+/// The field that the file has in every format.
+#[derive(Deserialize)]
+struct Versioned {
+    version: u64,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -219,7 +225,7 @@ fn unseal(bytes: &[u8]) -> Result<String, IdentityError> {
 
 fn encode(identity: &Identity) -> Result<String, IdentityError> {
     let file = File {
-        version: if identity.joined.is_some() { VERSION_JOINED } else { VERSION_FOUNDED },
+        version: Format::OLDEST.get(),
         cluster_id: identity.cluster.to_string(),
         node: identity.name.to_string(),
         raft_id: identity.node.get(),
@@ -234,14 +240,13 @@ fn encode(identity: &Identity) -> Result<String, IdentityError> {
 
 fn decode(line: &str) -> Result<Identity, IdentityError> {
     let corrupt = |why: &dyn std::fmt::Display| IdentityError::Corrupt(why.to_string());
+    let Versioned { version } = serde_json::from_str(line).map_err(|error| corrupt(&error))?;
+    Format::supported(version)?;
     let file: File = serde_json::from_str(line).map_err(|error| corrupt(&error))?;
-    let joined = match (file.version, file.joined_at, file.join_as) {
-        (VERSION_FOUNDED, None, None) => None,
-        (VERSION_JOINED, Some(at), Some(join_as)) => Some(Joined { at: Index::new(at), join_as }),
-        (VERSION_FOUNDED | VERSION_JOINED, ..) => {
-            return Err(corrupt(&"joined_at and join_as do not match its version"));
-        }
-        (version, ..) => return Err(corrupt(&format!("version {version} is unknown"))),
+    let joined = match (file.joined_at, file.join_as) {
+        (None, None) => None,
+        (Some(at), Some(join_as)) => Some(Joined { at: Index::new(at), join_as }),
+        _ => return Err(corrupt(&"it has only one of joined_at and join_as")),
     };
     let members = file.members.into_iter().map(FoundingMember::try_from);
     Ok(Identity {

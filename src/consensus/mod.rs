@@ -74,8 +74,8 @@ use crate::types::{Position, RaftId};
 use crate::wal;
 
 // Every node must accept the entries of every other node, whatever its options are. The largest
-// request body becomes an entry that fits into a message: an entry is at most 4/3 as long as its
-// body (small pairs grow most). An entry that fits into a message fits into every log.
+// request body becomes an entry that fits into a message: a batch grows most, because its
+// conditions repeat up to 32 MiB of keys. An entry that fits into a message fits into every log.
 const _: () = assert!(config::BODY_MAX_BYTES + config::BODY_MAX_BYTES / 2 < MESSAGE_MAX_BYTES);
 const _: () = assert!(MESSAGE_MAX_BYTES <= wal::ENTRY_MAX_BYTES);
 

@@ -174,9 +174,8 @@ pub(crate) struct PeerAnswer {
     /// The disk space of the node that answers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) disk: Option<DiskSpace>,
-    /// The newest format of entries that the node that answers knows. Older releases do not say it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) format: Option<u8>,
+    /// The newest format that the responding node reads.
+    pub(crate) format: u8,
     /// What the node that answers knows about the disks of all members.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) known: Option<Told>,
@@ -189,9 +188,8 @@ pub(crate) struct PeerAnswer {
 }
 
 impl PeerAnswer {
-    /// The newest format that the node knows, as far as this release knows it.
     pub(crate) fn format(&self) -> Format {
-        self.format.map_or(Format::OLDEST, |number| Format::new(number).unwrap_or(Format::NEWEST))
+        Format::new(self.format)
     }
 
     /// An answer that says only which node answers, and its cluster.
@@ -209,7 +207,7 @@ impl PeerAnswer {
             members: Vec::new(),
             standing: None,
             disk: None,
-            format: Some(Format::NEWEST.get()),
+            format: Format::NEWEST.get(),
             known: None,
             wall_unix_ms: None,
             wait: None,
@@ -241,7 +239,12 @@ pub(crate) async fn ask(
     let body = Bytes::from(serde_json::to_vec(question).map_err(broken)?);
     let message = Message::new(Rpc::Found, body);
     let answer = transport.call(url, message, question.timeout()).await?;
-    serde_json::from_slice(&answer).map_err(broken)
+    let answer: PeerAnswer = serde_json::from_slice(&answer).map_err(broken)?;
+    if answer.format() < Format::OLDEST {
+        let reason = "it runs a build with an older data format; run the same release on all nodes";
+        return Err(PeerError::Broken(reason.to_owned()));
+    }
+    Ok(answer)
 }
 
 /// Decodes a question.

@@ -4,8 +4,7 @@
 //! refused until the last member runs the new release. Until then, each member can go back to the
 //! old release.
 //!
-//! A member says what it knows when the leader asks it. The founding members have also said it when
-//! the cluster began. So a new cluster refuses no command because one of its nodes is down.
+//! A member says what it knows when the leader asks it.
 //!
 //! # Invariants
 //! - UP1 A command of a newer format is proposed only after an `Upgrade` to this format was
@@ -23,7 +22,7 @@ use super::raft::LOOK_AGAIN;
 use super::status::Role;
 use crate::command::{Command, Format, Proposal};
 use crate::state::StateView;
-use crate::types::{NodeName, NodeUrl, RaftId};
+use crate::types::{NodeName, RaftId};
 
 /// How long to wait until each member has said what it knows. A leader asks once a second.
 const TOLD_WITHIN: Duration = Duration::from_secs(3);
@@ -62,23 +61,14 @@ impl Consensus {
     }
 
     /// Whether commands of `format` can be proposed now (UP1).
-    pub fn is_upgraded(&self, format: Format) -> bool {
+    fn is_upgraded(&self, format: Format) -> bool {
         self.raft.look(StateView::format) >= format
     }
 
     /// Whether all members have said that they know `format`.
-    pub fn all_know(&self, format: Format) -> bool {
+    fn all_know(&self, format: Format) -> bool {
         let (old, silent) = self.cannot_read(format);
         old.is_empty() && silent.is_empty()
-    }
-
-    /// Whether the leader at `url` knows `format`; `None` if it does not answer. It is asked only
-    /// if the log does not show it.
-    pub async fn leader_knows(&self, url: &NodeUrl, format: Format) -> Option<bool> {
-        if self.is_upgraded(format) {
-            return Some(true);
-        }
-        Some(self.cluster.who_is_at(url).await.ok()?.format() >= format)
     }
 
     async fn propose_upgrade(&self, format: Format, until: Instant) -> Result<(), ProposeError> {
@@ -106,9 +96,7 @@ impl Consensus {
         let me = self.raft.context().me.node.get();
         let (mut old, mut silent) = (Vec::new(), Vec::new());
         for (id, member) in members.membership().nodes().filter(|(id, _)| **id != me) {
-            // What it knew when the cluster began is no proof that it does not know more now.
-            let then = member.format.filter(|known| *known >= format);
-            match self.raft.followers().format_of(RaftId::new(*id)).or(then) {
+            match self.raft.followers().format_of(RaftId::new(*id)) {
                 Some(known) if known >= format => {}
                 Some(_) => old.push(member.name.clone()),
                 None => silent.push(member.name.clone()),

@@ -145,7 +145,7 @@ impl TxnRequest {
         if self.parts() > PARTS_MAX {
             return Err(TOO_MANY_OPERATIONS.into());
         }
-        let txn = self.within(OPERATIONS_MAX, 0, false)?;
+        let txn = self.within(OPERATIONS_MAX, 0)?;
         changes(&self.success)?;
         changes(&self.failure)?;
         Ok(txn)
@@ -158,18 +158,16 @@ impl TxnRequest {
     }
 
     /// A transaction that is inside `depth` others, and whose lists have at most `most` elements.
-    /// `follows_write`: an operation before it may change a key.
-    fn within(&self, most: usize, depth: u32, follows_write: bool) -> Result<Txn, Wrong> {
+    fn within(&self, most: usize, depth: u32) -> Result<Txn, Wrong> {
         if depth > NESTING_MAX {
             return Err(Wrong::NotYet("at most 8 transactions can be inside each other"));
         }
         let longest = self.compare.len().max(self.success.len()).max(self.failure.len());
         let left = most.checked_sub(longest).ok_or(TOO_MANY_OPERATIONS)?;
         let steps = |operations: &[RequestOp]| -> Result<Vec<Step>, Wrong> {
-            let (mut steps, mut follows_write) = (Vec::new(), follows_write);
+            let mut steps = Vec::new();
             for operation in operations {
-                steps.extend(operation.steps(left, depth, follows_write)?);
-                follows_write |= !operation.only_reads();
+                steps.extend(operation.steps(left, depth)?);
             }
             Ok(steps)
         };
@@ -177,6 +175,7 @@ impl TxnRequest {
             conditions: self.compare.iter().map(condition).collect::<Result<_, _>>()?,
             then: steps(&self.success)?,
             otherwise: steps(&self.failure)?,
+            ..Txn::default()
         })
     }
 
@@ -260,16 +259,15 @@ impl RequestOp {
         }
     }
 
-    fn steps(&self, left: usize, depth: u32, follows_write: bool) -> Result<Vec<Step>, Wrong> {
+    fn steps(&self, left: usize, depth: u32) -> Result<Vec<Step>, Wrong> {
         match self {
             Self { request_range: Some(range), .. } if range.at().is_some() => Ok(Vec::new()),
             Self { request_range: Some(range), .. } => range.step().map(|step| vec![step]),
             Self { request_put: Some(put), .. } => put.steps(),
             Self { request_delete_range: Some(delete), .. } => delete.steps(),
             Self { request_txn: Some(txn), .. } => {
-                let txn = txn.within(left, depth.saturating_add(1), follows_write)?;
-                // Without a write before it, both do the same, and older releases know `Txn`.
-                Ok(vec![if follows_write { Step::Branch(txn) } else { Step::Txn(txn) }])
+                let txn = txn.within(left, depth.saturating_add(1))?;
+                Ok(vec![Step::Branch(txn)])
             }
             _ => Err(NO_SUCH_KEY.into()),
         }
@@ -445,7 +443,7 @@ mod tests {
         let fits = |outer: usize, within: usize| {
             let mut operations = vec![put("YQ=="); outer];
             operations.push(inner(&[], &vec![put("YQ=="); within]));
-            request(&json!({"success": operations})).within(OPERATIONS_MAX, 0, false)
+            request(&json!({"success": operations})).within(OPERATIONS_MAX, 0)
         };
         assert!(fits(27, 100).is_ok());
         assert_eq!(fits(28, 100), Err(TOO_MANY_OPERATIONS.into()));

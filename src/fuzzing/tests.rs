@@ -53,7 +53,7 @@ fn the_first_inputs_are_written() {
 }
 
 fn golden(name: &str) -> Vec<u8> {
-    fs::read(format!("tests/data/formats/v1/{name}")).unwrap()
+    fs::read(format!("tests/data/formats/{name}")).unwrap()
 }
 
 fn keep(target: &str, name: &str, bytes: &[u8]) {
@@ -119,12 +119,12 @@ fn first_messages() {
     }
     let answer = r#"{"node":"n","cluster_id":null,"begun":true,"standing":"member"}"#;
     keep("peer_messages", "answer", format!("\x0c{answer}").as_bytes());
-    keep("peer_messages", "envelope", b"\x0eBPM\x01");
+    keep("peer_messages", "envelope", b"\x0eBPM\x02");
 }
 
 fn first_commands() {
     let mut proposals = Vec::new();
-    for path in names(Path::new("tests/data/formats/v1")) {
+    for path in names(Path::new("tests/data/formats")) {
         let name = path.file_stem().unwrap().to_string_lossy().into_owned();
         if let Some(kind) = name.strip_prefix("proposal-") {
             let bytes = fs::read(&path).unwrap();
@@ -140,8 +140,7 @@ fn first_commands() {
 }
 
 fn first_snapshots() {
-    let names =
-        ["snapshot-empty.bin", "snapshot.bin", "snapshot-format-3.bin", "snapshot-format-4.bin"];
+    let names = ["snapshot-empty.bin", "snapshot.bin"];
     for name in names {
         let bytes = golden(name);
         keep("snapshots", name, &[&[0], &bytes[..]].concat());
@@ -154,7 +153,7 @@ fn first_snapshots() {
     let unsealed = [&[3], &backup[..=line], &backup[line + 10..]].concat();
     keep("snapshots", "backup-sealed", &unsealed);
     let identity = concat!(
-        r#"{"version":1,"cluster_id":"07070707070707070707070707070707","node":"n","raft_id":1,"#,
+        r#"{"version":7,"cluster_id":"07070707070707070707070707070707","node":"n","raft_id":1,"#,
         r#""founder":true,"has_log":false,"members":[{"raft_id":1,"name":"n","url":"http://a:1"}]}"#
     );
     keep("snapshots", "identity", format!("\x04{identity}").as_bytes());

@@ -158,7 +158,9 @@ impl NodeError {
             StartError::Snapshot { .. }
             | StartError::NoSnapshot(_)
             | StartError::Identity(IdentityError::Corrupt(_) | IdentityError::Leftover(_)) => true,
-            StartError::Identity(IdentityError::Io(_) | IdentityError::Taken)
+            StartError::Identity(
+                IdentityError::Io(_) | IdentityError::Taken | IdentityError::Format(_),
+            )
             | StartError::Io(_)
             | StartError::Newer { .. }
             | StartError::Config(_)

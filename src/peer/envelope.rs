@@ -12,7 +12,7 @@ use super::{Refusal, RefusalReason};
 use crate::types::{ClusterId, RaftId};
 
 /// Magic and version.
-const HEAD: &[u8; 4] = b"BPM\x01";
+const HEAD: &[u8; 4] = b"BPM\x02";
 /// Bytes before the body.
 const ENVELOPE_BYTES: usize = 4 + 16 + 8 + 8;
 
@@ -43,7 +43,7 @@ pub fn open(me: Address, sealed: &Bytes) -> Result<(RaftId, Bytes), Refusal> {
         return Err(malformed("a message between nodes has at least 36 bytes"));
     };
     if head != HEAD {
-        return Err(malformed("a message between nodes begins with BPM and version 1"));
+        return Err(malformed("a message between nodes begins with BPM and version 2"));
     }
     let short = || malformed("a message between nodes has at least 36 bytes");
     let (cluster, rest) = rest.split_first_chunk::<16>().ok_or_else(short)?;

@@ -3,9 +3,9 @@
 //! The list is no part of the state hash: a node that allows less memory keeps fewer changes.
 //!
 //! # Invariants
-//! - KC1 The changes are ordered by index. An entry has at most one change of each key. From
-//!   [`Format::BRANCHES`] on, up to [`UNSORTED_MAX`] changes of an entry are in the order in which
-//!   they were made. Otherwise they are in the order of their keys.
+//! - KC1 The changes are ordered by index. An entry has at most one change of each key. Up to
+//!   [`UNSORTED_MAX`] changes of an entry are in the order in which they were made. Otherwise they
+//!   are in the order of their keys.
 //! - KC2 No change from `complete_from` on is missing. An entry is kept or forgotten as a whole.
 
 use std::collections::BTreeSet;
@@ -13,7 +13,6 @@ use std::ops::Range;
 
 use imbl::Vector;
 
-use crate::command::Format;
 use crate::types::{Entry, Index, Key};
 
 /// Memory of a change, besides its key and its former value: 56 bytes in the list, 64 before the
@@ -171,8 +170,8 @@ impl Changes {
 
     /// Ends an entry: joins the changes of each key (KC1), and forgets those before `compacted` and
     /// those that no longer fit (KC2).
-    pub(super) fn settle(&mut self, compacted: Index, format: Format) {
-        if self.of_entry.len() > 1 && !(format >= Format::BRANCHES && may_stay(&self.of_entry)) {
+    pub(super) fn settle(&mut self, compacted: Index) {
+        if self.of_entry.len() > 1 && !may_stay(&self.of_entry) {
             self.of_entry.sort_by(|one, other| one.key.cmp(&other.key));
             self.of_entry.dedup_by(|next, kept| {
                 let is_same = next.key == kept.key;

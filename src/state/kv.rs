@@ -36,12 +36,6 @@ fn digest_of(key: &Key, entry: &Entry) -> u128 {
     let key_len = key.len() as u64;
     let numbers = [key_len, value_len, create, modify, version, lease, content_type_len];
     let numbers = numbers.map(u64::to_le_bytes);
-    // Older releases know no leases and no content types, and must come to the same hash.
-    let numbers = match (lease, content_type_len) {
-        (0, 0) => &numbers[..5],
-        (_, 0) => &numbers[..6],
-        _ => &numbers[..],
-    };
     hash_of([numbers.as_flattened(), key, value])
 }
 
@@ -170,8 +164,7 @@ impl StateView {
         self.format
     }
 
-    /// The revision: the index of the last entry that changed a key; 0 before the first one. After
-    /// a snapshot of [`Format::OLDEST`] it may be a later one, until the next change.
+    /// The revision: the index of the last entry that changed a key; 0 before the first one.
     pub fn revision(&self) -> Index {
         self.changes.newest()
     }
@@ -188,12 +181,8 @@ impl StateView {
         let (term, index) = applied.unwrap_or_default();
         let mut place = vec![u8::from(applied.is_some())];
         place.extend([term, index].map(u64::to_le_bytes).as_flattened());
-        if self.format != Format::OLDEST {
-            place.push(self.format.get());
-        }
-        if self.compacted != Index::default() {
-            place.extend(self.compacted.get().to_le_bytes());
-        }
+        place.push(self.format.get());
+        place.extend(self.compacted.get().to_le_bytes());
         let digests = self.digests.wrapping_add(self.writes.digests());
         let digests = digests.wrapping_add(self.leases.digests());
         let digests = digests.wrapping_add(self.tokens.digests());

@@ -35,10 +35,8 @@ pub use self::writes::{KnownWrite, WRITES_MAX};
 use self::kv::Source;
 use self::tokens::Tokens;
 
-use crate::command::txn::{Txn, Undone};
-use crate::command::{
-    Command, Ends, Format, Operation, Outcome, Precondition, Proposal, command_hash,
-};
+use crate::command::txn::{Txn, TxnKind, Undone};
+use crate::command::{Command, Ends, Outcome, Precondition, Proposal, command_hash};
 use crate::types::{Key, Position, Value};
 
 /// The state after all entries up to `applied`.
@@ -63,23 +61,13 @@ impl State {
         }
         self.now.advance(at);
         let Some(proposal) = entry else { return Outcome::Nothing };
-        // Older snapshots lack what newer commands add. All members know the format, or the command
-        // would not be in the log.
-        if self.now.format() != Format::NEWEST {
-            self.now.upgrade(proposal.format());
-        }
         let Proposal { wall_unix_ms, by, command, .. } = proposal;
         if let Some(denied) = by.and_then(|by| self.now.denied(by.token, &command)) {
             return Outcome::Denied(denied);
         }
         let outcome = self.run(Source { index: at.index, wall_unix_ms }, command);
-        self.now.changes.settle(self.now.compacted, self.now.format());
+        self.now.changes.settle(self.now.compacted);
         outcome
-    }
-
-    /// Sets the format that a new cluster begins with.
-    pub fn begin(&mut self, format: Format) {
-        self.now.upgrade(format);
     }
 
     /// Removes all tokens. They belong to the cluster that has created them.
@@ -104,13 +92,6 @@ impl State {
 
     fn run(&mut self, by: Source, command: Command) -> Outcome {
         match command {
-            Command::Write { pairs } => {
-                let count = u32::try_from(pairs.len()).unwrap_or(u32::MAX);
-                for (key, value) in pairs {
-                    self.now.set(by, &key, value, None);
-                }
-                Outcome::Written { pairs: count }
-            }
             Command::Put { key, value, precondition, ends } => {
                 match self.check(0, &key, precondition) {
                     Err(rejected) => rejected,
@@ -121,7 +102,6 @@ impl State {
                 Err(rejected) => rejected,
                 Ok(()) => Outcome::Deleted { previous: self.now.remove(by, &key) },
             },
-            Command::Batch { operations } => self.run_all(by, operations),
             Command::Txn(txn) => self.run_txn(by, &txn),
             Command::Once { id, command } => {
                 let hash = command_hash(&command);
@@ -174,7 +154,9 @@ impl State {
     fn run_txn(&mut self, by: Source, txn: &Txn) -> Outcome {
         let before = self.now.clone();
         match txn::run(&mut self.now, &before, by, txn) {
-            Ok(done) => Outcome::Txn(done),
+            Ok(done) if txn.kind == TxnKind::General => Outcome::Txn(done),
+            Ok(done) if done.succeeded => Outcome::Applied,
+            Ok(_) => self.rejection(txn),
             Err(undone) => {
                 self.now = before;
                 Outcome::Undone(undone)
@@ -182,20 +164,12 @@ impl State {
         }
     }
 
-    fn run_all(&mut self, by: Source, operations: Vec<Operation>) -> Outcome {
-        let count = u32::try_from(operations.len()).unwrap_or(u32::MAX);
-        for (operation, place) in operations.iter().zip(0..) {
-            if let Err(rejected) = self.check(place, &operation.key, operation.precondition) {
-                return rejected;
-            }
-        }
-        for Operation { key, value, .. } in operations {
-            match value {
-                Some(value) => self.now.set(by, &key, value, None),
-                None => self.now.remove(by, &key),
-            };
-        }
-        Outcome::Done { operations: count }
+    /// Names the first operation of a batch whose precondition does not hold.
+    fn rejection(&self, batch: &Txn) -> Outcome {
+        (0..)
+            .zip(batch.batch_operations())
+            .find_map(|(number, it)| self.check(number, &it.key, it.precondition).err())
+            .unwrap_or(Outcome::Rejected { operation: 0, actual: None })
     }
 
     /// Checks the precondition of an operation. Most writes have none, and then the key is not

@@ -2,29 +2,7 @@
 //!
 //! `consensus` stores and sends snapshots, and puts its own data into `extra`. The encoder returns
 //! chunks and the decoder reads a stream, so that a large snapshot is never in memory as a whole.
-//!
-//! ```text
-//! "BITASNAP" | u16 version = 1 or 2
-//! version 2: u8 format                      the newest format of entries; version 1: 2
-//! u8 applied? | u64 term | u64 index        zeros when nothing was applied
-//! u64 length, extra                         the caller's bytes
-//! u64 entries, then for each, in key order:
-//!     u16 key length | u32 value length | u64 create | u64 modify | u64 version
-//!     | version 2: u64 lease, or 0 | u8 content type length
-//!     | key | value | version 2: content type
-//! version 2: u64 writes with an id, then for each, in the order of the log: u64 term | u64 index
-//!     | 16 bytes hash of the command | u8 length, id | u32 length, outcome
-//!     u64 leases, then for each, in the order of their ids: u64 id | u64 ttl_ms | u64 granted
-//!     | u8 whether it belongs to a single key
-//! format 4: u64 tokens, then for each, in the order of their names: u64 index of its entry
-//!     | u32 length, the token as in that entry
-//! format 5: u64 index before which changes are forgotten, or 0
-//! 16 bytes state hash
-//! version 2: u64 first index from which no change is missing
-//!     u64 changes, then for each, in order: u64 index | u64 wall_unix_ms | the key before it, as
-//!     above; all numbers and the value are 0 or empty if the key did not exist
-//! u32 CRC-32C of everything before
-//! ```
+//! `docs/formats.md` specifies the bytes.
 //!
 //! # Invariants
 //! - SN1 Numbers are little endian. Equal states with equal changes and equal `extra` have equal
@@ -36,43 +14,32 @@
 mod decode;
 
 use std::io;
+use std::iter::once;
 
 use bytes::{Bytes, BytesMut};
 
 pub use self::decode::{Join, decode, decode_with};
 
-use super::changes::{Changes, KeyChange};
+use super::changes::KeyChange;
 use super::kv::StateView;
 use super::leases::Lease;
 use super::tokens::Token;
-use super::writes::{KnownWrite, Writes};
-use crate::command::Format;
+use super::writes::KnownWrite;
+use crate::command::UnsupportedFormat;
 use crate::types::{Entry, Invalid, Key, LeaseId, Numbers, Position, TokenId, Value, WriteId};
 
 /// Size of the chunks that [`encode`] returns. The last one may be smaller.
 pub const CHUNK_BYTES: usize = 1 << 20;
 
 const MAGIC: &[u8; 8] = b"BITASNAP";
-/// Older releases can read it. Used until the first entry of a newer format is applied.
-const VERSION_OLDEST: u16 = 1;
-const VERSION: u16 = 2;
-/// An entry of version 1, without the key and the value.
-const ENTRY_FIXED: usize = 2 + 4 + 8 + 8 + 8;
+/// An entry, without the key and the value.
+const ENTRY_FIXED: usize = 2 + 4 + 4 * 8 + 1;
 const ENTRY_FIXED_BYTES: u64 = ENTRY_FIXED as u64;
 /// Index and time of a change.
 const CHANGE_FIXED_BYTES: u64 = 8 + 8;
-const FRAME_BYTES: u64 = 8 + 2 + 17 + 8 + 8 + 16 + 4;
-/// In version 2: the format, and what precedes the writes, the leases and the changes.
-const NEWER_FRAME_BYTES: u64 = 1 + 8 + 8 + 8 + 8;
-/// What version 2 adds to an entry: the lease, and the length of the content type.
-const ENTRY_NEWER: usize = 8 + 1;
-const ENTRY_NEWER_BYTES: u64 = ENTRY_NEWER as u64;
-/// A lease itself.
+/// The snapshot of an empty state: magic, format, position, six lengths, two indexes, hash and CRC.
+const FRAME_BYTES: u64 = 8 + 1 + 17 + 6 * 8 + 2 * 8 + 16 + 4;
 const LEASE_BYTES: u64 = 25;
-/// The number of tokens.
-const TOKENS_FRAME_BYTES: u64 = 8;
-/// The index of the last compaction.
-const COMPACTED_BYTES: u64 = 8;
 /// What precedes an encoded token.
 const TOKEN_FIXED_BYTES: u64 = 8 + 4;
 /// A write with an id, without the id and the outcome.
@@ -88,12 +55,8 @@ pub enum SnapshotError {
     Truncated(&'static str),
     #[error("the file is not a snapshot")]
     NotASnapshot,
-    #[error(
-        "expected snapshot version 1 or {VERSION}, found {0}; a newer release may have written it"
-    )]
-    UnknownVersion(u16),
-    #[error("the snapshot has entries of format {0}, which only a newer release can read")]
-    UnknownFormat(u8),
+    #[error("the snapshot has {0}")]
+    Format(UnsupportedFormat),
     #[error("the snapshot contains an invalid {what}")]
     Invalid {
         what: &'static str,
@@ -112,73 +75,53 @@ pub enum SnapshotError {
 pub fn encode<'a>(view: &'a StateView, extra: &'a [u8]) -> impl Iterator<Item = Bytes> + Send + 'a {
     let mut head = Vec::with_capacity(64);
     head.extend_from_slice(MAGIC);
-    match view.format() {
-        Format::OLDEST => head.extend_from_slice(&VERSION_OLDEST.to_le_bytes()),
-        format => {
-            head.extend_from_slice(&VERSION.to_le_bytes());
-            head.push(format.get());
-        }
-    }
+    head.push(view.format().get());
     let (term, index) =
         view.applied().map_or((0, 0), |applied| (applied.term.get(), applied.index.get()));
     head.push(u8::from(view.applied().is_some()));
     head.extend_from_slice(&term.to_le_bytes());
     head.extend_from_slice(&index.to_le_bytes());
     head.extend_from_slice(&(extra.len() as u64).to_le_bytes());
-    let mut end = view.hash().to_bytes().to_vec();
-    let is_version_2 = view.format() != Format::OLDEST;
-    let changes = is_version_2.then_some(&view.changes);
-    if let Some(changes) = changes {
-        end.extend_from_slice(&changes.complete_from().get().to_le_bytes());
-        end.extend_from_slice(&changes.len().to_le_bytes());
-    }
-    let writes = is_version_2.then_some(&view.writes);
-    let changes = changes.into_iter().flat_map(Changes::iter).map(Part::Change);
-    let entries = view.iter().map(|(key, entry)| Part::Entry(key, entry));
-    let count = writes.map(|writes| Part::Bytes((writes.len() as u64).to_le_bytes().to_vec()));
-    let writes = writes.into_iter().flat_map(Writes::iter);
-    let writes = count.into_iter().chain(writes.map(|(id, write)| Part::Write(id, write)));
-    let count = || Part::Bytes((view.leases_len() as u64).to_le_bytes().to_vec());
-    let leases = view.leases(None).map(|(id, lease)| Part::Lease(id, lease));
-    let leases = is_version_2.then(|| std::iter::once(count()).chain(leases)).into_iter().flatten();
-    let has_tokens = view.format() >= Format::TOKENS;
-    let count = || Part::Bytes((view.tokens_len() as u64).to_le_bytes().to_vec());
-    let tokens = view.tokens().map(|(id, token)| Part::Token(id, token));
-    let tokens = has_tokens.then(|| std::iter::once(count()).chain(tokens)).into_iter().flatten();
-    let compacted = (view.format() >= Format::COMPACTION)
-        .then(|| Part::Bytes(view.compacted().get().to_le_bytes().to_vec()));
-    let parts = entries.chain(writes).chain(leases).chain(tokens).chain(compacted);
-    let parts = parts.chain([Part::Bytes(end)]);
-    let parts = parts.chain(changes).chain([Part::Checksum]);
-    let mut chunks = Chunks { parts, pending: BytesMut::new(), crc: 0, is_version_2 };
+    let number = |number: u64| once(Part::Bytes(number.to_le_bytes().to_vec()));
+    let parts = number(view.len() as u64)
+        .chain(view.iter().map(|(key, entry)| Part::Entry(key, entry)))
+        .chain(number(view.writes.len() as u64))
+        .chain(view.writes.iter().map(|(id, write)| Part::Write(id, write)))
+        .chain(number(view.leases_len() as u64))
+        .chain(view.leases(None).map(|(id, lease)| Part::Lease(id, lease)))
+        .chain(number(view.tokens_len() as u64))
+        .chain(view.tokens().map(|(id, token)| Part::Token(id, token)))
+        .chain(number(view.compacted().get()))
+        .chain(once(Part::Bytes(view.hash().to_bytes().to_vec())))
+        .chain(number(view.changes.complete_from().get()))
+        .chain(number(view.changes.len()))
+        .chain(view.changes.iter().map(Part::Change))
+        .chain(once(Part::Checksum));
+    let mut chunks = Chunks { parts, pending: BytesMut::new(), crc: 0 };
     chunks.put(&head);
     chunks.put(extra);
-    chunks.put(&(view.len() as u64).to_le_bytes());
     chunks
 }
 
 /// Number of bytes that [`encode`] returns in total.
 pub fn encoded_len(view: &StateView, extra: &[u8]) -> u64 {
-    let content = view.key_bytes().saturating_add(view.value_bytes());
-    let fixed = (view.len() as u64).saturating_mul(ENTRY_FIXED_BYTES).saturating_add(FRAME_BYTES);
-    let changes = if view.format() == Format::OLDEST {
-        0
-    } else {
-        let of_each = [
-            (view.len() as u64, ENTRY_NEWER_BYTES),
-            (view.changes.len(), CHANGE_FIXED_BYTES + ENTRY_FIXED_BYTES + ENTRY_NEWER_BYTES),
-            (view.writes.len() as u64, WRITE_FIXED_BYTES),
-            (view.leases_len() as u64, LEASE_BYTES),
-            (u64::from(view.format() >= Format::TOKENS), TOKENS_FRAME_BYTES),
-            (view.tokens_len() as u64, TOKEN_FIXED_BYTES),
-            (u64::from(view.format() >= Format::COMPACTION), COMPACTED_BYTES),
-        ];
-        let content = view.changes.content_bytes().saturating_add(view.writes.bytes());
-        let content = content.saturating_add(view.tokens.bytes());
-        let fixed = of_each.iter().map(|(count, bytes)| count.saturating_mul(*bytes));
-        fixed.fold(NEWER_FRAME_BYTES.saturating_add(content), u64::saturating_add)
-    };
-    content.saturating_add(fixed).saturating_add(changes).saturating_add(extra.len() as u64)
+    let fixed = [
+        (view.len() as u64, ENTRY_FIXED_BYTES),
+        (view.changes.len(), CHANGE_FIXED_BYTES + ENTRY_FIXED_BYTES),
+        (view.writes.len() as u64, WRITE_FIXED_BYTES),
+        (view.leases_len() as u64, LEASE_BYTES),
+        (view.tokens_len() as u64, TOKEN_FIXED_BYTES),
+    ];
+    let content = [
+        extra.len() as u64,
+        view.key_bytes(),
+        view.value_bytes(),
+        view.changes.content_bytes(),
+        view.writes.bytes(),
+        view.tokens.bytes(),
+    ];
+    let fixed = fixed.into_iter().map(|(count, bytes)| count.saturating_mul(bytes));
+    fixed.chain(content).fold(FRAME_BYTES, u64::saturating_add)
 }
 
 /// What follows the head of a snapshot.
@@ -198,7 +141,6 @@ struct Chunks<I> {
     pending: BytesMut,
     /// CRC of the chunks that were returned.
     crc: u32,
-    is_version_2: bool,
 }
 
 impl<I> Chunks<I> {
@@ -254,11 +196,9 @@ impl<I> Chunks<I> {
         self.put(&u16::try_from(key.len()).unwrap_or(u16::MAX).to_le_bytes());
         self.put(&u32::try_from(value_len).unwrap_or(u32::MAX).to_le_bytes());
         self.put(numbers.map(u64::to_le_bytes).as_flattened());
-        if self.is_version_2 {
-            self.put(&lease.map_or(0, LeaseId::get).to_le_bytes());
-            let content_type_len = stored.len().saturating_sub(value_len);
-            self.put(&[u8::try_from(content_type_len).unwrap_or(u8::MAX)]);
-        }
+        self.put(&lease.map_or(0, LeaseId::get).to_le_bytes());
+        let content_type_len = stored.len().saturating_sub(value_len);
+        self.put(&[u8::try_from(content_type_len).unwrap_or(u8::MAX)]);
         self.put(key);
         self.put(stored);
     }

@@ -16,8 +16,8 @@ use crate::command::txn::{
     Condition, Done, Field, KeyRange, Operand, Relation, Step, StepResult, Undone,
 };
 use crate::command::{
-    By, Denied, EndReason, Format, NewToken, TokenChange, TokenOutcome, decode_proposal,
-    encode_proposal,
+    By, Denied, EndReason, Format, NewToken, Operation, TokenChange, TokenOutcome,
+    UnsupportedFormat, decode_proposal, encode_proposal,
 };
 use crate::types::{
     Entry, Index, LeaseId, Numbers, Prefix, Right, Rights, Term, TokenId, TokenName, WriteId,
@@ -54,7 +54,7 @@ fn delete(name: &str, precondition: Precondition) -> Option<Proposal> {
 
 fn write(pairs: &[(&str, &str)]) -> Option<Proposal> {
     let pairs = pairs.iter().map(|(name, text)| (key(name), value(text))).collect();
-    Some(proposal(Command::Write { pairs }))
+    Some(proposal(Command::write(pairs)))
 }
 
 /// Applies a history from index 0 and returns every outcome.
@@ -86,7 +86,7 @@ fn an_entry_without_a_command_advances_applied_and_changes_nothing_s2() {
 fn a_write_with_a_key_given_twice_keeps_the_last_value_and_counts_one_change() {
     let (state, outcomes) =
         run(&[write(&[("a", "1"), ("b", "2"), ("a", "3")]), write(&[("a", "4")])]);
-    assert_eq!(outcomes, [Outcome::Written { pairs: 3 }, Outcome::Written { pairs: 1 }]);
+    assert_eq!(outcomes, [Outcome::Applied, Outcome::Applied]);
     let entry = state.current().get(&key("a")).unwrap();
     let (create_index, modify_index) = (Index::new(0), Index::new(1));
     let numbers = Numbers { create_index, modify_index, version: 2, lease: None };
@@ -130,29 +130,40 @@ fn a_batch_is_done_whole_or_not_at_all() {
         value: text.map(value),
         precondition,
     };
-    let batch = |operations| Some(proposal(Command::Batch { operations }));
+    let batch = |operations| Some(proposal(Command::batch(operations)));
     let (state, outcomes) = run(&[
+        None,
         batch(vec![
             one("a", Some("1"), Precondition::Absent),
             one("b", Some("2"), Precondition::None),
         ]),
         batch(vec![
-            one("a", None, Precondition::ModifiedAt(Index::new(0))),
+            one("a", None, Precondition::ModifiedAt(Index::new(1))),
             one("b", Some("3"), Precondition::Absent),
         ]),
         batch(vec![
             one("b", Some("3"), Precondition::Present),
-            one("a", None, Precondition::ModifiedAt(Index::new(0))),
+            one("a", None, Precondition::ModifiedAt(Index::new(1))),
         ]),
+        batch(vec![one("missing", Some("1"), Precondition::ModifiedAt(Index::new(0)))]),
     ]);
-    let actual = Some(Index::new(0));
+    let actual = Some(Index::new(1));
     let rejected = Outcome::Rejected { operation: 1, actual };
-    let done = Outcome::Done { operations: 2 };
-    assert_eq!(outcomes, [done.clone(), rejected, done]);
+    let done = Outcome::Applied;
+    assert_eq!(
+        outcomes,
+        [
+            Outcome::Nothing,
+            done.clone(),
+            rejected,
+            done,
+            Outcome::Rejected { operation: 0, actual: None }
+        ]
+    );
     assert!(state.current().get(&key("a")).is_none());
     let b = state.current().get(&key("b")).unwrap();
     assert_eq!((b.value(), b.numbers().version), (&value("3"), 2));
-    assert_eq!(b.numbers().modify_index, Index::new(2));
+    assert_eq!(b.numbers().modify_index, Index::new(3));
 }
 
 #[test]
@@ -182,7 +193,7 @@ fn a_value_that_is_read_and_written_again_changes_no_older_view_s7() {
     // Shares its buffer with the entry in the state.
     let read = view.get(&key("a")).unwrap().value().clone();
     let pairs = vec![(key("a"), read.clone()), (key("b"), read.clone())];
-    state.apply(at(1), Some(proposal(Command::Write { pairs })));
+    state.apply(at(1), Some(proposal(Command::write(pairs))));
     let numbers = |view: &StateView, name| {
         let entry = view.get(&key(name)).unwrap();
         let Numbers { create_index, modify_index, version, .. } = entry.numbers();
@@ -248,11 +259,9 @@ fn a_snapshot_whose_changes_contradict_its_keys_is_refused() {
     let (mut removed, _) = run(&[set.clone(), delete("k", Precondition::None)]);
     removed.limit_changes(200);
     let decode = |view: &StateView| snapshot::decode(&*snapshot_bytes(view, b""), u64::MAX);
-    let mut view = removed.view();
-    view.upgrade(Format::NEWEST);
+    let view = removed.view();
     assert_eq!((view.changes_kept(), decode(&view).is_ok()), (1, true));
     let mut still_there = run(&[set, None]).0.view();
-    still_there.upgrade(Format::NEWEST);
     still_there.changes = view.changes;
     assert!(decode(&still_there).is_err());
 }
@@ -277,7 +286,7 @@ fn a_snapshot_with_any_byte_flipped_or_missing_or_added_is_refused_sn2() {
     let checksum = crc32c::crc32c(&newer[..end]).to_le_bytes();
     newer[end..].copy_from_slice(&checksum);
     let result = snapshot::decode(&*newer, u64::MAX);
-    assert!(matches!(result, Err(snapshot::SnapshotError::UnknownVersion(9))));
+    assert!(matches!(result, Err(snapshot::SnapshotError::Format(UnsupportedFormat::TooNew(9)))));
     let longer = [&*bytes, b"\0"].concat();
     assert!(matches!(
         snapshot::decode(&*longer, u64::MAX),
@@ -305,14 +314,17 @@ fn a_transaction_looks_at_a_limited_number_of_keys_and_bytes() {
     let pairs: Vec<_> = keys.iter().map(|key| (&**key, "v")).collect();
     let delete = |start: &str| Step::Delete { keys: KeyRange { start: start.into(), end: None } };
     let then = |step| Some(proposal(Command::Txn(Txn { then: vec![step], ..Txn::default() })));
+    let list = |start: &str| Step::List {
+        keys: KeyRange { start: start.into(), end: None },
+        limit: u32::MAX,
+    };
     let (state, outcomes) =
-        run(&[write(&pairs), then(delete("k")), then(delete("k00001")), write(&[("b", "x")])]);
+        run(&[write(&pairs), then(list("k")), then(list("k00001")), then(delete("k"))]);
     assert_eq!(outcomes[1], Outcome::Undone(Undone::TooManyKeys(10_000)));
-    assert!(matches!(&outcomes[2], Outcome::Txn(done)
-        if done.results == [StepResult::Deleted { count: 10_000 }]));
-    assert_eq!(state.current().len(), 2);
-    let upgrade = Some(proposal(Command::Upgrade { format: Format::BRANCHES }));
-    assert!(run(&[upgrade, write(&pairs), then(delete("k"))]).0.current().is_empty());
+    assert!(matches!(&outcomes[2], Outcome::Txn(_)));
+    assert!(matches!(&outcomes[3], Outcome::Txn(done)
+        if done.results == [StepResult::Deleted { count: 10_001 }]));
+    assert!(state.current().is_empty());
 
     let long = "x".repeat(800_000);
     let list = |limit| then(Step::List { keys: KeyRange::prefix(Vec::new()), limit });
@@ -580,14 +592,6 @@ fn model_apply(model: &mut Model, index: Index, command: &Command) -> Outcome {
         (actual, holds)
     };
     match command {
-        Command::Write { pairs } => {
-            // The map keeps the last value of a repeated key, so each key changes once.
-            let last: BTreeMap<_, _> = pairs.iter().cloned().collect();
-            for (key, value) in &last {
-                model.set(index, key, value, None);
-            }
-            Outcome::Written { pairs: u32::try_from(pairs.len()).unwrap() }
-        }
         Command::Put { key, value, precondition, ends } => match holds(model, key, *precondition) {
             (actual, false) => Outcome::Rejected { operation: 0, actual },
             (previous, true) => {
@@ -606,7 +610,8 @@ fn model_apply(model: &mut Model, index: Index, command: &Command) -> Outcome {
                 Outcome::Deleted { previous }
             }
         },
-        Command::Batch { operations } => {
+        Command::Txn(txn) if txn.kind != TxnKind::General => {
+            let operations: &Vec<_> = &txn.batch_operations().collect();
             let checked = operations.iter().map(|one| holds(model, &one.key, one.precondition));
             if let Some((operation, (actual, _))) = (0..).zip(checked).find(|(_, (_, ok))| !ok) {
                 return Outcome::Rejected { operation, actual };
@@ -617,7 +622,7 @@ fn model_apply(model: &mut Model, index: Index, command: &Command) -> Outcome {
                     None => drop(model.remove(key)),
                 }
             }
-            Outcome::Done { operations: u32::try_from(operations.len()).unwrap() }
+            Outcome::Applied
         }
         Command::Txn(txn) => {
             let before = model.clone();
@@ -769,7 +774,6 @@ fn there_are_at_most_10000_tokens_and_without_them_the_state_is_as_before() {
     apply(20_001, end(7));
     assert_eq!(apply(20_002, one_more), Outcome::Token(TokenOutcome::Done));
     let mut empty = State::new();
-    empty.begin(Format::TOKENS);
     empty.apply(at(20_002), None);
     assert_ne!(state.current().hash(), empty.current().hash());
     state.forget_tokens();
@@ -941,8 +945,9 @@ fn any_txn() -> impl Strategy<Value = Txn> {
         (any_range(), 1..4_u32).prop_map(|(keys, limit)| Step::List { keys, limit }),
     ];
     let txn = |step: BoxedStrategy<Step>| {
-        (vec(any_condition(), 0..3), vec(step.clone(), 0..4), vec(step, 0..4))
-            .prop_map(|(conditions, then, otherwise)| Txn { conditions, then, otherwise })
+        (vec(any_condition(), 0..3), vec(step.clone(), 0..4), vec(step, 0..4)).prop_map(
+            |(conditions, then, otherwise)| Txn { conditions, then, otherwise, ..Txn::default() },
+        )
     };
     let inner = txn(step.clone().boxed()).prop_map(Step::Txn);
     let branch = txn(step.clone().boxed()).prop_map(Step::Branch);
@@ -951,14 +956,14 @@ fn any_txn() -> impl Strategy<Value = Txn> {
 
 fn any_entry() -> impl Strategy<Value = Option<Proposal>> {
     let command = prop_oneof![
-        vec((any_key(), any_value()), 0..5).prop_map(|pairs| Command::Write { pairs }),
+        vec((any_key(), any_value()), 0..5).prop_map(Command::write),
         (any_key(), any_value(), any_precondition(), any_end()).prop_map(
             |(key, value, precondition, ends)| Command::Put { key, value, precondition, ends }
         ),
         (any_key(), any_precondition())
             .prop_map(|(key, precondition)| Command::Delete { key, precondition }),
         btree_map(any_key(), (option::of(any_value()), any_precondition()), 0..5)
-            .prop_map(|operations| Command::Batch { operations: batch(operations) }),
+            .prop_map(|operations| Command::batch(batch(operations))),
         any_txn().prop_map(Command::Txn),
         any_txn().prop_map(Command::Txn),
         Just(Command::Upgrade { format: Format::NEWEST }),
@@ -1002,9 +1007,7 @@ fn any_history() -> impl Strategy<Value = Vec<Option<Proposal>>> {
         Some(token) => by(token.get(), entry),
         None => entry,
     };
-    let rest = vec((entry, option::weighted(0.2, any_token())).prop_map(by), 0..40);
-    let upgrade = Some(proposal(Command::Upgrade { format: Format::NEWEST }));
-    rest.prop_map(move |rest| [vec![upgrade.clone()], rest].concat())
+    vec((entry, option::weighted(0.2, any_token())).prop_map(by), 0..40)
 }
 
 proptest! {
@@ -1093,7 +1096,6 @@ proptest! {
         history in vec((any_entry(), any::<bool>()), 1..40), keys in any_range(),
     ) {
         let mut state = State::new();
-        state.begin(Format::NEWEST);
         let mut seen = Vec::new();
         for (index, (entry, is_cut)) in (0..).zip(&history) {
             state.apply(at(index), entry.clone());
@@ -1165,7 +1167,6 @@ proptest! {
         };
         let history: Vec<_> = commands.into_iter().enumerate().map(once).collect();
         let (mut state, outcomes) = run(&history);
-        state.begin(Format::NEWEST);
         let before: Vec<_> = state.current().iter().map(|(k, e)| (k.clone(), e.clone())).collect();
         for (index, number) in (history.len() as u64..).zip(&again) {
             let number = number.index(history.len());
@@ -1184,7 +1185,6 @@ proptest! {
         history in any_history(), max_bytes in 0_u64..4000,
     ) {
         let mut state = State::new();
-        state.begin(Format::NEWEST);
         for (index, entry) in (0..).zip(&history) {
             state.apply(at(index), entry.clone());
         }

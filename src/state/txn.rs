@@ -5,7 +5,6 @@
 
 use super::kv::{Source, StateView};
 use super::leases::Lease;
-use crate::command::Format;
 use crate::command::txn::{
     Condition, Done, Field, KeyRange, Operand, Relation, Step, StepResult, Txn, Undone,
 };
@@ -13,8 +12,7 @@ use crate::types::{Entry, Index, Key, LeaseId, Value};
 
 /// Maximum number of keys in all ranges of a transaction.
 const KEYS_MAX: usize = 10_000;
-/// Maximum number of keys that a transaction deletes by ranges. Before [`Format::BRANCHES`], they
-/// count for [`KEYS_MAX`].
+/// Maximum number of keys that a transaction deletes by ranges.
 const DELETED_MAX: usize = 250_000;
 /// Maximum number of bytes that a transaction reads or compares.
 const READ_MAX_BYTES: usize = 2 << 20;
@@ -165,14 +163,10 @@ impl Run<'_> {
     }
 
     fn delete(&mut self, keys: &KeyRange) -> Result<StepResult, Undone> {
-        let (left, max) = if self.state.format() >= Format::BRANCHES {
-            (&mut self.deleted_left, DELETED_MAX)
-        } else {
-            (&mut self.keys_left, KEYS_MAX)
-        };
+        let left = &mut self.deleted_left;
         let found = self.state.range(keys).map(|(key, _)| key.clone());
         let found: Vec<Key> = found.take(left.saturating_add(1)).collect();
-        *left = left.checked_sub(found.len()).ok_or(Undone::TooManyKeys(max))?;
+        *left = left.checked_sub(found.len()).ok_or(Undone::TooManyKeys(DELETED_MAX))?;
         for key in &found {
             self.state.remove(self.by, key);
         }

@@ -15,7 +15,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{Consistency, How, Store, StoreError};
 use crate::command::Command;
-use crate::command::txn::{Condition, Field, KeyRange, Operand, Relation, Step, Txn, Undone};
+use crate::command::txn::{
+    Condition, Field, KeyRange, Operand, Relation, Step, Txn, TxnKind, Undone,
+};
 use crate::types::{Entry, Index, Key, LeaseId, Value};
 
 /// Time that is left at the end for the answer.
@@ -102,7 +104,11 @@ impl Store {
         let grant = wish.ttl_ms.map(|ttl_ms| Step::Grant { lease, ttl_ms });
         let put = Step::Put { key: key.clone(), value: wish.value.clone(), lease };
         let then = grant.into_iter().chain([put]).collect();
-        self.do_txn(Txn { conditions: vec![is_new], then, otherwise: Vec::new() }, how).await?;
+        self.do_txn(
+            Txn { kind: TxnKind::General, conditions: vec![is_new], then, otherwise: Vec::new() },
+            how,
+        )
+        .await?;
         // If the client's node has died meanwhile, nobody calls `wait_in_line`.
         if wish.ttl_ms.is_some()
             && place(&self.line(wish.name.as_bytes())?, &key) >= Some(wish.slots)

@@ -43,7 +43,6 @@ pub use crate::state::{KeyChange, StateView, Token, UNSORTED_MAX};
 use self::admission::Admission;
 pub use self::admission::Admitted;
 use self::leases::Deadlines;
-use crate::command::Format;
 use crate::config::{LimitsConfig, TimingConfig};
 use crate::consensus::Consensus;
 use crate::consensus::identity::Identity;
@@ -142,12 +141,6 @@ impl Store {
         }
         let is_whole = self.inner.consensus.cluster.lost_entries().is_none();
         (is_whole && status.leads_majority(self.lease())).then_some(Route::Here)
-    }
-
-    /// Whether the release of this leader knows a format, and what came with it. `None` if the
-    /// leader does not answer.
-    pub async fn leader_knows(&self, leader: &Member, format: Format) -> Option<bool> {
-        self.inner.consensus.leader_knows(&leader.url, format).await
     }
 
     /// This node's monotonic clock.

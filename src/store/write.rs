@@ -24,8 +24,6 @@ const DISKS_BEHIND: &str = "its disk, or those of a majority, cannot keep up";
 /// At `state_max_bytes`, keys with a lease may take this part of it in addition. Clients need locks
 /// and leases to make room.
 const LEASED_SHARE: u64 = 64;
-/// How long a write waits for an upgrade that it does not need.
-const UPGRADED_WITHIN: Duration = Duration::from_millis(200);
 /// Pause before a stream checks again whether the disk is still behind.
 const ROOM_RETRY: Duration = Duration::from_millis(5);
 
@@ -162,12 +160,10 @@ impl Store {
         let (wanted, until) = (self.wanted_acks(how.acks)?, how.until);
         self.check_rights(how.by.as_ref(), command)?;
         self.check_room(command)?;
-        let mut command = command.clone();
-        let by = how.by.clone();
-        let by = self.make_readable(std::slice::from_mut(&mut command), by, until).await?;
-        let is_batch = matches!(command.inner(), Command::Batch { .. });
+        self.require_format(command.format(), until).await?;
+        let is_batch = matches!(command.inner(), Command::Txn(_));
         let cancels = matches!(command, Command::Cancel { .. });
-        let proposal = self.proposal(by, command);
+        let proposal = self.proposal(how.by.clone(), command.clone());
         // The write is in flight until enough voters have it, so a hand-over waits for them.
         let raft = &self.inner.consensus.raft;
         let _in_flight = (wanted > 0).then(|| raft.gate().stay());
@@ -224,11 +220,12 @@ impl Store {
         by: Option<By>,
         until: Instant,
     ) -> Result<Vec<Result<Position, StoreError>>, StoreError> {
-        let mut commands: Vec<Command> = operations.into_iter().map(Command::from).collect();
+        let commands: Vec<Command> = operations.into_iter().map(Command::from).collect();
         // If space is short, only deletes are accepted. A single put then refuses the whole group:
         // a client that moves keys must not lose them.
         commands.iter().try_for_each(|command| self.check_room(command))?;
-        let by = self.make_readable(&mut commands, by, until).await?;
+        let format = commands.iter().map(Command::format).max().unwrap_or_default();
+        self.require_format(format, until).await?;
         let (wall_unix_ms, origin) = (self.inner.os.clock.wall_unix_ms(), &self.inner.me);
         let stamp =
             |command| Proposal { wall_unix_ms, origin: origin.clone(), by: by.clone(), command };
@@ -265,38 +262,12 @@ impl Store {
         by.map_or(Ok(()), |by| self.check_rights(Some(by), &Command::from(operation.clone())))
     }
 
-    /// Makes sure that all members can read the commands (UP1). Returns the token that their
-    /// entries name.
-    async fn make_readable(
-        &self,
-        commands: &mut [Command],
-        by: Option<By>,
-        until: Instant,
-    ) -> Result<Option<By>, StoreError> {
-        let consensus = &self.inner.consensus;
-        let is_known = |format| consensus.is_upgraded(format) || consensus.all_know(format);
-        let newest = |commands: &[Command], by: Option<&By>| {
-            let of_token = by.map(|_| Format::TOKENS);
-            commands.iter().map(Command::format).chain(of_token).max().unwrap_or_default()
-        };
-        let is_txn = commands.iter().any(|command| matches!(command.inner(), Command::Txn(_)));
-        if is_txn && !consensus.is_upgraded(Format::BRANCHES) && is_known(Format::BRANCHES) {
-            // A transaction also works if this fails, but has lower limits then.
-            let until = until.min(Instant::now() + UPGRADED_WITHIN);
-            let _ = Box::pin(consensus.upgrade(Format::BRANCHES, until)).await;
+    /// Makes sure that all members can read commands of this format (UP1).
+    async fn require_format(&self, format: Format, until: Instant) -> Result<(), StoreError> {
+        if format > Format::OLDEST {
+            Box::pin(self.inner.consensus.upgrade(format, until)).await?;
         }
-        let format = newest(commands, by.as_ref());
-        if format == Format::OLDEST || consensus.is_upgraded(format) {
-            return Ok(by);
-        }
-        // Older releases take values with a content type and the writes of an administrator, so an
-        // upgrade must not refuse them.
-        if !is_known(Format::TXNS) {
-            commands.iter_mut().for_each(Command::forget_content_types);
-        }
-        let by = by.filter(|by| by.token != TokenId::ADMIN || is_known(Format::TOKENS));
-        Box::pin(consensus.upgrade(newest(commands, by.as_ref()), until)).await?;
-        Ok(by)
+        Ok(())
     }
 
     /// Refuses writes if the disks or the state are full. Checked before the proposal, because the

@@ -83,13 +83,6 @@ impl Value {
         Ok(Self(ThinArc::from_header_and_slice(head, both)))
     }
 
-    /// A copy without a content type.
-    #[must_use]
-    pub fn untyped(&self) -> Self {
-        // Always valid, because `joined` has checked its length.
-        Self::new(self).unwrap_or_default()
-    }
-
     /// The value, then its content type.
     pub fn stored(&self) -> &[u8] {
         &self.0.slice
@@ -257,11 +250,14 @@ mod tests {
         assert_eq!((json.as_bytes(), json.content_type()), (&b"{}"[..], "application/json"));
         assert_eq!(json.to_bytes(), plain.to_bytes());
         assert_eq!(Value::typed(&json, "").unwrap(), plain);
-        assert_eq!((json.stored(), json.untyped()), (&b"{}application/json"[..], plain.clone()));
+        assert_eq!(
+            (json.stored(), json.as_bytes()),
+            (&b"{}application/json"[..], plain.as_bytes())
+        );
         assert_eq!(Value::joined(json.stored(), 16).unwrap(), json);
         let empty = Value::typed("", "text/plain").unwrap();
         assert_eq!((empty.as_bytes(), empty.content_type()), (&b""[..], "text/plain"));
-        assert_eq!(empty.untyped(), Value::default());
+        assert_eq!(empty.as_bytes(), b"");
         for wrong in ["text/plain\n", "ñ", &"x".repeat(256)] {
             assert_eq!(Value::typed(&plain, wrong), Err(Invalid::ContentType), "{wrong}");
         }

@@ -2,7 +2,7 @@
 //!
 //! This module does no I/O. All numbers are little-endian. The section "Log segments" of
 //! `docs/formats.md` describes the same format; the golden file is
-//! `tests/data/formats/v1/segment.bin`.
+//! `tests/data/formats/segment.bin`.
 //!
 //! ```text
 //! header, one block of 4096 bytes

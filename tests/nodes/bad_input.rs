@@ -665,7 +665,7 @@ fn garbage() -> Vec<Vec<u8>> {
         vec![0; 36],
         vec![0xff; 36],
         vec![0xff; 4096],
-        b"BPM\x01".to_vec(),
+        b"BPM\x02".to_vec(),
         b"GET / HTTP/1.1\r\n\r\n".to_vec(),
     ]
 }

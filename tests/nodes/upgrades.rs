@@ -1,91 +1,54 @@
-//! Tests an upgrade from an older program, node by node. `.ci/upgrade` builds that program and
-//! names it in `BITACORA_OLD_PROGRAM`.
+//! Data directories in a format that this release cannot read. The simulator tests that a leader
+//! does not upgrade the format before all members read it.
 
 use crate::support;
 
-use serde_json::json;
-use support::cluster::{CALM, Cluster, Node};
-use support::http::{Response, get, post, put};
-use support::load::Load;
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use support::cluster::Cluster;
+use support::http::{get, put};
 use support::process::command;
-use support::{BITACORA, SOON, eventually};
+use support::{BITACORA, SOON};
 
-/// Starts a stopped node with the old program.
-fn start_old(node: &mut Node) {
-    let old = std::env::var("BITACORA_OLD_PROGRAM").unwrap();
-    // The first argument is the new program.
-    node.start_by(&["sh", "-c", "shift; exec \"$0\" \"$@\"", &old]);
-}
-
-fn txn(node: &Node) -> Response {
-    let body = json!({"then": [{"op": "add", "key": "txns"}]}).to_string();
-    node.ask(&post("/v1/txn", body).within(SOON))
-}
-
-/// Checks that the answer names a node that must be upgraded first.
-#[track_caller]
-fn names_one_of(old: &[Node], refused: &Response) {
-    assert_eq!((refused.status, refused.code().as_str()), (503, "not_upgraded"), "{refused}");
-    let detail = refused.member("detail").to_string();
-    assert!(old.iter().any(|node| detail.contains(&node.name)), "{refused}");
-}
-
-/// Old nodes would stop at an entry with a content type, or with a key that is not UTF-8.
-fn write_what_old_nodes_cannot_read(node: &Node) {
-    let typed = put("/v1/kv/typed", "1").header("Content-Type", "text/plain");
-    node.ask(&typed.within(SOON)).expect(200);
-    let line = r#"{"key":"line","value":"1","content_type":"text/plain"}"#;
-    node.ask(&post("/v1/stream", line).within(SOON)).expect(200);
-    // The answer is that of a new leader, or that of an old one.
-    let binary = node.ask(&put("/v1/kv/%ff", "1").within(SOON));
-    assert!(matches!(binary.status, 400 | 503), "{binary}");
-    let put = command(BITACORA).args(["put", "a", "b", "--url", &node.url()]).output().unwrap();
-    assert!(put.status.success(), "{put:?}");
+/// The checksum of each file below `dir`.
+fn checksums(dir: &Path) -> BTreeMap<PathBuf, u32> {
+    let mut files = BTreeMap::new();
+    for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
+        if path.is_dir() {
+            files.extend(checksums(&path));
+        } else {
+            files.insert(path.clone(), crc32c::crc32c(&fs::read(path).unwrap()));
+        }
+    }
+    files
 }
 
 #[test]
-#[ignore = "needs an old program: run .ci/upgrade"]
-fn a_cluster_is_upgraded_node_by_node_under_load_and_back_until_the_first_transaction() {
-    let mut cluster = Cluster::planned(3, &CALM);
-    cluster.nodes.iter_mut().for_each(start_old);
-    cluster.wait_until_ready();
-    cluster.nodes[0].ask(&put("/v1/kv/colour", "blue")).expect(200);
-    let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.port).collect();
-    let load = Load::start("upgrade", &ports, 4);
-    // All but the last node, back again, and then all of them.
-    for (node, is_new) in [(0, true), (1, true), (0, false), (1, false), (0, true), (1, true)] {
-        cluster.nodes[node].stop();
-        if is_new {
-            cluster.nodes[node].start_by(&[])
-        } else {
-            start_old(&mut cluster.nodes[node])
+fn a_directory_in_an_unsupported_format_is_refused_and_left_untouched() {
+    let mut cluster = Cluster::start(1, &[]);
+    let node = &mut cluster.nodes[0];
+    node.ask(&put("/v1/kv/colour", "blue")).expect(200);
+    node.stop();
+    let identity = node.data_dir.join("identity");
+    let original = fs::read(&identity).unwrap();
+    for (version, advice) in [(2, "Use the build that wrote it"), (200, "Use a newer release")] {
+        let line = format!(r#"{{"version":{version},"unknown":true}}"#);
+        fs::write(&identity, format!("{line}\n{:08x}\n", crc32c::crc32c(line.as_bytes()))).unwrap();
+        let before = checksums(&node.data_dir);
+        node.start();
+        assert_eq!(node.wait_for_end(SOON), 1);
+        let check = command(BITACORA).arg("check").arg(&node.data_dir).output().unwrap();
+        assert_eq!(check.status.code(), Some(1));
+        for output in [node.log_text(), String::from_utf8(check.stderr).unwrap()] {
+            let output = output.split_whitespace().collect::<Vec<_>>().join(" ");
+            assert!(output.contains(advice) && !output.contains("damaged"), "{output}");
         }
-        cluster.wait_until_ready();
-        load.wait_for_more(50, "after a restart");
-        if is_new {
-            // They are upgraded in their order.
-            let old = &cluster.nodes[node + 1..];
-            names_one_of(old, &txn(&cluster.nodes[node]));
-            // An old leader would ignore the id, and do the write again when it is sent again.
-            let once = put("/v1/kv/once", "1").header("Idempotency-Key", "an-upgrade").within(SOON);
-            names_one_of(old, &cluster.nodes[node].ask(&once));
-            write_what_old_nodes_cannot_read(&cluster.nodes[node]);
-        }
+        assert_eq!(checksums(&node.data_dir), before);
     }
-    cluster.nodes[2].stop();
-    cluster.nodes[2].start_by(&[]);
+    fs::write(&identity, original).unwrap();
+    node.start();
     cluster.wait_until_ready();
-    eventually("transactions are done", SOON, || {
-        (txn(&cluster.nodes[0]).status == 200).then_some(())
-    });
-    load.finish();
-    for node in &cluster.nodes {
-        assert_eq!(node.ask(&get("/v1/kv/colour")).expect(200).text(), "blue");
-    }
-    // There is no way back now: the old program says why it ends.
-    cluster.nodes[0].stop();
-    start_old(&mut cluster.nodes[0]);
-    cluster.nodes[0].wait_for_end(SOON);
-    let said = cluster.nodes[0].log_text();
-    assert!(said.contains("a newer release may have written it"), "{said}");
+    assert_eq!(cluster.nodes[0].ask(&get("/v1/kv/colour")).expect(200).text(), "blue");
 }

@@ -39,6 +39,7 @@ mod plan;
 mod reader;
 mod run;
 mod secrets;
+mod upgrade;
 mod visitor;
 mod watcher;
 
@@ -58,7 +59,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Counters that must not be zero if `floors` is set, besides those of the faults. Otherwise the
 /// faults had no effect.
-const SEEN: [&str; 36] = [
+const SEEN: [&str; 37] = [
     "accounts_opened_again",
     "changes_waited_for",
     "compactions",
@@ -66,6 +67,7 @@ const SEEN: [&str; 36] = [
     "etcd_audits",
     "etcd_elections",
     "etcd_watches",
+    "upgrades_refused",
     "forgetful_nodes_found",
     "forwarded",
     "histories_read",

@@ -166,6 +166,7 @@ pub async fn run(plan: Plan) -> Report {
             client.await.unwrap();
         }
         run.finish(&clients, last_readers, watcher, (counted, money)).await;
+        run.check_upgrade_gate().await;
         if plan.has_es_lider {
             run.check_journals(&clients).await;
             run.check_preferred_leader().await;

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use support::{Rig, State, ignore, options, segment_path};
 
 fn golden() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/formats/v1/segment.bin")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/formats/segment.bin")
 }
 
 /// One segment with every kind of record except the seal.

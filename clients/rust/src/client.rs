@@ -238,13 +238,7 @@ impl Client {
     ) -> Result<Answer, Error> {
         let until = Instant::now() + self.timeout;
         let (url, reply) = match request.asked {
-            Asked::Write | Asked::KeepAlive => match self.send_write(request, until).await? {
-                // An older node ignores the id.
-                (_, reply) if reply.header("bitacora-error-code") == Some("not_upgraded") => {
-                    self.change(request, until).await?
-                }
-                first => first,
-            },
+            Asked::Write | Asked::KeepAlive => self.send_write(request, until).await?,
             _ if request.method != Method::GET => self.change(request, until).await?,
             _ => {
                 let ask = |url| self.reply(request, url, until);

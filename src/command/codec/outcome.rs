@@ -1,8 +1,8 @@
 //! The encoding of an outcome, as it is remembered for a write that may come again.
 //!
 //! ```text
-//! u8 kind = 1 written: u32 pairs; 2 put, 3 deleted: u8 existed, u64 previous index
-//!         | 4 done: u32 operations; 5 txn: done; 6 undone: u8 reason, key or u64 number or nothing
+//! u8 kind = 1 applied; 2 put, 3 deleted: u8 existed, u64 previous index
+//!         | 5 txn: done; 6 undone: u8 reason, key or u64 number or nothing
 //!         | 7 rejected: u32 operation, u8 exists, u64 actual index; 8 cancelled
 //! done:   u8 succeeded | u32 results, each: u8 kind = 1 put: u8 created; 2 added: i64;
 //!         3 deleted: u64; 4 got: u8 found, item; 5 listed: u32 items, each an item, u8 more, key;
@@ -28,10 +28,7 @@ const RESULT_MIN_BYTES: usize = 1;
 pub fn encode_outcome(outcome: &Outcome) -> Vec<u8> {
     let mut out = BytesMut::new();
     match outcome {
-        Outcome::Written { pairs } => {
-            out.put_u8(1);
-            out.put_u32_le(*pairs);
-        }
+        Outcome::Applied => out.put_u8(1),
         Outcome::Put { previous } => {
             out.put_u8(2);
             put_index(&mut out, *previous);
@@ -39,10 +36,6 @@ pub fn encode_outcome(outcome: &Outcome) -> Vec<u8> {
         Outcome::Deleted { previous } => {
             out.put_u8(3);
             put_index(&mut out, *previous);
-        }
-        Outcome::Done { operations } => {
-            out.put_u8(4);
-            out.put_u32_le(*operations);
         }
         Outcome::Txn(done) => {
             out.put_u8(5);
@@ -73,10 +66,9 @@ pub fn encode_outcome(outcome: &Outcome) -> Vec<u8> {
 pub fn decode_outcome(bytes: &[u8]) -> Result<Outcome, DecodeError> {
     let mut input = Input(bytes);
     let outcome = match input.u8("outcome")? {
-        1 => Outcome::Written { pairs: input.u32("pairs")? },
+        1 => Outcome::Applied,
         2 => Outcome::Put { previous: input.index()? },
         3 => Outcome::Deleted { previous: input.index()? },
-        4 => Outcome::Done { operations: input.u32("operations")? },
         5 => Outcome::Txn(input.done(0)?),
         6 => Outcome::Undone(input.undone()?),
         7 => Outcome::Rejected { operation: input.u32("operation")?, actual: input.index()? },

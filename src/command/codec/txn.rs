@@ -7,8 +7,8 @@
 //! operation: u8 kind = 1 put: key, value; 2 add: key, i64; 3 delete: range; 4 get: key;
 //!            5 list: range, u32 limit; 6 txn; 7 put with a lease: u64 lease, key, value;
 //!            8 grant: u64 lease, or 0, u64 ttl_ms; 9 revoke: u64 lease, u8 known, u64 index;
-//!            version 5: 10 update: key, u8 has a value, value, u8 has a lease, u64 lease, or 0;
-//!            11 compact: u64 index; version 6: 12 branch: txn
+//!            10 update: key, u8 has a value, value, u8 has a lease, u64 lease, or 0;
+//!            11 compact: u64 index; 12 branch: txn
 //! range:     u16 length, start | u8 = 0 no end, 1 end: u16 length, end; 2 only the key `start`
 //! ```
 
@@ -39,7 +39,7 @@ const UPDATE: u8 = 10;
 const COMPACT: u8 = 11;
 const BRANCH: u8 = 12;
 
-pub(super) fn put(out: &mut BytesMut, Txn { conditions, then, otherwise }: &Txn) {
+pub(super) fn put(out: &mut BytesMut, Txn { conditions, then, otherwise, .. }: &Txn) {
     put_count(out, conditions.len());
     for condition in conditions {
         put_condition(out, condition);
@@ -172,7 +172,7 @@ impl Input<'_> {
         let count = self.count("number of conditions", CONDITION_MIN_BYTES)?;
         let conditions = (0..count).map(|_| self.condition()).collect::<Result<_, _>>()?;
         let (then, otherwise) = (self.steps(depth)?, self.steps(depth)?);
-        Ok(Txn { conditions, then, otherwise })
+        Ok(Txn { conditions, then, otherwise, ..Txn::default() })
     }
 
     fn steps(&mut self, depth: u32) -> Result<Vec<Step>, DecodeError> {

@@ -19,10 +19,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::command::Format;
-use crate::consensus::raft::{
-    Raft, SnapshotMeta, decode_snapshot_meta, encode_snapshot_meta, format_of,
-};
+use crate::command::{Format, UnsupportedFormat};
+use crate::consensus::raft::{Raft, SnapshotMeta, decode_snapshot_meta, encode_snapshot_meta};
 use crate::consensus::status::{Role, Status};
 use crate::os::process;
 use crate::state::snapshot;
@@ -31,9 +29,6 @@ use crate::state::{State, StateView};
 use crate::types::{Position, Term};
 
 const FORMAT: &str = "bitacora-backup";
-/// Older releases know only version 1. It is used until the cluster's format is upgraded.
-const VERSION_OLDEST: u8 = 1;
-const VERSION: u8 = 2;
 /// Maximum length of a line of the head.
 const HEAD_MAX_BYTES: u64 = 1 << 20;
 
@@ -84,13 +79,9 @@ pub enum BackupError {
     /// The head is not valid.
     #[error("the backup is damaged: {0}")]
     Head(String),
-    /// A newer program has made it.
-    #[error(
-        "the backup was made by a newer version of this program: it has format {0}, and this \
-         program knows only formats up to {VERSION}. This does not mean that it is damaged: use \
-         the newer program"
-    )]
-    Version(u64),
+    /// This release cannot read its format.
+    #[error("the backup has {0}")]
+    Format(#[from] UnsupportedFormat),
     /// The snapshot is not valid, or a newer program has made it.
     #[error("the backup cannot be read: {0}")]
     Snapshot(#[from] SnapshotError),
@@ -103,13 +94,10 @@ impl BackupError {
     /// Whether the backup could be read, but is wrong.
     pub fn is_damage(&self) -> bool {
         match self {
-            Self::Read(_) | Self::Version(_) => false,
-            Self::Snapshot(error) => !matches!(
-                error,
-                SnapshotError::Read(_)
-                    | SnapshotError::UnknownVersion(_)
-                    | SnapshotError::UnknownFormat(_)
-            ),
+            Self::Read(_) | Self::Format(_) => false,
+            Self::Snapshot(error) => {
+                !matches!(error, SnapshotError::Read(_) | SnapshotError::Format(_))
+            }
             Self::NotABackup | Self::Head(_) | Self::Mismatch(_) => true,
         }
     }
@@ -151,12 +139,10 @@ impl Backup {
         let (status, staleness) = (raft.status(), raft.staleness());
         let ((view, meta), context) = (raft.cut(), raft.context());
         let Some(Position { term, index }) = view.applied() else { return Ok(None) };
-        let format = view.format().max(format_of(meta.last_membership.membership()));
-        let is_oldest = format == Format::OLDEST;
         let ms = |age: Duration| u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
         let head = Head {
             format: FORMAT.to_owned(),
-            version: if is_oldest { VERSION_OLDEST } else { VERSION },
+            version: view.format().get(),
             cluster_id: context.me.cluster.to_string(),
             node: context.name.to_string(),
             index: index.get(),
@@ -222,12 +208,10 @@ pub fn read(mut reader: impl BufRead) -> Result<Contents, BackupError> {
     let damaged = |error: serde_json::Error| BackupError::Head(error.to_string());
     // The head of a newer version may have unknown fields.
     let begin: Begin = serde_json::from_slice(&line).map_err(damaged)?;
-    if begin.format != FORMAT || begin.version < u64::from(VERSION_OLDEST) {
+    if begin.format != FORMAT {
         return Err(BackupError::NotABackup);
     }
-    if begin.version > u64::from(VERSION) {
-        return Err(BackupError::Version(begin.version));
-    }
+    Format::supported(begin.version)?;
     let head: Head = serde_json::from_slice(&line).map_err(damaged)?;
     let (state, extra) = snapshot::decode_with(reader, u64::MAX, process::side_by_side)?;
     let meta = decode_snapshot_meta(extra.clone().into());
@@ -281,7 +265,7 @@ mod tests {
                 wall_unix_ms: 7,
                 origin: "node1".parse().unwrap(),
                 by: None,
-                command: Command::Write { pairs: pairs.into_iter().map(pair).collect() },
+                command: Command::write(pairs.into_iter().map(pair).collect()),
             };
             let at = Position { term: Term::new(3), index: Index::new(index) };
             state.apply(at, Some(proposal));
@@ -296,7 +280,7 @@ mod tests {
         };
         let head = Head {
             format: FORMAT.to_owned(),
-            version: VERSION_OLDEST,
+            version: Format::OLDEST.get(),
             cluster_id: "ab".repeat(16),
             node: "node1".to_owned(),
             index: 4,
@@ -316,7 +300,7 @@ mod tests {
 
     #[test]
     fn a_backup_is_the_golden_file_and_is_read_back() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/formats/v1/backup.bin");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/formats/backup.bin");
         let path = std::path::Path::new(path);
         if !path.exists() && std::env::var_os("UPDATE_GENERATED").is_some() {
             std::fs::write(path, sample()).unwrap();
@@ -329,12 +313,14 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_of_a_newer_version_is_not_called_damaged() {
-        let line = format!("{{\"format\":\"{FORMAT}\",\"version\":300,\"later\":[1]}}");
-        let bytes = format!("{line}\n{:08x}\nwhat comes then", crc32c::crc32c(line.as_bytes()));
-        let error = read(bytes.as_bytes()).err().unwrap();
-        assert!(matches!(error, BackupError::Version(300)) && !error.is_damage(), "{error}");
-        assert!(error.to_string().contains("made by a newer version"), "{error}");
+    fn a_backup_in_an_unsupported_format_is_not_called_damaged() {
+        for (version, advice) in [(300, "Use a newer release"), (2, "Use the build that wrote")] {
+            let line = format!("{{\"format\":\"{FORMAT}\",\"version\":{version},\"later\":[1]}}");
+            let bytes = format!("{line}\n{:08x}\nwhat comes then", crc32c::crc32c(line.as_bytes()));
+            let error = read(bytes.as_bytes()).err().unwrap();
+            assert!(matches!(error, BackupError::Format(_)) && !error.is_damage(), "{error}");
+            assert!(error.to_string().contains(advice), "{error}");
+        }
     }
 
     #[test]

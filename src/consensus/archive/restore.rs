@@ -77,7 +77,7 @@ mod tests {
     use crate::state::snapshot;
     use crate::types::{Rights, TokenId};
 
-    const SAMPLE: &[u8] = include_bytes!("../../../tests/data/formats/v1/backup.bin");
+    const SAMPLE: &[u8] = include_bytes!("../../../tests/data/formats/backup.bin");
 
     fn restore_on(disk: &MemDisk, contents: &Contents) -> Result<Identity, StartError> {
         let os = Os { disk: Arc::new(disk.clone()), ..Os::system() };

@@ -8,7 +8,6 @@ use tokio::time::Instant;
 
 use super::Cluster;
 use super::founding::RETRY;
-use crate::command::Format;
 use crate::consensus::identity::{Identity, MemberRecord};
 use crate::consensus::questions::{Question, ask};
 use crate::consensus::raft::error::StartError;
@@ -34,13 +33,11 @@ impl Cluster {
             return Ok(());
         }
         let say = |what: &str| self.wait_for_others(what);
-        let format = hand_out(identity, &*raft.context().transport, say).await;
-        // Older releases cannot read a membership with formats.
-        let format = Some(format).filter(|format| *format != Format::OLDEST);
+        hand_out(identity, &*raft.context().transport, say).await;
         self.wait_for_voters().await;
         let members = identity.members.iter().map(|member| {
             let (name, url) = (member.name.clone(), member.url.clone());
-            (member.node.get(), MemberNode { name, url, client_url: None, format })
+            (member.node.get(), MemberNode::new(name, url))
         });
         raft.begin(members.collect::<BTreeMap<_, _>>()).await.map_err(StartError::Raft)
     }
@@ -115,16 +112,12 @@ impl Cluster {
 
 /// Gives every other founding member its identity. Returns when all of them have it on disk. That
 /// needs one round without any error, because a member may lose its disk while this node waits for
-/// another one. The result is the newest format that all of them know.
-pub(super) async fn hand_out(
-    identity: &Identity,
-    transport: &dyn Transport,
-    say: impl Fn(&str),
-) -> Format {
+/// another one.
+pub(super) async fn hand_out(identity: &Identity, transport: &dyn Transport, say: impl Fn(&str)) {
     let me = identity.members.iter().find(|member| member.node == identity.node);
     let founder = me.map(|me| me.url.to_string()).unwrap_or_default();
     loop {
-        let (mut failed, mut format) = (None, Format::NEWEST);
+        let mut failed = None;
         for member in identity.members.iter().filter(|member| member.node != identity.node) {
             let question = Question::Join {
                 cluster_id: identity.cluster.to_string(),
@@ -132,12 +125,11 @@ pub(super) async fn hand_out(
                 members: identity.members.iter().map(MemberRecord::from).collect(),
                 you: member.node.get(),
             };
-            match ask(transport, &member.url, &question).await {
-                Ok(answer) => format = format.min(answer.format()),
-                Err(error) => failed = Some((member, error)),
+            if let Err(error) = ask(transport, &member.url, &question).await {
+                failed = Some((member, error));
             }
         }
-        let Some((member, error)) = failed else { return format };
+        let Some((member, error)) = failed else { return };
         let (name, url) = (&member.name, &member.url);
         say(&format!("the cluster has not begun: {name} at {url} has no identity yet ({error})"));
         tokio::time::sleep(RETRY).await;

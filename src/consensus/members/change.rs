@@ -21,8 +21,7 @@ use crate::command::Format;
 use crate::consensus::followers::{Heard, Seen};
 use crate::consensus::leadership::hand_over::HandOverError;
 use crate::consensus::raft::{
-    ChangeMembers, LOOK_AGAIN, MemberNode, NotChanged, StoredMembership, format_of, is_joint,
-    position,
+    ChangeMembers, LOOK_AGAIN, MemberNode, NotChanged, StoredMembership, is_joint, position,
 };
 use crate::consensus::status::Role;
 use crate::types::{Index, RaftId};
@@ -138,8 +137,7 @@ impl Cluster {
         until: Instant,
     ) -> Result<Index, ChangeError> {
         let _alone = self.alone(until).await?;
-        let members = self.inner.raft.newest_membership();
-        if format < self.inner.raft.view().format().max(format_of(members.membership())) {
+        if format < self.inner.raft.view().format() {
             return Err(ChangeError::OldRelease);
         }
         let change = Change::Admit { name: member.name.clone(), node };

@@ -30,7 +30,7 @@ use crate::consensus::questions::{Acknowledgement, Elected, PeerAnswer, Question
 use crate::consensus::raft::checked_position;
 use crate::consensus::raft::error::StartError;
 use crate::consensus::status::Role;
-use crate::peer::{PeerError, Refusal, RefusalReason, Rpc};
+use crate::peer::{Refusal, RefusalReason, Rpc};
 use crate::tasks::OnError;
 use crate::types::{NodeUrl, Position, RaftId};
 
@@ -144,28 +144,14 @@ impl Cluster {
     async fn exchange(&self, silence: Duration) {
         let (cluster_id, known) = (self.inner.identity.cluster.to_string(), self.told());
         let question = &Question::Acknowledged { cluster_id, known };
-        let ask = |url: NodeUrl| async move {
-            let answer = ask(&*self.inner.raft.context().transport, &url, question).await;
-            (url, answer)
-        };
+        let ask =
+            async |url: NodeUrl| ask(&*self.inner.raft.context().transport, &url, question).await;
         let mut answers: FuturesUnordered<_> = self.others().into_iter().map(ask).collect();
         let until = Instant::now() + silence;
-        while let Ok(Some((url, answer))) = timeout_at(until, answers.next()).await {
-            match answer {
-                Ok(PeerAnswer { known: Some(known), .. }) => self.hear(&known).await,
-                // A member of an older version knows neither the question nor an answer.
-                Err(PeerError::Refused { status: 400, .. }) => self.heard_nothing_from(&url),
-                Ok(_) | Err(_) => {}
+        while let Ok(Some(answer)) = timeout_at(until, answers.next()).await {
+            if let Ok(PeerAnswer { known: Some(known), .. }) = answer {
+                self.hear(&known).await;
             }
-        }
-    }
-
-    fn heard_nothing_from(&self, url: &NodeUrl) {
-        let (status, identity) = (self.inner.raft.status(), &self.inner.identity);
-        let known = status.members.iter().map(|member| (member.node, &member.url));
-        let met = identity.members.iter().map(|member| (member.node, &member.url));
-        if let Some((node, _)) = known.chain(met).find(|(_, at)| *at == url) {
-            self.has_heard(node, Voters::new());
         }
     }
 

@@ -66,9 +66,6 @@ impl Founder {
                          data directory of this node away"
                             .to_owned()
                     }
-                    Ok(PeerAnswer { wait: None, leader: None, .. }) => {
-                        "the leader runs an older release, which cannot tell".to_owned()
-                    }
                     answer => why(answer),
                 };
                 reasons.push(format!("{url}: {reason}"));

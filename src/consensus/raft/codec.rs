@@ -13,16 +13,10 @@ use super::types::{
     Entry, LeaderId, LogId, MemberNode, Membership, Payload, SnapshotMeta, StoredMembership, Vote,
     log_id, position,
 };
-use crate::command::Format;
 use crate::types::Position;
 
-/// Version of everything in this file and in `messages`, except for the next two.
+/// Version of everything in this file and in `messages`.
 pub(super) const VERSION: u8 = 1;
-/// Version of data with a membership in which a member has a separate URL for clients. All other
-/// data has version 1, so that an older program can read it.
-const VERSION_CLIENT_URLS: u8 = 2;
-/// Version of data with a membership that says which format a member knows.
-const VERSION_FORMATS: u8 = 3;
 
 /// Why bytes cannot be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -37,12 +31,6 @@ pub enum CodecError {
     #[error("version {found} is unknown; this program knows version {VERSION} and may be too old")]
     Version {
         /// The version byte.
-        found: u8,
-    },
-    /// The cluster was founded by a newer release.
-    #[error("the format {found} of the cluster is unknown; start this node with a newer release")]
-    Format {
-        /// The number of the format.
         found: u8,
     },
     /// A field has a value that is not valid.
@@ -73,35 +61,14 @@ impl From<TryGetError> for CodecError {
 pub(super) type Result<T> = std::result::Result<T, CodecError>;
 
 pub(super) fn versioned(capacity: usize) -> BytesMut {
-    with_version(VERSION, capacity)
-}
-
-fn with_version(version: u8, capacity: usize) -> BytesMut {
     let mut out = BytesMut::with_capacity(capacity);
-    out.put_u8(version);
+    out.put_u8(VERSION);
     out
 }
 
 pub(super) fn check_version(bytes: &mut Bytes) -> Result<()> {
     match bytes.try_get_u8()? {
         VERSION => Ok(()),
-        found => Err(CodecError::Version { found }),
-    }
-}
-
-fn membership_version(membership: &Membership) -> u8 {
-    let version = |(_, node): (_, &MemberNode)| match (&node.client_url, node.format) {
-        (_, Some(_)) => VERSION_FORMATS,
-        (Some(_), None) => VERSION_CLIENT_URLS,
-        (None, None) => VERSION,
-    };
-    membership.nodes().map(version).max().unwrap_or(VERSION)
-}
-
-/// Reads the version of data that may have a membership.
-fn get_membership_version(bytes: &mut Bytes) -> Result<u8> {
-    match bytes.try_get_u8()? {
-        version @ VERSION..=VERSION_FORMATS => Ok(version),
         found => Err(CodecError::Version { found }),
     }
 }
@@ -200,7 +167,6 @@ where
 }
 
 fn put_membership(out: &mut BytesMut, membership: &Membership) {
-    let version = membership_version(membership);
     let configs = membership.get_joint_config();
     out.put_u8(u8::try_from(configs.len()).unwrap_or(u8::MAX));
     for voters in configs {
@@ -214,24 +180,11 @@ fn put_membership(out: &mut BytesMut, membership: &Membership) {
         out.put_u64_le(*id);
         put_text(out, Some(node.name.as_str()));
         put_text(out, Some(node.url.as_str()));
-        if version >= VERSION_CLIENT_URLS {
-            put_text(out, node.client_url.as_ref().map(crate::types::NodeUrl::as_str));
-        }
-        if version >= VERSION_FORMATS {
-            out.put_u8(node.format.map_or(0, Format::get));
-        }
+        put_text(out, node.client_url.as_ref().map(crate::types::NodeUrl::as_str));
     }
 }
 
-/// The format with which the cluster began.
-fn get_format(bytes: &mut Bytes) -> Result<Option<Format>> {
-    match bytes.try_get_u8()? {
-        0 => Ok(None),
-        found => Format::new(found).map(Some).ok_or(CodecError::Format { found }),
-    }
-}
-
-fn get_membership(bytes: &mut Bytes, version: u8) -> Result<Membership> {
+fn get_membership(bytes: &mut Bytes) -> Result<Membership> {
     let mut configs = Vec::new();
     for _ in 0..bytes.try_get_u8()? {
         let mut voters = BTreeSet::new();
@@ -246,9 +199,8 @@ fn get_membership(bytes: &mut Bytes, version: u8) -> Result<Membership> {
         let missing = || CodecError::Membership("a member without a name or a URL".to_owned());
         let name = get_text(bytes)?.ok_or_else(missing)?;
         let url = get_text(bytes)?.ok_or_else(missing)?;
-        let client_url = if version >= VERSION_CLIENT_URLS { get_text(bytes)? } else { None };
-        let format = if version >= VERSION_FORMATS { get_format(bytes)? } else { None };
-        nodes.insert(id, MemberNode { name, url, client_url, format });
+        let client_url = get_text(bytes)?;
+        nodes.insert(id, MemberNode { name, url, client_url });
     }
     if configs.is_empty() && nodes.is_empty() {
         return Ok(Membership::default());
@@ -281,11 +233,7 @@ pub(super) fn encode_entry(entry: &Entry) -> Bytes {
 
 /// An entry as it is stored in the log and sent to followers.
 pub(super) fn put_entry(out: &mut BytesMut, entry: &Entry) {
-    let version = match &entry.payload {
-        EntryPayload::Membership(membership) => membership_version(membership),
-        EntryPayload::Blank | EntryPayload::Normal(_) => VERSION,
-    };
-    out.put_u8(version);
+    out.put_u8(VERSION);
     let kind = match &entry.payload {
         EntryPayload::Blank => ENTRY_BLANK,
         EntryPayload::Normal(_) => ENTRY_NORMAL,
@@ -302,15 +250,14 @@ pub(super) fn put_entry(out: &mut BytesMut, entry: &Entry) {
 
 /// Decodes an entry. Its payload shares the buffer.
 pub(super) fn decode_entry(mut bytes: Bytes) -> Result<Entry> {
-    let version = get_membership_version(&mut bytes)?;
+    check_version(&mut bytes)?;
     let kind = bytes.try_get_u8()?;
     let log_id = get_log_id(&mut bytes)?;
     let payload = match kind {
         ENTRY_MEMBERSHIP => {
-            let membership = get_membership(&mut bytes, version)?;
+            let membership = get_membership(&mut bytes)?;
             finish(&bytes, EntryPayload::Membership(membership))?
         }
-        _ if version != VERSION => return Err(CodecError::Version { found: version }),
         ENTRY_BLANK => finish(&bytes, EntryPayload::Blank)?,
         ENTRY_NORMAL => EntryPayload::Normal(Payload::from(bytes)),
         found => {
@@ -333,7 +280,7 @@ pub(super) fn decode_vote(mut bytes: Bytes) -> Result<Vote> {
     finish(&bytes, vote)
 }
 
-/// A position as it is stored in the log: the commit hint and the purge frontier.
+/// A position as it is stored in the log: the purge frontier.
 pub(super) fn encode_log_id(id: LogId) -> Bytes {
     let mut out = versioned(17);
     put_log_id(&mut out, id);
@@ -348,7 +295,7 @@ pub(super) fn decode_log_id(mut bytes: Bytes) -> Result<LogId> {
 
 /// What a snapshot covers. It is stored in the snapshot's file, and sent with each part.
 pub(crate) fn encode_snapshot_meta(meta: &SnapshotMeta) -> Bytes {
-    let mut out = with_version(membership_version(meta.last_membership.membership()), 256);
+    let mut out = versioned(256);
     put_optional_log_id(&mut out, meta.last_log_id);
     put_optional_log_id(&mut out, *meta.last_membership.log_id());
     put_membership(&mut out, meta.last_membership.membership());
@@ -356,10 +303,10 @@ pub(crate) fn encode_snapshot_meta(meta: &SnapshotMeta) -> Bytes {
 }
 
 pub(crate) fn decode_snapshot_meta(mut bytes: Bytes) -> Result<SnapshotMeta> {
-    let version = get_membership_version(&mut bytes)?;
+    check_version(&mut bytes)?;
     let last_log_id = get_optional_log_id(&mut bytes)?;
     let membership_log_id = get_optional_log_id(&mut bytes)?;
-    let membership = get_membership(&mut bytes, version)?;
+    let membership = get_membership(&mut bytes)?;
     let last_membership = StoredMembership::new(membership_log_id, membership);
     finish(&bytes, SnapshotMeta { last_log_id, last_membership })
 }
@@ -457,14 +404,14 @@ mod tests {
     }
 
     #[test]
-    fn messages_between_nodes_are_the_golden_bytes_of_version_1() {
+    fn messages_between_nodes_are_the_golden_bytes() {
         let written: Vec<_> = messages().iter().map(|(n, b)| format!("{n} {}\n", hex(b))).collect();
-        let golden = include_str!("../../../tests/data/formats/v1/messages.txt");
+        let golden = include_str!("../../../tests/data/formats/messages.txt");
         assert_eq!(written.concat(), golden);
     }
 
     #[test]
-    fn a_membership_with_addresses_for_clients_is_the_golden_bytes_of_version_2() {
+    fn a_membership_with_addresses_for_clients_is_the_golden_bytes() {
         let mut nodes: BTreeMap<u64, MemberNode> =
             membership().nodes().map(|(id, node)| (*id, node.clone())).collect();
         nodes.get_mut(&2).unwrap().client_url = Some("http://public.example:80".parse().unwrap());
@@ -474,7 +421,7 @@ mod tests {
         let entry = entry(7, EntryPayload::Membership(membership));
         let written = [("entry", encode_entry(&entry)), ("meta", encode_snapshot_meta(&meta))];
         let lines: Vec<_> = written.iter().map(|(n, b)| format!("{n} {}\n", hex(b))).collect();
-        assert_eq!(lines.concat(), include_str!("../../../tests/data/formats/v2/membership.txt"));
+        assert_eq!(lines.concat(), include_str!("../../../tests/data/formats/membership.txt"));
         let [(_, of_entry), (_, of_meta)] = written;
         assert_eq!(decode_entry(of_entry.clone()), Ok(entry));
         assert_eq!(decode_snapshot_meta(of_meta), Ok(meta));
@@ -562,10 +509,8 @@ mod tests {
         let url = url.prop_map(|url| url.parse().unwrap());
         let client_url =
             "[a-z0-9]{1,9}".prop_map(|host| format!("http://{host}:1").parse().unwrap());
-        let format = proptest::option::of(Just(Format::TXNS));
-        (name, url, proptest::option::of(client_url), format).prop_map(
-            |(name, url, client_url, format)| MemberNode { name, url, client_url, format },
-        )
+        (name, url, proptest::option::of(client_url))
+            .prop_map(|(name, url, client_url)| MemberNode { name, url, client_url })
     }
 
     fn any_membership() -> impl Strategy<Value = Membership> {

@@ -5,20 +5,17 @@
 //! nodes, each node learns from it what the others had on disk, except for the last second
 //! (`lost_entries`).
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes};
 
 use super::codec::{self, CodecError};
 use super::types::{LogId, log_id, position};
 use crate::types::{Position, RaftId};
 
-/// Version of a hint with acknowledgements.
-const VERSION: u8 = 2;
 /// Maximum number of members in a hint. Others are left out.
 const MEMBERS_MAX: usize = 20;
 
 pub(super) fn encode(committed: LogId, acknowledged: &[(RaftId, Position)]) -> Bytes {
-    let mut out = BytesMut::with_capacity(512);
-    out.put_u8(VERSION);
+    let mut out = codec::versioned(512);
     codec::put_log_id(&mut out, committed);
     for (node, upto) in acknowledged.iter().take(MEMBERS_MAX) {
         out.put_u64_le(node.get());
@@ -27,12 +24,8 @@ pub(super) fn encode(committed: LogId, acknowledged: &[(RaftId, Position)]) -> B
     out.freeze()
 }
 
-/// Reads a hint. A hint of version 1 says only what is committed.
 pub(super) fn decode(mut bytes: Bytes) -> Result<(LogId, Vec<(RaftId, Position)>), CodecError> {
-    if bytes.first() != Some(&VERSION) {
-        return Ok((codec::decode_log_id(bytes)?, Vec::new()));
-    }
-    bytes.advance(1);
+    codec::check_version(&mut bytes)?;
     let committed = codec::get_log_id(&mut bytes)?;
     let mut acknowledged = Vec::new();
     while !bytes.is_empty() {
@@ -58,7 +51,5 @@ mod tests {
         for length in (0..hint.len()).filter(|length| length % 24 != 17) {
             assert!(decode(hint.slice(..length)).is_err(), "cut at {length}");
         }
-        let old = codec::encode_log_id(committed);
-        assert_eq!(decode(old), Ok((committed, Vec::new())), "written by version 1");
     }
 }

@@ -6,8 +6,7 @@ use std::sync::{Arc, Mutex};
 use openraft::{Instant, RaftMetrics, ServerState};
 
 use super::addresses::Addresses;
-use super::types::{LogId, MemberNode, Membership, StoredMembership, TypeConfig};
-use crate::command::Format;
+use super::types::{LogId, MemberNode, StoredMembership, TypeConfig};
 use crate::consensus::status::{Member, Members, Role, Status};
 use crate::os::lock;
 use crate::types::{Index, RaftId, Term};
@@ -140,17 +139,6 @@ fn members(membership: &StoredMembership, addresses: &Addresses) -> Members {
     let mut members: Vec<_> = membership.nodes().map(member).collect();
     members.sort_by(|a, b| a.name.cmp(&b.name));
     members.into()
-}
-
-/// The format that a node must know to read this membership.
-pub(crate) fn format_of(members: &Membership) -> Format {
-    members.nodes().filter_map(|(_, member)| member.format).max().unwrap_or_default()
-}
-
-/// The newest format that all founders of a cluster know, as its first membership says.
-pub(super) fn known_format(founders: &Membership) -> Format {
-    let known = founders.nodes().map(|(_, member)| member.format.unwrap_or_default());
-    known.min().unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -5,15 +5,15 @@
 
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 
 use super::codec::{
-    CodecError, Result, VERSION, check_version, decode_entry, decode_snapshot_meta,
-    encode_snapshot_meta, finish, flag, get_optional_log_id, get_vote, length_of, put_entry,
-    put_optional_log_id, put_vote, take, versioned,
+    CodecError, Result, check_version, decode_entry, decode_snapshot_meta, encode_snapshot_meta,
+    finish, flag, get_optional_log_id, get_vote, length_of, put_entry, put_optional_log_id,
+    put_vote, take, versioned,
 };
 use super::types::{Entry, LogId, SnapshotMeta, TypeConfig, Vote};
 
@@ -219,28 +219,23 @@ pub(super) enum Arrival {
     Decoding(u64),
 }
 
-/// Version of [`Arrival::Decoding`]. The other answer has version 1.
-const VERSION_DECODING: u8 = 2;
-
 /// The answer to a part of a snapshot, with the receiver's vote.
 pub(super) fn encode_arrival(vote: &Vote, arrival: Arrival) -> Bytes {
-    let (version, number) = match arrival {
-        Arrival::Next(offset) => (VERSION, offset),
-        Arrival::Decoding(bytes) => (VERSION_DECODING, bytes),
+    let (is_decoding, number) = match arrival {
+        Arrival::Next(offset) => (false, offset),
+        Arrival::Decoding(bytes) => (true, bytes),
     };
-    let mut out = BytesMut::with_capacity(32);
-    out.put_u8(version);
+    let mut out = versioned(32);
+    out.put_u8(u8::from(is_decoding));
     put_vote(&mut out, vote);
     out.put_u64_le(number);
     out.freeze()
 }
 
 pub(super) fn decode_arrival(mut bytes: Bytes) -> Result<(Vote, Arrival)> {
-    let arrival = match bytes.try_get_u8()? {
-        VERSION => Arrival::Next,
-        VERSION_DECODING => Arrival::Decoding,
-        found => return Err(CodecError::Version { found }),
-    };
+    check_version(&mut bytes)?;
+    let arrival =
+        if flag(&mut bytes, "the decoding flag")? { Arrival::Decoding } else { Arrival::Next };
     let vote = get_vote(&mut bytes)?;
     let number = bytes.try_get_u64_le()?;
     finish(&bytes, (vote, arrival(number)))

@@ -60,7 +60,6 @@ pub(crate) use self::codec::{checked_position, decode_snapshot_meta, encode_snap
 pub(crate) use self::elections::would_elect;
 pub(crate) use self::fresh::{FirstNode, write_files};
 pub use self::log_reader::{EntryKind, LogEntry};
-pub(crate) use self::memberships::format_of;
 pub(crate) use self::node::LOOK_AGAIN;
 pub use self::node::{Backlog, Committed, Raft};
 pub use self::phases::Phases;

@@ -337,9 +337,7 @@ fn decode_watched(
     let decoded = snapshot::decode_with(bytes, file.changes_max_bytes, process::side_by_side);
     let (state, meta) = decoded.map_err(|error| match error {
         SnapshotError::Read(error) => error,
-        error @ (SnapshotError::UnknownVersion(_) | SnapshotError::UnknownFormat(_)) => {
-            io::Error::new(io::ErrorKind::Unsupported, error)
-        }
+        error @ SnapshotError::Format(_) => io::Error::new(io::ErrorKind::Unsupported, error),
         error => invalid(error.to_string()),
     })?;
     let meta = codec::decode_snapshot_meta(meta.into()).map_err(|e| invalid(e.to_string()))?;
@@ -395,7 +393,7 @@ mod tests {
     #[test]
     fn two_threads_decode_a_snapshot_of_many_keys_and_both_end_if_it_is_cut() {
         let pair = |number| (Key::new(format!("{number}")).unwrap(), Value::from(number));
-        let command = Command::Write { pairs: (0..2_500_i64).map(pair).collect() };
+        let command = Command::write((0..2_500_i64).map(pair).collect());
         let proposal =
             Proposal { wall_unix_ms: 1, origin: "a".parse().unwrap(), by: None, command };
         let mut state = State::default();

@@ -27,7 +27,6 @@ use openraft::{EntryPayload, OptionalSend};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::memberships::known_format;
 use super::snapshots::{SnapshotFile, Snapshots};
 use super::types::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig, position};
 use crate::command::{self, Outcome};
@@ -276,11 +275,6 @@ impl StateMachine {
             EntryPayload::Blank | EntryPayload::Membership(_) => None,
         };
         let mut state = Locked::new(self.shared.state.write());
-        if let EntryPayload::Membership(founders) = &entry.payload
-            && state.current().applied().is_none()
-        {
-            state.begin(known_format(founders));
-        }
         if self.shared.gaps == Gaps::Refused
             && let Some(applied) = state.current().applied()
             && at.index != applied.index.next()

@@ -7,7 +7,7 @@ use std::fmt;
 use bytes::Bytes;
 
 use super::runtime::Runtime;
-use crate::command::{Format, Outcome};
+use crate::command::Outcome;
 use crate::telemetry::TraceContext;
 use crate::types::{Index, NodeName, NodeUrl, Position, Term};
 
@@ -83,14 +83,12 @@ pub struct MemberNode {
     pub url: NodeUrl,
     /// The URL at which clients reach it, if it is another one.
     pub client_url: Option<NodeUrl>,
-    /// The newest format that it knew when the cluster began, if it was there.
-    pub format: Option<Format>,
 }
 
 impl MemberNode {
     /// A member that joins.
     pub fn new(name: NodeName, url: NodeUrl) -> Self {
-        Self { name, url, client_url: None, format: None }
+        Self { name, url, client_url: None }
     }
 }
 

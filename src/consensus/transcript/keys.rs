@@ -1,9 +1,8 @@
 //! Describes a command by its keys, never by its values (TR1).
 
 use crate::command::Command;
-use crate::command::txn::{Step, Txn};
+use crate::command::txn::{Step, Txn, TxnKind};
 use crate::config::Language;
-use crate::types::Key;
 
 /// A line names at most this many keys.
 const KEYS_MAX: usize = 3;
@@ -13,15 +12,13 @@ const KEY_MAX_BYTES: usize = 64;
 /// For example `set "a", "b", "c" (+2)`. `None` is an entry without a command.
 pub(super) fn describe(command: Option<&Command>, language: Language) -> String {
     let (english, spanish, keys): (_, _, Vec<&[u8]>) = match command.map(Command::inner) {
-        Some(Command::Write { pairs }) => {
-            ("set", "guardar", pairs.iter().map(|(key, _)| key).map(Key::as_bytes).collect())
-        }
         Some(Command::Put { key, .. }) => ("set", "guardar", vec![key.as_bytes()]),
         Some(Command::Delete { key, .. }) => ("delete", "borrar", vec![key.as_bytes()]),
-        Some(Command::Batch { operations }) => {
-            ("batch", "lote", operations.iter().map(|it| it.key.as_bytes()).collect())
-        }
-        Some(Command::Txn(txn)) => ("transaction", "transacción", written_keys(txn)),
+        Some(Command::Txn(txn)) => match txn.kind {
+            TxnKind::Write => ("set", "guardar", written_keys(txn)),
+            TxnKind::Batch => ("batch", "lote", written_keys(txn)),
+            TxnKind::General => ("transaction", "transacción", written_keys(txn)),
+        },
         Some(_) => ("internal command", "operación interna", Vec::new()),
         None => ("new term or new members", "nuevo término o nuevos miembros", Vec::new()),
     };
@@ -62,14 +59,14 @@ fn quoted(key: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::Value;
+    use crate::types::{Key, Value};
 
     #[test]
     fn a_description_has_a_few_escaped_keys_and_no_value_tr1() {
         let long = "k".repeat(100);
         let pair = |key: &str| (Key::new(key).unwrap(), Value::new(b"secret").unwrap());
         let pairs = ["año", "a\n\x1b[2J", &long, "d", "e"].map(pair).into();
-        let text = describe(Some(&Command::Write { pairs }), Language::Spanish);
+        let text = describe(Some(&Command::write(pairs)), Language::Spanish);
         assert_eq!(text, format!(r#"guardar "año", "a\n\u{{1b}}[2J", "{}"… (+2)"#, &long[..64]));
     }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Read};
 use std::sync::mpsc::{self, Sender};
 
-use super::{ENTRY_FIXED, ENTRY_NEWER, MAGIC, SnapshotError, VERSION, VERSION_OLDEST};
+use super::{ENTRY_FIXED, MAGIC, SnapshotError};
 use crate::command::{Format, TokenOutcome, decode_outcome, decode_token};
 use crate::state::State;
 use crate::state::changes::{Changes, KeyChange};
@@ -43,45 +43,27 @@ pub fn decode_with(
     changes_max_bytes: u64,
     join: Join,
 ) -> Result<(State, Vec<u8>), SnapshotError> {
-    let mut input = Input { reader, crc: 0, is_version_2: false, part: Vec::new() };
+    let mut input = Input { reader, crc: 0, part: Vec::new() };
     if &input.array::<8>("head")? != MAGIC {
         return Err(SnapshotError::NotASnapshot);
     }
-    let format = match u16::from_le_bytes(input.array("head")?) {
-        VERSION_OLDEST => Format::OLDEST,
-        VERSION => {
-            let [number] = input.array("format")?;
-            let format = Format::new(number).filter(|format| *format != Format::OLDEST);
-            match format {
-                Some(format) => format,
-                None => return Err(input.newer_or_damaged(SnapshotError::UnknownFormat(number))),
-            }
-        }
-        unknown => return Err(input.newer_or_damaged(SnapshotError::UnknownVersion(unknown))),
+    let format = match Format::supported(u8::from_le_bytes(input.array("format")?)) {
+        Ok(format) => format,
+        Err(error) => return Err(input.unless_damaged(SnapshotError::Format(error))),
     };
-    input.is_version_2 = format != Format::OLDEST;
     let applied = input.applied()?;
     let extra_len = input.u64("head")?;
     let extra = input.bytes(extra_len, "extra bytes")?.to_vec();
     let mut view = input.entries(applied, join)?;
     view.upgrade(format);
-    if format != Format::OLDEST {
-        view.writes = input.writes(applied)?;
-        input.leases(&mut view)?;
-    }
-    if format >= Format::TOKENS {
-        view.tokens = input.tokens(applied)?;
-    }
-    if format >= Format::COMPACTION {
-        view.compacted = Index::new(input.u64("compacted index")?);
-    }
+    view.writes = input.writes(applied)?;
+    input.leases(&mut view)?;
+    view.tokens = input.tokens(applied)?;
+    view.compacted = Index::new(input.u64("compacted index")?);
     if input.array::<16>("state hash")? != view.hash().to_bytes() {
         return Err(SnapshotError::Damaged("its entries do not match its state hash"));
     }
-    view.changes = match format {
-        Format::OLDEST => Changes::from(view.next_index()),
-        _ => input.changes(&view, changes_max_bytes)?,
-    };
+    view.changes = input.changes(&view, changes_max_bytes)?;
     view.changes.limit(changes_max_bytes);
     let found = input.crc;
     let expected = u32::from_le_bytes(input.array("checksum")?);
@@ -98,7 +80,6 @@ pub fn decode_with(
 struct Input<R> {
     reader: R,
     crc: u32,
-    is_version_2: bool,
     /// What [`Input::bytes`] has read.
     part: Vec<u8>,
 }
@@ -131,14 +112,14 @@ impl<R: Read> Input<R> {
         Ok(&self.part)
     }
 
-    /// The error for a snapshot that a newer release may have written. The checksum tells whether a
+    /// The error for a snapshot in an unsupported format. The checksum tells whether a
     /// damaged byte only looks like that: every version ends with one.
-    fn newer_or_damaged(mut self, newer: SnapshotError) -> SnapshotError {
+    fn unless_damaged(mut self, unsupported: SnapshotError) -> SnapshotError {
         let mut end = Vec::new();
         loop {
             match self.reader.by_ref().take(TRUSTED_BYTES).read_to_end(&mut end) {
                 Err(error) => return SnapshotError::Read(error),
-                Ok(0) if end == self.crc.to_le_bytes() => return newer,
+                Ok(0) if end == self.crc.to_le_bytes() => return unsupported,
                 Ok(0) => return SnapshotError::Damaged("its version is not valid"),
                 Ok(_) => {}
             }
@@ -332,20 +313,12 @@ impl<R: Read> Input<R> {
     fn entry(&mut self) -> Result<(Key, Option<Entry>), SnapshotError> {
         // Read in one piece, because computing a checksum over many small pieces takes longer than
         // everything else here.
-        let (newer, older);
-        let mut rest: &[u8] = if self.is_version_2 {
-            newer = self.array::<{ ENTRY_FIXED + ENTRY_NEWER }>("entry")?;
-            &newer
-        } else {
-            older = self.array::<ENTRY_FIXED>("entry")?;
-            &older
-        };
+        let mut rest: &[u8] = &self.array::<ENTRY_FIXED>("entry")?;
         let key_len = u16::from_le_bytes(cut(&mut rest));
         let value_len = u32::from_le_bytes(cut(&mut rest));
         let create_index = Index::new(u64::from_le_bytes(cut(&mut rest)));
         let modify_index = Index::new(u64::from_le_bytes(cut(&mut rest)));
         let version = u64::from_le_bytes(cut(&mut rest));
-        // Version 1 has neither, so both are 0.
         let lease = u64::from_le_bytes(cut(&mut rest));
         let [content_type_len] = cut(&mut rest);
         let key = self.bytes(u64::from(key_len), "key")?;

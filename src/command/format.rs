@@ -1,0 +1,68 @@
+//! The data format: one version number for proposals, snapshots, backups and data directories.
+
+use std::fmt;
+
+/// The number of a data format. Each release reads the formats from [`Format::OLDEST`] to
+/// [`Format::NEWEST`]. A leader proposes a command only if all members read its format.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Format(u8);
+
+impl Format {
+    /// A new cluster starts with this format. Lower numbers are from development builds.
+    pub const OLDEST: Self = Self(7);
+    /// The newest format that this release reads.
+    pub const NEWEST: Self = Self(7);
+
+    /// Any format, for example that of a peer with a newer release.
+    pub const fn new(number: u8) -> Self {
+        Self(number)
+    }
+
+    /// The format of data that this node is about to decode.
+    ///
+    /// # Errors
+    /// This release cannot read the format.
+    pub fn supported(number: impl Into<u64>) -> Result<Self, UnsupportedFormat> {
+        let number = number.into();
+        match u8::try_from(number).map(Self) {
+            Ok(format) if format < Self::OLDEST => Err(UnsupportedFormat::TooOld),
+            Ok(format) if format <= Self::NEWEST => Ok(format),
+            _ => Err(UnsupportedFormat::TooNew(number)),
+        }
+    }
+
+    /// The number, as it is stored.
+    pub const fn get(self) -> u8 {
+        self.0
+    }
+}
+
+impl Default for Format {
+    fn default() -> Self {
+        Self::OLDEST
+    }
+}
+
+impl fmt::Display for Format {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// Data that this release cannot read, although it is not corrupt. The message continues a
+/// sentence such as "the backup has".
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum UnsupportedFormat {
+    /// Older than [`Format::OLDEST`].
+    #[error(
+        "the format of a development build before 0.1.0, which this release cannot read. Use the \
+         build that wrote it, and copy the keys to a new cluster (docs/formats.md)"
+    )]
+    TooOld,
+    /// Newer than [`Format::NEWEST`].
+    #[error(
+        "format {0}, but this release reads only formats up to {newest}. Use a newer release",
+        newest = Format::NEWEST
+    )]
+    TooNew(u64),
+}

@@ -1,0 +1,26 @@
+//! Checks at the end of a run that a leader does not upgrade to a format which its followers cannot
+//! read (UP2).
+
+use std::time::Duration;
+
+use bitacora::command::Format;
+use bitacora::consensus::error::ProposeError;
+use tokio::time::Instant;
+
+use crate::run::Run;
+
+impl Run {
+    pub async fn check_upgrade_gate(&mut self) {
+        let Some(leader) = self.leader().and_then(|at| self.consensus(at)) else { return };
+        if leader.raft.status().members.len() == 1 {
+            return;
+        }
+        let next = Format::new(Format::NEWEST.get() + 1);
+        match leader.upgrade(next, Instant::now() + Duration::from_secs(1)).await {
+            Err(ProposeError::NotUpgraded { .. }) => self.net.count("upgrades_refused"),
+            // Leadership has changed while the leader waited for the formats of its followers.
+            Err(ProposeError::NotProposed(reason)) if reason.contains("does not lead") => {}
+            other => self.wrong(format!("an upgrade that no follower reads: {other:?}")),
+        }
+    }
+}
