@@ -43,7 +43,7 @@ pub struct About {
     pub length: u64,
     /// Time of the last write in milliseconds since 1970; 0 if unknown.
     pub written_unix_ms: u64,
-    /// False for a directory, a device or a pipe.
+    /// False for a directory, a device, a pipe or a symbolic link.
     pub is_file: bool,
 }
 
@@ -324,7 +324,7 @@ impl Disk for SystemDisk {
     }
 
     fn about(&self, path: &Path) -> io::Result<About> {
-        let found = std::fs::metadata(path)?;
+        let found = std::fs::symlink_metadata(path)?;
         let written = found.modified().ok();
         let since = written.and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok());
         Ok(About {

@@ -82,11 +82,11 @@ fn claim(disk: &dyn Disk, path: &Path, me: &Owner) -> io::Result<Box<dyn Send + 
     };
     let found = disk.about(path).ok();
     if found.is_some_and(|about| !about.is_file) {
-        return Err(io::Error::other("it is not a regular file"));
+        return Err(io::Error::other("it must be a regular file, not a directory, device or link"));
     }
     let mut locked = lock()?;
     match read_owner(disk, path)? {
-        Some(owner) if owner == *me => return Ok(locked),
+        Some(owner) if owner == *me && found.is_none_or(|it| it.length > 0) => return Ok(locked),
         Some(owner) if owner.node != me.node => return Err(in_use()),
         _ => {}
     }
@@ -144,18 +144,21 @@ fn with_node_name(path: &Path, node: &str) -> PathBuf {
 }
 
 /// Cuts the file at the first damaged line of its unsynced end. Returns the new length, and the
-/// index after the last line.
+/// index after the last line. Keeps text that a person has inserted between whole lines.
 fn repair(file: &dyn DiskFile) -> io::Result<(u64, Index)> {
     let length = file.len()?;
     let synced = length.saturating_sub(UNSYNCED_MAX_BYTES);
     let (begin, tail) = read_tail(file, synced, length)?;
     let (mut end, mut next) = (begin, Index::default());
+    let mut line_end = begin;
     for line in tail.split_inclusive(|byte| *byte == b'\n') {
-        let line_end = end.saturating_add(line.len() as u64);
+        line_end = line_end.saturating_add(line.len() as u64);
         match line::next_index(line) {
             Some(index) => next = index,
-            None if line_end > synced => break,
-            None => {}
+            None if line_end <= synced => {}
+            // After a power loss, a sector has zeros or other binary data.
+            None if line.contains(&0) || str::from_utf8(line).is_err() => break,
+            None => continue,
         }
         end = line_end;
     }
@@ -214,6 +217,33 @@ mod tests {
             let count = usize::try_from(open(&disk, "a", "c").unwrap().next().get()).unwrap();
             assert!(disk.bytes(Path::new(PATH)).unwrap() == lines[..count].concat(), "{calls}");
         }
+    }
+
+    #[test]
+    fn a_line_that_a_person_has_inserted_costs_no_other_lines() {
+        let disk = MemDisk::new();
+        drop(open(&disk, "a", "c").unwrap());
+        let edited = [line(1, 1), b"# nota\n".to_vec(), line(2, 1)].concat();
+        disk.put(Path::new(PATH), &edited);
+        assert_eq!(open(&disk, "a", "c").unwrap().next().get(), 3);
+        assert_eq!(disk.bytes(Path::new(PATH)).unwrap(), edited);
+    }
+
+    #[test]
+    fn a_link_is_left_alone_and_a_rotated_file_is_private_again() {
+        use std::fs::{self, Permissions};
+        use std::os::unix::fs::{PermissionsExt, symlink};
+
+        let dir = tempfile::tempdir().unwrap();
+        let (file, link) = (dir.path().join("file"), dir.path().join("link"));
+        let owner = Owner { node: "a".to_owned(), cluster: "c".to_owned() };
+        let open = |path| JournalFile::open(&disk::SystemDisk, path, &owner).map(drop);
+        open(&file).unwrap();
+        fs::set_permissions(&file, Permissions::from_mode(0o644)).unwrap();
+        open(&file).unwrap();
+        assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+        symlink(&file, &link).unwrap();
+        assert!(open(&link).is_err() && link.is_symlink());
     }
 
     #[test]
