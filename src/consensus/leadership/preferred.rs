@@ -39,11 +39,19 @@ impl Leadership {
         let (mut has_returned, mut contact) = (true, None::<Duration>);
         // Otherwise the pauses of this loop could look like an absence.
         let (poll, retry) = (POLL_INTERVAL.min(lease / 5), RETRY_DELAY.min(lease / 2));
+        let (mut changes, mut last_term_led) = (self.raft.changes(), None);
         loop {
-            tokio::time::sleep(poll).await;
+            // Both branches are cancel-safe. A poll alone could miss a short leadership.
+            tokio::select! {
+                true = changes.next() => {}
+                () = tokio::time::sleep(poll) => {}
+            }
             let (status, before) = (self.raft.status(), contact);
             contact = self.raft.last_sign();
             has_returned |= before.zip(contact).is_some_and(|(before, now)| now > before + lease);
+            if status.role == Role::Leader && last_term_led != Some(status.term) {
+                (has_returned, contact, last_term_led) = (false, None, Some(status.term));
+            }
             has_returned &= !status.leads_majority(lease);
             let Some(leader) = self.leader_if_caught_up(&status).filter(|_| has_returned) else {
                 continue;
