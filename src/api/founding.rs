@@ -18,7 +18,7 @@ use super::error::ApiError;
 use super::names::ETCD;
 use super::peers::Door;
 use super::via::Guard;
-use super::{Me, etcd, health, origin, page, peers};
+use super::{Me, etcd, health, origin, page, peers, seed};
 use crate::peer::Rpc;
 use crate::peer::inbox::Inbox;
 use crate::store::{ErrorCode, WriteOutcome};
@@ -52,6 +52,7 @@ pub fn router(waiting: Waiting) -> Router {
         .route("/heartbeat", get(heartbeat))
         .route("/metrics", get(metrics))
         .route(Rpc::Found.path(), post(found))
+        .route("/escribir", post(escribir))
         .method_not_allowed_fallback(not_ready)
         .fallback(not_ready)
         .layer(middleware::from_fn_with_state(waiting.guard.clone(), origin::check))
@@ -89,6 +90,10 @@ async fn heartbeat(
         "version": env!("CARGO_PKG_VERSION"),
         "waiting_for": waiting.progress.borrow().as_str(),
     })))
+}
+
+async fn escribir(State(waiting): State<Waiting>, request: Request) -> Response {
+    seed::complain(&refusal(&waiting, &request))
 }
 
 async fn not_ready(State(waiting): State<Waiting>, request: Request) -> Response {

@@ -48,19 +48,21 @@ pub(super) async fn write(State(app): State<App>, request: Request) -> Response 
 }
 
 /// Uses the seed's text for errors that the seed had. Other errors keep their English text.
-fn complain(error: &ApiError) -> Response {
+pub(super) fn complain(error: &ApiError) -> Response {
     match error.code() {
         ErrorCode::Timeout
         | ErrorCode::NoLeader
         | ErrorCode::NoQuorum
+        | ErrorCode::NotReady
         | ErrorCode::BadAcks
         | ErrorCode::Overloaded => say(StatusCode::INTERNAL_SERVER_ERROR, "error", NOT_ENOUGH),
         ErrorCode::NotLeader => say(StatusCode::FORBIDDEN, "error", NOT_A_LEADER),
-        code => {
-            let detail = error.detail().to_owned();
-            (error::status(code), axum::Json(json!({ "error": detail }))).into_response()
-        }
+        _ => as_json(error),
     }
+}
+
+fn as_json(error: &ApiError) -> Response {
+    say(error::status(error.code()), "error", error.detail())
 }
 
 /// `POST /replicar`: a message between nodes, as on `/replicate`. If the message is not valid, a
@@ -71,6 +73,6 @@ pub(super) async fn replicate(State(app): State<App>, request: Request) -> Respo
         Err(_) if app.store.status().role == Role::Leader => {
             say(StatusCode::FORBIDDEN, "error", A_LEADER)
         }
-        Err(error) => complain(&error),
+        Err(error) => as_json(&error),
     }
 }

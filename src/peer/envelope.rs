@@ -43,7 +43,10 @@ pub fn open(me: Address, sealed: &Bytes) -> Result<(RaftId, Bytes), Refusal> {
         return Err(malformed("a message between nodes has at least 36 bytes"));
     };
     if head != HEAD {
-        return Err(malformed("a message between nodes begins with BPM and version 2"));
+        return Err(malformed(
+            "a message between nodes begins with BPM and version 2; clients write with POST /write \
+             or /escribir",
+        ));
     }
     let short = || malformed("a message between nodes has at least 36 bytes");
     let (cluster, rest) = rest.split_first_chunk::<16>().ok_or_else(short)?;

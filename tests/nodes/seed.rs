@@ -199,6 +199,16 @@ fn without_confirmations_a_write_says_so_within_its_time_and_works_again_when_th
 }
 
 #[test]
+fn a_write_before_the_first_start_of_the_followers_lacks_confirmations() {
+    let mut cluster = seed(&[]);
+    cluster.nodes[0].start();
+    eventually("the node responds", SOON, || cluster.nodes[0].is_live().then_some(()));
+    let (status, body) = curl(cluster.nodes[0].port);
+    assert_eq!(status, "500");
+    assert_eq!(body, r#"{"error":"No hay suficientes confirmaciones de seguidores."}"#);
+}
+
+#[test]
 fn two_required_confirmations_need_both_followers() {
     let mut cluster = seed(&[("MIN_CONFIRMACIONES_REQUERIDAS", "2")]);
     start_in([0, 1, 2], &mut cluster);

@@ -213,14 +213,14 @@ impl Cluster {
                 "all {all} voters answer. An election takes a few seconds; if there is still no \
                  leader then, run bitacora doctor"
             ),
-            [] => "this node has no entry of the cluster yet. Either the founder still waits for \
-                   other members, or the leader cannot reach this node at the URL in its option \
-                   advertise"
+            [] => "this node has no entry of the cluster yet. If this lasts, either the founder \
+                   still waits for other members, or the leader cannot reach this node at the URL \
+                   in its option advertise"
                 .to_owned(),
             missing => format!(
                 "{answer} of {all} voters answer, and {majority} are a majority; missing: {}. \
-                 Start the nodes that do not run. A node with a new address finds the others by \
-                 its peers or its join",
+                 Check that they run, and the network. A node with a new address finds the others \
+                 by its peers or its join",
                 missing.join(", ")
             ),
         });
@@ -234,7 +234,7 @@ impl Cluster {
             news
         });
         if news && self.inner.raft.leader_now(&self.inner.raft.status()).is_none() {
-            tracing::info!(event = "waiting", "no leader is known: {what}");
+            tracing::info!(event = "waiting", "waiting for a leader: {what}");
         }
     }
 

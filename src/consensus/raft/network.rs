@@ -198,11 +198,14 @@ impl PeerClient {
         }
         let peer = Peer { node: self.target, name: &self.name, url: &self.url() };
         match (response, request.entries.last()) {
-            (Ok(response), Some(last)) => {
+            // A new leader probes with old entries, which would look as if newer ones were lost.
+            (Ok(response), Some(last))
+                if last.log_id.leader_id.term == request.vote.leader_id.term =>
+            {
                 let (last, result) = (Index::new(last.log_id.index), ack_of(response));
                 transcript.log(&Event::Response { peer, last, result, took });
             }
-            (Ok(_), None) => {}
+            (Ok(_), _) => {}
             (Err(error), _) => {
                 let end = self.shared.followers.appended.last();
                 if std::mem::replace(&mut self.failed_at, end) != end {
