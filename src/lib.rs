@@ -14,7 +14,6 @@ pub mod cli;
 pub mod command;
 pub mod config;
 pub mod consensus;
-pub mod etcd;
 pub mod faults;
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]

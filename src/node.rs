@@ -16,22 +16,21 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::api::founding::Waiting;
-use crate::api::serve::Server;
-use crate::api::threads::Threads;
+use crate::api::server::bootstrap_routes::Waiting;
+use crate::api::server::listener::Server;
+use crate::api::server::threads::Threads;
 use crate::api::{self, App, Guard, Lab, Me, Routes};
 use crate::config::{Config, Founding};
 use crate::consensus::identity::Identity;
 use crate::consensus::leadership::hand_over::HandOverError;
-use crate::consensus::members::founding::{Founder, FoundingError};
+use crate::consensus::members::bootstrap::new_cluster::{Founder, FoundingError};
 use crate::consensus::members::home::{Dismissal, Home, Return};
 use crate::consensus::spans::Spans;
 use crate::consensus::{Consensus, Parts, Role};
 use crate::faults::Faults;
 use crate::faults::disk::FaultyDisk;
-use crate::os::Os;
 use crate::os::disk::{Disk, DiskHealth, Failure};
-use crate::os::process;
+use crate::os::{Os, process};
 use crate::peer::envelope::Address;
 use crate::peer::faulty::{FaultyTransport, Wire};
 use crate::peer::inbox::Inbox;
@@ -385,7 +384,7 @@ impl Node {
     fn waiting(&self, founder: &Arc<Founder>, is_known: bool, guard: Guard) -> Routes {
         let handler: Arc<dyn Handler> =
             if is_known { Arc::new(NotReadyYet) } else { Arc::new(founder.clone()) };
-        Routes::from(api::founding::router(Waiting {
+        Routes::from(api::server::bootstrap_routes::router(Waiting {
             inbox: Inbox::new(None, handler),
             progress: founder.progress(),
             me: self.me.clone(),

@@ -18,7 +18,6 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("verify", &["types"]),
     ("command", &["types"]),
     ("config", &["types"]),
-    ("etcd", &["types", "command"]),
     ("os", &["types"]),
     ("security", &["types", "os"]),
     // `security` for the HTTP client of the trace exporter.
@@ -48,7 +47,6 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "tasks",
             "peer",
             "store",
-            "etcd",
         ],
     ),
     (
@@ -117,9 +115,9 @@ const CLIENT: &str = "..";
 const DOORS: &[(&str, &[&str])] = &[
     ("openraft", &["consensus/raft/"]),
     ("axum", &["api/"]),
-    ("hyper", &["api/serve.rs", "api/http2.rs"]),
-    ("hyper_util", &["api/serve.rs", "api/http2.rs"]),
-    ("prost", &["etcd/", "api/etcd/"]),
+    ("hyper", &["api/server/listener.rs", "api/server/http2.rs"]),
+    ("hyper_util", &["api/server/listener.rs", "api/server/http2.rs"]),
+    ("prost", &["api/etcd/"]),
     ("bitacora_client", &["cli/"]),
     ("rustls", &["security/", "../clients/rust/src/access.rs"]),
     ("tokio_rustls", &["security/"]),
@@ -172,10 +170,10 @@ const DOORS: &[(&str, &[&str])] = &[
 
 /// The packages that the project requires, each with a file in which it does its job.
 const REQUIRED_PACKAGES: [(&str, &str); 9] = [
-    ("axum", "api/routes.rs"),
+    ("axum", "api/server/routes.rs"),
     ("tokio", "tasks.rs"),
     ("reqwest", "peer/client.rs"),
-    ("serde", "api/receipt.rs"),
+    ("serde", "api/common/receipt.rs"),
     ("opentelemetry", "telemetry/traces/otlp.rs"),
     ("opentelemetry-otlp", "telemetry/traces/otlp.rs"),
     ("tracing-opentelemetry", "telemetry/traces/requests.rs"),
@@ -572,26 +570,21 @@ fn the_files_of_api_import_each_other_in_no_circle() {
         Some((file, source.code.as_str()))
     });
     let files: BTreeMap<&str, &str> = files.collect();
-    // `mod` exports names of other files: `super::App` is in `app`. All other names are in `mod`.
-    let exports = files["mod"].split(';').filter_map(|item| item.split_once("use self::"));
-    let exports: Vec<&str> = exports.map(|(_, names)| names).collect();
-    // In a folder, `super::call` is the file beside, and `mod` of the folder imports all others.
-    let file_of = |folder: &str, name: String| {
-        let places = [format!("{folder}{name}"), name.clone(), format!("{name}/mod")];
-        if let Some(file) = places.into_iter().find(|file| files.contains_key(file.as_str())) {
-            return file;
-        }
-        let export = exports.iter().find(|names| !lines_with(names, &name).is_empty());
-        export.map_or_else(|| "mod".to_owned(), |names| leading_word(names))
-    };
+    let folder_of = |file: &str| file.rfind('/').map_or("", |end| &file[..=end]).to_owned();
+    let folders: BTreeSet<_> = files.keys().map(|file| folder_of(file)).collect();
     let mut imported = BTreeMap::new();
     for (file, code) in &files {
-        let folder = file.rfind('/').map_or("", |end| &file[..=end]);
-        let beside = ["super::", "self::"].map(|from| imports(code, from)).into_iter().flatten();
-        let names = beside.map(|(_, name)| file_of(folder, name));
-        let others = imports(code, "crate::api::").into_iter();
-        let names = names.chain(others.map(|(_, name)| file_of("", name)));
-        imported.insert((*file).to_owned(), names.collect::<BTreeSet<_>>());
+        let (own, mut names) = (folder_of(file), BTreeSet::new());
+        for folder in &folders {
+            let relative = folder.strip_prefix(&own).map(|below| format!("super/{below}"));
+            for path in relative.into_iter().chain([format!("crate/api/{folder}")]) {
+                let found = imports(code, &path.replace('/', "::")).into_iter();
+                names.extend(found.map(|(_, name)| format!("{folder}{name}")));
+            }
+        }
+        // `api/mod.rs` exports it.
+        names.extend(names.contains("App").then(|| "common/app".to_owned()));
+        imported.insert((*file).to_owned(), names);
     }
     // Removes the files that import none of the others, until only circles are left.
     loop {

@@ -6,7 +6,7 @@ import { buildSync } from 'esbuild';
 
 // Nodes send the page as it is.
 const PAGE_MAX_BYTES = 150_000;
-const OUT = '../src/api/page';
+const OUT = '../src/api/http/web_ui';
 
 function bundle(entry) {
     const options = { entryPoints: [entry], bundle: true, minify: true, write: false };

@@ -15,7 +15,7 @@ THREADS = (1, 4, 16)
 CLIENTS = (256, 1024)
 REQUESTS = 100_000
 CORES = (4, 8, 16, 32)
-# The number of threads for clients is the number of cores less these (src/api/threads.rs).
+# The number of threads for clients is the number of cores less these (src/api/server/threads.rs).
 CORES_KEPT = 2
 KINDS = ("main", "clients", "peers", "log", "other")
 

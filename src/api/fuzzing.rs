@@ -14,12 +14,11 @@ use axum::http::{HeaderMap, HeaderValue, Uri};
 use bytes::{Buf, Bytes};
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 
-use super::authority;
-use super::faults::Reading;
-use super::kv;
-use super::names::KEYS;
-use super::params::{self, Params};
-use super::txn;
+use super::common::names::KEYS;
+use super::common::params::{self, Params};
+use super::http::admin::faults::Reading;
+use super::http::data::{put, txn};
+use super::server::authority;
 use crate::config::load;
 use crate::telemetry::TraceContext;
 use crate::types::{ClusterId, Key, NodeName, NodeUrl, parse_duration};
@@ -100,7 +99,7 @@ fn path(bytes: &[u8]) {
     let encoded = format!("{KEYS}{}", percent_encode(bytes, NON_ALPHANUMERIC));
     let Ok(uri) = encoded.parse::<Uri>() else { return };
     let is_folded = matches!(bytes, b"." | b"..");
-    let read = params::key(&uri, KEYS).ok().map(super::access::Asked::for_command);
+    let read = params::key(&uri, KEYS).ok().map(super::common::auth::access::Asked::for_command);
     assert_eq!(read, Some(key).filter(|_| !is_folded), "U1: a key in a path");
 }
 
@@ -124,7 +123,7 @@ fn headers(bytes: &[u8]) {
 }
 
 fn body(bytes: &Bytes) {
-    let Ok(pairs) = kv::pairs(bytes) else { return };
+    let Ok(pairs) = put::pairs(bytes) else { return };
     let sizes = pairs.iter().map(|(key, value)| key.as_bytes().len() + value.as_bytes().len());
     assert!(sizes.sum::<usize>() <= bytes.len(), "U2: larger than the body");
     let keys: BTreeSet<_> = pairs.iter().map(|(key, _)| key).collect();

@@ -1,64 +1,14 @@
-//! The HTTP API: parses and validates requests, calls the store, and formats the answers.
-//! `endpoints` has the table of all endpoints.
+//! The APIs of a node. `server` accepts a request and routes it to a handler in `http` or `etcd`.
+//! These two do not import each other: both reach the store through `common`.
 
-mod abandoned;
-mod access;
-mod activity;
-mod admit;
-mod app;
-mod audit;
-mod authority;
-mod backup;
-mod batch;
-mod bearer;
-mod body;
-mod cluster;
-mod doctor;
-mod endpoint;
-mod endpoints;
-pub mod error;
-mod etcd;
-mod faults;
-mod fields;
-mod follow;
-mod forward;
-pub mod founding;
+mod common;
+pub mod etcd;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzzing;
-mod gather;
-mod health;
-mod http2;
-mod json_schema;
-mod kv;
-mod leases;
-mod lines;
-mod locks;
-mod log;
-mod members;
-mod names;
-mod openapi;
-mod origin;
-mod page;
-mod params;
-mod parse;
-mod past;
-mod peers;
-mod reads;
-mod receipt;
-mod routes;
-mod schemas;
-mod seed;
-pub mod serve;
-mod stream;
-pub mod threads;
-mod tokens;
-mod traced;
-mod txn;
-mod via;
-mod watch;
-mod writes;
+mod http;
+pub mod server;
 
-pub use self::app::{App, Lab, Me, Parts};
-pub use self::endpoints::{description, observed};
-pub use self::routes::Routes;
-pub use self::via::{Guard, Via};
+pub use self::common::app::{App, Lab, Me, Parts};
+pub use self::common::auth::policy::{Guard, Via};
+pub use self::server::endpoints::{description, observed};
+pub use self::server::routes::Routes;

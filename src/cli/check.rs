@@ -10,7 +10,7 @@ use super::exit::Exit;
 use super::failure::Failure;
 use super::output::{self, Format};
 use crate::consensus::identity::{self, Identity};
-use crate::consensus::raft::inspect;
+use crate::consensus::raft::snapshot::inspect;
 use crate::node::{LOCK_FILE, LOG_FOLDER};
 use crate::os::disk::{Disk, SystemDisk};
 use crate::types::Index;

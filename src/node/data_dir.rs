@@ -7,7 +7,7 @@ use super::observer::LogObserver;
 use super::{LOCK_FILE, LOG_FOLDER, Node, NodeError};
 use crate::consensus::error::StartError;
 use crate::consensus::identity::{self, Identity};
-use crate::consensus::members::founding::FoundingError;
+use crate::consensus::members::bootstrap::new_cluster::FoundingError;
 use crate::consensus::spans::Spans;
 use crate::types::whole_ms;
 use crate::wal::{self, Presence};

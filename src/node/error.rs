@@ -4,7 +4,7 @@ use std::io;
 
 use crate::consensus::error::StartError;
 use crate::consensus::identity::IdentityError;
-use crate::consensus::members::founding::FoundingError;
+use crate::consensus::members::bootstrap::new_cluster::FoundingError;
 use crate::os::disk;
 use crate::security::keyring::KeyringError;
 use crate::tasks::TaskFailure;

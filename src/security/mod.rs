@@ -7,7 +7,7 @@
 //! - SC1 A certificate proves only that the other side knows a key of the cluster. It does not
 //!   prove which node that is.
 //! - SC2 When a key is no longer trusted, connections that were opened with it carry no further
-//!   message (`api/serve.rs`).
+//!   message (`api/server/listener.rs`).
 //! - SC3 No secret and no token is ever logged.
 
 pub mod accept;

@@ -9,7 +9,7 @@ pub use crate::consensus::followers::{Heard, Seen, Shape};
 pub use crate::consensus::leadership::hand_over::HandOverError;
 use crate::consensus::members::Cluster;
 pub use crate::consensus::members::change::ChangeError;
-pub use crate::consensus::members::inviting::InviteError;
+pub use crate::consensus::members::invite::InviteError;
 use crate::consensus::members::plan::Objection;
 pub use crate::consensus::members::plan::{Change, Plan};
 use crate::types::RaftId;

@@ -5,7 +5,7 @@ use crate::support;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use bitacora::etcd::messages::{
+use bitacora::api::etcd::proto::messages::{
     AlarmAction, AlarmRequest, AlarmResponse, AlarmType, CampaignRequest, CampaignResponse,
     CompactionRequest, Compare, DeleteRangeRequest, DeleteRangeResponse, EventType, HeaderResponse,
     LeaderRequest, LeaderResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseRequest,

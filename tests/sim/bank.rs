@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::http::Request;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use bitacora::etcd::messages::TxnResponse;
+use bitacora::api::etcd::proto::messages::TxnResponse;
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};

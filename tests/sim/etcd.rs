@@ -4,7 +4,7 @@
 use axum::http::{Request, Version, header};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use bitacora::etcd::messages::{
+use bitacora::api::etcd::proto::messages::{
     Event, EventType, KeyValue, Nothing, WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use bitacora::types::LeaseId;

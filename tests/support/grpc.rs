@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::sync::Arc;
 
-use bitacora::etcd::Part;
+use bitacora::api::etcd::proto::Part;
 use bytes::{BufMut, Bytes, BytesMut};
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -129,7 +129,7 @@ impl Stream {
         let runtime = self.runtime.clone();
         let next = async { tokio::time::timeout(PATIENCE, self.read()).await };
         let frame = runtime.block_on(next).expect("an answer comes in time")?;
-        Ok(bitacora::etcd::decode(&frame).unwrap())
+        Ok(bitacora::api::etcd::proto::decode(&frame).unwrap())
     }
 
     async fn read(&mut self) -> Result<Bytes, Status> {

@@ -9,19 +9,20 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::form::Form;
-use crate::api::access::Access;
-use crate::api::error::ApiError;
-use crate::api::forward::{self, Served};
-use crate::api::kv::{self, Submission};
-use crate::api::names::{ETCD, HOP, INDEX, TERM};
-use crate::api::params::{self, Param, Params};
-use crate::api::{App, body};
+use super::proto::messages::Header;
+use super::proto::range::signed;
+use super::proto::txn::{Wrong, has_changed};
+use super::proto::{Part, Refusal};
+use crate::api::App;
+use crate::api::common::auth::access::Access;
+use crate::api::common::body;
+use crate::api::common::error::ApiError;
+use crate::api::common::forward::{self, Served};
+use crate::api::common::names::{ETCD, HOP, INDEX, TERM};
+use crate::api::common::params::{self, Param, Params};
+use crate::api::http::data::put::{self, Submission};
 use crate::command::txn::{Done, StepResult};
 use crate::command::{Command, Outcome};
-use crate::etcd::messages::Header;
-use crate::etcd::range::signed;
-use crate::etcd::txn::{Wrong, has_changed};
-use crate::etcd::{Part, Refusal};
 use crate::store::{Consistency, ErrorCode, Receipt, StoreError};
 use crate::telemetry::metrics::WriteOp;
 use crate::types::Index;
@@ -124,8 +125,8 @@ impl Call {
     ) -> Result<Response, ApiError> {
         let Self { app, form, head, body, until } = self;
         let how = Submission { acks: None, may_forward: true, until: *until };
-        let count = kv::counter(app, op, head);
-        let served = count(kv::submit(app, head, body, command, &how).await)?;
+        let count = put::counter(app, op, head);
+        let served = count(put::submit(app, head, body, command, &how).await)?;
         let Receipt { position: at, outcome, .. } = match served {
             Served::Elsewhere(response) => return Ok(response),
             Served::Here(receipt) => receipt,

@@ -9,20 +9,23 @@ use tokio::time::Instant;
 
 use super::call::{Call, header};
 use super::form::Form;
-use super::room;
-use crate::api::App;
-use crate::api::access::{Need, token_needed};
-use crate::api::error::ApiError;
-use crate::api::{bearer, body, health, reads};
-use crate::command::txn::KeyRange;
-use crate::etcd::errors::{BAD_PASSWORD, NO_LEADER, NO_TOKENS};
-use crate::etcd::messages::{
+use super::proto::errors::{BAD_PASSWORD, NO_LEADER, NO_TOKENS};
+use super::proto::messages::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, AuthStatusResponse,
     AuthenticateRequest, AuthenticateResponse, HashKvRequest, HashKvResponse, Header, Member,
     MemberListResponse, StatusResponse,
 };
-use crate::etcd::range::{self, signed};
-use crate::etcd::{CLUSTER_VERSION, VERSION};
+use super::proto::range::{self, signed};
+use super::proto::{CLUSTER_VERSION, VERSION};
+use super::room;
+use crate::api::App;
+use crate::api::common::auth::access::{Need, token_needed};
+use crate::api::common::auth::bearer;
+use crate::api::common::body;
+use crate::api::common::error::ApiError;
+use crate::api::http::admin::health;
+use crate::api::http::data::get;
+use crate::command::txn::KeyRange;
 use crate::security::token::TokenText;
 use crate::store::{Consistency, ErrorCode, Room, Store, StoreError};
 use crate::types::Index;
@@ -95,7 +98,7 @@ pub(super) async fn hash_kv(call: Call) -> Result<Response, ApiError> {
         let digests = view.range_at(at, &all)?.map(|(_, entry)| entry.digest());
         Ok::<_, StoreError>(digests.fold(0, u128::wrapping_add))
     };
-    let hash = reads::look(&call.app, call.until, hash).await??;
+    let hash = get::look(&call.app, call.until, hash).await??;
     Ok(call.form.answer(&HashKvResponse {
         header: Some(header(&call.app, revision)),
         hash: u32::try_from(hash & u128::from(u32::MAX)).unwrap_or_default(),

@@ -12,18 +12,18 @@ use super::call::{Call, header};
 use super::errors::Document;
 use super::form::Form;
 use super::locks::{take_turn, told, txn};
-use super::{grpc, kv};
-use crate::api::App;
-use crate::api::access::Asked;
-use crate::api::error::ApiError;
-use crate::api::follow::{self, Chunks, Feed, Framing, MAX_STALENESS_DEFAULT};
-use crate::api::forward::Served;
-use crate::etcd::errors::{NO_LEADER_KEY, NOBODY_ELECTED, NOT_ELECTED};
-use crate::etcd::messages::{
+use super::proto::errors::{NO_LEADER_KEY, NOBODY_ELECTED, NOT_ELECTED};
+use super::proto::messages::{
     CampaignRequest, CampaignResponse, Header, HeaderResponse, KeyValue, LeaderKey, LeaderRequest,
     LeaderResponse, ProclaimRequest, RangeRequest,
 };
-use crate::etcd::range::{self, key_value};
+use super::proto::range::{self, key_value};
+use super::{grpc, kv};
+use crate::api::App;
+use crate::api::common::auth::access::Asked;
+use crate::api::common::error::ApiError;
+use crate::api::common::feed::{self, Chunks, Feed, Framing, MAX_STALENESS_DEFAULT};
+use crate::api::common::forward::Served;
 use crate::store::{StoreError, below};
 use crate::types::{Entry, Index, Key};
 
@@ -75,7 +75,7 @@ fn shown(header: Header, (key, entry): &(Key, Entry)) -> LeaderResponse {
 /// A stream with the current leader, and with each later leader or value.
 pub(super) async fn observe(call: Call) -> Result<Response, Document> {
     let (app, form, name) = (&call.app, call.form, name(&call)?);
-    let place = follow::take_place(app)?;
+    let place = feed::take_place(app)?;
     // The stream must not begin with a leader that has resigned before this call.
     let any = RangeRequest { key: below(&name).start, count_only: true, ..RangeRequest::default() };
     let now: HeaderResponse = told(kv::range(call.another("kv/range", &any)).await).await?;
@@ -86,7 +86,7 @@ pub(super) async fn observe(call: Call) -> Result<Response, Document> {
     let next = app.store.next_index();
     let first: Chunks = Box::new(observer.look()?.into_iter());
     let limits = (MAX_STALENESS_DEFAULT, call.access());
-    let mut response = follow::respond(app, place, observer, (first, next), limits);
+    let mut response = feed::respond(app, place, observer, (first, next), limits);
     response.headers_mut().insert(CONTENT_TYPE, form.media());
     Ok(response)
 }
@@ -124,7 +124,7 @@ impl Feed for Observer {
 
     async fn read(&mut self, next: Index) -> Result<(Chunks, Index), StoreError> {
         let (changes, next) = match self.app.store.changes(next, &below(&self.name)) {
-            Ok((changes, next)) if changes.is_empty() => return Ok((follow::none(), next)),
+            Ok((changes, next)) if changes.is_empty() => return Ok((feed::none(), next)),
             Err(StoreError::ChangesForgotten { first }) => (Vec::new(), first),
             found => found?,
         };

@@ -8,11 +8,11 @@ use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use crate::api::error::{ApiError, ProblemDocument, status};
-use crate::etcd::errors::{
+use super::proto::errors::{
     BAD_TOKEN, COMPACTED, DENIED, NO_LEADER, NO_LEASE, NO_SPACE, NO_SUCH_KEY, STOPPED, TIMED_OUT,
     TOO_LARGE, code_of,
 };
+use crate::api::common::error::{ApiError, ProblemDocument, status};
 use crate::store::{ErrorCode, WriteOutcome};
 
 /// The code of gRPC for an error that has no better one.

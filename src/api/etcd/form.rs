@@ -8,11 +8,11 @@ use axum::response::Response;
 use bytes::{BufMut, Bytes, BytesMut};
 use flate2::bufread::GzDecoder;
 
-use crate::api::error::ApiError;
-use crate::api::names::GRPC;
-use crate::api::{params, receipt};
-use crate::etcd::errors::TOO_LARGE;
-use crate::etcd::{self, Part};
+use super::proto::errors::TOO_LARGE;
+use super::proto::{self, Part};
+use crate::api::common::error::ApiError;
+use crate::api::common::names::GRPC;
+use crate::api::common::{params, receipt};
 use crate::store::ErrorCode;
 
 /// What precedes a message of gRPC: whether it is compressed, and its length.
@@ -54,13 +54,13 @@ impl Form {
             )
         };
         if self == Self::Json {
-            return etcd::parse(body).map_err(|error| wrong(&error));
+            return proto::parse(body).map_err(|error| wrong(&error));
         }
         match body {
             [0, a, b, c, d, message @ ..]
                 if usize::try_from(u32::from_be_bytes([*a, *b, *c, *d])) == Ok(message.len()) =>
             {
-                etcd::decode(message).map_err(|error| wrong(&error))
+                proto::decode(message).map_err(|error| wrong(&error))
             }
             _ => Err(wrong(&"expected one frame")),
         }

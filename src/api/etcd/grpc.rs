@@ -22,11 +22,11 @@ use prost::Message;
 
 use super::errors::{self, Detail, Document};
 use super::form::{FRAME_BYTES, Form};
-use crate::api::error::ApiError;
-use crate::api::names::ETCD;
-use crate::api::params::TIMEOUT_MAX;
-use crate::etcd::errors::{STOPPED, TOO_LARGE};
-use crate::etcd::messages::{Any, ErrorInfo, Pair, Status};
+use super::proto::errors::{STOPPED, TOO_LARGE};
+use super::proto::messages::{Any, ErrorInfo, Pair, Status};
+use crate::api::common::error::ApiError;
+use crate::api::common::names::ETCD;
+use crate::api::common::params::TIMEOUT_MAX;
 use crate::store::ErrorCode;
 
 /// The methods of gRPC, each with the name of the same call in JSON.

@@ -6,21 +6,21 @@ use http_body_util::{BodyExt, Collected};
 use tokio::time::Instant;
 
 use super::call::{Call, header};
-use super::room::{self, Room};
-use crate::api::access::Asked;
-use crate::api::error::ApiError;
-use crate::api::forward::{self, Served};
-use crate::api::reads;
-use crate::command::Command;
-use crate::command::txn::{Done, Step};
-use crate::etcd::Part;
-use crate::etcd::errors::{COMPACTED, FUTURE};
-use crate::etcd::messages::{
+use super::proto::Part;
+use super::proto::errors::{COMPACTED, FUTURE};
+use super::proto::messages::{
     CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, Header, HeaderResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
 };
-use crate::etcd::range::signed;
-use crate::etcd::txn::{Past, has_changed};
+use super::proto::range::signed;
+use super::proto::txn::{Past, has_changed};
+use super::room::{self, Room};
+use crate::api::common::auth::access::Asked;
+use crate::api::common::error::ApiError;
+use crate::api::common::forward::{self, Served};
+use crate::api::http::data::get;
+use crate::command::Command;
+use crate::command::txn::{Done, Step};
 use crate::store::{Consistency, ErrorCode, Read, StateView, StoreError};
 use crate::telemetry::metrics::{ReadResult, WriteOp};
 use crate::types::Index;
@@ -55,14 +55,14 @@ async fn read<T: Part>(
         Ok(room.fill(answer))
     };
     let read: Result<Served<Read<Bytes>>, _> = look(call, ranges, consistency, answer).await;
-    let count = |result| reads::count_read(&call.app, consistency, result, &call.head, started);
+    let count = |result| get::count_read(&call.app, consistency, result, &call.head, started);
     match read.inspect_err(|_| count(ReadResult::Error))? {
         // The leader has counted it.
         Served::Elsewhere(response) => Ok(response),
         Served::Here(mut read) => {
             count(ReadResult::Ok);
             let mut response = form.respond(std::mem::take(&mut read.value));
-            reads::read_headers(&mut response, &read, consistency);
+            get::read_headers(&mut response, &read, consistency);
             Ok(response)
         }
     }
@@ -89,7 +89,7 @@ async fn look<T: Send + 'static>(
     let value = if is_short(&view, ranges) {
         find(&view)?
     } else {
-        reads::look(&call.app, call.until, move |_| find(&view)).await??
+        get::look(&call.app, call.until, move |_| find(&view)).await??
     };
     Ok(Served::Here(Read { value, index, staleness }))
 }
@@ -214,5 +214,5 @@ async fn read_past(
         let past = ranges.into_iter().map(read).collect::<Result<_, _>>()?;
         Ok(Served::Here((past, room)))
     };
-    reads::look(&call.app, call.until, find).await?
+    get::look(&call.app, call.until, find).await?
 }

@@ -17,19 +17,19 @@ use tokio::time::Instant;
 use super::call::Call;
 use super::form::Form;
 use super::grpc::{self, Sent};
-use crate::api::App;
-use crate::api::access::{Access, Need};
-use crate::api::error::ApiError;
-use crate::api::forward::Served;
-use crate::api::reads;
-use crate::command::Command;
-use crate::command::txn::{Done, Step, StepResult};
-use crate::etcd::errors::{LEASE_EXISTS, NO_LEASE, TTL_TOO_LARGE};
-use crate::etcd::messages::{
+use super::proto::errors::{LEASE_EXISTS, NO_LEASE, TTL_TOO_LARGE};
+use super::proto::messages::{
     HeaderResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseLeasesResponse, LeaseRequest,
     LeaseStatus, LeaseTimeToLiveResponse,
 };
-use crate::etcd::range::{lease, signed};
+use super::proto::range::{lease, signed};
+use crate::api::App;
+use crate::api::common::auth::access::{Access, Need};
+use crate::api::common::error::ApiError;
+use crate::api::common::forward::Served;
+use crate::api::http::data::get;
+use crate::command::Command;
+use crate::command::txn::{Done, Step, StepResult};
 use crate::store::{ErrorCode, LeaseReport, Store, StoreError};
 use crate::telemetry::metrics::WriteOp;
 use crate::types::{Index, LeaseId};
@@ -198,7 +198,7 @@ pub(super) async fn list(call: Call) -> Result<Response, ApiError> {
             }
         }
     };
-    let leases = reads::look(&call.app, call.until, find).await??;
+    let leases = get::look(&call.app, call.until, find).await??;
     let revision: Index = call.app.store.revision().0;
     Ok(call.form.answer(&LeaseLeasesResponse { header: Some(call.header(revision)), leases }))
 }

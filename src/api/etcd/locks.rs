@@ -17,16 +17,16 @@ use tracing::Instrument as _;
 use super::call::{Call, header};
 use super::errors::Document;
 use super::form::Form;
-use super::{grpc, kv, leases};
-use crate::api::error::ApiError;
-use crate::api::follow::is_cut_off;
-use crate::api::locks::{TO_MOVE_ON, take_place};
-use crate::etcd::errors::{NO_LEADER, SESSION_EXPIRED, STOPPED};
-use crate::etcd::messages::{
+use super::proto::errors::{NO_LEADER, SESSION_EXPIRED, STOPPED};
+use super::proto::messages::{
     CampaignRequest, DeleteRangeRequest, HeaderResponse, KeyValue, LeaseGrantRequest,
     LeaseGrantResponse, LockResponse, TxnResponse, UnlockRequest,
 };
-use crate::etcd::{Part, range};
+use super::proto::{Part, range};
+use super::{grpc, kv, leases};
+use crate::api::common::error::ApiError;
+use crate::api::common::feed::is_cut_off;
+use crate::api::http::data::locks::{TO_MOVE_ON, take_place};
 use crate::store::below;
 use crate::tasks::OnError;
 use crate::types::{Index, Right};

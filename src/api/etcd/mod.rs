@@ -1,4 +1,4 @@
-//! etcd's API as JSON: `POST /v3/…`. `crate::etcd` has the messages and translates them.
+//! etcd's API as JSON: `POST /v3/…`. `self::proto` has the messages and translates them.
 
 mod call;
 mod cluster;
@@ -9,6 +9,7 @@ mod grpc;
 mod kv;
 mod leases;
 mod locks;
+pub mod proto;
 mod room;
 mod schemas;
 mod watch;
@@ -19,10 +20,10 @@ use axum::response::Response;
 use futures_util::future::{BoxFuture, FutureExt, ready};
 use percent_encoding::percent_decode_str;
 
+use self::proto::messages::HeaderResponse;
 use super::App;
-use super::error::ApiError;
-use super::names::ETCD;
-use crate::etcd::messages::HeaderResponse;
+use super::common::error::ApiError;
+use super::common::names::ETCD;
 use crate::store::ErrorCode;
 
 use self::call::Call;

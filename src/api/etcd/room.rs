@@ -4,11 +4,11 @@ use bytes::Bytes;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::call::Call;
+use super::proto::errors::FUTURE;
+use super::proto::messages::{RangeRequest, RangeResponse};
 use crate::api::App;
-use crate::api::error::ApiError;
-use crate::api::names::{HOP, INDEX};
-use crate::etcd::errors::FUTURE;
-use crate::etcd::messages::{RangeRequest, RangeResponse};
+use crate::api::common::error::ApiError;
+use crate::api::common::names::{HOP, INDEX};
 use crate::store::{ErrorCode, StateView, StoreError};
 use crate::types::Index;
 

@@ -4,7 +4,7 @@
 use serde_json::{Value as Json, json};
 
 use super::grpc::METHODS;
-use crate::api::json_schema::{list, object, one_word, text, whole};
+use crate::api::common::json_schema::{list, object, one_word, text, whole};
 
 /// The schemas by name.
 pub(in crate::api) fn schemas() -> Json {

@@ -20,19 +20,19 @@ use super::call::{Call, header};
 use super::errors;
 use super::form::Form;
 use super::grpc::{self, Sent};
-use crate::api::App;
-use crate::api::access::{Access, Asked};
-use crate::api::error::ApiError;
-use crate::api::follow::{self, Chunks, Feed, Framing, MAX_STALENESS_DEFAULT};
-use crate::command::txn::KeyRange;
-use crate::etcd::errors::{
+use super::proto::errors::{
     COMPACTED, DUPLICATE_WATCH, EMPTY_RANGE, NO_LEADER, Refusal, TOO_MANY_WATCHES,
 };
-use crate::etcd::messages::{
+use super::proto::messages::{
     Event, EventType, Filter, Header, KeyValue, WatchCancelRequest, WatchCreateRequest,
     WatchRequest, WatchResponse,
 };
-use crate::etcd::range::{self, key_value, signed};
+use super::proto::range::{self, key_value, signed};
+use crate::api::App;
+use crate::api::common::auth::access::{Access, Asked};
+use crate::api::common::error::ApiError;
+use crate::api::common::feed::{self, Chunks, Feed, Framing, MAX_STALENESS_DEFAULT};
+use crate::command::txn::KeyRange;
 use crate::store::{ErrorCode, KeyChange, StoreError, UNSORTED_MAX};
 use crate::types::{Entry, Index};
 
@@ -50,7 +50,7 @@ const NO_WATCH: i64 = -1;
 pub(super) async fn watch(app: App, request: Request) -> Result<Response, ApiError> {
     let form = Form::of(request.headers());
     let needs_leader = request.headers().get("hasleader").is_some_and(|value| value == "true");
-    let place = follow::take_place(&app)?;
+    let place = feed::take_place(&app)?;
     let (mut watches, first) = if grpc::is_stream(&request) {
         let (head, body) = request.into_parts();
         let access = Access::of(&app, &head.extensions);
@@ -69,7 +69,7 @@ pub(super) async fn watch(app: App, request: Request) -> Result<Response, ApiErr
     let begun: Chunks = Box::new(first.into_iter());
     let begun = (begun, watches.next());
     let limits = (MAX_STALENESS_DEFAULT, watches.access.clone());
-    let mut response = follow::respond(&app, place, watches, begun, limits);
+    let mut response = feed::respond(&app, place, watches, begun, limits);
     response.headers_mut().insert(header::CONTENT_TYPE, form.media());
     Ok(response)
 }
@@ -220,7 +220,7 @@ impl Watches {
             let ids = live().filter(|(_, watch)| watch.next == next).map(|(id, _)| *id);
             (ids.collect(), next)
         });
-        let mut answers = follow::none();
+        let mut answers = feed::none();
         for (ids, next) in behind.into_iter().chain(live) {
             answers = Box::new(answers.chain(self.look_for(ids, next)?));
         }
@@ -232,7 +232,7 @@ impl Watches {
         let wish = |id: i64| Some((id, self.all.get(&id)?.wish.clone()));
         let mut wishes: Vec<_> = ids.into_iter().filter_map(wish).collect();
         let Some(keys) = wishes.iter().map(|(_, wish)| wish.keys.clone()).reduce(around) else {
-            return Ok(follow::none());
+            return Ok(feed::none());
         };
         // A compaction stops only watches that begin before it.
         let is_behind =

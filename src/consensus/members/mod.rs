@@ -1,29 +1,24 @@
 //! The members of the cluster: how it begins, and how nodes join, move, vote and leave.
 
-mod answers;
-mod beginning;
+mod address_change;
+pub mod bootstrap;
 pub mod change;
-pub mod founding;
-mod gathering;
+mod handlers;
 pub mod home;
-pub mod inviting;
-mod joining;
-mod lost_entries;
-mod moving;
-mod own_disk;
+pub mod invite;
 pub mod plan;
-mod returning;
-mod tending;
+mod reconcile;
+mod recovery;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use tokio::sync::watch;
 
-pub use self::own_disk::{DATA_DAMAGED, LostEntries};
+pub use self::recovery::disk_state::{DATA_DAMAGED, LostEntries};
 
 use self::home::{Dismissal, Home};
-use self::own_disk::OwnDisk;
+use self::recovery::disk_state::OwnDisk;
 use super::disk_space::Disks;
 use super::identity::Identity;
 use super::leadership::Leadership;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::commit_hint;
 use super::node::{Committed, Raft};
+use super::storage::commit_hint;
 use super::types::{LogId, position};
 use crate::consensus::context::Context;
 use crate::consensus::status::Member;

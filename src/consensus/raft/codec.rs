@@ -322,14 +322,14 @@ mod tests {
     use proptest::collection::vec;
     use proptest::prelude::*;
 
-    use super::super::messages::{
+    use super::super::types::TypeConfig;
+    use super::*;
+    use crate::consensus::raft::network::messages::{
         Append, Arrival, NO_QUORUM_YET, SnapshotChunk, decode_append, decode_append_response,
         decode_arrival, decode_chunk, decode_transfer, decode_vote_request, decode_vote_response,
         encode_append, encode_append_response, encode_arrival, encode_chunk, encode_transfer,
         encode_vote_request, encode_vote_response,
     };
-    use super::super::types::TypeConfig;
-    use super::*;
 
     fn vote(committed: bool) -> Vote {
         Vote { leader_id: LeaderId { term: 3, voted_for: 2 }, committed }

@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 
-use super::incoming::{Incoming, Received};
-use super::snapshots::Snapshots;
-use super::{codec, messages};
+use super::codec;
+use super::network::messages;
+use super::snapshot::files::Snapshots;
+use super::snapshot::receive::{Incoming, Received};
 use crate::consensus::identity::SNAPSHOTS_FOLDER;
 use crate::os::fake::MemDisk;
 use crate::state::State;

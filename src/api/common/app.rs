@@ -1,0 +1,208 @@
+//! The state that all handlers share. Most files of `api` import this file, so it imports only
+//! those that import none.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use axum::http::HeaderValue;
+use bytes::Bytes;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+use super::auth::audit::Audit;
+use super::auth::policy::Guard;
+use crate::config::{Config, LimitsConfig};
+use crate::faults::Faults;
+use crate::os::clock::Clock;
+use crate::peer::faulty::Wire;
+use crate::peer::inbox::Inbox;
+use crate::peer::proxy::Proxy;
+use crate::store::Store;
+use crate::tasks::Tasks;
+use crate::telemetry::endpoints::Endpoints;
+use crate::telemetry::{FaultMetrics, Metrics, Traces};
+use crate::types::{Index, NodeName, whole_ms};
+
+/// Maximum clients of `POST /v1/stream` at a time. Each holds its connection and its buffers.
+pub(crate) const STREAMS_MAX: usize = 256;
+/// Maximum backups at a time. Each may keep an old version of the state in memory.
+const BACKUPS_MAX: usize = 2;
+/// Maximum reads of the past at a time. Each may have to look at all recent changes.
+const PAST_READS_MAX: usize = 2;
+/// Maximum memory of the watches in all streams: enough for 100,000 with short keys.
+const WATCHES_MAX_BYTES: usize = 64 << 20;
+/// After this many streams of `follow` have sent their text, the node serves other requests.
+const GROUP: usize = 8;
+
+/// Shared state of the handlers. Each request gets a clone.
+#[derive(Clone)]
+pub struct App {
+    parts: Arc<Parts>,
+    pub(crate) places: Arc<Places>,
+}
+
+impl App {
+    /// Wraps the parts that `node` has built.
+    pub fn new(parts: Parts) -> Self {
+        let places = Arc::new(Places::new(&parts.config.limits));
+        Self { parts: Arc::new(parts), places }
+    }
+}
+
+impl std::ops::Deref for App {
+    type Target = Parts;
+
+    fn deref(&self) -> &Parts {
+        &self.parts
+    }
+}
+
+/// The parts of an [`App`].
+pub struct Parts {
+    /// The use cases.
+    pub store: Store,
+    /// Handles messages from other nodes.
+    pub inbox: Inbox,
+    /// What this node demands of clients and of other nodes.
+    pub guard: Guard,
+    /// Forwards requests to the leader.
+    pub proxy: Proxy,
+    /// All options.
+    pub config: Config,
+    /// Name, process and start time of this node.
+    pub me: Me,
+    /// Metrics of this node.
+    pub metrics: Arc<Metrics>,
+    /// Metrics of the endpoints.
+    pub endpoints: Endpoints,
+    /// Decides which requests are traced, and records them.
+    pub traces: Traces,
+    /// Run slow work outside of the runtime's thread, and signal the shutdown of the node.
+    pub tasks: Tasks,
+    /// The fault lab; `None` unless `enable_faults` is set.
+    pub lab: Option<Lab>,
+}
+
+/// This node's name, process and start time.
+#[derive(Debug, Clone)]
+pub struct Me {
+    /// The node's name.
+    pub name: NodeName,
+    /// The same for a header of each answer.
+    pub(crate) header: HeaderValue,
+    /// The process id.
+    pub pid: u32,
+    /// The start time.
+    pub started: Instant,
+}
+
+impl Me {
+    /// This process, which starts now.
+    pub fn new(name: NodeName) -> Self {
+        let header = HeaderValue::from_str(name.as_str());
+        let header = header.unwrap_or(HeaderValue::from_static("?"));
+        Self { name, header, pid: std::process::id(), started: Instant::now() }
+    }
+
+    /// Milliseconds since the start.
+    pub fn uptime_ms(&self) -> u64 {
+        whole_ms(self.started.elapsed())
+    }
+}
+
+/// The fault lab of a node that was started with `enable_faults`. Its functions are in `faults`.
+pub struct Lab {
+    pub(crate) faults: Faults,
+    pub(crate) wire: Wire,
+    pub(crate) metrics: FaultMetrics,
+    pub(crate) clock: Arc<dyn Clock>,
+}
+
+/// Limits the requests that use much memory, or keep their connection open for long.
+pub(crate) struct Places {
+    /// The bytes of large bodies that are being read.
+    pub(crate) bodies: Semaphore,
+    /// The KiB of long answers that clients of etcd have not taken yet, and their maximum.
+    pub(crate) answers: (Arc<Semaphore>, u32),
+    /// For bodies from other nodes that are larger than a client's body may be.
+    pub(crate) large_bodies: Semaphore,
+    /// For clients that follow the log, watch keys or wait for a change.
+    pub(crate) tails: Arc<Semaphore>,
+    /// For clients of etcd that keep leases alive in a stream.
+    pub(crate) keepers: Arc<Semaphore>,
+    /// The bytes of the watches that clients of etcd have in their streams.
+    pub(crate) watches: Arc<Semaphore>,
+    pub(crate) crowd: Arc<Crowd>,
+    /// For clients that wait for locks.
+    pub(crate) locks: Arc<Semaphore>,
+    /// For reads that look at all recent changes, or at very many keys.
+    pub(crate) past: Arc<Semaphore>,
+    pub(crate) backups: Arc<Semaphore>,
+    /// For the clients of `POST /v1/stream`.
+    pub(crate) streams: Arc<Semaphore>,
+    /// For requests that this node is forwarding to the leader. Half of them may wait for locks.
+    pub(crate) forwards: Semaphore,
+    /// For groups of stream lines that this node is forwarding to the leader.
+    pub(crate) sent_on: Semaphore,
+    /// Only one request at a time may ask the leader about a token that this node does not know.
+    pub(crate) strangers: Semaphore,
+    /// This node knows all tokens that clients had at this time.
+    pub(crate) caught_up: Mutex<Option<Instant>>,
+    pub(crate) audit: Audit,
+    /// The newest activity of all members, and when it was complete. The task that asks the
+    /// members holds the lock meanwhile.
+    pub(crate) activity: Arc<tokio::sync::Mutex<Option<(Instant, Bytes)>>>,
+}
+
+impl Places {
+    /// Leaves most connections to other requests and to other nodes.
+    fn new(limits: &LimitsConfig) -> Self {
+        let part = |part: u64| {
+            let places = limits.connections_max / part;
+            usize::try_from(places).unwrap_or(usize::MAX).max(1)
+        };
+        let bodies = usize::try_from(limits.proposals_max_bytes.max(limits.body_max_bytes));
+        // While an answer is made, it takes twice its size.
+        let answers_kib = (limits.state_max_bytes / 4).clamp(64 << 20, 1 << 30) >> 10;
+        let answers_kib = u32::try_from(answers_kib).unwrap_or(u32::MAX);
+        Self {
+            answers: (Arc::new(Semaphore::new(answers_kib as usize)), answers_kib),
+            bodies: Semaphore::new(bodies.unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS)),
+            large_bodies: Semaphore::new(1),
+            tails: Arc::new(Semaphore::new(part(4))),
+            keepers: Arc::new(Semaphore::new(part(4))),
+            watches: Arc::new(Semaphore::new(WATCHES_MAX_BYTES)),
+            crowd: Arc::new(Crowd { turnstile: Semaphore::new(GROUP), newest: Mutex::default() }),
+            locks: Arc::new(Semaphore::new(part(4))),
+            past: Arc::new(Semaphore::new(PAST_READS_MAX)),
+            backups: Arc::new(Semaphore::new(BACKUPS_MAX)),
+            streams: Arc::new(Semaphore::new(part(4).min(STREAMS_MAX))),
+            forwards: Semaphore::new(part(2)),
+            // Each group uses a connection of the leader, and other followers forward groups too.
+            // If the leader hangs, the outcome of these groups is unknown.
+            sent_on: Semaphore::new(part(16)),
+            strangers: Semaphore::new(1),
+            caught_up: Mutex::default(),
+            audit: Audit::default(),
+            activity: Arc::default(),
+        }
+    }
+}
+
+/// What the streams of `follow` share. Each stream has a clone of the `Arc`.
+pub(crate) struct Crowd {
+    /// A write wakes all streams at once. They go through here in groups.
+    pub(crate) turnstile: Semaphore,
+    /// The newest text of each feed name. A stream that continues at the same index sends it too.
+    pub(crate) newest: Mutex<BTreeMap<String, Text>>,
+}
+
+/// A text that a stream has sent.
+#[derive(Clone)]
+pub(crate) struct Text {
+    pub(crate) from: Index,
+    pub(crate) next: Index,
+    /// Whether the text ended before the newest entry, because it was long enough.
+    pub(crate) is_full: bool,
+    pub(crate) bytes: Bytes,
+}

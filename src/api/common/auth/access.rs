@@ -1,0 +1,167 @@
+//! What a request may do. `admit` finds that out, and handlers ask it about keys.
+//!
+//! # Invariants
+//! - AC1 A handler gets the keys of a request only as [`Asked`], so it cannot forget to check them.
+//! - AC2 An error says which right is missing, never whether a key exists.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::Extensions;
+
+use crate::api::App;
+use crate::api::common::error::ApiError;
+use crate::command::txn::KeyRange;
+use crate::command::{By, Denied};
+use crate::security::secret::KeyId;
+use crate::store::{ErrorCode, StoreError, Token};
+use crate::types::{Key, LeaseId, Right, TokenId, TokenName};
+
+/// If the data of a node is older than this, the node may have missed the end of a token.
+pub(crate) const DATA_MAX_AGE: Duration = Duration::from_secs(10);
+/// How often a request without a deadline checks its token.
+const LOOK: Duration = Duration::from_millis(500);
+
+/// What an endpoint needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Need {
+    /// Nothing.
+    Nothing,
+    /// The right to read metrics.
+    Metrics,
+    /// A valid token. The handler, or the store, checks the keys.
+    Token,
+    /// The right to read all keys.
+    AllKeys,
+    /// All rights.
+    Admin,
+}
+
+/// What a request may do.
+#[derive(Debug, Clone)]
+pub(crate) enum Access {
+    /// This node demands no token.
+    Free,
+    /// The client has shown no token.
+    None,
+    /// The token of the cluster secret, which follows from this key.
+    Admin(KeyId),
+    /// Another node, which lets this client in without a token.
+    Node(KeyId),
+    /// Another token.
+    Of(TokenId, Arc<Token>),
+}
+
+impl Access {
+    /// That of a request. On a node that demands tokens, a request that was not admitted may do
+    /// nothing.
+    pub(crate) fn of(app: &App, extensions: &Extensions) -> Self {
+        let otherwise = || if app.guard.is_closed() { Self::None } else { Self::Free };
+        extensions.get().cloned().unwrap_or_else(otherwise)
+    }
+
+    /// Whether the client may use an endpoint.
+    pub(crate) fn check(&self, need: Need) -> Result<(), ApiError> {
+        let missing = match (self, need) {
+            (Self::Free | Self::Admin(_) | Self::Node(_), _)
+            | (_, Need::Nothing)
+            | (Self::Of(..), Need::Token) => return Ok(()),
+            (Self::None, _) => return Err(token_needed("this request needs a token")),
+            (_, Need::AllKeys) => return self.check_keys(Right::Read, &KeyRange::all()),
+            (Self::Of(_, token), _) if token.rights.admin => return Ok(()),
+            (Self::Of(_, token), Need::Metrics) if token.rights.metrics => return Ok(()),
+            (_, Need::Metrics) => "metrics",
+            (_, _) => "admin",
+        };
+        let detail = format!("this needs a token with the right {missing}");
+        Err(ApiError::new(ErrorCode::NotAllowed, detail))
+    }
+
+    /// Whether the client has a right for these keys.
+    pub(crate) fn check_keys(&self, right: Right, keys: &KeyRange) -> Result<(), ApiError> {
+        match self {
+            Self::Free | Self::Admin(_) | Self::Node(_) => Ok(()),
+            Self::None => Err(token_needed("this request needs a token")),
+            Self::Of(_, token) if token.rights.allows(right, keys) => Ok(()),
+            Self::Of(..) => {
+                Err(StoreError::NotAllowed(Denied::Keys { right, keys: keys.clone() }).into())
+            }
+        }
+    }
+
+    /// Whether the token is still valid. To be asked again before an answer that was made later
+    /// than the first check. A node that is cut off cannot know it.
+    pub(crate) fn check_again(&self, app: &App) -> Result<(), StoreError> {
+        let is_valid = match self {
+            Self::Free | Self::None => true,
+            Self::Admin(key) | Self::Node(key) => app.guard.trusts(*key),
+            Self::Of(id, _) => match app.store.staleness() {
+                Some(age) if age >= DATA_MAX_AGE => return Err(StoreError::Stale { age }),
+                _ => app.store.token(*id).is_some(),
+            },
+        };
+        if is_valid { Ok(()) } else { Err(StoreError::NotAllowed(Denied::Ended)) }
+    }
+
+    /// Waits until [`Self::check_again`] fails, for a request that has no deadline.
+    pub(crate) async fn ended(&self, app: &App) -> StoreError {
+        loop {
+            tokio::time::sleep(LOOK).await;
+            if let Err(ended) = self.check_again(app) {
+                return ended;
+            }
+        }
+    }
+
+    /// Whether the client may keep or end a lease: it must have the right to write all its keys.
+    pub(crate) fn check_lease(&self, app: &App, lease: LeaseId) -> Result<(), StoreError> {
+        match self {
+            Self::Of(_, token) if !app.store.may_end(&token.rights, lease) => {
+                Err(StoreError::NotAllowed(Denied::KeysOfLease(lease)))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The token for the log.
+    pub(crate) fn by(&self) -> Option<By> {
+        match self {
+            Self::Free | Self::None | Self::Node(_) => None,
+            Self::Admin(_) => Some(By { token: TokenId::ADMIN, name: TokenName::admin() }),
+            Self::Of(id, token) => Some(By { token: *id, name: token.name.clone() }),
+        }
+    }
+}
+
+/// The error for a request without a valid token.
+pub(crate) fn token_needed(why: &str) -> ApiError {
+    let detail = format!(
+        "{why}. Send the header Authorization: Bearer TOKEN; `bitacora login` does that for the \
+         command line. An administrator makes tokens with `bitacora token create`"
+    );
+    let scheme = axum::http::header::WWW_AUTHENTICATE;
+    ApiError::new(ErrorCode::TokenNeeded, detail).header(scheme, "Bearer")
+}
+
+/// Keys that a client has named (AC1).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Asked<T>(pub(crate) T);
+
+impl Asked<Key> {
+    /// The key, if the client may read it.
+    pub(crate) fn for_reader(self, access: &Access) -> Result<Key, ApiError> {
+        access.check_keys(Right::Read, &KeyRange::from(&self.0)).map(|()| self.0)
+    }
+
+    /// The key, for a command: the store checks all commands.
+    pub(crate) fn for_command(self) -> Key {
+        self.0
+    }
+}
+
+impl Asked<KeyRange> {
+    /// The keys, if the client may read them.
+    pub(crate) fn for_reader(self, access: &Access) -> Result<KeyRange, ApiError> {
+        access.check_keys(Right::Read, &self.0).map(|()| self.0)
+    }
+}

@@ -1,0 +1,36 @@
+//! Diagnostic lines about refused requests, and about what administrators ask for. They have the
+//! name of the token, never the token itself.
+
+use std::sync::Mutex;
+
+use axum::http::Method;
+use tokio::time::Instant;
+
+use crate::os::lock;
+
+/// Maximum lines about refused requests in a second. Otherwise a stranger could fill the disk.
+const REFUSALS_MAX: u32 = 10;
+
+/// Counts the lines about refused requests in the current second.
+#[derive(Default)]
+pub(crate) struct Audit(Mutex<Option<(Instant, u32)>>);
+
+impl Audit {
+    /// A request was refused because of its token.
+    pub(crate) fn refused(&self, method: &Method, route: &str, why: &str) {
+        let now = Instant::now();
+        let mut counted = lock(&self.0);
+        let is_now = |(since, _): &(Instant, u32)| (now - *since).as_secs() == 0;
+        let (since, lines) = counted.filter(is_now).unwrap_or((now, 0));
+        *counted = Some((since, lines.saturating_add(1)));
+        drop(counted);
+        if lines < REFUSALS_MAX {
+            tracing::warn!(event = "refused", %method, route, why, "a request was refused");
+        }
+    }
+}
+
+/// An administrator changes something.
+pub(crate) fn administration(method: &Method, route: &str, token: &str) {
+    tracing::info!(event = "administration", %method, route, token, "an administrator's request");
+}

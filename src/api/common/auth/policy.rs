@@ -1,0 +1,150 @@
+//! How a request has reached this node, and what the node demands of clients and of other nodes.
+
+use std::io;
+
+use axum::http::Extensions;
+use tokio::net::TcpStream;
+
+use crate::config::{Config, Insecure};
+use crate::security::keyring::Keyring;
+use crate::security::secret::KeyId;
+use crate::types::NodeUrl;
+
+/// How the sender of a request has connected to a node with a cluster secret.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Via {
+    /// Others on the way can read the request.
+    Open,
+    /// With TLS, or from this machine: a client, or a proxy.
+    Private,
+    /// From another node, which has shown that it knows this key.
+    Node(KeyId),
+}
+
+impl Via {
+    /// How a client without TLS has connected.
+    pub(crate) fn of_plain(stream: &TcpStream) -> io::Result<Self> {
+        let ends = [stream.peer_addr()?, stream.local_addr()?];
+        let is_local = ends.iter().all(|end| end.ip().to_canonical().is_loopback());
+        Ok(if is_local { Self::Private } else { Self::Open })
+    }
+
+    /// If this node no longer trusts the key of another node, that node counts as a client (SC2).
+    pub(crate) fn now(self, keyring: &Keyring) -> Self {
+        match self {
+            Self::Node(key) if !keyring.current().trusts(key) => Self::Private,
+            via => via,
+        }
+    }
+}
+
+/// What this node demands of clients and of other nodes.
+#[derive(Clone)]
+pub struct Guard {
+    keyring: Option<Keyring>,
+    insecure: Insecure,
+    /// The host names of this node, as far as it knows them.
+    hosts: Vec<String>,
+}
+
+impl Guard {
+    /// Without keys, a node demands nothing.
+    pub fn new(config: &Config, keyring: Option<Keyring>) -> Self {
+        let hosts = config.node.hosts().collect();
+        Self { keyring, insecure: config.security.insecure, hosts }
+    }
+
+    /// Demands nothing, and has no name.
+    #[cfg(test)]
+    pub(crate) fn open() -> Self {
+        Self { keyring: None, insecure: Insecure::Nobody, hosts: Vec::new() }
+    }
+
+    /// The keys of this node.
+    pub fn keyring(&self) -> Option<&Keyring> {
+        self.keyring.as_ref()
+    }
+
+    /// Whether this node trusts a key now.
+    pub(crate) fn trusts(&self, key: KeyId) -> bool {
+        self.keyring.as_ref().is_some_and(|keyring| keyring.current().trusts(key))
+    }
+
+    /// Whether a client needs TLS and a token.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.keyring.is_some() && self.insecure == Insecure::Nobody
+    }
+
+    /// The URL at which clients reach a node.
+    pub(crate) fn for_clients(&self, node: &NodeUrl) -> String {
+        if self.is_closed() && !node.is_loopback() { node.with_tls() } else { node.to_string() }
+    }
+
+    /// Whether the sender of a request may act as a node.
+    pub(crate) fn is_node(&self, extensions: &Extensions) -> bool {
+        self.keyring.is_none()
+            || self.insecure == Insecure::All
+            || matches!(extensions.get(), Some(Via::Node(_)))
+    }
+
+    /// Whether nobody on the way could read a request.
+    pub(crate) fn is_private(extensions: &Extensions) -> bool {
+        extensions.get().is_some_and(|via: &Via| *via != Via::Open)
+    }
+
+    /// Whether this is a name of this node, or one that nobody can register in the DNS of the
+    /// internet: an address, a name without a dot, or one that ends like a name of a local network.
+    pub(crate) fn knows_host(&self, host: &str) -> bool {
+        const LOCAL: [&str; 5] = ["localhost", "local", "internal", "svc", "lan"];
+        let host = host.trim_end_matches('.');
+        let is_address = host.starts_with('[') || host.parse::<std::net::Ipv4Addr>().is_ok();
+        let last = host.rsplit_once('.').map(|(_, last)| last);
+        is_address
+            || last.is_none_or(|last| LOCAL.iter().any(|end| last.eq_ignore_ascii_case(end)))
+            || self.hosts.iter().any(|known| known.eq_ignore_ascii_case(host))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{Founding, JoinAs, NodeConfig};
+
+    #[test]
+    fn a_name_that_anybody_can_register_is_not_one_of_this_node_unless_it_says_so() {
+        let guard = |advertise: &str| {
+            let node = NodeConfig {
+                name: "n1".parse().unwrap(),
+                listen: ([127, 0, 0, 1], 5000).into(),
+                advertise: advertise.parse().unwrap(),
+                is_advertised: true,
+                advertise_client: None,
+                data_dir: "/data".into(),
+                founding: Founding::Alone,
+                join_as: JoinAs::Voter,
+            };
+            Guard::new(&Config::new(node), None)
+        };
+        let ours = guard("http://db.example.com:5000");
+        for host in [
+            "localhost",
+            "a.localhost",
+            "127.0.0.1",
+            "10.1.2.3",
+            "[::1]",
+            "node1",
+            "LOCALHOST.",
+            "bitacora.default.svc",
+            "bitacora.default.svc.cluster.local",
+            "db.example.com",
+        ] {
+            assert!(ours.knows_host(host), "{host}");
+        }
+        for host in
+            ["evil.example", "evil.example.", "127.0.0.1.nip.io", "example.com", "notlocal.x"]
+        {
+            assert!(!ours.knows_host(host), "{host}");
+        }
+        assert!(!guard("http://n1:5000").knows_host("db.example.com"));
+    }
+}

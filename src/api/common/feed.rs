@@ -1,0 +1,353 @@
+//! Streams without end: the log, or the changes of keys, as NDJSON or server-sent events.
+//!
+//! A stream says now and then how fresh it is, and ends with a reason when its node has been cut
+//! off for too long. Without that, a client would think that there is nothing new.
+
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::{HeaderMap, HeaderValue, header};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use futures_util::future::poll_immediate;
+use futures_util::{StreamExt, stream};
+use http_body::Frame;
+use http_body_util::StreamBody;
+use serde_json::Value as Json;
+use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::time::Instant;
+
+use super::app::{Crowd, Text};
+use super::auth::access::Access;
+use super::error::ApiError;
+use super::params::{self, Kind, Param, Params};
+use crate::api::App;
+use crate::os::lock;
+use crate::store::{ErrorCode, Store, StoreError};
+use crate::tasks::Stop;
+use crate::telemetry::Held;
+use crate::types::{Index, whole_ms};
+
+/// `max_staleness=` of a stream. A node that is cut off gets no new entries.
+pub(crate) const MAX_STALENESS: Param = Param::new(
+    "max_staleness",
+    Kind::Text("Duration", Some("10s")),
+    "A stream ends when the data of the node is older than this.",
+);
+pub(crate) const MAX_STALENESS_DEFAULT: Duration = Duration::from_secs(10);
+/// Header of a stream.
+pub(crate) const RESUME: &[Param] = &[Param::new(
+    "Last-Event-ID",
+    Kind::Number(0, u64::MAX, None),
+    "The answer begins after this index. Overrides `from`.",
+)];
+/// How often a stream checks the age of the node's data.
+const LOOK: Duration = Duration::from_millis(500);
+/// How often a stream says how fresh it is.
+const TELL: Duration = Duration::from_secs(5);
+/// How many texts all streams of a node together may send in a millisecond. This leaves time for
+/// other requests: a text takes some 10 µs.
+const TEXTS_PER_MS: usize = 10;
+/// A node keeps the newest text of at most this many feeds.
+const NAMES_MAX: usize = 16;
+
+/// The format of the lines.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Framing {
+    Ndjson,
+    Events,
+}
+
+impl Framing {
+    /// The format that the client accepts.
+    pub(crate) fn of(headers: &HeaderMap) -> Self {
+        if params::accepts(headers, "text/event-stream") { Self::Events } else { Self::Ndjson }
+    }
+
+    /// A line that is no entry of the log. `id` is the index after which a browser continues.
+    pub(crate) fn event(self, name: &str, id: Option<Index>, data: &Json) -> String {
+        match (self, id) {
+            (Self::Ndjson, _) => format!("{data}\n"),
+            (Self::Events, None) => format!("event: {name}\ndata: {data}\n\n"),
+            (Self::Events, Some(id)) => format!("event: {name}\nid: {id}\ndata: {data}\n\n"),
+        }
+    }
+
+    const fn media(self) -> &'static str {
+        match self {
+            Self::Ndjson => "application/x-ndjson",
+            Self::Events => "text/event-stream",
+        }
+    }
+}
+
+/// Text that is made while the client reads it.
+pub(crate) type Chunks = Box<dyn Iterator<Item = Bytes> + Send>;
+
+/// What a stream follows.
+pub(crate) trait Feed: Send + 'static {
+    /// The format of the text.
+    fn framing(&self) -> Framing;
+
+    /// Feeds with the same name have the same text from the same index on. `None`: this feed has a
+    /// text of its own now.
+    fn name(&self) -> Option<&str>;
+
+    /// Whether the stream sends less often when the node has many streams.
+    fn is_paced(&self) -> bool {
+        true
+    }
+
+    /// Waits until the client asks for something more, which `read` then does. Cancel-safe.
+    fn asked(&mut self) -> impl Future<Output = ()> + Send {
+        std::future::pending()
+    }
+
+    /// Whether nothing more can come.
+    fn is_over(&self) -> bool {
+        false
+    }
+
+    /// Whether there is something to read from `next` on.
+    fn is_due(&self, next: Index, applied: Option<Index>) -> bool {
+        applied >= Some(next)
+    }
+
+    /// Reads from `next` on. Returns the text and the index to continue at.
+    fn read(
+        &mut self,
+        next: Index,
+    ) -> impl Future<Output = Result<(Chunks, Index), StoreError>> + Send;
+
+    /// Says that nothing is missing up to the index `upto`, and how old that may be. The age is
+    /// `None` if there is already more to read.
+    fn still(&self, upto: Option<Index>, age: Option<Duration>) -> Option<Bytes>;
+
+    /// Whether a stream that begins while the node is cut off lasts as long as any other. Such a
+    /// stream also says later how fresh it is.
+    fn is_patient(&self) -> bool {
+        false
+    }
+
+    /// The end of a stream that ends with an error.
+    fn last_words(&self, error: StoreError) -> Frame<Bytes> {
+        let words = Json::Object(ApiError::from(error).members());
+        Frame::data(self.framing().event("error", None, &words).into())
+    }
+}
+
+/// The answer: the first text, then everything else that `feed` has from `next` on. Ends when the
+/// node's data is too old, or when the token ends.
+pub(crate) fn respond(
+    app: &App,
+    place: Place,
+    feed: impl Feed,
+    (first, next): (Chunks, Index),
+    (max_staleness, access): (Duration, Access),
+) -> Response {
+    let framing = feed.framing();
+    let (store, stop, began) = (app.store.clone(), app.tasks.stop(), Instant::now());
+    let told = feed.is_patient().then_some(began);
+    let applied = store.applied();
+    let tail = Tail {
+        feed,
+        app: app.clone(),
+        store,
+        stop,
+        crowd: app.places.crowd.clone(),
+        applied,
+        next,
+        max_staleness,
+        access,
+        began,
+        told,
+        is_up_to_date: false,
+    };
+    let rest = stream::unfold(Some(tail), async |tail| tail?.go_on().await);
+    let first = stream::once(std::future::ready(framed(first)));
+    let frames = first.chain(rest).flat_map(stream::iter).map(move |frame| {
+        // Keeps the place until the client disconnects.
+        let _place = &place;
+        Ok::<_, Infallible>(frame)
+    });
+    with_headers(Body::new(StreamBody::new(frames)), framing)
+}
+
+/// Adds the headers of a page or a stream.
+pub(crate) fn with_headers(body: Body, framing: Framing) -> Response {
+    let mut response = body.into_response();
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(framing.media()));
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
+    response
+}
+
+/// A place for a stream, and its part of the metric.
+pub(crate) type Place = (OwnedSemaphorePermit, Held);
+
+/// Takes one of the places for streams. To be called before anything is read.
+pub(crate) fn take_place(app: &App) -> Result<Place, ApiError> {
+    let place = app.places.tails.clone().try_acquire_owned().map_err(|_| {
+        let detail = "too many clients follow the log or watch keys at this node; ask another \
+                      node, or raise connections_max";
+        ApiError::new(ErrorCode::Overloaded, detail).retry_after(Duration::from_secs(1))
+    })?;
+    Ok((place, app.metrics.api.log_tails.hold()))
+}
+
+/// Takes [`MAX_STALENESS`].
+pub(crate) fn max_staleness(params: &mut Params) -> Result<Duration, ApiError> {
+    Ok(params.duration(MAX_STALENESS.name)?.unwrap_or(MAX_STALENESS_DEFAULT))
+}
+
+/// Waits until this node is cut off, for a client that waits for news.
+pub(crate) async fn is_cut_off(app: &App) {
+    let began = Instant::now();
+    while app.store.staleness().unwrap_or_else(|| began.elapsed()) <= MAX_STALENESS_DEFAULT {
+        tokio::time::sleep(LOOK).await;
+    }
+}
+
+/// The index after `Last-Event-ID`, which a client sends when it reconnects to an event stream.
+pub(crate) fn resume_after(headers: &HeaderMap) -> Result<Option<Index>, ApiError> {
+    let Some(last) = headers.get("last-event-id") else { return Ok(None) };
+    let index = last.to_str().ok().and_then(|last| last.parse().ok());
+    let wrong =
+        || ApiError::new(ErrorCode::BadParameter, "Last-Event-ID must be the index of an entry");
+    index.map(|index| Some(Index::new(index).next())).ok_or_else(wrong)
+}
+
+/// The client pulls one text after the other. A slow client uses its place and the memory of one
+/// text.
+struct Tail<F> {
+    feed: F,
+    app: App,
+    store: Store,
+    stop: Stop,
+    crowd: Arc<Crowd>,
+    applied: watch::Receiver<Option<Index>>,
+    /// The next index to send.
+    next: Index,
+    max_staleness: Duration,
+    access: Access,
+    began: Instant,
+    /// When the stream last said how fresh it is.
+    told: Option<Instant>,
+    /// Whether the last text went up to the newest entry.
+    is_up_to_date: bool,
+}
+
+impl<F: Feed> Tail<F> {
+    /// Waits for the next output; `None` when the node stops. If no `Tail` comes with the output,
+    /// the stream ends after it.
+    async fn go_on(mut self) -> Option<(Frames, Option<Self>)> {
+        let period_ms = (Arc::strong_count(&self.crowd) / TEXTS_PER_MS) as u64;
+        if period_ms > 0 && self.is_up_to_date && self.feed.is_paced() {
+            // Streams begin at different times. So their periods do not end all at once.
+            let over_ms = whole_ms(self.began.elapsed()) % period_ms;
+            self.stop.pause(Duration::from_millis(period_ms - over_ms)).await;
+        }
+        loop {
+            // Clients also get answers while there are always changes to read.
+            poll_immediate(pin!(self.feed.asked())).await;
+            // A node that was never up to date gets the same time to catch up. The age is read
+            // first: entries that are applied afterwards only make the state newer.
+            let age = self.store.staleness().unwrap_or_else(|| self.began.elapsed());
+            let applied = *self.applied.borrow();
+            let is_due = self.feed.is_due(self.next, applied);
+            if let Err(ended) = self.access.check_again(&self.app) {
+                return Some((self.end(ended), None));
+            }
+            let counted = if self.feed.is_patient() { age.min(self.began.elapsed()) } else { age };
+            // What is already here is sent even if the node's data is too old.
+            if counted > self.max_staleness && !is_due {
+                return Some((self.end(StoreError::Stale { age }), None));
+            }
+            let upto = self.next.previous();
+            // The client may have seen entries at another node that this node does not have yet.
+            if applied >= upto
+                && self.told.is_none_or(|told| told.elapsed() >= TELL)
+                && let Some(text) = self.feed.still(upto, (!is_due).then_some(age))
+            {
+                self.told = Some(Instant::now());
+                return Some((framed(one(text)), Some(self)));
+            }
+            if is_due {
+                return Some(match self.read().await {
+                    Ok(text) => (framed(text), Some(self)),
+                    Err(error) => (self.end(error), None),
+                });
+            }
+            if self.feed.is_over() {
+                return None;
+            }
+            let next = self.next;
+            // All branches are cancel-safe.
+            tokio::select! {
+                grown = self.applied.wait_for(|applied| *applied >= Some(next)) => {
+                    grown.ok()?;
+                }
+                () = self.feed.asked() => {}
+                () = tokio::time::sleep(LOOK) => {}
+                () = self.stop.requested() => return None,
+            }
+        }
+    }
+
+    fn end(&self, error: StoreError) -> Frames {
+        Box::new(std::iter::once(self.feed.last_words(error)))
+    }
+
+    /// Reads the next text, or takes the one that another stream has made.
+    async fn read(&mut self) -> Result<Chunks, StoreError> {
+        let turnstile = &self.crowd.turnstile;
+        let turn = if self.feed.is_paced() { turnstile.acquire().await.ok() } else { None };
+        tokio::task::yield_now().await;
+        drop(turn);
+        let news = self.applied.borrow().map(Index::next);
+        // Whether another stream has made the text that this stream needs now.
+        let is_it =
+            |text: &&Text| text.from == self.next && (text.is_full || Some(text.next) == news);
+        let made = |name| lock(&self.crowd.newest).get(name).filter(is_it).cloned();
+        if let Some(text) = self.feed.name().and_then(made) {
+            (self.next, self.is_up_to_date) = (text.next, !text.is_full);
+            return Ok(Box::new(std::iter::once(text.bytes)));
+        }
+        let (from, applied) = (self.next, *self.applied.borrow());
+        let (mut chunks, next) = self.feed.read(from).await?;
+        self.next = next;
+        // Compared with what was applied before the read: more may be applied since.
+        self.is_up_to_date = !self.feed.is_due(next, applied);
+        let (first, second) = (chunks.next(), chunks.next());
+        if let (Some(name), Some(first), None) = (self.feed.name(), &first, &second) {
+            let mut newest = lock(&self.crowd.newest);
+            if newest.len() >= NAMES_MAX {
+                newest.clear();
+            }
+            let (is_full, bytes) = (!self.is_up_to_date, first.clone());
+            newest.insert(name.to_owned(), Text { from, next, is_full, bytes });
+        }
+        Ok(Box::new(first.into_iter().chain(second).chain(chunks)))
+    }
+}
+
+/// What a client gets: text, and perhaps a status at the end.
+type Frames = Box<dyn Iterator<Item = Frame<Bytes>> + Send>;
+
+fn framed(chunks: Chunks) -> Frames {
+    Box::new(chunks.map(Frame::data))
+}
+
+/// No text.
+pub(crate) fn none() -> Chunks {
+    Box::new(std::iter::empty())
+}
+
+/// A text in one chunk.
+pub(crate) fn one(text: impl Into<Bytes>) -> Chunks {
+    Box::new(std::iter::once(text.into()))
+}

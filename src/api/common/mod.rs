@@ -1,0 +1,15 @@
+//! What the HTTP API and etcd's API share: state, errors, parsing, and the paths to the store.
+
+pub(crate) mod app;
+pub(crate) mod auth;
+pub(crate) mod body;
+pub(crate) mod error;
+pub(crate) mod feed;
+pub(crate) mod fields;
+pub(crate) mod forward;
+pub(crate) mod json_schema;
+pub(crate) mod names;
+pub(crate) mod on_drop;
+pub(crate) mod params;
+pub(crate) mod receipt;
+pub(crate) mod traced;

@@ -1,0 +1,55 @@
+//! Names of headers and paths that several files use.
+
+use axum::http::HeaderName;
+
+use crate::telemetry::traces;
+
+/// Path prefix of all keys.
+pub(crate) const KEYS: &str = "/v1/kv/";
+/// Path prefix of the histories of keys.
+pub(crate) const HISTORY: &str = "/v1/history/";
+/// The route of a key in metrics and traces.
+pub(crate) const KEY_ROUTE: &str = "/v1/kv/{key}";
+
+/// The prefixes of all paths that end with a key.
+pub(crate) const BEFORE_KEY: &[&str] = &[KEYS, HISTORY, LOCKS];
+
+/// Path prefix of etcd's API.
+pub(crate) const ETCD: &str = "/v3/";
+/// Its route in metrics and traces.
+pub(crate) const ETCD_ROUTE: &str = "/v3/{call}";
+/// The media type of gRPC. Clients may add the format of the messages.
+pub(crate) const GRPC: &str = "application/grpc";
+
+/// Path prefix of the leases.
+pub(crate) const LEASES: &str = "/v1/leases/";
+
+/// Path prefix of the locks.
+pub(crate) const LOCKS: &str = "/v1/locks/";
+
+/// The seed's name for the path `/replicate`.
+pub(crate) const REPLICAR: &str = "/replicar";
+
+/// Path prefix of the writes with an id.
+pub(crate) const WRITES: &str = "/v1/writes/";
+/// The id that a client gives to a write, so that it can send the write again.
+pub(crate) const WRITE_ID: HeaderName = HeaderName::from_static("idempotency-key");
+
+/// How the client wants its answer.
+pub(crate) const PREFER: HeaderName = HeaderName::from_static("prefer");
+/// The trace that the client's request belongs to.
+pub(crate) const TRACEPARENT: HeaderName = HeaderName::from_static(traces::TRACEPARENT);
+
+/// The log index that the answer is about.
+pub(crate) const INDEX: HeaderName = HeaderName::from_static("bitacora-index");
+/// The term of the log entry, or else of the answering node.
+pub(crate) const TERM: HeaderName = HeaderName::from_static("bitacora-term");
+/// The error code of every error, so that a forwarding node need not parse the body.
+pub(crate) const CODE: HeaderName = HeaderName::from_static("bitacora-error-code");
+
+/// Of a forwarded request: the name of the forwarding node. A forwarded request is not forwarded
+/// again.
+pub(crate) const HOP: HeaderName = HeaderName::from_static("bitacora-forwarded");
+/// Of a forwarded request: the cluster and the raft id of the node that it is for. Another node may
+/// have this address by now.
+pub(crate) const ADDRESSEE: HeaderName = HeaderName::from_static("bitacora-addressee");

@@ -1,0 +1,24 @@
+//! Runs code when something is dropped. If a client disconnects before its answer, the future of
+//! its request is dropped, and only destructors run.
+
+/// Runs a closure when it is dropped, unless it was disarmed.
+pub(crate) struct OnDrop<F: FnOnce()>(Option<F>);
+
+impl<F: FnOnce()> OnDrop<F> {
+    pub(crate) fn new(deed: F) -> Self {
+        Self(Some(deed))
+    }
+
+    /// The request was answered, so the closure must not run.
+    pub(crate) fn disarm(mut self) {
+        self.0 = None;
+    }
+}
+
+impl<F: FnOnce()> Drop for OnDrop<F> {
+    fn drop(&mut self) {
+        if let Some(deed) = self.0.take() {
+            deed();
+        }
+    }
+}

@@ -1,0 +1,481 @@
+//! Parses and checks query parameters and headers. An unknown parameter is an error: a typo in
+//! `acks=` must not select the default.
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use axum::http::{HeaderMap, Uri, header};
+use percent_encoding::percent_decode_str;
+
+use super::auth::access::Asked;
+use super::error::ApiError;
+use super::names::{self, GRPC, WRITE_ID};
+use crate::command::txn::KeyRange;
+use crate::command::{Ends, Precondition};
+use crate::store::{Acks, Consistency, ErrorCode};
+use crate::types::{Index, Key, WriteId, parse_duration, whole_ms};
+
+/// Maximum `timeout=`.
+pub(crate) const TIMEOUT_MAX: Duration = Duration::from_mins(1);
+
+/// A lease must survive the loss of a leader and some lost messages.
+const TTL_MIN: Duration = Duration::from_secs(1);
+const TTL_MAX: Duration = Duration::from_hours(24 * 365);
+
+/// A parameter of a query, or a header. The handlers accept it, and `GET /openapi.json` describes
+/// it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Param {
+    /// Its name.
+    pub name: &'static str,
+    /// Its allowed values.
+    pub kind: Kind,
+    /// What it does.
+    pub about: &'static str,
+    /// Whether a request without it is refused.
+    pub is_required: bool,
+}
+
+/// The allowed values of a parameter.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Kind {
+    /// `true` or `false`, with the default.
+    Flag(bool),
+    /// A whole number from the first to the second, with the default.
+    Number(u64, u64, Option<u64>),
+    /// Text of a schema in `schemas`, with the default.
+    Text(&'static str, Option<&'static str>),
+}
+
+impl Param {
+    pub(crate) const fn new(name: &'static str, kind: Kind, about: &'static str) -> Self {
+        Self { name, kind, about, is_required: false }
+    }
+}
+
+/// `timeout=` of reads and writes.
+pub(crate) const TIMEOUT: Param = timeout("5s");
+/// `limit=` of a page.
+pub(crate) const LIMIT: Param = Param::new(
+    "limit",
+    Kind::Number(1, LIMIT_MAX, Some(LIMIT_DEFAULT)),
+    "Maximum length of the page.",
+);
+const LIMIT_DEFAULT: u64 = 100;
+const LIMIT_MAX: u64 = 1000;
+/// `forward=`.
+pub(crate) const FORWARD: Param = Param::new(
+    "forward",
+    Kind::Flag(true),
+    "Whether a node that does not lead sends the request on to the leader.",
+);
+/// `acks=`.
+pub(crate) const ACKS: Param = Param::new(
+    "acks",
+    Kind::Text("Acks", Some("quorum")),
+    "How many nodes have the write on disk before the answer: a majority, all, or a number from a \
+     majority to all voters.",
+);
+/// `consistency=`.
+pub(crate) const CONSISTENCY: Param = Param::new(
+    "consistency",
+    Kind::Text("Consistency", Some("linearizable")),
+    "`linearizable`: sees every write acknowledged before the request. `lease`: the leader's \
+     state, without asking a majority. `stale`: the state of the node that is asked.",
+);
+/// `key=`, `prefix=`, `start=` and `end=`: see [`Params::keys`].
+pub(crate) const KEY: Param =
+    Param::new("key", Kind::Text("Key", None), "Only this key, instead of a range.");
+pub(crate) const PREFIX: Param =
+    Param::new("prefix", Kind::Text("Text", None), "Only keys that begin with this.");
+pub(crate) const START: Param =
+    Param::new("start", Kind::Text("Text", None), "Only this key and those after it.");
+pub(crate) const END: Param =
+    Param::new("end", Kind::Text("Text", None), "Only keys before this one.");
+/// Parameters of `PUT /v1/kv/{key}`.
+pub(crate) const PUT: &[Param] = &[
+    Param::new("lease", Kind::Text("LeaseId", None), "Removes the key when this lease ends."),
+    Param::new(
+        "ttl",
+        Kind::Text("Duration", None),
+        "Removes the key after this time, unless it is set again: `1s` to 365 days.",
+    ),
+    ACKS,
+    TIMEOUT,
+    FORWARD,
+];
+/// Parameters of all writes.
+pub(crate) const WRITE: &[Param] = &[ACKS, TIMEOUT, FORWARD];
+
+/// `Prefer`.
+pub(crate) const PREFER: Param = Param::new(
+    "Prefer",
+    Kind::Text("Text", None),
+    "`return=minimal`: the answer has no body, and status 204.",
+);
+/// `Idempotency-Key`.
+pub(crate) const IDEMPOTENCY_KEY: Param = Param::new(
+    "Idempotency-Key",
+    Kind::Text("WriteId", None),
+    "The client's id of this write. The same request with the same id is done only once.",
+);
+/// `traceparent`.
+pub(crate) const TRACEPARENT: Param =
+    Param::new("traceparent", Kind::Text("Text", None), "Continues a trace of the client (W3C).");
+/// Headers of a write to a single key.
+pub(crate) const CONDITIONS: &[Param] = &[
+    PREFER,
+    IDEMPOTENCY_KEY,
+    Param::new(
+        "If-Match",
+        Kind::Text("ETag", None),
+        "Only if the key exists (`*`), or if its last change has this index.",
+    ),
+    Param::new(
+        "If-None-Match",
+        Kind::Text("Any", None),
+        "Only if the key does not exist; not together with `If-Match`.",
+    ),
+];
+
+/// `timeout=` with another default.
+pub(crate) const fn timeout(default: &'static str) -> Param {
+    let about = "The answer comes within this time.";
+    Param::new("timeout", Kind::Text("Timeout", Some(default)), about)
+}
+
+/// The parameters of a query. Each method below takes one out.
+#[derive(Debug)]
+pub(crate) struct Params(Vec<(String, Vec<u8>)>);
+
+/// The error for a parameter.
+pub(crate) fn bad(name: &str, detail: impl std::fmt::Display) -> ApiError {
+    ApiError::new(ErrorCode::BadParameter, format!("{name}: {detail}"))
+}
+
+impl Params {
+    /// Splits a query. A name may appear only once.
+    pub(crate) fn parse(uri: &Uri) -> Result<Self, ApiError> {
+        let mut params: Vec<(String, Vec<u8>)> = Vec::new();
+        let pairs = uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty());
+        for pair in pairs {
+            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+            let name = percent_decode_str(name).decode_utf8_lossy().into_owned();
+            if params.iter().any(|(other, _)| *other == name) {
+                return Err(bad(&name, "given more than once"));
+            }
+            let value = value.replace('+', " ");
+            params.push((name, percent_decode_str(&value).collect()));
+        }
+        Ok(Self(params))
+    }
+
+    /// A parameter as bytes.
+    pub(crate) fn bytes(&mut self, name: &str) -> Option<Vec<u8>> {
+        let place = self.0.iter().position(|(other, _)| other == name)?;
+        Some(self.0.swap_remove(place).1)
+    }
+
+    /// `key=`, or else `prefix=`, `start=` and `end=`.
+    pub(crate) fn keys(&mut self) -> Result<Asked<KeyRange>, ApiError> {
+        if let Some(key) = self.bytes("key") {
+            for other in ["prefix", "start", "end"] {
+                if self.bytes(other).is_some() {
+                    let why = "use key for one key, or prefix, start and end for several";
+                    return Err(bad(other, why));
+                }
+            }
+            return Ok(Asked(KeyRange::from(&Key::new(key)?)));
+        }
+        let mut bytes = |name| self.bytes(name).unwrap_or_default();
+        let (prefix, start) = (bytes("prefix"), bytes("start"));
+        Ok(Asked(KeyRange::prefix(prefix).within(start, self.bytes("end"))))
+    }
+
+    /// A parameter as text.
+    pub(crate) fn text(&mut self, name: &str) -> Result<Option<String>, ApiError> {
+        let text = self.bytes(name).map(String::from_utf8);
+        text.transpose().map_err(|_| bad(name, "must be UTF-8"))
+    }
+
+    /// A parameter that is `true` or `false`. A name without a value means `true`.
+    pub(crate) fn flag(&mut self, name: &str, default: bool) -> Result<bool, ApiError> {
+        match self.text(name)?.as_deref() {
+            None => Ok(default),
+            Some("true" | "") => Ok(true),
+            Some("false") => Ok(false),
+            Some(other) => Err(bad(name, format!("must be true or false, found {other:?}"))),
+        }
+    }
+
+    /// A whole number from `min` to `max`.
+    pub(crate) fn number(
+        &mut self,
+        name: &str,
+        min: u64,
+        max: u64,
+    ) -> Result<Option<u64>, ApiError> {
+        let Some(text) = self.text(name)? else { return Ok(None) };
+        let number = text.parse::<u64>().ok().filter(|number| (min..=max).contains(number));
+        let expected = || format!("must be a whole number from {min} to {max}, found {text:?}");
+        number.map(Some).ok_or_else(|| bad(name, expected()))
+    }
+
+    /// `limit=`: the maximum length of a page.
+    pub(crate) fn limit(&mut self) -> Result<usize, ApiError> {
+        let limit = self.number("limit", 1, LIMIT_MAX)?.unwrap_or(LIMIT_DEFAULT);
+        Ok(usize::try_from(limit).unwrap_or(usize::MAX))
+    }
+
+    /// `timeout=`.
+    pub(crate) fn timeout(&mut self, default: Duration) -> Result<Duration, ApiError> {
+        let Some(text) = self.text("timeout")? else { return Ok(default) };
+        let timeout = parse_duration(&text).map_err(|error| bad("timeout", error))?;
+        if timeout < Duration::from_millis(1) || timeout > TIMEOUT_MAX {
+            return Err(bad("timeout", format!("must be from 1ms to 60s, found {text:?}")));
+        }
+        Ok(timeout)
+    }
+
+    /// A duration without limits.
+    pub(crate) fn duration(&mut self, name: &str) -> Result<Option<Duration>, ApiError> {
+        let text = self.text(name)?;
+        text.map(|text| parse_duration(&text).map_err(|error| bad(name, error))).transpose()
+    }
+
+    /// `lease=` or `ttl=`.
+    pub(crate) fn ends(&mut self) -> Result<Ends, ApiError> {
+        match (self.text("lease")?, self.duration("ttl")?.map(check_ttl).transpose()?) {
+            (None, None) => Ok(Ends::Never),
+            (Some(lease), None) => Ok(Ends::With(lease.parse()?)),
+            (None, Some(ttl_ms)) => Ok(Ends::After { ttl_ms }),
+            (Some(_), Some(_)) => Err(bad("ttl", "use lease or ttl, not both")),
+        }
+    }
+
+    /// `acks=`.
+    pub(crate) fn acks(&mut self) -> Result<Option<Acks>, ApiError> {
+        match self.text("acks")?.as_deref() {
+            None | Some("quorum") => Ok(None),
+            Some("all") => Ok(Some(Acks::All)),
+            Some(number) => number.parse().map(|count| Some(Acks::Exactly(count))).map_err(|_| {
+                bad("acks", format!("must be quorum, all or a number, found {number:?}"))
+            }),
+        }
+    }
+
+    /// `consistency=`.
+    pub(crate) fn consistency(&mut self) -> Result<Consistency, ApiError> {
+        match self.text("consistency")?.as_deref() {
+            None | Some("linearizable") => Ok(Consistency::Linearizable),
+            Some("lease") => Ok(Consistency::Lease),
+            Some("stale") => Ok(Consistency::Stale),
+            Some(other) => {
+                let detail = format!("must be linearizable, lease or stale, found {other:?}");
+                Err(bad("consistency", detail))
+            }
+        }
+    }
+
+    /// Refuses parameters that were not taken. `known` are those that the route takes.
+    pub(crate) fn finish(self, known: &[Param]) -> Result<(), ApiError> {
+        let Some((name, _)) = self.0.first() else { return Ok(()) };
+        let names: Vec<_> = known.iter().map(|param| param.name).collect();
+        let names = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+        Err(bad(name, format!("unknown parameter; this route takes {names}")))
+    }
+}
+
+/// Checks the duration of a lease. Returns it in milliseconds.
+pub(crate) fn check_ttl(ttl: Duration) -> Result<u64, ApiError> {
+    if ttl < TTL_MIN || ttl > TTL_MAX {
+        return Err(bad("ttl", format!("must be from {TTL_MIN:?} to 365 days")));
+    }
+    Ok(whole_ms(ttl))
+}
+
+/// What follows `prefix` in a path, decoded.
+pub(crate) fn rest<'a>(uri: &'a Uri, prefix: &str) -> Cow<'a, str> {
+    let encoded = uri.path().strip_prefix(prefix).unwrap_or_default();
+    percent_decode_str(encoded).decode_utf8_lossy()
+}
+
+/// The key that follows `prefix` in a path.
+pub(crate) fn key(uri: &Uri, prefix: &str) -> Result<Asked<Key>, ApiError> {
+    let encoded = uri.path().strip_prefix(prefix).unwrap_or_default();
+    let bytes = Cow::from(percent_decode_str(encoded));
+    let bad = |detail: &str| Err(ApiError::new(ErrorCode::BadKey, detail));
+    let is_hex = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    if !encoded.split('%').skip(1).all(is_hex) {
+        return bad(
+            "a % in a path must be followed by two hexadecimal digits; write % itself as %25",
+        );
+    }
+    if matches!(&*bytes, b"." | b"..") {
+        return bad(
+            ". and .. in a path mean directories in HTTP; use POST /write to set such a key",
+        );
+    }
+    Ok(Asked(Key::new(bytes)?))
+}
+
+/// Refuses preconditions on routes that are not about a single key.
+pub(crate) fn no_precondition(headers: &HeaderMap) -> Result<(), ApiError> {
+    match precondition(headers)? {
+        Precondition::None => Ok(()),
+        _ => Err(bad(
+            "if-match, if-none-match",
+            "possible only for a single key, as in PUT /v1/kv/KEY",
+        )),
+    }
+}
+
+/// `If-Match` and `If-None-Match`.
+pub(crate) fn precondition(headers: &HeaderMap) -> Result<Precondition, ApiError> {
+    let text = |name: header::HeaderName| {
+        let mut all = headers.get_all(&name).iter();
+        let value = all.next().map(|value| value.to_str().map(str::trim));
+        if all.next().is_some() {
+            return Err(bad(name.as_str(), "given more than once"));
+        }
+        value.transpose().map_err(|_| bad(name.as_str(), "must be text"))
+    };
+    match (text(header::IF_MATCH)?, text(header::IF_NONE_MATCH)?) {
+        (None, None) => Ok(Precondition::None),
+        (None, Some("*")) => Ok(Precondition::Absent),
+        (None, Some(_)) => Err(bad("if-none-match", "must be *")),
+        (Some(tag), None) => if_match(tag).ok_or_else(|| {
+            let detail = "must be * or the index of the key's last change, like 42 or \"42\"";
+            bad("if-match", format!("{detail}, found {tag}"))
+        }),
+        (Some(_), Some(_)) => Err(bad("if-match", "use if-match or if-none-match, not both")),
+    }
+}
+
+/// Whether `If-None-Match` names this version of a key, so that the client need not get it again.
+pub(crate) fn has_etag(headers: &HeaderMap, index: Index) -> bool {
+    let all = headers.get_all(header::IF_NONE_MATCH).iter().filter_map(|tags| tags.to_str().ok());
+    all.flat_map(|tags| tags.split(',')).map(str::trim).any(|tag| {
+        let tag = tag.strip_prefix("W/").unwrap_or(tag);
+        tag == "*" || tag.trim_matches('"') == index.to_string()
+    })
+}
+
+/// The version of a key that `If-None-Match` names, if it is only one.
+pub(crate) fn etag(headers: &HeaderMap) -> Option<Index> {
+    let tag = headers.get(header::IF_NONE_MATCH)?.to_str().ok()?.trim();
+    match if_match(tag.strip_prefix("W/").unwrap_or(tag))? {
+        Precondition::ModifiedAt(index) => Some(index),
+        _ => None,
+    }
+}
+
+/// The condition that the text of `If-Match`, or of `if_match` in JSON, asks for: `*`, or an index
+/// with or without the quotes of an `ETag`.
+pub(crate) fn if_match(text: &str) -> Option<Precondition> {
+    if text == "*" {
+        return Some(Precondition::Present);
+    }
+    let tag = text.strip_prefix('"').and_then(|tag| tag.strip_suffix('"'));
+    let index = tag.unwrap_or(text);
+    let is_number = index.bytes().all(|byte| byte.is_ascii_digit());
+    let index = index.parse().ok().filter(|_| is_number)?;
+    Some(Precondition::ModifiedAt(Index::new(index)))
+}
+
+/// `Idempotency-Key`, with or without quotes.
+pub(crate) fn write_id(headers: &HeaderMap) -> Result<Option<WriteId>, ApiError> {
+    let mut all = headers.get_all(WRITE_ID).iter();
+    let Some(id) = all.next() else { return Ok(None) };
+    if all.next().is_some() {
+        return Err(bad(WRITE_ID.as_str(), "given more than once"));
+    }
+    let id = String::from_utf8_lossy(id.as_bytes());
+    let quoted = id.strip_prefix('"').and_then(|id| id.strip_suffix('"'));
+    Ok(Some(quoted.unwrap_or(&id).parse()?))
+}
+
+/// Refuses an `Idempotency-Key` that would have no effect: the client would believe that it can
+/// safely send the request again. `why` also says what to do instead.
+pub(crate) fn no_write_id(headers: &HeaderMap, why: &str) -> Result<(), ApiError> {
+    match write_id(headers)? {
+        None => Ok(()),
+        Some(_) => Err(bad(WRITE_ID.as_str(), why)),
+    }
+}
+
+/// `Prefer: return=minimal`.
+pub(crate) fn prefers_minimal(headers: &HeaderMap) -> bool {
+    let all = headers.get_all(names::PREFER).iter().filter_map(|value| value.to_str().ok());
+    all.flat_map(|value| value.split(',')).any(|w| w.trim().eq_ignore_ascii_case("return=minimal"))
+}
+
+/// Whether the body has the form of gRPC.
+pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
+    let media = headers.get(header::CONTENT_TYPE);
+    media.is_some_and(|media| media.as_bytes().starts_with(GRPC.as_bytes()))
+}
+
+/// Whether `Accept` names a media type.
+pub(crate) fn accepts(headers: &HeaderMap, media: &str) -> bool {
+    let all = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
+    let name = |range: &str| range.split(';').next().map(str::trim) == Some(media);
+    all.flat_map(|value| value.split(',')).any(name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn params(query: &str) -> Params {
+        Params::parse(&format!("/write?{query}").parse().unwrap()).unwrap()
+    }
+
+    #[test]
+    fn parameters_are_taken_once_and_what_is_left_is_refused() {
+        let mut some = params("acks=2&timeout=250ms&typo=1");
+        assert_eq!(some.acks().unwrap(), Some(Acks::Exactly(2)));
+        assert_eq!(some.timeout(TIMEOUT_MAX).unwrap(), Duration::from_millis(250));
+        assert_eq!(some.finish(WRITE).unwrap_err().code(), ErrorCode::BadParameter);
+        assert!(Params::parse(&"/write?acks=1&acks=2".parse().unwrap()).is_err());
+    }
+
+    #[test]
+    fn values_outside_their_bounds_are_refused() {
+        for wrong in ["timeout=0ms", "timeout=61s", "timeout=soon", "timeout="] {
+            assert!(params(wrong).timeout(TIMEOUT_MAX).is_err(), "{wrong}");
+        }
+        for wrong in ["acks=", "acks=-1", "acks=some"] {
+            assert!(params(wrong).acks().is_err(), "{wrong}");
+        }
+        assert!(params("limit=0").number("limit", 1, 1000).is_err());
+        assert!(params("limit=1001").number("limit", 1, 1000).is_err());
+        assert!(params("consistency=eventual").consistency().is_err());
+        assert!(params("follow=yes").flag("follow", false).is_err());
+    }
+
+    #[test]
+    fn a_key_is_decoded_from_the_path_and_may_hold_slashes() {
+        let uri = "/v1/kv/a/b%20c%2Fd".parse().unwrap();
+        assert_eq!(key(&uri, "/v1/kv/").unwrap().0.text(), "a/b c/d");
+        assert_eq!(key(&"/v1/kv/%ff".parse().unwrap(), "/v1/kv/").unwrap().0.as_bytes(), b"\xff");
+        assert!(key(&"/v1/kv/".parse().unwrap(), "/v1/kv/").is_err());
+    }
+
+    #[test]
+    fn preconditions_come_from_their_headers() {
+        let of = |name: &'static str, value: &'static str| {
+            let mut headers = HeaderMap::new();
+            headers.insert(name, value.parse().unwrap());
+            precondition(&headers)
+        };
+        assert_eq!(of("if-none-match", "*").unwrap(), Precondition::Absent);
+        assert_eq!(of("if-match", "*").unwrap(), Precondition::Present);
+        assert_eq!(of("if-match", "\"42\"").unwrap(), Precondition::ModifiedAt(Index::new(42)));
+        assert_eq!(of("if-match", "42").unwrap(), Precondition::ModifiedAt(Index::new(42)));
+        for wrong in ["", "\"", "\"\"", "\"*\"", "\"42", "+42", "\"+42\"", "W/\"42\"", "1, 2"] {
+            assert!(of("if-match", wrong).is_err(), "{wrong}");
+        }
+        assert!(of("if-none-match", "\"42\"").is_err());
+    }
+}

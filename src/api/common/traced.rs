@@ -1,0 +1,130 @@
+//! Traces requests, and logs requests that fail.
+//!
+//! A node records reads and writes of clients if the sampler selects them, and messages with
+//! entries if their sender records them. It never records heartbeats, votes, health checks and
+//! scrapes: they are frequent, and metrics describe them better.
+
+use std::time::Duration;
+
+use axum::extract::Request;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, request::Parts};
+use axum::response::Response;
+
+use super::names::{CODE, HOP, REPLICAR, TRACEPARENT};
+use crate::telemetry::endpoints::Observed;
+use crate::telemetry::traces::{TraceId, open};
+use crate::telemetry::{Exemplar, Span, TraceContext, Traces};
+use crate::types::whole_ms;
+
+const TRACE_ID: HeaderName = HeaderName::from_static("trace-id");
+
+/// A request that is being answered.
+pub(crate) struct Traced {
+    /// The span around all work for the request.
+    pub(crate) span: tracing::Span,
+    recorded: Span,
+    context: Option<TraceContext>,
+    is_answered: bool,
+}
+
+/// The trace context of a request.
+pub(crate) fn trace_of(head: &Parts) -> Option<TraceContext> {
+    head.extensions.get().copied()
+}
+
+fn incoming(headers: &HeaderMap) -> Option<TraceContext> {
+    TraceContext::parse(headers.get(TRACEPARENT)?.to_str().ok()?)
+}
+
+/// Unknown methods share one name, as the conventions of OpenTelemetry demand.
+fn known(method: &Method) -> &'static str {
+    const KNOWN: [&str; 9] =
+        ["GET", "PUT", "POST", "DELETE", "HEAD", "OPTIONS", "PATCH", "CONNECT", "TRACE"];
+    KNOWN.into_iter().find(|known| *known == method.as_str()).unwrap_or("_OTHER")
+}
+
+impl Traced {
+    /// Starts or continues the trace of a request.
+    pub(crate) fn begin(traces: &Traces, endpoint: &Observed, request: &mut Request) -> Self {
+        let method = known(request.method());
+        let incoming = incoming(request.headers());
+        let may_record = endpoint.is_traced && traces.are_on();
+        let is_recorded = may_record
+            && if request.headers().contains_key(HOP) {
+                // The node that the client contacted has decided.
+                incoming.is_some_and(|it| it.is_sampled)
+            } else {
+                traces.is_sampled(incoming)
+            };
+        let span = if is_recorded {
+            open(&format!("{method} {}", endpoint.route), incoming)
+        } else {
+            tracing::Span::none()
+        };
+        let recorded = Span::of(&span);
+        recorded.set("http.request.method", method);
+        recorded.set("http.route", endpoint.route);
+        // The leader gets the client's own trace context, even if this node does not record it. A
+        // message between nodes is recorded after its envelope was opened.
+        let is_message = ["/replicate", REPLICAR].contains(&endpoint.route);
+        let is_ours = traces.are_on() && !is_message;
+        let passed =
+            incoming.map(|it| TraceContext { is_sampled: it.is_sampled && !is_ours, ..it });
+        let context = recorded.context().or(passed);
+        if let Some(context) = context {
+            request.extensions_mut().insert(context);
+        }
+        Self { span, recorded, context, is_answered: false }
+    }
+
+    /// Like [`Traces::exemplar`].
+    pub(crate) fn exemplar(&self, traces: &Traces) -> Option<Exemplar> {
+        traces.exemplar(self.recorded.context())
+    }
+
+    /// Ends the span. Returns the id of the trace, if the request has one.
+    pub(crate) fn end(
+        mut self,
+        method: &Method,
+        route: &str,
+        response: &mut Response,
+        took: Duration,
+    ) -> Option<TraceId> {
+        self.is_answered = true;
+        let trace = self.context.map(|context| context.trace);
+        let status = response.status();
+        let code = if status.is_success() { None } else { response.headers().get(CODE) };
+        let code = code.and_then(|code| code.to_str().ok());
+        self.recorded.set("http.response.status_code", u64::from(status.as_u16()));
+        if let Some(code) = code {
+            self.recorded.set("error.type", code);
+        }
+        if status.is_server_error() {
+            self.recorded.fail("");
+            // At `debug`, because an outage fails every request and is logged elsewhere.
+            tracing::debug!(
+                event = "request_failed",
+                %method,
+                route,
+                code = code.unwrap_or_default(),
+                duration_ms = whole_ms(took),
+                trace_id = trace.map(tracing::field::display),
+                "a request failed"
+            );
+        }
+        if let Some(trace) = trace
+            && let Ok(text) = HeaderValue::from_str(&trace.to_string())
+        {
+            response.headers_mut().entry(TRACE_ID).or_insert(text);
+        }
+        trace
+    }
+}
+
+impl Drop for Traced {
+    fn drop(&mut self) {
+        if !self.is_answered {
+            self.recorded.fail("the client disconnected");
+        }
+    }
+}

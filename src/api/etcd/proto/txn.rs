@@ -1,0 +1,454 @@
+//! Writes and transactions.
+
+use std::collections::BTreeSet;
+use std::slice::Iter;
+
+use super::errors::{
+    DUPLICATE_KEY, LEASE_GIVEN, NO_KEY, NO_SUCH_KEY, Refusal, TOO_MANY_OPERATIONS, VALUE_GIVEN,
+};
+use super::messages::{
+    Compare, CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse, Header,
+    PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseOp, TxnRequest,
+    TxnResponse,
+};
+use super::range::{self, key_value, signed};
+use crate::command::txn::{
+    Condition, Done, Field, KeyRange, NESTING_MAX, Operand, Relation, Step, StepResult, Txn,
+};
+use crate::command::{Command, Ends, Precondition};
+use crate::types::{Entry, Invalid, Key, Value};
+
+/// Maximum length of each list of a transaction. A transaction inside another one has only what the
+/// other one leaves of it.
+const OPERATIONS_MAX: usize = 128;
+/// Maximum number of comparisons and operations, those inside others included.
+const PARTS_MAX: usize = 4096;
+
+/// Why a request cannot become a command.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Wrong {
+    /// etcd refuses it too.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    /// A key or a value is too long.
+    #[error(transparent)]
+    Invalid(#[from] Invalid),
+    /// bitacora cannot do this yet.
+    #[error("{0}")]
+    NotYet(&'static str),
+}
+
+impl PutRequest {
+    /// With `prev_kv`, the first step reads the key.
+    fn steps(&self) -> Result<Vec<Step>, Wrong> {
+        let put = self.step()?;
+        let key = self.prev_kv.then(|| Key::new(&self.key)).transpose()?;
+        Ok(key.map(|key| Step::Get { key }).into_iter().chain([put]).collect())
+    }
+
+    /// The step that sets the key.
+    fn step(&self) -> Result<Step, Wrong> {
+        if self.key.is_empty() {
+            return Err(NO_KEY.into());
+        }
+        if self.ignore_value && !self.value.is_empty() {
+            return Err(VALUE_GIVEN.into());
+        }
+        if self.ignore_lease && self.lease != 0 {
+            return Err(LEASE_GIVEN.into());
+        }
+        let (key, value) = (Key::new(&self.key)?, Value::new(&self.value)?);
+        let lease = match self.lease {
+            0 => None,
+            lease => Some(range::lease(lease).ok_or(super::errors::NO_LEASE)?),
+        };
+        Ok(if self.ignore_value || self.ignore_lease {
+            let value = (!self.ignore_value).then_some(value);
+            Step::Update { key, value, lease: (!self.ignore_lease).then_some(lease) }
+        } else {
+            Step::Put { key, value, lease }
+        })
+    }
+
+    /// The command of a write.
+    ///
+    /// # Errors
+    /// See [`Wrong`].
+    pub fn command(&self) -> Result<Command, Wrong> {
+        if self.prev_kv {
+            return Ok(Command::Txn(self.steps()?.into()));
+        }
+        Ok(match self.step()? {
+            Step::Put { key, value, lease } => {
+                let ends = lease.map_or(Ends::Never, Ends::With);
+                Command::Put { key, value, precondition: Precondition::None, ends }
+            }
+            update => Command::Txn(vec![update].into()),
+        })
+    }
+
+    /// Takes the results of the steps.
+    pub fn answer(&self, results: &mut Iter<'_, StepResult>) -> PutResponse {
+        let read = if self.prev_kv { results.next() } else { None };
+        results.next();
+        let prev_kv = match read {
+            Some(StepResult::Got(Some((key, entry)))) => Some(key_value(key, entry, false)),
+            _ => None,
+        };
+        PutResponse { header: None, prev_kv }
+    }
+}
+
+impl DeleteRangeRequest {
+    /// The command of a deletion. That of a single key needs no right to read.
+    ///
+    /// # Errors
+    /// See [`Wrong`].
+    pub fn command(&self) -> Result<Command, Wrong> {
+        let is_for_one = self.range_end.is_empty() && !self.key.is_empty() && !self.prev_kv;
+        if is_for_one {
+            let key = Key::new(&self.key)?;
+            return Ok(Command::Delete { key, precondition: Precondition::None });
+        }
+        Ok(Command::Txn(self.steps()?.into()))
+    }
+
+    /// With `prev_kv`, the first step reads the keys.
+    fn steps(&self) -> Result<Vec<Step>, Wrong> {
+        let keys = range::keys(&self.key, &self.range_end)?.checked()?;
+        let read = self.prev_kv.then(|| Step::List { keys: keys.clone(), limit: u32::MAX });
+        Ok(read.into_iter().chain([Step::Delete { keys }]).collect())
+    }
+
+    /// Takes the results of the steps.
+    pub fn answer(&self, results: &mut Iter<'_, StepResult>) -> DeleteRangeResponse {
+        let read = if self.prev_kv { results.next() } else { None };
+        let deleted = match results.next() {
+            Some(StepResult::Deleted { count }) => signed(*count),
+            _ => 0,
+        };
+        let prev_kvs = listed(read).iter().map(|(key, entry)| key_value(key, entry, false));
+        DeleteRangeResponse { header: None, deleted, prev_kvs: prev_kvs.collect() }
+    }
+}
+
+fn listed(result: Option<&StepResult>) -> &[(Key, Entry)] {
+    if let Some(StepResult::Listed { items, .. }) = result { items } else { &[] }
+}
+
+impl TxnRequest {
+    /// The transaction.
+    ///
+    /// # Errors
+    /// See [`Wrong`].
+    pub fn translated(&self) -> Result<Txn, Wrong> {
+        if self.parts() > PARTS_MAX {
+            return Err(TOO_MANY_OPERATIONS.into());
+        }
+        let txn = self.within(OPERATIONS_MAX, 0)?;
+        changes(&self.success)?;
+        changes(&self.failure)?;
+        Ok(txn)
+    }
+
+    fn parts(&self) -> usize {
+        let inner = |operation: &RequestOp| operation.request_txn.as_ref().map_or(1, Self::parts);
+        let operations = self.success.iter().chain(&self.failure);
+        operations.map(inner).sum::<usize>().saturating_add(self.compare.len()).saturating_add(1)
+    }
+
+    /// A transaction that is inside `depth` others, and whose lists have at most `most` elements.
+    fn within(&self, most: usize, depth: u32) -> Result<Txn, Wrong> {
+        if depth > NESTING_MAX {
+            return Err(Wrong::NotYet("at most 8 transactions can be inside each other"));
+        }
+        let longest = self.compare.len().max(self.success.len()).max(self.failure.len());
+        let left = most.checked_sub(longest).ok_or(TOO_MANY_OPERATIONS)?;
+        let steps = |operations: &[RequestOp]| -> Result<Vec<Step>, Wrong> {
+            let mut steps = Vec::new();
+            for operation in operations {
+                steps.extend(operation.steps(left, depth)?);
+            }
+            Ok(steps)
+        };
+        Ok(Txn {
+            conditions: self.compare.iter().map(condition).collect::<Result<_, _>>()?,
+            then: steps(&self.success)?,
+            otherwise: steps(&self.failure)?,
+            ..Txn::default()
+        })
+    }
+
+    /// Whether the transaction has only operations that read.
+    pub fn only_reads(&self) -> bool {
+        self.success.iter().chain(&self.failure).all(RequestOp::only_reads)
+    }
+
+    /// All ranges that the transaction may read. One at a revision is no step of the translated
+    /// transaction: what was there then does not depend on the transaction.
+    pub fn ranges(&mut self) -> Vec<&mut RangeRequest> {
+        let mut ranges = Vec::new();
+        for RequestOp { request_range, request_txn, .. } in
+            self.success.iter_mut().chain(&mut self.failure)
+        {
+            ranges.extend(request_range);
+            ranges.extend(request_txn.iter_mut().flat_map(Self::ranges));
+        }
+        ranges
+    }
+
+    /// The ranges at a revision in the branches that were taken. `done` is what the transaction
+    /// did, which must only read.
+    pub fn past(&self, done: &Done) -> Vec<&RangeRequest> {
+        let operations = if done.succeeded { &self.success } else { &self.failure };
+        let mut results = done.results.iter();
+        operations.iter().flat_map(|one| one.past(&mut results)).collect()
+    }
+
+    /// What the transaction did. The answers inside it have the revision before the first change,
+    /// or after it. `past` has what was found at old revisions.
+    pub fn answer(&self, done: &Done, [mut now, after]: [i64; 2], past: &mut Past) -> TxnResponse {
+        let operations = if done.succeeded { &self.success } else { &self.failure };
+        let mut results = done.results.iter();
+        let responses = operations.iter().map(|one| {
+            let next = one.revision(&results, [now, after]);
+            let before = std::mem::replace(&mut now, next);
+            let header = Some(Header { revision: now, ..Header::default() });
+            one.answer(&mut results, header, [before, after], past)
+        });
+        TxnResponse { header: None, succeeded: done.succeeded, responses: responses.collect() }
+    }
+}
+
+/// The ranges of a transaction that were read at an old revision, with what was there.
+pub type Past = Vec<(RangeRequest, RangeResponse)>;
+
+/// Whether a transaction changed a key.
+pub fn has_changed(done: &Done) -> bool {
+    done.results.iter().any(has_changed_a_key)
+}
+
+fn has_changed_a_key(result: &StepResult) -> bool {
+    match result {
+        StepResult::Put { .. } | StepResult::Added { .. } => true,
+        StepResult::Deleted { count } => *count > 0,
+        StepResult::Revoked { keys } => keys.is_some_and(|keys| keys > 0),
+        StepResult::Txn(done) => has_changed(done),
+        _ => false,
+    }
+}
+
+impl RequestOp {
+    fn only_reads(&self) -> bool {
+        self.request_put.is_none()
+            && self.request_delete_range.is_none()
+            && self.request_txn.as_ref().is_none_or(TxnRequest::only_reads)
+    }
+
+    fn past(&self, results: &mut Iter<'_, StepResult>) -> Vec<&RangeRequest> {
+        match self {
+            Self { request_range: Some(range), .. } if range.at().is_some() => vec![range],
+            Self { request_txn: Some(txn), .. } => match results.next() {
+                Some(StepResult::Txn(done)) => txn.past(done),
+                _ => Vec::new(),
+            },
+            _ => {
+                results.next();
+                Vec::new()
+            }
+        }
+    }
+
+    fn steps(&self, left: usize, depth: u32) -> Result<Vec<Step>, Wrong> {
+        match self {
+            Self { request_range: Some(range), .. } if range.at().is_some() => Ok(Vec::new()),
+            Self { request_range: Some(range), .. } => range.step().map(|step| vec![step]),
+            Self { request_put: Some(put), .. } => put.steps(),
+            Self { request_delete_range: Some(delete), .. } => delete.steps(),
+            Self { request_txn: Some(txn), .. } => {
+                let txn = txn.within(left, depth.saturating_add(1))?;
+                Ok(vec![Step::Branch(txn)])
+            }
+            _ => Err(NO_SUCH_KEY.into()),
+        }
+    }
+
+    /// The revision after this operation. `results` begins with the results of this operation.
+    fn revision(&self, results: &Iter<'_, StepResult>, [before, after]: [i64; 2]) -> i64 {
+        let reads_first = self.request_put.as_ref().is_some_and(|put| put.prev_kv)
+            || self.request_delete_range.as_ref().is_some_and(|delete| delete.prev_kv);
+        let own = results.clone().take(1 + usize::from(reads_first));
+        let only_reads = self.request_range.is_some();
+        if !only_reads && own.clone().any(has_changed_a_key) { after } else { before }
+    }
+
+    fn answer(
+        &self,
+        results: &mut Iter<'_, StepResult>,
+        header: Option<Header>,
+        revisions: [i64; 2],
+        past: &mut Past,
+    ) -> ResponseOp {
+        let none = ResponseOp::default();
+        match self {
+            Self { request_range: Some(range), .. } if range.at().is_some() => {
+                let found = past.iter().position(|(asked, _)| asked == range);
+                let found = found.map(|at| past.swap_remove(at).1).unwrap_or_default();
+                ResponseOp { response_range: Some(RangeResponse { header, ..found }), ..none }
+            }
+            Self { request_range: Some(range), .. } => {
+                let found = listed(results.next()).iter().map(|(key, entry)| (key, entry));
+                let found = range.choose(found).answer();
+                ResponseOp { response_range: Some(RangeResponse { header, ..found }), ..none }
+            }
+            Self { request_put: Some(put), .. } => {
+                let answer = PutResponse { header, ..put.answer(results) };
+                ResponseOp { response_put: Some(answer), ..none }
+            }
+            Self { request_delete_range: Some(delete), .. } => {
+                let answer = DeleteRangeResponse { header, ..delete.answer(results) };
+                ResponseOp { response_delete_range: Some(answer), ..none }
+            }
+            Self { request_txn: Some(txn), .. } => {
+                let done = match results.next() {
+                    Some(StepResult::Txn(done)) => txn.answer(done, revisions, past),
+                    _ => TxnResponse::default(),
+                };
+                let header = Some(Header::default());
+                ResponseOp { response_txn: Some(TxnResponse { header, ..done }), ..none }
+            }
+            _ => none,
+        }
+    }
+}
+
+impl RangeRequest {
+    /// Reads the whole range, because its keys are counted.
+    fn step(&self) -> Result<Step, Wrong> {
+        Ok(Step::List { keys: self.keys()?.checked()?, limit: u32::MAX })
+    }
+}
+
+fn condition(compare: &Compare) -> Result<Condition, Wrong> {
+    let keys = range::keys(&compare.key, &compare.range_end)?.checked()?;
+    let relation = match compare.result {
+        CompareResult::Equal => Relation::Equal,
+        CompareResult::Greater => Relation::Greater,
+        CompareResult::Less => Relation::Less,
+        CompareResult::NotEqual => Relation::NotEqual,
+    };
+    let (field, number) = match compare.target {
+        CompareTarget::Value => {
+            let operand = Operand::Value(Value::new(&compare.value)?);
+            return Ok(Condition { keys, relation, operand });
+        }
+        CompareTarget::Version => (Field::Version, compare.version),
+        CompareTarget::Create => (Field::CreateIndex, compare.create_revision),
+        CompareTarget::Mod => (Field::ModifyIndex, compare.mod_revision),
+        CompareTarget::Lease => (Field::Lease, compare.lease),
+    };
+    // No key has a negative number, or one that is as large as this.
+    let (relation, number) = match (u64::try_from(number), relation) {
+        (Ok(number), relation) => (relation, number),
+        (Err(_), Relation::Greater) => (Relation::NotEqual, u64::MAX),
+        (Err(_), Relation::Less) => (Relation::Equal, u64::MAX),
+        (Err(_), relation) => (relation, u64::MAX),
+    };
+    Ok(Condition { keys, relation, operand: Operand::Number(field, number) })
+}
+
+/// The keys that operations set and delete. A key may be set once, and not be deleted too. Like
+/// etcd, this overlooks a transaction inside that deletes a key which an earlier one has set.
+fn changes(operations: &[RequestOp]) -> Result<(BTreeSet<&[u8]>, Vec<KeyRange>), Refusal> {
+    let deleted = |operation: &RequestOp| {
+        let delete = operation.request_delete_range.as_ref()?;
+        range::keys(&delete.key, &delete.range_end).ok()
+    };
+    let mut deletes: Vec<KeyRange> = operations.iter().filter_map(deleted).collect();
+    let mut puts = BTreeSet::new();
+    let is_free = |key: &[u8], deletes: &[KeyRange]| {
+        let is_deleted = |keys: &KeyRange| {
+            keys.start.as_slice() <= key && keys.end.as_ref().is_none_or(|end| key < end.as_slice())
+        };
+        !deletes.iter().any(is_deleted)
+    };
+    for txn in operations.iter().filter_map(|operation| operation.request_txn.as_ref()) {
+        let (then, then_deletes) = changes(&txn.success)?;
+        let (otherwise, other_deletes) = changes(&txn.failure)?;
+        // Only one of its branches is done.
+        let its_puts: BTreeSet<_> = then.into_iter().chain(otherwise).collect();
+        if its_puts.iter().any(|key| puts.contains(key) || !is_free(key, &deletes)) {
+            return Err(DUPLICATE_KEY);
+        }
+        puts.extend(its_puts);
+        deletes.extend(then_deletes.into_iter().chain(other_deletes));
+    }
+    for put in operations.iter().filter_map(|operation| operation.request_put.as_ref()) {
+        if !is_free(&put.key, &deletes) || !puts.insert(&put.key) {
+            return Err(DUPLICATE_KEY);
+        }
+    }
+    Ok((puts, deletes))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value as Json, json};
+
+    use super::*;
+
+    fn request(json: &Json) -> TxnRequest {
+        crate::api::etcd::proto::parse(json.to_string().as_bytes()).unwrap()
+    }
+
+    fn put(key: &str) -> Json {
+        json!({"request_put": {"key": key}})
+    }
+
+    fn delete(key: &str, end: &str) -> Json {
+        json!({"request_delete_range": {"key": key, "range_end": end}})
+    }
+
+    fn inner(success: &[Json], failure: &[Json]) -> Json {
+        json!({"request_txn": {"success": success, "failure": failure}})
+    }
+
+    #[test]
+    fn a_key_that_is_changed_twice_in_one_branch_is_refused() {
+        // In base64, "YQ==" is a, "Yg==" is b, and "Yw==" is c.
+        let (a, b) = ("YQ==", "Yg==");
+        let is_free = |operations: &[Json]| {
+            let both = request(&json!({"success": operations, "failure": operations}));
+            match both.translated() {
+                Ok(_) => true,
+                Err(wrong) => {
+                    assert_eq!(wrong, DUPLICATE_KEY.into());
+                    false
+                }
+            }
+        };
+        assert!(is_free(&[put(a), put(b)]) && is_free(&[delete(a, "Yw=="), delete(b, "")]));
+        assert!(is_free(&[delete(a, b), put(b)]) && !is_free(&[delete(a, "Yw=="), put(b)]));
+        assert!(!is_free(&[put(a), put(a)]) && !is_free(&[put(a), delete(a, "")]));
+        assert!(is_free(&[inner(&[put(a)], &[put(a)])]));
+        assert!(!is_free(&[inner(&[put(a)], &[]), put(a)]));
+        assert!(!is_free(&[inner(&[put(a)], &[]), inner(&[], &[put(a)])]));
+        assert!(is_free(&[inner(&[delete(a, "")], &[put(a)])]));
+        assert!(is_free(&[inner(&[put(a)], &[]), inner(&[delete(a, "")], &[])]));
+        assert!(!is_free(&[inner(&[delete(a, "")], &[]), inner(&[put(a)], &[])]));
+    }
+
+    #[test]
+    fn lists_share_their_maximum_with_the_transactions_inside_them() {
+        let fits = |outer: usize, within: usize| {
+            let mut operations = vec![put("YQ=="); outer];
+            operations.push(inner(&[], &vec![put("YQ=="); within]));
+            request(&json!({"success": operations})).within(OPERATIONS_MAX, 0)
+        };
+        assert!(fits(27, 100).is_ok());
+        assert_eq!(fits(28, 100), Err(TOO_MANY_OPERATIONS.into()));
+        let deep = |depth: u32| (0..depth).fold(put("YQ=="), |inside, _| inner(&[inside], &[]));
+        assert!(request(&json!({"success": [deep(NESTING_MAX)]})).translated().is_ok());
+        assert!(request(&json!({"success": [deep(NESTING_MAX + 1)]})).translated().is_err());
+    }
+}

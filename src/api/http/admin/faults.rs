@@ -1,0 +1,425 @@
+//! The routes of the fault lab: list, start and end faults.
+
+use std::convert::Infallible;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{Request, State};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use serde_json::{Map, Value as Json, json};
+use tokio::time::Instant;
+
+use crate::api::common::body;
+use crate::api::common::error::ApiError;
+use crate::api::common::forward::{self, Served};
+use crate::api::common::names::HOP;
+use crate::api::common::params::{self, Kind, Param, Params};
+use crate::api::{App, Lab};
+use crate::faults::{
+    Active, Direction, Effect, FaultKind, Faults, Link, Other, PanicSite, Peer as FaultPeer, Way,
+};
+use crate::os::clock::Clock;
+use crate::os::process;
+use crate::peer::PeerError;
+use crate::peer::faulty::Wire;
+use crate::store::{ErrorCode, Member, WriteOutcome};
+use crate::tasks::{OnError, Stop};
+use crate::telemetry::FaultMetrics;
+use crate::telemetry::metrics::{Label as _, LastingFault};
+use crate::types::{NodeName, parse_duration, whole_ms};
+
+const PATH: &str = "/v1/faults";
+/// Parameters of all requests.
+pub(crate) const WHERE: &[Param] = &[
+    Param::new("node", Kind::Text("Name", None), "The member; default: this node."),
+    params::TIMEOUT,
+];
+/// Limits and default of a fault's duration.
+const LASTS: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_mins(10);
+const LASTS_DEFAULT: Duration = Duration::from_secs(10);
+/// Limits and default of a delay.
+const DELAY: RangeInclusive<Duration> = Duration::from_millis(1)..=Duration::from_secs(10);
+const DELAY_DEFAULT: Duration = Duration::from_millis(200);
+/// Default percentage of messages that are lost.
+const PERCENT_DEFAULT: u8 = 30;
+/// A process that is going to pause or crash sends its answer within this time.
+const ANSWER_FIRST: Duration = Duration::from_millis(100);
+/// How often a task checks whether its fault was ended early.
+const LOOK_AGAIN: Duration = Duration::from_millis(200);
+/// How long the sender of a lost request gets no answer. The sender gives up earlier.
+const LOST: Duration = Duration::from_mins(1);
+/// The allowed members of a request.
+const MEMBERS: [&str; 7] = ["kind", "for", "delay", "percent", "peer", "direction", "in"];
+
+impl Lab {
+    /// Creates a lab for these faults.
+    pub fn new(faults: Faults, metrics: FaultMetrics, clock: Arc<dyn Clock>) -> Self {
+        Self { wire: Wire::new(Some(faults.clone())), faults, metrics, clock }
+    }
+
+    /// The active faults, as JSON.
+    pub(crate) fn document(&self) -> Json {
+        self.faults.active().iter().map(document).collect()
+    }
+
+    /// The active faults, in words.
+    pub(crate) fn told(&self) -> Vec<String> {
+        let told = |active: &Active| {
+            let (kind, left) = (active.effect.kind().as_str(), active.left.as_millis());
+            format!("{kind}, {left} ms left")
+        };
+        self.faults.active().iter().map(told).collect()
+    }
+
+    /// Updates the metrics of the active faults.
+    pub(crate) fn show(&self) {
+        let active = self.faults.active();
+        for kind in LastingFault::ALL {
+            let is_on = active.iter().any(|one| one.effect.kind().as_str() == kind.as_str());
+            self.metrics.active.set(*kind, u64::from(is_on));
+        }
+    }
+}
+
+fn lab(app: &App) -> Result<&Lab, ApiError> {
+    app.lab.as_ref().ok_or_else(|| {
+        let detail = "the fault lab of this node is off; to use it, start the node with \
+                      --enable-faults or BITACORA_ENABLE_FAULTS=true, but only if its data does \
+                      not matter";
+        ApiError::new(ErrorCode::FaultsDisabled, detail)
+    })
+}
+
+/// Reads a request. If it names another member, that member answers. Otherwise returns the body.
+async fn route(app: &App, request: Request) -> Result<Served<Bytes>, ApiError> {
+    let (head, incoming) = request.into_parts();
+    forward::check_addressee(app, &head.headers)?;
+    let mut params = Params::parse(&head.uri)?;
+    let name = params.text("node")?.filter(|name| name != app.me.name.as_str());
+    let until = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
+    params.finish(WHERE)?;
+    let body = body::read(incoming, &head, app, until).await?;
+    let Some(name) = name else { return Ok(Served::Here(body)) };
+    let members = app.store.status().members;
+    // A node that has lost its disk is a voter under its old id, and runs as a learner.
+    let named = members.iter().filter(|member| member.name.as_str() == name);
+    let Some(member) = named.min_by_key(|member| member.is_voter) else {
+        let detail = format!("there is no member called {name}; GET /v1/cluster lists them");
+        return Err(ApiError::new(ErrorCode::NoSuchMember, detail));
+    };
+    let left = until.saturating_duration_since(Instant::now());
+    let answer = forward::to_member(app, member, (head.method, PATH, body), left).await;
+    let answer = answer.map_err(|error| {
+        let is_unsent = matches!(error, PeerError::Unreachable(_));
+        let outcome = if is_unsent { WriteOutcome::NotApplied } else { WriteOutcome::Unknown };
+        let detail = format!("{name} does not answer: {error}; look whether it runs");
+        ApiError::new(ErrorCode::Timeout, detail).outcome(outcome)
+    })?;
+    Ok(Served::Elsewhere(forward::respond(answer)))
+}
+
+/// `GET /v1/faults`: the active faults.
+pub(crate) async fn list(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
+    let lab = lab(&app)?;
+    if let Served::Elsewhere(response) = route(&app, request).await? {
+        return Ok(response);
+    }
+    let (name, active) = (app.me.name.as_str(), lab.document());
+    Ok(axum::Json(json!({ "node": name, "active": active })).into_response())
+}
+
+/// `DELETE /v1/faults`: ends all faults.
+pub(crate) async fn end(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
+    let lab = lab(&app)?;
+    if let Served::Elsewhere(response) = route(&app, request).await? {
+        return Ok(response);
+    }
+    let ended: Json = lab.faults.end().iter().map(document).collect();
+    tracing::warn!(event = "faults_ended", %ended, "the faults of the fault lab were ended");
+    let name = app.me.name.as_str();
+    Ok(axum::Json(json!({ "node": name, "ended": ended, "active": [] })).into_response())
+}
+
+/// `POST /v1/faults`: starts a fault.
+pub(crate) async fn begin(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
+    let lab = lab(&app)?;
+    let body = match route(&app, request).await? {
+        Served::Here(body) => body,
+        Served::Elsewhere(response) => return Ok(response),
+    };
+    let body = body::object(&body, r#"{"kind":"disconnect","for":"10s"}"#)?;
+    let members = app.store.status().members;
+    let (effect, lasts) = Reading { body, members: &members, me: &app.me.name }.fault()?;
+    let began = document(&Active { effect: effect.clone(), left: lasts });
+    tracing::warn!(event = "fault_begins", fault = %began, "the fault lab starts a fault");
+    lab.metrics.start.set_unix_ms(lab.clock.wall_unix_ms());
+    play(&app, lab, effect, lasts);
+    let (name, active) = (app.me.name.as_str(), lab.document());
+    Ok(axum::Json(json!({ "node": name, "began": began, "active": active })).into_response())
+}
+
+/// Starts a fault. A task pauses or crashes the process if the fault is one of these.
+fn play(app: &App, lab: &Lab, effect: Effect, lasts: Duration) {
+    let (faults, kind, mut stop) = (lab.faults.clone(), effect.kind(), app.tasks.stop());
+    let until_pause = if kind == FaultKind::Pause { ANSWER_FIRST } else { Duration::ZERO };
+    let number = faults.begin(effect, lasts.saturating_add(until_pause));
+    app.tasks.spawn("fault", OnError::Log, async move {
+        match kind {
+            FaultKind::Crash => {
+                tokio::time::sleep(ANSWER_FIRST).await;
+                process::crash();
+            }
+            FaultKind::Pause => {
+                tokio::time::sleep(ANSWER_FIRST).await;
+                // Blocks the runtime's thread on purpose.
+                process::stand_still(faults.pause_left());
+            }
+            FaultKind::Disconnect
+            | FaultKind::SlowDisk
+            | FaultKind::SlowPeer
+            | FaultKind::Drop
+            | FaultKind::Panic => {
+                wait_for_end(&faults, number, &mut stop).await;
+            }
+        }
+        if !stop.is_requested() && faults.active().iter().all(|one| one.effect.kind() != kind) {
+            let kind = kind.as_str();
+            tracing::info!(event = "fault_over", kind, "a fault of the fault lab has ended");
+        }
+        Ok::<(), Infallible>(())
+    });
+}
+
+/// Waits until a fault ends by itself, is replaced, or is ended early.
+async fn wait_for_end(faults: &Faults, number: u64, stop: &mut Stop) {
+    while let Some(left) = faults.left(number)
+        && stop.pause(left.min(LOOK_AGAIN)).await
+    {}
+}
+
+/// Serves a request. The fault lab may delay or lose one that another node has forwarded.
+pub(crate) async fn over_the_wire<F: Future<Output = Response>>(
+    lab: &Lab,
+    request: Request,
+    answer: impl FnOnce(Request) -> F,
+) -> Response {
+    let Some(from) = request.headers().get(HOP) else { return answer(request).await };
+    let from = from.to_str().unwrap_or_default().to_owned();
+    let lost = || ApiError::new(ErrorCode::NotReady, "the fault lab lost this request");
+    let exchange = lab.wire.exchange(Way::In, Other::Name(&from), async { answer(request).await });
+    let arrived = tokio::time::timeout(LOST, exchange).await;
+    arrived.unwrap_or_else(|_| lost().into_response())
+}
+
+fn document(active: &Active) -> Json {
+    let (effect, link) = (&active.effect, active.effect.link());
+    let peer = link.map(|link| json!(link.peer.as_ref().map(|peer| peer.name.as_str())));
+    let lasts = effect.kind() != FaultKind::Crash;
+    let members = [
+        ("kind", Some(json!(effect.kind().as_str()))),
+        ("peer", peer),
+        ("direction", link.map(|link| json!(link.direction.as_str()))),
+        ("delay_ms", effect.delay().map(|delay| json!(whole_ms(delay)))),
+        ("percent", effect.percent().map(Json::from)),
+        ("in", effect.site().map(|site| json!(site.as_str()))),
+        ("left_ms", lasts.then(|| json!(whole_ms(active.left)))),
+    ];
+    members.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
+}
+
+/// Parses the body of a request and reports all its problems at once.
+pub(crate) struct Reading<'a> {
+    pub(crate) body: Map<String, Json>,
+    pub(crate) members: &'a [Arc<Member>],
+    pub(crate) me: &'a NodeName,
+}
+
+impl Reading<'_> {
+    /// The fault and its duration.
+    pub(crate) fn fault(&self) -> Result<(Effect, Duration), ApiError> {
+        let mut problems = Vec::new();
+        let mut told = |problem| problems.push(problem);
+        let kind =
+            self.read("kind", &mut told, |kind| one_of(kind, FaultKind::ALL, |it| it.as_str()));
+        let lasts = self.read("for", &mut told, |lasts| duration(lasts, &LASTS));
+        let delay = self.read("delay", &mut told, |delay| duration(delay, &DELAY));
+        let percent = self.read("percent", &mut told, percent);
+        let peer = self.read("peer", &mut told, |peer| self.peer(peer));
+        let direction =
+            self.read("direction", &mut told, |way| one_of(way, Direction::ALL, |it| it.as_str()));
+        let site =
+            self.read("in", &mut told, |site| one_of(site, PanicSite::ALL, |it| it.as_str()));
+        for name in self.body.keys() {
+            let is_used = |kind: FaultKind| members(kind).contains(&name.as_str());
+            if !MEMBERS.contains(&name.as_str()) {
+                told(format!("{name}: unknown member; allowed are {}", MEMBERS.join(", ")));
+            } else if let Some(kind) = kind.filter(|kind| !is_used(*kind)) {
+                told(format!("{name}: not possible for {}", kind.as_str()));
+            }
+        }
+        let Some(kind) = kind.filter(|_| problems.is_empty()) else {
+            let error = ApiError::new(ErrorCode::BadFault, problems.join("; "));
+            return Err(error.with("problems", json!(problems)));
+        };
+        let link = Link { peer, direction: direction.unwrap_or(Direction::Both) };
+        let delay = delay.unwrap_or(DELAY_DEFAULT);
+        let effect = match kind {
+            FaultKind::Disconnect => Effect::Disconnect(link),
+            FaultKind::Pause => Effect::Pause,
+            FaultKind::SlowDisk => Effect::SlowDisk(delay),
+            FaultKind::SlowPeer => Effect::SlowPeer(link, delay),
+            FaultKind::Drop => Effect::Drop(link, percent.unwrap_or(PERCENT_DEFAULT)),
+            FaultKind::Crash => Effect::Crash,
+            FaultKind::Panic => Effect::Panic(site.unwrap_or(PanicSite::Request)),
+        };
+        Ok((effect, lasts.unwrap_or(LASTS_DEFAULT)))
+    }
+
+    /// Parses a member of the request. Only `kind` is required.
+    fn read<T>(
+        &self,
+        name: &str,
+        problem: &mut impl FnMut(String),
+        parse: impl FnOnce(&Json) -> Result<T, String>,
+    ) -> Option<T> {
+        let found = self.body.get(name).unwrap_or_default();
+        if found.is_null() && name != "kind" {
+            return None;
+        }
+        parse(found).map_err(|why| problem(format!("{name}: {why}"))).ok()
+    }
+
+    fn peer(&self, found: &Json) -> Result<FaultPeer, String> {
+        let others = self.members.iter().filter(|member| member.name != *self.me);
+        let Some(member) = others.clone().find(|member| *found == *member.name.as_str()) else {
+            let names: Vec<_> = others.map(|member| member.name.as_str()).collect();
+            let names = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+            return Err(format!("expected another member ({names}), found {found}"));
+        };
+        let Member { node, name, url, .. } = (**member).clone();
+        Ok(FaultPeer { name, node, url })
+    }
+}
+
+/// The members of a request that are possible for a kind of fault.
+const fn members(kind: FaultKind) -> &'static [&'static str] {
+    match kind {
+        FaultKind::Disconnect => &["kind", "for", "peer", "direction"],
+        FaultKind::SlowPeer => &["kind", "for", "delay", "peer", "direction"],
+        FaultKind::Drop => &["kind", "for", "percent", "peer", "direction"],
+        FaultKind::SlowDisk => &["kind", "for", "delay"],
+        FaultKind::Panic => &["kind", "for", "in"],
+        FaultKind::Pause | FaultKind::Crash => &["kind", "for"],
+    }
+}
+
+fn one_of<T: Copy>(found: &Json, all: &[T], name: fn(&T) -> &'static str) -> Result<T, String> {
+    let names = || all.iter().map(name).collect::<Vec<_>>().join(", ");
+    let value = all.iter().copied().find(|value| *found == *name(value));
+    value.ok_or_else(|| format!("expected one of {}; found {found}", names()))
+}
+
+fn duration(found: &Json, limits: &RangeInclusive<Duration>) -> Result<Duration, String> {
+    let text = found.as_str().ok_or_else(|| format!("expected a string, found {found}"))?;
+    let duration = parse_duration(text).map_err(|error| error.to_string())?;
+    if !limits.contains(&duration) {
+        let (min, max) = (limits.start().as_millis(), limits.end().as_secs());
+        return Err(format!("expected {min}ms to {max}s, found {text:?}"));
+    }
+    Ok(duration)
+}
+
+fn percent(found: &Json) -> Result<u8, String> {
+    let number = found.as_u64().and_then(|number| u8::try_from(number).ok());
+    let number = number.filter(|number| (1..=100).contains(number));
+    number.ok_or_else(|| format!("expected a whole number from 1 to 100, found {found}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::{NodeUrl, RaftId};
+
+    fn member(number: u64) -> Arc<Member> {
+        let url: NodeUrl = format!("http://node{number}:5000").parse().unwrap();
+        Arc::new(Member {
+            node: RaftId::new(number),
+            name: format!("node{number}").parse().unwrap(),
+            client_url: url.clone(),
+            url,
+            is_voter: true,
+        })
+    }
+
+    fn read(body: Json) -> Result<(Effect, Duration), ApiError> {
+        let Json::Object(body) = body else { panic!("an object") };
+        let members = [member(1), member(2), member(3)];
+        Reading { body, members: &members, me: &members[0].name }.fault()
+    }
+
+    fn problems(body: Json) -> String {
+        let error = read(body).unwrap_err();
+        assert_eq!(error.code(), ErrorCode::BadFault);
+        error.detail().to_owned()
+    }
+
+    #[test]
+    fn a_kind_alone_is_enough() {
+        let both = Link { peer: None, direction: Direction::Both };
+        let ten = Duration::from_secs(10);
+        let expected = [
+            ("disconnect", Effect::Disconnect(both.clone())),
+            ("pause", Effect::Pause),
+            ("slow-disk", Effect::SlowDisk(DELAY_DEFAULT)),
+            ("slow-peer", Effect::SlowPeer(both.clone(), DELAY_DEFAULT)),
+            ("drop", Effect::Drop(both, 30)),
+            ("crash", Effect::Crash),
+            ("panic", Effect::Panic(PanicSite::Request)),
+        ];
+        for (kind, effect) in expected {
+            assert_eq!(read(json!({ "kind": kind })).unwrap(), (effect, ten), "{kind}");
+        }
+    }
+
+    #[test]
+    fn one_peer_one_way_and_a_time_are_understood() {
+        let asked = json!({ "kind": "drop", "for": "2s", "percent": 5, "peer": "node3",
+            "direction": "in" });
+        let (effect, lasts) = read(asked).unwrap();
+        assert_eq!((effect.percent(), lasts), (Some(5), Duration::from_secs(2)));
+        let link = effect.link().unwrap();
+        assert_eq!(link.peer.as_ref().unwrap().node, RaftId::new(3));
+        assert_eq!(link.direction, Direction::In);
+    }
+
+    #[test]
+    fn every_problem_is_told_at_once() {
+        let told = problems(json!({ "kind": "dorp", "for": "11m", "delay": 5, "percent": 101,
+            "peer": "node1", "direction": "up", "until": "noon" }));
+        for part in [
+            "until: unknown",
+            "found \"dorp\"",
+            "for: expected 100ms to 600s",
+            "delay: ",
+            "percent: ",
+            "(node2, node3), found \"node1\"",
+            "direction: ",
+        ] {
+            assert!(told.contains(part), "{part} in {told}");
+        }
+        assert!(problems(json!({})).starts_with("kind: expected one of disconnect, pause"));
+        assert!(problems(json!({ "kind": "pause", "for": "99ms" })).contains("100ms to 600s"));
+    }
+
+    #[test]
+    fn what_means_nothing_to_a_kind_is_refused() {
+        let told = problems(json!({ "kind": "pause", "delay": "1s", "peer": "node2" }));
+        assert_eq!(told, "delay: not possible for pause; peer: not possible for pause");
+        assert!(
+            problems(json!({ "kind": "slow-disk", "percent": 5 }))
+                .contains("percent: not possible")
+        );
+    }
+}

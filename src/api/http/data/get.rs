@@ -1,0 +1,458 @@
+//! Reads of keys: `GET /v1/kv` and `GET /v1/kv/{key}`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::json;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::parse;
+use crate::api::App;
+use crate::api::common::auth::access::Access;
+use crate::api::common::error::ApiError;
+use crate::api::common::fields::{self, item};
+use crate::api::common::forward::{self, Served};
+use crate::api::common::names::{HOP, INDEX, KEYS};
+use crate::api::common::on_drop::OnDrop;
+use crate::api::common::params::{
+    self, CONSISTENCY, FORWARD, Kind, Param, Params, TIMEOUT, TIMEOUT_MAX,
+};
+use crate::api::common::traced::trace_of;
+use crate::api::common::{feed, receipt};
+use crate::command::txn::KeyRange;
+use crate::store::{Consistency, ErrorCode, ListPage, Read, Store, StoreError};
+use crate::telemetry::metrics::{ReadConsistency, ReadResult};
+use crate::types::{Index, Key, Value, whole_ms};
+
+pub(crate) const MAX_STALENESS: Param = Param::new(
+    "max_staleness",
+    Kind::Text("Duration", None),
+    "With `consistency=stale`: if the state may be older, the read becomes linearizable.",
+);
+pub(super) const MIN_INDEX: Param = Param::new(
+    "min_index",
+    Kind::Number(0, u64::MAX, None),
+    "The read waits until this index is applied.",
+);
+const AT: Param = Param::new(
+    "at",
+    Kind::Number(0, u64::MAX, None),
+    "Reads the state after this index, not the current one.",
+);
+/// Parameters of `GET /v1/kv/{key}`.
+pub(crate) const READ: &[Param] = &[
+    CONSISTENCY,
+    MAX_STALENESS,
+    MIN_INDEX,
+    AT,
+    Param::new(
+        "wait",
+        Kind::Text("Timeout", None),
+        "Waits until the key differs from the version in `If-None-Match`; without this header, \
+         until the key exists.",
+    ),
+    TIMEOUT,
+    FORWARD,
+];
+/// Header of `GET /v1/kv/{key}` and `GET /v1/kv`.
+pub(crate) const KNOWN: &[Param] = &[Param::new(
+    "If-None-Match",
+    Kind::Text("Text", None),
+    "The `ETag` of the version that the client has. If it is the current one, the answer is 304.",
+)];
+/// Parameters of `GET /v1/kv`.
+pub(crate) const LIST: &[Param] = &[
+    params::KEY,
+    params::PREFIX,
+    params::START,
+    params::END,
+    Param::new("cursor", Kind::Text("Text", None), "The `next_cursor` of the page before."),
+    params::LIMIT,
+    Param::new("keys_only", Kind::Flag(false), "Leaves the values out."),
+    CONSISTENCY,
+    MAX_STALENESS,
+    MIN_INDEX,
+    AT,
+    TIMEOUT,
+    FORWARD,
+];
+// Constants, because a name as text is parsed and copied each time.
+const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
+const FRESHNESS: HeaderName = HeaderName::from_static("bitacora-consistency");
+const STALENESS: HeaderName = HeaderName::from_static("bitacora-staleness-ms");
+
+/// A page with more bytes of values than this is encoded on another thread.
+const ENCODE_HERE_MAX_BYTES: usize = 64 << 10;
+
+/// How fresh the answer must be.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Wanted {
+    pub consistency: Consistency,
+    /// Maximum age of the state for a stale read.
+    max_staleness: Option<Duration>,
+    /// The node must have applied at least this index.
+    min_index: Option<Index>,
+    /// Read the state after this entry, not the current one. Each node that has applied the entry
+    /// gives the same answer.
+    pub at: Option<Index>,
+    /// The deadline of the client.
+    pub until: Instant,
+    may_forward: bool,
+}
+
+impl Wanted {
+    /// Takes the parameters that all reads have. The handler takes its own ones afterwards.
+    pub(crate) fn of(app: &App, head: &Parts) -> Result<(Params, Self), ApiError> {
+        let mut params = Params::parse(&head.uri)?;
+        let until = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
+        let consistency = params.consistency()?;
+        let max_staleness = params.duration("max_staleness")?;
+        let min_index = params.number("min_index", 0, u64::MAX)?.map(Index::new);
+        if max_staleness.is_some() && consistency != Consistency::Stale {
+            let detail = "max_staleness works only with consistency=stale; add consistency=stale, \
+                          or remove max_staleness";
+            return Err(ApiError::new(ErrorCode::BadParameter, detail));
+        }
+        let at = params.number("at", 0, u64::MAX)?.map(Index::new);
+        let may_forward = params.flag("forward", true)?;
+        Ok((params, Self { consistency, max_staleness, min_index, at, until, may_forward }))
+    }
+}
+
+/// `GET /v1/kv/{key}`. The headers keep a browser from running a page that somebody has stored, and
+/// pages of other origins from loading a value as a script or an image.
+pub(crate) async fn get(State(app): State<App>, head: Parts) -> Response {
+    let mut response = value(&app, &head).await.into_response();
+    let headers = response.headers_mut();
+    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
+    headers.insert(RESOURCE_POLICY, HeaderValue::from_static("same-origin"));
+    response
+}
+
+async fn value(app: &App, head: &Parts) -> Result<Response, ApiError> {
+    let started = Instant::now();
+    let access = Access::of(app, &head.extensions);
+    let key = params::key(&head.uri, KEYS)?.for_reader(&access)?;
+    let waited = wait(app, head, &key).await?;
+    let started = started + waited;
+    let (mut params, wanted) = Wanted::of(app, head)?;
+    // `wait` has read this parameter.
+    params.duration("wait")?;
+    params.finish(READ)?;
+    let wanted = match prepare(app, head, wanted).await? {
+        Served::Here(wanted) => wanted,
+        Served::Elsewhere(response) => return Ok(response),
+    };
+    let read = match wanted.at {
+        None => app.store.get(&key, wanted.consistency),
+        Some(at) => {
+            let page = page_at(app, KeyRange::from(&key), 1, at, wanted.until).await?;
+            let read = Read { value: None, index: Some(at), staleness: None };
+            Read { value: page.items.into_iter().next().map(|(_, entry)| entry), ..read }
+        }
+    };
+    let Some(entry) = &read.value else {
+        count_read(app, wanted.consistency, ReadResult::NotFound, head, started);
+        let mut missing = ApiError::from(StoreError::KeyNotFound).into_response();
+        read_headers(&mut missing, &read, wanted.consistency);
+        return Ok(missing);
+    };
+    count_read(app, wanted.consistency, ReadResult::Ok, head, started);
+    let index = entry.numbers().modify_index;
+    let mut response = if params::has_etag(&head.headers, index) {
+        StatusCode::NOT_MODIFIED.into_response()
+    } else {
+        receipt::ok(entry.value().to_bytes(), content_type(entry.value()))
+    };
+    receipt::etag(response.headers_mut(), index.get());
+    read_headers(&mut response, &read, wanted.consistency);
+    Ok(response)
+}
+
+fn content_type(value: &Value) -> HeaderValue {
+    let unknown = HeaderValue::from_static("application/octet-stream");
+    match value.content_type() {
+        "" => unknown,
+        known => HeaderValue::from_str(known).unwrap_or(unknown),
+    }
+}
+
+/// Waits until this node sees another version of the key than the one that `If-None-Match` names;
+/// without this header, until the key exists. At most for `wait=`. Returns how long that took. Then
+/// the key is read as always, so the answer is as fresh as the client asks for.
+async fn wait(app: &App, head: &Parts, key: &Key) -> Result<Duration, ApiError> {
+    let wait = Params::parse(&head.uri)?.duration("wait")?.unwrap_or_default();
+    // The node that has forwarded the request has waited.
+    if wait.is_zero() || head.headers.contains_key(HOP) {
+        return Ok(Duration::ZERO);
+    }
+    if wait > TIMEOUT_MAX {
+        return Err(params::bad("wait", "must be at most 60s; then ask again"));
+    }
+    let (_place, began) = (feed::take_place(app)?, Instant::now());
+    let known = params::etag(&head.headers);
+    let (mut applied, mut stop) = (app.store.applied(), app.tasks.stop());
+    let is_new = |applied: Option<Index>| {
+        let read = app.store.get(key, Consistency::Linearizable).value;
+        let read = read.map(|entry| entry.numbers().modify_index);
+        match known {
+            // This node may not have the version yet that the client has read at another node.
+            Some(known) => applied >= Some(known) && read != Some(known),
+            None => read.is_some() || head.headers.contains_key(header::IF_NONE_MATCH),
+        }
+    };
+    // All branches are cancel-safe.
+    tokio::select! {
+        _ = timeout(wait, until_new(&mut applied, is_new)) => {}
+        () = stop.requested() => {}
+        // The read that follows reports that there is no leader.
+        () = feed::is_cut_off(app) => {}
+    }
+    Ok(began.elapsed())
+}
+
+/// Waits until `is_new` accepts the last applied index. Unlike `wait_for`, this does not block the
+/// thread that applies entries while `is_new` looks.
+async fn until_new(
+    applied: &mut watch::Receiver<Option<Index>>,
+    is_new: impl Fn(Option<Index>) -> bool,
+) {
+    loop {
+        let now = *applied.borrow_and_update();
+        if is_new(now) || applied.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// `GET /v1/kv`.
+pub(crate) async fn list(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
+    let started = Instant::now();
+    let (mut params, wanted) = Wanted::of(&app, &head)?;
+    let cursor = params.bytes("cursor").unwrap_or_default();
+    let keys = params.keys()?.for_reader(&Access::of(&app, &head.extensions))?;
+    let keys = keys.within(parse::first_key(cursor)?, None);
+    let (limit, keys_only) = (params.limit()?, params.flag("keys_only", false)?);
+    params.finish(LIST)?;
+    let Wanted { consistency, at, until, .. } = match prepare(&app, &head, wanted).await? {
+        Served::Here(wanted) => wanted,
+        Served::Elsewhere(response) => return Ok(response),
+    };
+    let read = match at {
+        None => app.store.list(&keys, limit, consistency),
+        Some(at) => {
+            let value = page_at(&app, keys, limit, at, until).await?;
+            Read { value, index: Some(at), staleness: None }
+        }
+    };
+    count_read(&app, consistency, ReadResult::Ok, &head, started);
+    let read = Arc::new(read);
+    let revision = read.value.revision;
+    let is_known = revision.is_some_and(|revision| params::has_etag(&head.headers, revision));
+    let mut response = if is_known {
+        StatusCode::NOT_MODIFIED.into_response()
+    } else {
+        encoded(&app, read.clone(), &head.headers, keys_only).await?
+    };
+    // Weak, because the answer also has the last applied index.
+    let tag = revision.and_then(|revision| HeaderValue::try_from(format!("W/\"{revision}\"")).ok());
+    response.headers_mut().extend(tag.map(|tag| (header::ETAG, tag)));
+    // One URL has two forms, and caches must not mix them.
+    response.headers_mut().insert(header::VARY, HeaderValue::from_static("accept"));
+    read_headers(&mut response, &read, consistency);
+    Ok(response)
+}
+
+async fn encoded(
+    app: &App,
+    read: Arc<Read<ListPage>>,
+    headers: &HeaderMap,
+    keys_only: bool,
+) -> Result<Response, ApiError> {
+    let ndjson = params::accepts(headers, "application/x-ndjson");
+    let lengths = read.value.items.iter().map(|(_, entry)| entry.value().as_bytes().len());
+    let bytes: usize = lengths.sum();
+    let next = read.value.next.as_ref().map(fields::cursor);
+    let encode = move || if ndjson { lines(&read, keys_only) } else { document(&read, keys_only) };
+    let text = if bytes > ENCODE_HERE_MAX_BYTES {
+        let elsewhere = app.tasks.spawn_blocking("list-encode", encode).await;
+        elsewhere.map_err(|failure| ApiError::new(ErrorCode::Internal, failure.to_string()))?
+    } else {
+        encode()
+    };
+    let media = if ndjson { "application/x-ndjson" } else { "application/json" };
+    let mut response = text.into_response();
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(media));
+    let next = next.map(|next| utf8_percent_encode(&next, NON_ALPHANUMERIC).to_string());
+    if let Some(Ok(next)) = next.map(HeaderValue::try_from) {
+        headers.insert("bitacora-next-cursor", next);
+    }
+    Ok(response)
+}
+
+fn of_metrics(consistency: Consistency) -> ReadConsistency {
+    match consistency {
+        // Lease reads are counted as linearizable: a label of their own would add twenty series.
+        Consistency::Linearizable | Consistency::Lease => ReadConsistency::Linearizable,
+        Consistency::Stale => ReadConsistency::Stale,
+    }
+}
+
+pub(crate) fn count_read(
+    app: &App,
+    consistency: Consistency,
+    result: ReadResult,
+    head: &Parts,
+    started: Instant,
+) {
+    let consistency = of_metrics(consistency);
+    app.metrics.api.reads.increment(consistency, result);
+    let exemplar = app.traces.exemplar(trace_of(head));
+    app.metrics.api.read_duration.observe_in(consistency, started.elapsed(), exemplar);
+}
+
+fn document(read: &Read<ListPage>, keys_only: bool) -> String {
+    let items = read.value.items.iter().map(|(key, entry)| item(key, entry, keys_only));
+    json!({
+        "items": items.collect::<Vec<_>>(),
+        "count": read.value.items.len(),
+        "next_cursor": read.value.next.as_ref().map(fields::cursor),
+        "index": read.index.map(Index::get),
+    })
+    .to_string()
+}
+
+fn lines(read: &Read<ListPage>, keys_only: bool) -> String {
+    let mut lines = String::new();
+    for (key, entry) in &read.value.items {
+        lines.push_str(&item(key, entry, keys_only).to_string());
+        lines.push('\n');
+    }
+    lines
+}
+
+/// Waits until this node may answer a read, or forwards it.
+pub(crate) async fn prepare(
+    app: &App,
+    head: &Parts,
+    wanted: Wanted,
+) -> Result<Served<Wanted>, ApiError> {
+    let abandoned = OnDrop::new(|| {
+        app.metrics.api.reads.increment(of_metrics(wanted.consistency), ReadResult::Error);
+    });
+    let routed = forward::Request::new(head, Bytes::new(), wanted.until, wanted.may_forward);
+    // Also for `HEAD`: axum drops the body of the answer.
+    let routed = forward::Request { method: &Method::GET, ..routed };
+    let prepared = bring(app, &routed, wanted).await;
+    // The token may have ended before this node was up to date.
+    let check = |_: &Served<Wanted>| Access::of(app, &head.extensions).check_again(app);
+    let prepared = prepared.and_then(|prepared| Ok(check(&prepared).map(|()| prepared)?));
+    abandoned.disarm();
+    if prepared.is_err() {
+        app.metrics.api.reads.increment(of_metrics(wanted.consistency), ReadResult::Error);
+    }
+    prepared
+}
+
+/// Lets this node answer if its state is fresh enough, otherwise the leader.
+async fn bring(
+    app: &App,
+    request: &forward::Request<'_>,
+    wanted: Wanted,
+) -> Result<Served<Wanted>, ApiError> {
+    if let Some(at) = wanted.at {
+        let needed = at.max(wanted.min_index.unwrap_or_default());
+        app.store.wait_until_applied(needed, request.until).await?;
+        return Ok(Served::Here(wanted));
+    }
+    let mut consistency = wanted.consistency;
+    if consistency == Consistency::Stale {
+        let is_fresh = || app.store.is_fresh(wanted.max_staleness);
+        // A forwarded read needs the leader's state, not that of any fresh node.
+        if is_fresh() && !request.headers.contains_key(HOP) {
+            wait_for_index(app, wanted, request.until).await?;
+            if is_fresh() {
+                return Ok(Served::Here(wanted));
+            }
+        }
+        consistency = Consistency::Linearizable;
+    }
+    let prepare = || app.store.prepare(consistency, request.until);
+    match forward::on_leader(app, request, prepare).await? {
+        Served::Elsewhere(response) => Ok(Served::Elsewhere(response)),
+        Served::Here(()) => {
+            wait_for_index(app, wanted, request.until).await?;
+            Ok(Served::Here(Wanted { consistency, ..wanted }))
+        }
+    }
+}
+
+async fn wait_for_index(app: &App, wanted: Wanted, until: Instant) -> Result<(), StoreError> {
+    match wanted.min_index {
+        Some(index) => app.store.wait_until_applied(index, until).await,
+        None => Ok(()),
+    }
+}
+
+pub(crate) fn read_headers<T>(response: &mut Response, read: &Read<T>, consistency: Consistency) {
+    let headers = response.headers_mut();
+    if let Some(index) = read.index {
+        headers.insert(INDEX, index.get().into());
+    }
+    let name = match consistency {
+        Consistency::Linearizable => "linearizable",
+        Consistency::Lease => "lease",
+        Consistency::Stale => "stale",
+    };
+    headers.insert(FRESHNESS, HeaderValue::from_static(name));
+    tell_staleness(headers, read.staleness);
+}
+
+/// Adds the header with the maximum age of the answer, if that is known.
+pub(super) fn tell_staleness(headers: &mut HeaderMap, staleness: Option<Duration>) {
+    if let Some(staleness) = staleness {
+        headers.insert(STALENESS, whole_ms(staleness).into());
+    }
+}
+
+/// Some keys of a range, as they were after the entry `at`.
+pub(super) async fn page_at(
+    app: &App,
+    keys: KeyRange,
+    limit: usize,
+    at: Index,
+    until: Instant,
+) -> Result<ListPage, StoreError> {
+    look(app, until, move |store| store.list_at(&keys, limit, at)).await?
+}
+
+/// Runs a long read outside of the runtime's thread, a few at a time.
+pub(crate) async fn look<T: Send + 'static>(
+    app: &App,
+    until: Instant,
+    read: impl FnOnce(&Store) -> T + Send + 'static,
+) -> Result<T, StoreError> {
+    let late = |why: &str| StoreError::ReadTimeout { why: why.to_owned() };
+    let place = timeout_at(until, app.places.past.clone().acquire_owned());
+    let Ok(Ok(place)) = place.await else {
+        return Err(late("other reads of the past are still running"));
+    };
+    let store = app.store.clone();
+    let look = move || {
+        // Kept to the end of the read, also if the client has gone.
+        let _place = place;
+        read(&store)
+    };
+    let done = timeout_at(until, app.tasks.spawn_blocking("read-past", look)).await;
+    let done = done.map_err(|_| late("there are many changes to look at"))?;
+    done.map_err(|failure| StoreError::Internal { why: failure.to_string() })
+}

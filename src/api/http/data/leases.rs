@@ -1,0 +1,176 @@
+//! Leases: `POST /v1/leases`, `GET /v1/leases`, and `GET`, `DELETE` and
+//! `POST …/keepalive` of a single one.
+
+use axum::extract::{Request, State};
+use axum::http::request::Parts;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use serde::Deserialize;
+use serde_json::{Value as Json, json};
+use tokio::time::Instant;
+
+use super::put::{self, WriteKind};
+use crate::api::App;
+use crate::api::common::auth::access::Access;
+use crate::api::common::error::ApiError;
+use crate::api::common::fields::{given, only_key};
+use crate::api::common::forward::{self, Served};
+use crate::api::common::names::LEASES;
+use crate::api::common::params::{self, Kind, Param, Params};
+use crate::api::common::{body, receipt};
+use crate::command::txn::{Step, StepResult};
+use crate::command::{Command, Outcome};
+use crate::store::{Consistency, LeaseReport, StoreError};
+use crate::types::{LeaseId, parse_duration, whole_ms};
+
+/// How many keys of each lease are shown.
+const KEYS_SHOWN: usize = 1000;
+/// Parameters of `GET /v1/leases`.
+pub(crate) const LIST: &[Param] = &[
+    Param::new("cursor", Kind::Text("LeaseId", None), "The `next_cursor` of the page before."),
+    params::LIMIT,
+    params::TIMEOUT,
+    params::FORWARD,
+];
+/// Parameters of requests that only the leader can answer.
+pub(crate) const ONE: &[Param] = &[params::TIMEOUT, params::FORWARD];
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Wanted {
+    ttl: String,
+    lease: Option<String>,
+}
+
+/// `POST /v1/leases`.
+pub(crate) async fn grant(State(app): State<App>, request: Request) -> Response {
+    let build = |head: &Parts, body: Bytes, _: &mut Params| {
+        params::no_precondition(&head.headers)?;
+        let Wanted { ttl, lease } = body::object(&body, "{\"ttl\":\"10s\"}")?;
+        let ttl_ms = params::check_ttl(parse_duration(&ttl)?)?;
+        let lease = lease.map(|lease| lease.parse()).transpose()?;
+        Ok(Command::Txn(vec![Step::Grant { lease, ttl_ms }].into()))
+    };
+    write(&app, request, build).await
+}
+
+/// `DELETE /v1/leases/{id}`.
+pub(crate) async fn revoke(State(app): State<App>, request: Request) -> Response {
+    let build = |head: &Parts, _: Bytes, _: &mut Params| {
+        params::no_precondition(&head.headers)?;
+        Ok(Command::Txn(vec![Step::Revoke { lease: id_of(head)?, granted: None }].into()))
+    };
+    write(&app, request, build).await
+}
+
+/// Does a write with one step. Its result becomes a part of the receipt.
+async fn write(
+    app: &App,
+    request: Request,
+    build: impl FnOnce(&Parts, Bytes, &mut Params) -> Result<Command, ApiError>,
+) -> Response {
+    let id = params::rest(request.uri(), LEASES).parse().ok();
+    let done = match put::perform_write(app, WriteKind::default(), request, build).await {
+        Ok(Served::Here(receipt)) => receipt,
+        Ok(Served::Elsewhere(response)) => return response,
+        Err(error) => return error.of_write().into_response(),
+    };
+    let result = if let Outcome::Txn(txn) = &done.outcome { txn.results.first() } else { None };
+    let gone = match (result, id) {
+        // The first answer was lost, and the lease may have ended since then.
+        (Some(StepResult::Granted { lease }), _)
+            if done.is_repeated
+                && matches!(app.store.keep_alive(*lease), Err(StoreError::NoSuchLease(_))) =>
+        {
+            *lease
+        }
+        (Some(StepResult::Granted { lease }), _) => {
+            return receipt::with(&done, "lease", &lease.to_string());
+        }
+        (Some(StepResult::Revoked { keys: None }), Some(id)) => id,
+        _ => return receipt::response(&done, false),
+    };
+    ApiError::from(StoreError::NoSuchLease(gone)).of_write().into_response()
+}
+
+fn id_of(head: &Parts) -> Result<LeaseId, ApiError> {
+    let id = params::rest(&head.uri, LEASES);
+    Ok(id.strip_suffix("/keepalive").unwrap_or(&id).parse()?)
+}
+
+/// `POST /v1/leases/{id}/keepalive`.
+pub(crate) async fn keep_alive(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
+    let id = id_of(&head)?;
+    let access = Access::of(&app, &head.extensions);
+    let keep_alive = |()| {
+        access.check_lease(&app, id)?;
+        app.store.keep_alive(id).map(|it| report(&it))
+    };
+    lead(&app, &head, ONE, |_| Ok(()), keep_alive).await
+}
+
+/// `GET /v1/leases/{id}`.
+pub(crate) async fn show(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
+    let id = id_of(&head)?;
+    let find = |()| {
+        let found = app.store.leases(Some(id), 1, KEYS_SHOWN)?.into_iter().next();
+        found
+            .filter(|found| found.id == id)
+            .map(|it| report(&it))
+            .ok_or(StoreError::NoSuchLease(id))
+    };
+    lead(&app, &head, ONE, |_| Ok(()), find).await
+}
+
+/// `GET /v1/leases`.
+pub(crate) async fn list(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
+    let take = |params: &mut Params| {
+        let cursor = params.text("cursor")?.map(|id| id.parse::<LeaseId>()).transpose()?;
+        Ok((cursor, params.limit()?))
+    };
+    let find = |(cursor, limit): (Option<LeaseId>, usize)| {
+        let mut found = app.store.leases(cursor, limit.saturating_add(1), 0)?;
+        let next = if found.len() > limit { found.pop().map(|it| it.id.to_string()) } else { None };
+        let leases: Vec<_> = found.iter().map(report).collect();
+        Ok(json!({"leases": leases, "next_cursor": next}))
+    };
+    lead(&app, &head, LIST, take, find).await
+}
+
+/// Answers on the leader, after a majority has confirmed that it still leads.
+pub(crate) async fn lead<T: Clone>(
+    app: &App,
+    head: &Parts,
+    known: &[Param],
+    take: impl FnOnce(&mut Params) -> Result<T, ApiError>,
+    find: impl Fn(T) -> Result<Json, StoreError>,
+) -> Result<Response, ApiError> {
+    let mut params = Params::parse(&head.uri)?;
+    let until = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
+    let may_forward = params.flag("forward", true)?;
+    let taken = take(&mut params)?;
+    params.finish(known)?;
+    let routed = forward::Request::new(head, Bytes::new(), until, may_forward);
+    // A keep-alive may come twice.
+    let routed = forward::Request { is_repeatable: true, ..routed };
+    let serve = async || {
+        app.store.prepare(Consistency::Linearizable, until).await?;
+        Access::of(app, &head.extensions).check_again(app)?;
+        find(taken.clone())
+    };
+    match forward::on_leader(app, &routed, serve).await? {
+        Served::Elsewhere(response) => Ok(response),
+        Served::Here(found) => Ok(receipt::json(found.to_string())),
+    }
+}
+
+fn report(lease: &LeaseReport) -> Json {
+    let keys = (!lease.keys.is_empty()).then(|| lease.keys.iter().map(only_key).collect::<Json>());
+    Json::Object(given(json!({
+        "lease": lease.id.to_string(),
+        "ttl_ms": whole_ms(lease.ttl),
+        "left_ms": whole_ms(lease.left),
+        "keys_count": lease.keys_len,
+        "keys": keys,
+    })))
+}

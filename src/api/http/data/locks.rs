@@ -1,0 +1,222 @@
+//! Locks: `POST /v1/locks/{name}` waits in line, and `GET` shows the line.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use axum::extract::{Request, State};
+use axum::http::{Method, Uri, request::Parts};
+use axum::response::Response;
+use bytes::Bytes;
+use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
+use serde_json::{Value as Json, json};
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::time::Instant;
+use tracing::Instrument as _;
+
+use super::leases;
+use super::put::content_type;
+use crate::api::App;
+use crate::api::common::auth::access::Access;
+use crate::api::common::error::ApiError;
+use crate::api::common::fields::members;
+use crate::api::common::forward::{self, Served};
+use crate::api::common::names::{HOP, LEASES, LOCKS};
+use crate::api::common::on_drop::OnDrop;
+use crate::api::common::params::{self, Kind, Param, Params};
+use crate::api::common::traced::trace_of;
+use crate::api::common::{body, receipt};
+use crate::command::LOCK_VALUE_MAX_BYTES;
+use crate::command::txn::KeyRange;
+use crate::store::{ErrorCode, How, StoreError, Wish, below};
+use crate::tasks::{OnError, Stop};
+use crate::types::{Entry, Key, LeaseId, Right, Value};
+
+const SLOTS_MAX: u64 = 1000;
+const TTL_DEFAULT_MS: u64 = 10_000;
+/// The shown part of a line ends after this many bytes of values.
+const SHOWN_MAX_BYTES: usize = 1 << 20;
+/// How long a client stays in line after its node was asked to stop, and how long it may then take
+/// to leave.
+pub(crate) const TO_MOVE_ON: Duration = Duration::from_secs(1);
+/// `/` and the id of a lease, which follow the name.
+const SUFFIX_BYTES: usize = 17;
+
+/// Parameters of `POST /v1/locks/{name}`.
+pub(crate) const LOCK: &[Param] = &[
+    Param::new(
+        "lease",
+        Kind::Text("LeaseId", None),
+        "The client's lease. A request with the same lease keeps the place in the line.",
+    ),
+    Param::new(
+        "ttl",
+        Kind::Text("Duration", Some("10s")),
+        "Without `lease`: the time of a new one. It ends if the client does not get the lock.",
+    ),
+    Param::new(
+        "slots",
+        Kind::Number(1, SLOTS_MAX, Some(1)),
+        "How many clients may have the lock at the same time.",
+    ),
+    params::TIMEOUT,
+    params::FORWARD,
+];
+
+/// `POST /v1/locks/{name}`.
+pub(crate) async fn take(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
+    let (head, incoming) = request.into_parts();
+    let (name, access) = (name_of(&head.uri)?, Access::of(&app, &head.extensions));
+    // The answers tell about the other clients in the line.
+    [Right::Write, Right::Read].iter().try_for_each(|right| access.check_keys(*right, &name.1))?;
+    let name = name.0;
+    params::no_precondition(&head.headers)?;
+    let mut params = Params::parse(&head.uri)?;
+    let lease = params.text("lease")?.map(|lease| lease.parse()).transpose()?;
+    if lease.is_none() {
+        let why = "possible only with lease=, a lease of your own from POST /v1/leases: then the \
+                   same request keeps its place in the line";
+        params::no_write_id(&head.headers, why)?;
+    }
+    let ttl_ms = params.duration("ttl")?.map(params::check_ttl).transpose()?;
+    let slots = params.number("slots", 1, SLOTS_MAX)?.unwrap_or(1);
+    let until = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
+    let may_forward = params.flag("forward", true)?;
+    params.finish(LOCK)?;
+    if lease.is_some() && ttl_ms.is_some() && !head.headers.contains_key(HOP) {
+        return Err(params::bad("ttl", "use lease or ttl, not both"));
+    }
+    let body = body::read(incoming, &head, &app, until).await?;
+    if body.len() > LOCK_VALUE_MAX_BYTES {
+        let detail = format!("the body of a lock may have at most {LOCK_VALUE_MAX_BYTES} bytes");
+        return Err(ApiError::new(ErrorCode::ValueTooLarge, detail));
+    }
+    let ttl_ms = ttl_ms.or(lease.is_none().then_some(TTL_DEFAULT_MS));
+    let wish = Wish {
+        name,
+        value: Value::typed(&body, content_type(&head.headers)?)?,
+        lease: lease.unwrap_or_else(|| app.store.new_lease_id()),
+        ttl_ms,
+        slots: usize::try_from(slots).unwrap_or(usize::MAX),
+    };
+    let place = take_place(&app)?;
+    let how = How { by: access.by(), acks: None, trace: trace_of(&head), until };
+    // With the same lease, the next leader finds the client in the line.
+    let with_lease = lease.is_none() && may_forward;
+    let uri = if with_lease { uri_of(&wish) } else { head.uri.clone() };
+    let routed = forward::Request::new(&head, body, until, may_forward);
+    let routed = forward::Request { uri: &uri, is_repeatable: true, ..routed };
+    // A client that disconnects or does not get the lock leaves the line, unless it has a lease of
+    // its own. The leader leaves this to the node that has chosen the lease: a late copy of the
+    // request must not end a lock that the client has got since.
+    let leave = OnDrop::new(|| {
+        if lease.is_none() {
+            let leave = leave_line(app.clone(), wish.lease, head.clone(), place);
+            app.tasks.spawn("leave-line", OnError::Log, leave);
+        }
+    });
+    let stand_and_wait = async || {
+        stand_in_line(&app, wish.clone(), how.clone()).await?;
+        app.store.wait_in_line(&wish, until).await
+    };
+    // Cancel-safe: the client leaves the line.
+    let response = tokio::select! {
+        served = forward::on_leader(&app, &routed, stand_and_wait) => match served? {
+            Served::Elsewhere(response) => response,
+            Served::Here(client) => receipt::json(client_in_line(&client).to_string()),
+        },
+        () = must_end(app.tasks.stop()) => return Err(StoreError::ShuttingDown.into()),
+    };
+    if response.status().is_success() {
+        leave.disarm();
+    }
+    Ok(response)
+}
+
+/// Takes one of the places for clients that wait for locks.
+pub(crate) fn take_place(app: &App) -> Result<OwnedSemaphorePermit, StoreError> {
+    let place = app.places.locks.clone().try_acquire_owned();
+    place.map_err(|_| StoreError::Overloaded { what: "too many clients wait for locks" })
+}
+
+/// Waits until a request for a lock must end because this node stops. If the node led, it has
+/// handed leadership over by then, and the new leader has the request.
+async fn must_end(mut stop: Stop) {
+    stop.requested().await;
+    tokio::time::sleep(TO_MOVE_ON).await;
+}
+
+/// Puts the client in line, even if its request is cancelled meanwhile.
+async fn stand_in_line(app: &App, wish: Wish, how: How) -> Result<(), StoreError> {
+    let (store, stop, (tell, told)) = (app.store.clone(), app.tasks.stop(), oneshot::channel());
+    let stand = async move {
+        // Cancel-safe: the caller ends at the same time.
+        tokio::select! {
+            stands = store.stand_in_line(&wish, how) => drop(tell.send(stands)),
+            () = must_end(stop) => {}
+        }
+        Ok::<(), Infallible>(())
+    };
+    app.tasks.spawn("stand-in-line", OnError::Log, stand.in_current_span());
+    told.await.unwrap_or(Err(StoreError::ShuttingDown))
+}
+
+/// Ends a lease that this node has chosen. If this fails, the lease ends by itself. Keeps the
+/// client's place until then, so that there are never too many of these tasks.
+async fn leave_line(
+    app: App,
+    lease: LeaseId,
+    client: Parts,
+    _place: OwnedSemaphorePermit,
+) -> Result<(), Infallible> {
+    let head = forward::head(Method::DELETE, &format!("{LEASES}{lease}"), &client);
+    let is_stopping = app.tasks.stop().is_requested();
+    let left = if is_stopping { TO_MOVE_ON } else { app.config.limits.request_timeout };
+    let until = Instant::now() + left;
+    let by = Access::of(&app, &head.extensions).by();
+    let how = How { by, acks: None, trace: None, until };
+    let routed = forward::Request::new(&head, Bytes::new(), until, true);
+    let routed = forward::Request { is_repeatable: true, ..routed };
+    let _ = forward::on_leader(&app, &routed, || app.store.leave_line(lease, how.clone())).await;
+    Ok(())
+}
+
+/// The request with the lease that this node has chosen.
+fn uri_of(wish: &Wish) -> Uri {
+    let Wish { name, lease, ttl_ms, slots, .. } = wish;
+    let name = percent_encode(name.as_bytes(), NON_ALPHANUMERIC);
+    let ttl_ms = ttl_ms.unwrap_or(TTL_DEFAULT_MS);
+    let uri = format!("{LOCKS}{name}?lease={lease}&ttl={ttl_ms}ms&slots={slots}");
+    uri.parse().unwrap_or_default()
+}
+
+/// `GET /v1/locks/{name}`.
+pub(crate) async fn line(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
+    let (name, below) = name_of(&head.uri)?;
+    Access::of(&app, &head.extensions).check_keys(Right::Read, &below)?;
+    let find = |()| {
+        let mut bytes = 0_usize;
+        let fits = |(_, entry): &&(Key, Entry)| {
+            bytes = bytes.saturating_add(entry.value().stored().len());
+            bytes <= SHOWN_MAX_BYTES
+        };
+        let line = app.store.line(name.as_bytes())?;
+        let line: Vec<_> = line.iter().take_while(fits).map(client_in_line).collect();
+        Ok(json!({"line": line}))
+    };
+    leases::lead(&app, &head, leases::ONE, |_| Ok(()), find).await
+}
+
+/// The name of a lock, and the keys of the clients in its line.
+fn name_of(uri: &Uri) -> Result<(Key, KeyRange), ApiError> {
+    let name = params::key(uri, LOCKS)?.for_command();
+    // Each client adds its lease.
+    Key::new(vec![0; name.as_bytes().len().saturating_add(SUFFIX_BYTES).max(1)])?;
+    let below = below(name.as_bytes());
+    Ok((name, below))
+}
+
+fn client_in_line((key, entry): &(Key, Entry)) -> Json {
+    let mut client = members(key, entry, false);
+    client.insert("token".to_owned(), json!(entry.numbers().create_index.get()));
+    Json::Object(client)
+}

@@ -1,0 +1,294 @@
+//! `GET /v1/log`: a page of committed entries, or a stream without end, as NDJSON or server-sent
+//! events.
+
+use std::fmt::Write;
+use std::time::Duration;
+
+use axum::extract::{Request, State};
+use axum::response::Response;
+use bytes::Bytes;
+use serde_json::{Map, Value as Json, json};
+
+use super::{get, txn};
+use crate::api::App;
+use crate::api::common::auth::access::Access;
+use crate::api::common::error::ApiError;
+use crate::api::common::feed::{self, Chunks, Feed, Framing};
+use crate::api::common::fields::{given, only_key, put_value};
+use crate::api::common::params::{self, Kind, Param, Params};
+use crate::command::txn::{KeyRange, TxnKind};
+use crate::command::{Command, Ends, NewToken, Operation, Precondition, TokenChange};
+use crate::store::{EntryKind, LogEntry, LogPage, Store, StoreError};
+use crate::types::{Index, Key, NodeName, Value};
+
+/// Entries in one page of a stream.
+const FOLLOW_PAGE: usize = 256;
+/// A page with `prefix=` ends after this many bytes, or after reading this many entries.
+const TEXT_BYTES: usize = 256 << 10;
+const READ_MAX: usize = 50_000;
+/// Header of a page: the index at which the next page begins.
+const NEXT_INDEX: &str = "bitacora-next-index";
+/// Parameters of `GET /v1/log`.
+pub(crate) const LOG: &[Param] = &[
+    Param::new("from", Kind::Number(0, u64::MAX, None), "The first index; default: the oldest."),
+    params::LIMIT,
+    Param::new("follow", Kind::Flag(false), "Whether new entries follow; `limit` is ignored."),
+    Param::new("prefix", Kind::Text("Text", None), "Only writes of keys that begin with this."),
+    feed::MAX_STALENESS,
+];
+
+/// `GET /v1/log`.
+pub(crate) async fn log(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
+    let mut params = Params::parse(request.uri())?;
+    let from = params.number("from", 0, u64::MAX)?.map(Index::new);
+    let limit = params.limit()?;
+    let follow = params.flag("follow", false)?;
+    let keys = params.bytes("prefix").map(KeyRange::prefix);
+    let max_staleness = feed::max_staleness(&mut params)?;
+    params.finish(LOG)?;
+    let access = Access::of(&app, request.extensions());
+    let framing = Framing::of(request.headers());
+    let from = feed::resume_after(request.headers())?.or(from);
+    let place = if follow { Some(feed::take_place(&app)?) } else { None };
+    let staleness = app.store.staleness();
+    let name = format!("log {keys:?} {framing:?}");
+    let entries = Entries { store: app.store.clone(), name, keys, framing };
+    let (first, next) = entries.page(from, if follow { FOLLOW_PAGE } else { limit }).await?;
+    let mut response = match place {
+        None => {
+            let mut page = feed::with_headers(first.into(), framing);
+            page.headers_mut().insert(NEXT_INDEX, next.get().into());
+            page
+        }
+        Some(place) => {
+            let limits = (max_staleness, access);
+            feed::respond(&app, place, entries, (feed::one(first), next), limits)
+        }
+    };
+    get::tell_staleness(response.headers_mut(), staleness);
+    Ok(response)
+}
+
+struct Entries {
+    store: Store,
+    name: String,
+    /// Only entries that write one of these keys.
+    keys: Option<KeyRange>,
+    framing: Framing,
+}
+
+impl Entries {
+    /// A text with at most `limit` entries, and the index to continue at.
+    async fn page(
+        &self,
+        mut from: Option<Index>,
+        limit: usize,
+    ) -> Result<(String, Index), StoreError> {
+        let Some(keys) = &self.keys else {
+            let LogPage { entries, next } = self.store.log(from, limit as u64).await?;
+            return Ok((frame(&entries, self.framing), next));
+        };
+        let (mut text, mut left, mut read) = (String::new(), limit, 0);
+        loop {
+            let page = match (self.store.log(from, FOLLOW_PAGE as u64).await, from) {
+                // The log was trimmed while it was read.
+                (Err(StoreError::LogTrimmed { .. }), Some(next)) if read > 0 => {
+                    return Ok((text, next));
+                }
+                (page, _) => page?,
+            };
+            let LogPage { mut entries, mut next } = page;
+            read += entries.len();
+            let is_end = entries.is_empty() || read >= READ_MAX;
+            entries.retain(|entry| writes(entry, keys));
+            if let Some(beyond) = entries.get(left) {
+                next = beyond.position.index;
+                entries.truncate(left);
+            }
+            left = left.saturating_sub(entries.len());
+            text.push_str(&frame(&entries, self.framing));
+            if is_end || left == 0 || text.len() >= TEXT_BYTES {
+                return Ok((text, next));
+            }
+            from = Some(next);
+            // The entries may all be in memory, and other requests must go on.
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+fn writes(entry: &LogEntry, keys: &KeyRange) -> bool {
+    match &entry.kind {
+        EntryKind::Proposal(proposal) => proposal.command.writes(keys),
+        EntryKind::Leader | EntryKind::Membership { .. } => false,
+    }
+}
+
+impl Feed for Entries {
+    fn framing(&self) -> Framing {
+        self.framing
+    }
+
+    fn name(&self) -> Option<&str> {
+        Some(&self.name)
+    }
+
+    async fn read(&mut self, next: Index) -> Result<(Chunks, Index), StoreError> {
+        let (text, next) = self.page(Some(next), FOLLOW_PAGE).await?;
+        Ok((feed::one(text), next))
+    }
+
+    fn still(&self, upto: Option<Index>, age: Option<Duration>) -> Option<Bytes> {
+        let age = age.filter(|_| self.framing == Framing::Events)?.as_millis();
+        // With `prefix=`, the last entry that was sent may be old. A client that connects again
+        // must not ask for what is no longer in the log.
+        let id = upto.filter(|_| self.keys.is_some()).map(|upto| format!("id: {upto}\n"));
+        Some(format!("{}: {age} ms old\n\n", id.unwrap_or_default()).into())
+    }
+}
+
+fn frame(entries: &[LogEntry], framing: Framing) -> String {
+    let mut text = String::new();
+    for entry in entries {
+        let document = document(entry);
+        // Writing to a String cannot fail.
+        let _ = match framing {
+            Framing::Ndjson => writeln!(text, "{document}"),
+            Framing::Events => {
+                writeln!(text, "id: {}\ndata: {document}\n", entry.position.index)
+            }
+        };
+    }
+    text
+}
+
+fn document(entry: &LogEntry) -> Json {
+    let (index, term) = (entry.position.index.get(), entry.position.term.get());
+    let mut line = given(json!({"index": index, "term": term}));
+    line.extend(match &entry.kind {
+        EntryKind::Leader => given(json!({"kind": "leader"})),
+        EntryKind::Membership { voters, learners } => {
+            let names = |names: &[NodeName]| names.iter().map(NodeName::as_str).collect::<Json>();
+            let (voters, learners) = (names(voters), names(learners));
+            given(json!({"kind": "membership", "voters": voters, "learners": learners}))
+        }
+        EntryKind::Proposal(proposal) => {
+            let (time_ms, node) = (proposal.wall_unix_ms, proposal.origin.as_str());
+            let by = proposal.by.as_ref();
+            let mut members = given(json!({
+                "time_ms": time_ms, "node": node, "token": by.map(|by| by.name.as_str()),
+                "token_id": by.map(|by| by.token.to_string()),
+            }));
+            members.extend(describe(&proposal.command));
+            members
+        }
+    });
+    Json::Object(line)
+}
+
+fn describe(command: &Command) -> Map<String, Json> {
+    match command {
+        Command::Txn(txn) if txn.kind == TxnKind::Write => {
+            let pair = |Operation { key, value, .. }| {
+                let mut pair = only_key(&key);
+                put_value(&mut pair, &value.unwrap_or_default());
+                pair
+            };
+            let pairs: Vec<_> = txn.batch_operations().map(pair).collect();
+            given(json!({"kind": "write", "pairs": pairs}))
+        }
+        Command::Put { key, value, precondition, ends } => {
+            change("kind", key, Some(value), *ends, *precondition)
+        }
+        Command::Delete { key, precondition } => {
+            change("kind", key, None, Ends::Never, *precondition)
+        }
+        Command::Txn(txn) if txn.kind == TxnKind::Batch => {
+            let operation = |Operation { key, value, precondition }| {
+                change("op", &key, value.as_ref(), Ends::Never, precondition)
+            };
+            let operations: Vec<_> = txn.batch_operations().map(operation).collect();
+            given(json!({"kind": "batch", "operations": operations}))
+        }
+        Command::Txn(txn) => {
+            let mut line = given(json!({"kind": "txn"}));
+            line.extend(txn::describe(txn));
+            line
+        }
+        Command::Once { id, command } => {
+            let mut line = describe(command);
+            line.insert("idempotency_key".to_owned(), json!(id.as_str()));
+            line
+        }
+        Command::Cancel { id } => given(json!({"kind": "cancel", "idempotency_key": id.as_str()})),
+        Command::Upgrade { format } => given(json!({"kind": "upgrade", "format": format.get()})),
+        Command::Token(TokenChange::Create(NewToken { id, name, .. })) => {
+            given(json!({"kind": "token", "create": name.as_str(), "id": id.to_string()}))
+        }
+        Command::Token(TokenChange::End { id, why }) => {
+            given(json!({"kind": "token", "end": id.to_string(), "why": why.as_str()}))
+        }
+    }
+}
+
+/// A put or a delete, as the member `name` says. `POST /v1/batch` accepts the same form.
+fn change(
+    name: &str,
+    key: &Key,
+    value: Option<&Value>,
+    ends: Ends,
+    precondition: Precondition,
+) -> Map<String, Json> {
+    let mut line = given(json!({name: if value.is_some() { "put" } else { "delete" }}));
+    line.extend(only_key(key));
+    if let Some(value) = value {
+        put_value(&mut line, value);
+    }
+    let ends = match ends {
+        Ends::Never => None,
+        Ends::With(lease) => Some(("lease", json!(lease.to_string()))),
+        Ends::After { ttl_ms } => Some(("ttl_ms", json!(ttl_ms))),
+    };
+    // It was checked when the entry was applied, so the entry may have changed nothing.
+    let condition = match precondition {
+        Precondition::None => None,
+        Precondition::Absent => Some(("if_none_match", json!("*"))),
+        Precondition::Present => Some(("if_match", json!("*"))),
+        Precondition::ModifiedAt(index) => Some(("if_match", json!(index.get()))),
+    };
+    line.extend(ends.into_iter().chain(condition).map(|(name, value)| (name.to_owned(), value)));
+    line
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::{By, EndReason, Proposal};
+    use crate::types::{Position, Rights, Term, TokenId, TokenName};
+
+    #[test]
+    fn an_entry_names_its_token_and_a_new_token_shows_no_hash() {
+        let line = |change| {
+            let by = Some(By { token: TokenId::ADMIN, name: TokenName::admin() });
+            let (origin, command) = ("node1".parse().unwrap(), Command::Token(change));
+            let proposal = Proposal { wall_unix_ms: 1, origin, by, command };
+            let position = Position { term: Term::new(1), index: Index::new(2) };
+            document(&LogEntry { position, kind: EntryKind::Proposal(proposal) })
+        };
+        let head = |more: Json| {
+            let mut line = given(json!({
+                "index": 2, "term": 1, "time_ms": 1, "node": "node1", "token": "admin",
+                "token_id": "0000000000000000", "kind": "token",
+            }));
+            line.extend(given(more));
+            Json::Object(line)
+        };
+        let id = TokenId::new(0xab);
+        let (name, rights) = ("ci".parse().unwrap(), Rights::default());
+        let new = NewToken { id, name, hash: [7; 32], rights, expires_unix_ms: 3 };
+        let created = json!({"create": "ci", "id": "00000000000000ab"});
+        assert_eq!(line(TokenChange::Create(new)), head(created));
+        let ended = json!({"end": "00000000000000ab", "why": "revoked"});
+        assert_eq!(line(TokenChange::End { id, why: EndReason::Revoked }), head(ended));
+    }
+}

@@ -1,0 +1,14 @@
+//! Endpoints for keys, transactions, watches, the log, leases and locks.
+
+pub(crate) mod batch;
+pub(crate) mod get;
+pub(crate) mod history;
+pub(crate) mod leases;
+pub(crate) mod locks;
+pub(crate) mod log;
+mod parse;
+pub(crate) mod put;
+pub(crate) mod txn;
+pub(crate) mod watch;
+pub(crate) mod write_status;
+pub(crate) mod write_stream;

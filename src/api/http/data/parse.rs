@@ -1,0 +1,129 @@
+//! Parses keys and values that are members of a JSON object. Bytes that are not UTF-8 are in base64
+//! in `name_base64`.
+
+use std::borrow::Cow;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use serde_json::value::RawValue;
+
+use crate::api::common::error::ApiError;
+use crate::api::common::fields::BASE64_CURSOR;
+use crate::api::common::params;
+use crate::store::ErrorCode;
+use crate::types::{Key, Value};
+
+/// Maximum keys that a request sets or deletes in one entry of the log. While the entry is applied,
+/// other requests wait.
+const OPERATIONS_MAX: usize = 4096;
+
+/// Refuses a request that changes too many keys in one entry of the log. `what` is the body, such
+/// as "a batch", and `parts` the name of its parts.
+pub(super) fn check_count(count: usize, what: &str, parts: &str) -> Result<(), ApiError> {
+    if count <= OPERATIONS_MAX {
+        return Ok(());
+    }
+    let detail = format!(
+        "{what} can have at most {OPERATIONS_MAX} {parts}, found {count}; POST /v1/stream takes \
+         any number and applies each by itself"
+    );
+    Err(ApiError::new(ErrorCode::BodyTooLarge, detail))
+}
+
+/// Parses `key` or `key_base64`; `None` if both are missing.
+pub(super) fn key(
+    text: Option<Cow<'_, str>>,
+    base64: Option<Cow<'_, str>>,
+) -> Result<Option<Key>, ApiError> {
+    Ok(bytes("key", text, base64)?.map(Key::new).transpose()?)
+}
+
+/// The bytes of the member `name` or `name_base64`; `None` if both are missing.
+pub(super) fn bytes(
+    name: &str,
+    text: Option<Cow<'_, str>>,
+    base64: Option<Cow<'_, str>>,
+) -> Result<Option<Vec<u8>>, ApiError> {
+    match (text, base64) {
+        (None, None) => Ok(None),
+        (Some(text), None) => Ok(Some(text.into_owned().into_bytes())),
+        (None, Some(text)) => decode(name, &text).map(Some),
+        (Some(_), Some(_)) => Err(bad(format!("use either \"{name}\" or \"{name}_base64\""))),
+    }
+}
+
+/// Parses `value` or `value_base64`, and `content_type`.
+pub(super) fn value(
+    text: Option<&RawValue>,
+    base64: Option<Cow<'_, str>>,
+    content_type: Option<&str>,
+) -> Result<Value, ApiError> {
+    let bytes = match (text, base64) {
+        (Some(text), None) => {
+            let text = plain(text).map_err(|error| bad(format!("value: {error}")))?;
+            text.into_owned().into_bytes()
+        }
+        (None, Some(text)) => decode("value", &text)?,
+        _ => return Err(bad("give either \"value\" or \"value_base64\", and not null")),
+    };
+    Ok(Value::typed(bytes, content_type.unwrap_or_default())?)
+}
+
+/// The first key of the page at this cursor.
+pub(super) fn first_key(cursor: Vec<u8>) -> Result<Vec<u8>, ApiError> {
+    match cursor.strip_prefix(BASE64_CURSOR.as_bytes()) {
+        None => Ok(cursor),
+        Some(text) => BASE64.decode(text).map_err(|error| params::bad("cursor", error)),
+    }
+}
+
+/// Decodes the member `name_base64`.
+fn decode(name: &str, text: &str) -> Result<Vec<u8>, ApiError> {
+    BASE64.decode(text).map_err(|error| bad(format!("{name}_base64: {error}")))
+}
+
+fn bad(detail: impl Into<String>) -> ApiError {
+    ApiError::new(ErrorCode::BadJson, detail)
+}
+
+/// The text of a JSON string; any other value as compact JSON.
+pub(super) fn plain(json: &RawValue) -> serde_json::Result<Cow<'_, str>> {
+    let quoted = json.get().strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
+    match quoted {
+        Some(text) if !text.contains('\\') => Ok(Cow::Borrowed(text)),
+        Some(_) => serde_json::from_str(json.get()).map(Cow::Owned),
+        None => Ok(Cow::Owned(compact(json.get()))),
+    }
+}
+
+/// Removes the white space between JSON tokens. Does not parse numbers, because printing them again
+/// could change their digits.
+fn compact(json: &str) -> String {
+    let mut in_string = false;
+    let mut escaped = false;
+    let keep = |c: &char| {
+        let keep = in_string || !c.is_ascii_whitespace();
+        match *c {
+            '"' if !escaped => in_string = !in_string,
+            _ => {}
+        }
+        escaped = in_string && *c == '\\' && !escaped;
+        keep
+    };
+    json.chars().filter(keep).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::common::fields::cursor;
+
+    #[test]
+    fn a_cursor_leads_to_its_key_whatever_the_key_is() {
+        for key in [&b"a"[..], b"\xff\x01", b"base64:", b"base64:/w==", "ñ".as_bytes()] {
+            let cursor = cursor(&Key::new(key).unwrap());
+            assert_eq!(first_key(cursor.into_bytes()).unwrap(), key);
+        }
+        assert!(first_key(b"base64:?".to_vec()).is_err());
+    }
+}

@@ -1,0 +1,521 @@
+//! Transactions: `POST /v1/txn`, and `POST /v1/kv/{key}?op=add`.
+//!
+//! The JSON form of a transaction is also what `GET /v1/log` shows.
+
+use std::borrow::Cow;
+
+use axum::extract::{Request, State};
+use axum::http::request::Parts;
+use axum::response::Response;
+use bytes::Bytes;
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer};
+use serde_json::value::RawValue;
+use serde_json::{Map, Value as Json, json};
+
+use super::parse;
+use super::put::{self, WriteKind};
+use crate::api::App;
+use crate::api::common::error::ApiError;
+use crate::api::common::fields::{put_bytes, put_value};
+use crate::api::common::names::KEYS;
+use crate::api::common::params::{self, Kind, Param, Params};
+use crate::command::Command;
+use crate::command::txn::{Condition, Field, KeyRange, NESTING_MAX, Operand, Relation, Step, Txn};
+use crate::store::ErrorCode;
+use crate::types::{Index, Key, LeaseId, parse_duration};
+
+/// Maximum conditions and operations in a transaction, those inside others included.
+const PARTS_MAX: usize = 4096;
+/// Default and maximum of `limit`.
+const LIMIT_MAX: u32 = 1000;
+
+/// Parameters of `POST /v1/kv/{key}`.
+pub(crate) const ADD: &[Param] = &[
+    Param {
+        is_required: true,
+        ..Param::new("op", Kind::Text("Add", None), "What to do with the number in the body.")
+    },
+    params::ACKS,
+    params::TIMEOUT,
+    params::FORWARD,
+];
+
+const EXAMPLE: &str =
+    r#"{"if":[{"key":"a","value":"1"}],"then":[{"key":"a","value":"2"}],"else":[]}"#;
+
+/// `POST /v1/txn`.
+pub(crate) async fn txn(State(app): State<App>, request: Request) -> Response {
+    let build = |head: &Parts, body: Bytes, _: &mut Params| {
+        params::no_precondition(&head.headers)?;
+        parse(&body).map(Command::Txn)
+    };
+    put::respond_to_write(app, WriteKind::default(), request, build).await
+}
+
+/// `POST /v1/kv/{key}?op=add`: adds the number in the body, or 1 if the body is empty.
+pub(crate) async fn add(State(app): State<App>, request: Request) -> Response {
+    let build = |head: &Parts, body: Bytes, params: &mut Params| {
+        if params.text("op")?.as_deref() != Some("add") {
+            let detail = "POST to a key needs op=add, which adds the number in the body. To set a \
+                          key, use PUT";
+            return Err(ApiError::new(ErrorCode::BadParameter, detail));
+        }
+        params::no_precondition(&head.headers)?;
+        let key = params::key(&head.uri, KEYS)?.for_command();
+        let amount = match std::str::from_utf8(body.trim_ascii()) {
+            Ok("") => Some(1),
+            text => text.ok().and_then(|text| text.parse().ok()),
+        };
+        let Some(amount) = amount else {
+            let detail = "the body must be a whole number from -2^63 to 2^63-1, like 1 or -5";
+            return Err(ApiError::new(ErrorCode::BadRequest, detail));
+        };
+        Ok(Command::Txn(vec![Step::Add { key, amount }].into()))
+    };
+    let kind = WriteKind { query: ADD, ..WriteKind::default() };
+    put::respond_to_write(app, kind, request, build).await
+}
+
+/// A transaction as JSON. Its parts are parsed one by one, after they were counted.
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+struct Document<'a> {
+    #[serde(borrow, rename = "if")]
+    conditions: Vec<&'a RawValue>,
+    #[serde(borrow)]
+    then: Vec<&'a RawValue>,
+    #[serde(borrow, rename = "else")]
+    otherwise: Vec<&'a RawValue>,
+}
+
+/// The keys of a condition or an operation: one key, or a range.
+struct Keys {
+    key: Option<Key>,
+    prefix: Option<Vec<u8>>,
+    start: Option<Vec<u8>>,
+    end: Option<Vec<u8>>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ConditionDocument<'a> {
+    #[serde(borrow)]
+    key: Option<Cow<'a, str>>,
+    #[serde(borrow)]
+    key_base64: Option<Cow<'a, str>>,
+    #[serde(borrow)]
+    prefix: Option<Cow<'a, str>>,
+    #[serde(borrow)]
+    prefix_base64: Option<Cow<'a, str>>,
+    #[serde(borrow)]
+    start: Option<Cow<'a, str>>,
+    #[serde(borrow)]
+    start_base64: Option<Cow<'a, str>>,
+    #[serde(borrow)]
+    end: Option<Cow<'a, str>>,
+    #[serde(borrow)]
+    end_base64: Option<Cow<'a, str>>,
+    #[serde(borrow)]
+    op: Option<Cow<'a, str>>,
+    exists: Option<bool>,
+    #[serde(borrow)]
+    value: Option<&'a RawValue>,
+    #[serde(borrow)]
+    value_base64: Option<Cow<'a, str>>,
+    number: Option<i64>,
+    version: Option<u64>,
+    create_index: Option<u64>,
+    modify_index: Option<u64>,
+    #[serde(borrow)]
+    lease: Option<Cow<'a, str>>,
+}
+
+/// An operation. Each kind takes some of the fields.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct StepDocument<'a> {
+    #[serde(default)]
+    op: Op,
+    #[serde(borrow)]
+    key: Option<Cow<'a, str>>,
+    #[serde(borrow)]
+    key_base64: Option<Cow<'a, str>>,
+    #[serde(borrow)]
+    prefix: Option<Cow<'a, str>>,
+    #[serde(borrow)]
+    prefix_base64: Option<Cow<'a, str>>,
+    #[serde(borrow)]
+    start: Option<Cow<'a, str>>,
+    #[serde(borrow)]
+    start_base64: Option<Cow<'a, str>>,
+    #[serde(borrow)]
+    end: Option<Cow<'a, str>>,
+    #[serde(borrow)]
+    end_base64: Option<Cow<'a, str>>,
+    #[serde(borrow, default, deserialize_with = "not_null")]
+    value: Option<&'a RawValue>,
+    #[serde(borrow, default, deserialize_with = "not_null")]
+    value_base64: Option<Cow<'a, str>>,
+    #[serde(borrow)]
+    content_type: Option<Cow<'a, str>>,
+    amount: Option<i64>,
+    limit: Option<u32>,
+    #[serde(borrow)]
+    cursor: Option<Cow<'a, str>>,
+    #[serde(borrow, default, deserialize_with = "not_null")]
+    lease: Option<Cow<'a, str>>,
+    #[serde(borrow)]
+    ttl: Option<Cow<'a, str>>,
+    index: Option<u64>,
+    #[serde(borrow)]
+    txn: Option<&'a RawValue>,
+}
+
+/// An `update` changes only the members that the client sends. `null` is an error.
+fn not_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    input: D,
+) -> Result<Option<T>, D::Error> {
+    let given = Option::deserialize(input)?;
+    given.map(Some).ok_or_else(|| D::Error::custom("null is no value"))
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Op {
+    #[default]
+    Put,
+    Update,
+    Add,
+    Delete,
+    Get,
+    List,
+    Txn,
+    Grant,
+    Revoke,
+    Compact,
+}
+
+fn bad(detail: impl Into<String>) -> ApiError {
+    ApiError::new(ErrorCode::BadJson, detail)
+}
+
+/// Parses a transaction.
+pub(crate) fn parse(body: &[u8]) -> Result<Txn, ApiError> {
+    let mut parts_left = PARTS_MAX;
+    let txn = parse_within(body, 0, &mut parts_left)?;
+    if parts_left == PARTS_MAX {
+        return Err(bad("the transaction has no operation; add one to \"then\" or \"else\""));
+    }
+    Ok(txn)
+}
+
+/// Parses a transaction that is inside `depth` others.
+fn parse_within(json: &[u8], depth: u32, parts_left: &mut usize) -> Result<Txn, ApiError> {
+    if depth > NESTING_MAX {
+        return Err(bad(format!("at most {NESTING_MAX} transactions can be inside each other")));
+    }
+    let not_a_txn = |why: &dyn std::fmt::Display| {
+        bad(format!("not a transaction: {why}; send one like {EXAMPLE}"))
+    };
+    if json.trim_ascii_start().first() != Some(&b'{') {
+        return Err(not_a_txn(&"it is not a JSON object"));
+    }
+    let Document { conditions, then, otherwise } =
+        serde_json::from_slice(json).map_err(|error| not_a_txn(&error))?;
+    let parts = [conditions.len(), then.len(), otherwise.len()].into_iter().sum();
+    let Some(left) = parts_left.checked_sub(parts) else {
+        let detail =
+            format!("a transaction can have at most {PARTS_MAX} conditions and operations");
+        return Err(ApiError::new(ErrorCode::BodyTooLarge, detail));
+    };
+    *parts_left = left;
+    let conditions = each("if", &conditions, condition)?;
+    let mut step = |document| step(document, depth, parts_left);
+    let (then, otherwise) = (each("then", &then, &mut step)?, each("else", &otherwise, step)?);
+    Ok(Txn { conditions, then, otherwise, ..Txn::default() })
+}
+
+/// Parses the elements of a list. An error says which element is wrong.
+fn each<'a, D: Deserialize<'a>, T>(
+    list: &str,
+    elements: &[&'a RawValue],
+    mut check: impl FnMut(D) -> Result<T, ApiError>,
+) -> Result<Vec<T>, ApiError> {
+    let parse = |(at, element): (usize, &&'a RawValue)| {
+        let document = serde_json::from_str(element.get()).map_err(|error| bad(error.to_string()));
+        document.and_then(&mut check).map_err(|error| error.at(&format!("{list}[{at}]")))
+    };
+    elements.iter().enumerate().map(parse).collect()
+}
+
+impl Keys {
+    fn range(self) -> Result<KeyRange, ApiError> {
+        match self {
+            Keys { key: Some(key), prefix: None, start: None, end: None } => {
+                Ok(KeyRange::from(&key))
+            }
+            Keys { key: None, prefix: Some(prefix), start: None, end: None } => {
+                Ok(KeyRange::prefix(prefix).checked()?)
+            }
+            Keys { key: None, prefix: None, start, end } if start.is_some() || end.is_some() => {
+                Ok(KeyRange { start: start.unwrap_or_default(), end }.checked()?)
+            }
+            _ => Err(bad("give key, or prefix, or start and end")),
+        }
+    }
+}
+
+fn condition(document: ConditionDocument<'_>) -> Result<Condition, ApiError> {
+    let keys = Keys {
+        key: parse::key(document.key, document.key_base64)?,
+        prefix: parse::bytes("prefix", document.prefix, document.prefix_base64)?,
+        start: parse::bytes("start", document.start, document.start_base64)?,
+        end: parse::bytes("end", document.end, document.end_base64)?,
+    }
+    .range()?;
+    let ConditionDocument { op, exists, value_base64, .. } = document;
+    let relation = match op.as_deref() {
+        None => Relation::Equal,
+        Some(op) => *Relation::ALL
+            .iter()
+            .find(|one| one.as_str() == op)
+            .ok_or_else(|| bad(format!("op must be =, !=, < or >, found {op:?}")))?,
+    };
+    // No lease is written as 0.
+    let lease = match document.lease.as_deref() {
+        None => None,
+        Some("0") => Some(0),
+        Some(lease) => Some(lease.parse::<LeaseId>()?.get()),
+    };
+    let numbers = [
+        (Field::Lease, lease),
+        (Field::Version, document.version),
+        (Field::CreateIndex, document.create_index),
+        (Field::ModifyIndex, document.modify_index),
+    ];
+    let numbers = numbers.into_iter();
+    let numbers = numbers.filter_map(|(field, number)| Some(Operand::Number(field, number?)));
+    let mut numbers = numbers.chain(document.number.map(Operand::Integer));
+    let has_value = document.value.is_some() || value_base64.is_some();
+    let (relation, operand) = match (exists, has_value, numbers.next(), numbers.next()) {
+        (Some(exists), false, None, _) if op.is_none() => {
+            let relation = if exists { Relation::Greater } else { Relation::Equal };
+            (relation, Operand::Number(Field::Version, 0))
+        }
+        (None, true, None, _) => {
+            (relation, Operand::Value(parse::value(document.value, value_base64, None)?))
+        }
+        (None, false, Some(operand), None) => (relation, operand),
+        _ => {
+            return Err(bad(
+                "a condition has one of exists, value, value_base64, number, version, \
+                 create_index, modify_index and lease; all but exists can have an op",
+            ));
+        }
+    };
+    Ok(Condition { keys, relation, operand })
+}
+
+/// Refuses members that the kind of the operation does not have.
+fn check_members(document: &StepDocument<'_>) -> Result<(), ApiError> {
+    let with_keys = [Op::Put, Op::Update, Op::Add, Op::Delete, Op::Get, Op::List];
+    let given = [
+        ("key", document.key.is_some(), &with_keys[..]),
+        ("key_base64", document.key_base64.is_some(), &with_keys),
+        ("prefix", document.prefix.is_some(), &[Op::Delete, Op::List]),
+        ("prefix_base64", document.prefix_base64.is_some(), &[Op::Delete, Op::List]),
+        ("start", document.start.is_some(), &[Op::Delete, Op::List]),
+        ("start_base64", document.start_base64.is_some(), &[Op::Delete, Op::List]),
+        ("end", document.end.is_some(), &[Op::Delete, Op::List]),
+        ("end_base64", document.end_base64.is_some(), &[Op::Delete, Op::List]),
+        ("value", document.value.is_some(), &[Op::Put, Op::Update]),
+        ("value_base64", document.value_base64.is_some(), &[Op::Put, Op::Update]),
+        ("content_type", document.content_type.is_some(), &[Op::Put, Op::Update]),
+        ("amount", document.amount.is_some(), &[Op::Add]),
+        ("limit", document.limit.is_some(), &[Op::List]),
+        ("cursor", document.cursor.is_some(), &[Op::List]),
+        ("txn", document.txn.is_some(), &[Op::Txn]),
+        ("lease", document.lease.is_some(), &[Op::Put, Op::Update, Op::Grant, Op::Revoke]),
+        ("index", document.index.is_some(), &[Op::Compact]),
+        ("ttl", document.ttl.is_some(), &[Op::Grant]),
+    ];
+    match given.iter().find(|(_, is_given, ops)| *is_given && !ops.contains(&document.op)) {
+        None => Ok(()),
+        Some((name, ..)) => Err(bad(format!("this op has no {name:?}; remove it, or correct op"))),
+    }
+}
+
+fn step(document: StepDocument<'_>, depth: u32, parts_left: &mut usize) -> Result<Step, ApiError> {
+    check_members(&document)?;
+    let op = document.op;
+    // `update` takes a key out of its lease with 0.
+    let has_lease = document.lease.is_some();
+    let lease = document.lease.filter(|lease| op != Op::Update || lease != "0");
+    let lease = lease.map(|lease| lease.parse::<LeaseId>()).transpose()?;
+    let keys = Keys {
+        key: parse::key(document.key, document.key_base64)?,
+        prefix: parse::bytes("prefix", document.prefix, document.prefix_base64)?,
+        start: parse::bytes("start", document.start, document.start_base64)?,
+        end: parse::bytes("end", document.end, document.end_base64)?,
+    };
+    let of_key = |key: Option<Key>| key.ok_or_else(|| bad("this op needs a \"key\""));
+    Ok(match op {
+        Op::Put => {
+            let StepDocument { value, value_base64, content_type, .. } = document;
+            let value = parse::value(value, value_base64, content_type.as_deref())?;
+            Step::Put { key: of_key(keys.key)?, value, lease }
+        }
+        Op::Update => {
+            let StepDocument { value, value_base64, content_type, .. } = document;
+            let has_value = value.is_some() || value_base64.is_some();
+            if content_type.is_some() && !has_value {
+                return Err(bad("a content type needs its value"));
+            }
+            let value = || parse::value(value, value_base64, content_type.as_deref());
+            let value = if has_value { Some(value()?) } else { None };
+            Step::Update { key: of_key(keys.key)?, value, lease: has_lease.then_some(lease) }
+        }
+        Op::Compact => {
+            let before = document.index.ok_or_else(|| bad("this op needs an \"index\""))?;
+            Step::Compact { before: Index::new(before) }
+        }
+        Op::Add => Step::Add { key: of_key(keys.key)?, amount: document.amount.unwrap_or(1) },
+        Op::Get => Step::Get { key: of_key(keys.key)? },
+        Op::Delete => Step::Delete { keys: keys.range()? },
+        Op::List => {
+            let limit = document.limit.unwrap_or(LIMIT_MAX);
+            if !(1..=LIMIT_MAX).contains(&limit) {
+                return Err(bad(format!("limit must be from 1 to {LIMIT_MAX}, found {limit}")));
+            }
+            let cursor = document.cursor.unwrap_or_default().into_owned().into_bytes();
+            let keys = keys.range()?.within(parse::first_key(cursor)?, None);
+            Step::List { keys: keys.checked()?, limit }
+        }
+        Op::Grant => {
+            let ttl = document.ttl.ok_or_else(|| bad("this op needs a \"ttl\" like \"10s\""))?;
+            Step::Grant { lease, ttl_ms: params::check_ttl(parse_duration(&ttl)?)? }
+        }
+        Op::Revoke => {
+            let lease = lease.ok_or_else(|| bad("this op needs a \"lease\""))?;
+            Step::Revoke { lease, granted: None }
+        }
+        Op::Txn => match document.txn {
+            Some(txn) => {
+                let json = txn.get().as_bytes();
+                Step::Txn(parse_within(json, depth.saturating_add(1), parts_left)?)
+            }
+            None => return Err(bad("this op needs a \"txn\" with then, and perhaps if and else")),
+        },
+    })
+}
+
+/// A transaction in the form in which it is sent.
+pub(crate) fn describe(Txn { conditions, then, otherwise, .. }: &Txn) -> Map<String, Json> {
+    let conditions: Vec<_> = conditions.iter().map(describe_condition).collect();
+    let steps = |steps: &[Step]| steps.iter().map(describe_step).collect::<Vec<_>>();
+    let lists = [("if", conditions), ("then", steps(then)), ("else", steps(otherwise))];
+    let lists = lists.into_iter().filter(|(_, list)| !list.is_empty());
+    lists.map(|(name, list)| (name.to_owned(), json!(list))).collect()
+}
+
+fn describe_keys(keys: &KeyRange) -> Map<String, Json> {
+    let mut members = Map::new();
+    if let Some(key) = keys.key() {
+        put_bytes(&mut members, "key", key);
+        return members;
+    }
+    if *keys == KeyRange::prefix(keys.start.clone()) {
+        put_bytes(&mut members, "prefix", &keys.start);
+        return members;
+    }
+    put_bytes(&mut members, "start", &keys.start);
+    if let Some(end) = &keys.end {
+        put_bytes(&mut members, "end", end);
+    }
+    members
+}
+
+fn describe_condition(Condition { keys, relation, operand }: &Condition) -> Map<String, Json> {
+    let mut members = describe_keys(keys);
+    if *relation != Relation::Equal {
+        members.insert("op".to_owned(), json!(relation.as_str()));
+    }
+    match operand {
+        Operand::Value(value) => put_value(&mut members, value),
+        Operand::Integer(number) => {
+            members.insert("number".to_owned(), json!(number));
+        }
+        Operand::Number(Field::Lease, number) => {
+            let lease = LeaseId::new(*number).map_or("0".to_owned(), |lease| lease.to_string());
+            members.insert(Field::Lease.as_str().to_owned(), json!(lease));
+        }
+        Operand::Number(field, number) => {
+            members.insert(field.as_str().to_owned(), json!(number));
+        }
+    }
+    members
+}
+
+fn describe_step(step: &Step) -> Map<String, Json> {
+    let mut members = Map::new();
+    let mut add = |name: &str, value: Json| members.insert(name.to_owned(), value);
+    match step {
+        Step::Put { key, value, lease } => {
+            add("op", json!("put"));
+            if let Some(lease) = lease {
+                add("lease", json!(lease.to_string()));
+            }
+            put_bytes(&mut members, "key", key.as_bytes());
+            put_value(&mut members, value);
+        }
+        Step::Update { key, value, lease } => {
+            add("op", json!("update"));
+            if let Some(lease) = lease {
+                add("lease", json!(lease.map_or("0".to_owned(), |lease| lease.to_string())));
+            }
+            put_bytes(&mut members, "key", key.as_bytes());
+            if let Some(value) = value {
+                put_value(&mut members, value);
+            }
+        }
+        Step::Compact { before } => {
+            add("op", json!("compact"));
+            add("index", json!(before.get()));
+        }
+        Step::Add { key, amount } => {
+            add("op", json!("add"));
+            add("amount", json!(amount));
+            put_bytes(&mut members, "key", key.as_bytes());
+        }
+        Step::Delete { keys } => {
+            add("op", json!("delete"));
+            members.extend(describe_keys(keys));
+        }
+        Step::Get { key } => {
+            add("op", json!("get"));
+            put_bytes(&mut members, "key", key.as_bytes());
+        }
+        Step::List { keys, limit } => {
+            add("op", json!("list"));
+            add("limit", json!(limit));
+            members.extend(describe_keys(keys));
+        }
+        Step::Grant { lease, ttl_ms } => {
+            add("op", json!("grant"));
+            if let Some(lease) = lease {
+                add("lease", json!(lease.to_string()));
+            }
+            add("ttl", json!(format!("{ttl_ms}ms")));
+        }
+        Step::Revoke { lease, .. } => {
+            add("op", json!("revoke"));
+            add("lease", json!(lease.to_string()));
+        }
+        Step::Txn(txn) | Step::Branch(txn) => {
+            add("op", json!(if matches!(step, Step::Txn(_)) { "txn" } else { "branch" }));
+            add("txn", Json::Object(describe(txn)));
+        }
+    }
+    members
+}

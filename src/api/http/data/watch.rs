@@ -1,0 +1,196 @@
+//! `GET /v1/watch`: the changes of keys, as they are applied.
+
+use std::fmt::Write;
+use std::iter::Peekable;
+use std::time::Duration;
+use std::vec;
+
+use axum::extract::{Request, State};
+use axum::response::Response;
+use bytes::Bytes;
+use serde_json::{Map, Value as Json, json};
+use tokio::time::Instant;
+
+use super::get;
+use crate::api::App;
+use crate::api::common::auth::access::Access;
+use crate::api::common::error::ApiError;
+use crate::api::common::feed::{self, Chunks, Feed, Framing};
+use crate::api::common::fields::{item, members, only_key};
+use crate::api::common::params::{self, Kind, Param, Params};
+use crate::command::txn::KeyRange;
+use crate::store::{KeyChange, ListPage, StoreError};
+use crate::types::{Index, whole_ms};
+
+/// Keys in one line of the current state.
+const STATE_LINE_KEYS: usize = 1000;
+/// A client must read the current state within this time, because the node keeps it in memory.
+const STATE_WITHIN: Duration = Duration::from_mins(10);
+/// A chunk ends after this many bytes.
+const CHUNK_BYTES: usize = 64 << 10;
+
+/// Parameters of `GET /v1/watch`.
+pub(crate) const WATCH: &[Param] = &[
+    params::KEY,
+    params::PREFIX,
+    params::START,
+    params::END,
+    Param::new("from", Kind::Number(0, u64::MAX, None), "The first index; default: the next one."),
+    Param::new("state", Kind::Flag(false), "Sends the current keys first; not with `from`."),
+    Param::new("prev", Kind::Flag(false), "Adds what the key was before each change."),
+    feed::MAX_STALENESS,
+];
+
+/// `GET /v1/watch`.
+pub(crate) async fn watch(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
+    let mut params = Params::parse(request.uri())?;
+    let access = Access::of(&app, request.extensions());
+    let keys = params.keys()?.for_reader(&access)?;
+    let from = params.number("from", 0, u64::MAX)?.map(Index::new);
+    let with_state = params.flag("state", false)?;
+    let with_prev = params.flag("prev", false)?;
+    let max_staleness = feed::max_staleness(&mut params)?;
+    params.finish(WATCH)?;
+    if with_state && from.is_some() {
+        return Err(params::bad("state", "gives the current keys, so it needs no from="));
+    }
+    // A browser connects again with the same URL, and says where it was.
+    let from = feed::resume_after(request.headers())?.or(from);
+    let framing = Framing::of(request.headers());
+    let (place, staleness) = (feed::take_place(&app)?, app.store.staleness());
+    let name = format!("{keys:?} {with_prev} {framing:?}");
+    let (next, state) = match from {
+        Some(from) => (from, None),
+        None if with_state => {
+            let (next, pages) = app.store.pages(keys.clone(), STATE_LINE_KEYS);
+            let beginning: Beginning = (Box::new(pages), Instant::now() + STATE_WITHIN);
+            (next, Some(beginning))
+        }
+        None => (app.store.next_index(), None),
+    };
+    let mut feed = Watch { app: app.clone(), name, keys, with_prev, framing, state };
+    let first = if from.is_some() { feed.read(next).await? } else { (feed::none(), next) };
+    let mut response = feed::respond(&app, place, feed, first, (max_staleness, access));
+    get::tell_staleness(response.headers_mut(), staleness);
+    Ok(response)
+}
+
+struct Watch {
+    app: App,
+    name: String,
+    keys: KeyRange,
+    with_prev: bool,
+    framing: Framing,
+    /// The pages of the first state that were not sent yet.
+    state: Option<Beginning>,
+}
+
+/// Pages, and when the client must have read them.
+type Beginning = (Box<dyn Iterator<Item = ListPage> + Send + Sync>, Instant);
+
+impl Feed for Watch {
+    fn framing(&self) -> Framing {
+        self.framing
+    }
+
+    fn name(&self) -> Option<&str> {
+        self.state.is_none().then_some(&self.name)
+    }
+
+    fn is_due(&self, next: Index, applied: Option<Index>) -> bool {
+        self.state.is_some() || applied >= Some(next)
+    }
+
+    async fn read(&mut self, next: Index) -> Result<(Chunks, Index), StoreError> {
+        if let Some((pages, until)) = &mut self.state {
+            if Instant::now() > *until {
+                let why = "the client reads the current keys too slowly".to_owned();
+                return Err(StoreError::ReadTimeout { why });
+            }
+            let Some(page) = pages.next() else {
+                self.state = None;
+                return Ok((feed::none(), next));
+            };
+            let items = page.items.iter().map(|(key, entry)| item(key, entry, false));
+            let state = json!({"state": items.collect::<Json>()});
+            return Ok((feed::one(self.framing.event("state", None, &state)), next));
+        }
+        let (mut changes, next) = self.app.store.changes(next, &self.keys)?;
+        changes.sort_by(|one, other| (one.index, &one.key).cmp(&(other.index, &other.key)));
+        let (with_prev, framing) = (self.with_prev, self.framing);
+        let lines =
+            Lines { changes: changes.into_iter().peekable(), with_prev, framing, is_open: false };
+        Ok((Box::new(lines), next))
+    }
+
+    fn still(&self, upto: Option<Index>, age: Option<Duration>) -> Option<Bytes> {
+        // Until the current state is sent, a client cannot continue at an index.
+        if self.state.is_some() {
+            return None;
+        }
+        let upto = upto?;
+        let mark = json!({"index": upto.get(), "staleness_ms": age.map(whole_ms)});
+        Some(self.framing.event("bookmark", Some(upto), &mark).into())
+    }
+}
+
+/// One line for each entry of the log, with all its changes.
+struct Lines {
+    changes: Peekable<vec::IntoIter<KeyChange>>,
+    with_prev: bool,
+    framing: Framing,
+    /// The line of the current entry is not complete.
+    is_open: bool,
+}
+
+impl Lines {
+    fn put(&mut self, text: &mut String, change: &KeyChange) {
+        let index = change.index;
+        // Writing to a String cannot fail.
+        if self.is_open {
+            text.push(',');
+        } else {
+            if self.framing == Framing::Events {
+                let _ = write!(text, "id: {index}\ndata: ");
+            }
+            let time = change.wall_unix_ms;
+            let _ = write!(text, "{{\"index\":{index},\"time_ms\":{time},\"changes\":[");
+        }
+        text.push_str(&Json::Object(document(change, self.with_prev)).to_string());
+        self.is_open = self.changes.peek().is_some_and(|next| next.index == index);
+        if !self.is_open {
+            text.push_str(match self.framing {
+                Framing::Ndjson => "]}\n",
+                Framing::Events => "]}\n\n",
+            });
+        }
+    }
+}
+
+impl Iterator for Lines {
+    type Item = Bytes;
+
+    fn next(&mut self) -> Option<Bytes> {
+        let mut text = String::new();
+        while text.len() < CHUNK_BYTES
+            && let Some(change) = self.changes.next()
+        {
+            self.put(&mut text, &change);
+        }
+        (!text.is_empty()).then(|| text.into())
+    }
+}
+
+/// A change as JSON, similar to an operation of `POST /v1/batch`.
+pub(crate) fn document(change: &KeyChange, with_prev: bool) -> Map<String, Json> {
+    let mut document = match &change.after {
+        Some(entry) => members(&change.key, entry, false),
+        None => only_key(&change.key),
+    };
+    let op = if change.after.is_some() { "put" } else { "delete" };
+    document.insert("op".to_owned(), json!(op));
+    if let Some(before) = change.before.as_ref().filter(|_| with_prev) {
+        document.insert("prev".to_owned(), item(&change.key, before, false));
+    }
+    document
+}

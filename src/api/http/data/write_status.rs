@@ -1,0 +1,113 @@
+//! `GET /v1/writes/{id}` and `POST /v1/writes/{id}/cancel`: what became of a write that has an
+//! `Idempotency-Key`.
+
+use axum::extract::{Request, State};
+use axum::http::request::Parts;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use serde_json::{Map, Value as Json, json};
+
+use super::get;
+use super::put::{self, WriteKind};
+use crate::api::App;
+use crate::api::common::auth::access::{Access, Need};
+use crate::api::common::error::ApiError;
+use crate::api::common::fields::given;
+use crate::api::common::forward::Served;
+use crate::api::common::names::WRITES;
+use crate::api::common::params::{self, Param, Params};
+use crate::api::common::receipt::{self, AckDocument};
+use crate::command::txn::StepResult;
+use crate::command::{Command, Outcome};
+use crate::store::{ErrorCode, Role, rejection};
+use crate::types::{Index, Position, WriteId};
+
+/// Parameters of `GET /v1/writes/{id}`.
+pub(crate) const FIND: &[Param] =
+    &[params::CONSISTENCY, get::MAX_STALENESS, get::MIN_INDEX, params::TIMEOUT, params::FORWARD];
+
+/// `GET /v1/writes/{id}`.
+pub(crate) async fn find(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
+    let id: WriteId = params::rest(&head.uri, WRITES).parse()?;
+    let access = Access::of(&app, &head.extensions);
+    let (params, wanted) = get::Wanted::of(&app, &head)?;
+    params.finish(FIND)?;
+    if let Served::Elsewhere(response) = get::prepare(&app, &head, wanted).await? {
+        return Ok(response);
+    }
+    if wanted.at.is_some() {
+        return Err(params::bad("at", "not possible for a write"));
+    }
+    if let Some((position, outcome)) = app.store.find_write(&id) {
+        return Ok(respond(&app, &access, position, outcome));
+    }
+    let is_under_way = app.store.is_under_way(&id).await;
+    match app.store.find_write(&id) {
+        // The write was done while this node looked for it in the log.
+        Some((position, outcome)) => Ok(respond(&app, &access, position, outcome)),
+        None if is_under_way => Ok(receipt::json(json!({"state": "under_way"}).to_string())),
+        None => {
+            let detail = format!(
+                "no write with this Idempotency-Key was done; it may still reach the leader. POST \
+                 {WRITES}{id}/cancel makes sure that it never happens"
+            );
+            Err(ApiError::new(ErrorCode::WriteNotFound, detail))
+        }
+    }
+}
+
+/// `POST /v1/writes/{id}/cancel`.
+pub(crate) async fn cancel(State(app): State<App>, request: Request) -> Response {
+    let build = |head: &Parts, _: Bytes, _: &mut Params| {
+        params::no_precondition(&head.headers)?;
+        let id = params::rest(&head.uri, WRITES);
+        Ok(Command::Cancel { id: id.strip_suffix("/cancel").unwrap_or_default().parse()? })
+    };
+    let access = Access::of(&app, request.extensions());
+    match put::perform_write(&app, WriteKind::default(), request, build).await {
+        Ok(Served::Here(receipt)) => respond(&app, &access, receipt.position, receipt.outcome),
+        Ok(Served::Elsewhere(response)) => response,
+        Err(error) => error.of_write().into_response(),
+    }
+}
+
+fn respond(app: &App, access: &Access, position: Position, mut outcome: Outcome) -> Response {
+    // Another client may have sent the write, and the results of a transaction have values.
+    if let (Outcome::Txn(done), Err(_)) = (&mut outcome, access.check(Need::AllKeys)) {
+        done.results = vec![StepResult::Forgotten];
+    }
+    let outcome = &outcome;
+    let mut document = receipt::outcome(outcome);
+    let state = match rejection(outcome, true) {
+        _ if *outcome == Outcome::Cancelled => "cancelled",
+        None => {
+            document.extend(acks(app, position.index));
+            "applied"
+        }
+        Some(error) => {
+            document.extend(ApiError::from(error).members());
+            "rejected"
+        }
+    };
+    document.insert("state".to_owned(), json!(state));
+    document.insert("index".to_owned(), json!(position.index.get()));
+    document.insert("term".to_owned(), json!(position.term.get()));
+    receipt::json(Json::Object(document).to_string())
+}
+
+/// Which voters have an applied write on disk, as in its receipt. Empty if this node does not lead:
+/// only the leader knows this.
+fn acks(app: &App, index: Index) -> Map<String, Json> {
+    let status = app.store.status();
+    if status.role != Role::Leader {
+        return Map::new();
+    }
+    let voters = status.members.iter().filter(|member| member.is_voter);
+    let acks = voters.map(|member| {
+        let is_durable = app.store.is_durable_on(member, index, status.term);
+        AckDocument::new(member, status.leader == Some(member.node), is_durable)
+    });
+    given(json!({
+        "acks": acks.collect::<Vec<_>>(), "quorum": status.quorum, "voters": status.voters(),
+    }))
+}

@@ -1,0 +1,79 @@
+//! The Spanish routes of the seed, the Python program that bitacora grew from: `/escribir` and
+//! `/replicar`.
+//!
+//! They use the same handlers as the English routes. Only this file of the API has Spanish texts.
+
+use axum::extract::{Request, State};
+use axum::http::StatusCode;
+use axum::http::request::Parts;
+use axum::response::{IntoResponse, Response};
+use serde_json::json;
+
+use super::data::put::{self, WriteKind};
+use super::peers;
+use crate::api::App;
+use crate::api::common::error::{self, ApiError};
+use crate::api::common::forward::Served;
+use crate::api::common::params::Params;
+use crate::command::Command;
+use crate::peer::Rpc;
+use crate::store::{Acks, ErrorCode, Event, Role};
+
+const WRITTEN: &str = "Datos escritos y replicados exitosamente.";
+const NOT_A_LEADER: &str = "Este nodo no es un líder.";
+const NOT_ENOUGH: &str = "No hay suficientes confirmaciones de seguidores.";
+const A_LEADER: &str = "Este nodo es el líder y no puede replicarse.";
+
+fn say(status: StatusCode, name: &str, text: &str) -> Response {
+    (status, axum::Json(json!({ name: text }))).into_response()
+}
+
+/// `POST /escribir`: answers as the seed's leader and followers did.
+pub(crate) async fn write(State(app): State<App>, request: Request) -> Response {
+    // Without a known leader the request goes on, and ends as the seed's "not enough
+    // confirmations".
+    let status = app.store.status();
+    if status.role != Role::Leader && status.leader.is_some() {
+        app.store.log_event(&Event::NotLeader(status.leader().map(Into::into)));
+        return say(StatusCode::FORBIDDEN, "error", NOT_A_LEADER);
+    }
+    let confirmations = app.config.seed_confirmations;
+    let acks = confirmations.map(|followers| Acks::Followers(u64::from(followers)));
+    let kind = WriteKind { acks, may_forward: Some(false), ..WriteKind::default() };
+    let build = |_: &Parts, body, _: &mut Params| put::pairs(&body).map(Command::write);
+    match put::perform_write(&app, kind, request, build).await {
+        Ok(Served::Here(_)) => say(StatusCode::OK, "success", WRITTEN),
+        Ok(Served::Elsewhere(response)) => response,
+        Err(error) => complain(&error.of_write()),
+    }
+}
+
+/// Uses the seed's text for errors that the seed had. Other errors keep their English text.
+pub(crate) fn complain(error: &ApiError) -> Response {
+    match error.code() {
+        ErrorCode::Timeout
+        | ErrorCode::NoLeader
+        | ErrorCode::NoQuorum
+        | ErrorCode::NotReady
+        | ErrorCode::BadAcks
+        | ErrorCode::Overloaded => say(StatusCode::INTERNAL_SERVER_ERROR, "error", NOT_ENOUGH),
+        ErrorCode::NotLeader => say(StatusCode::FORBIDDEN, "error", NOT_A_LEADER),
+        _ => as_json(error),
+    }
+}
+
+fn as_json(error: &ApiError) -> Response {
+    say(error::status(error.code()), "error", error.detail())
+}
+
+/// `POST /replicar`: a message between nodes, as on `/replicate`. If the message is not valid, a
+/// leader answers with the seed's text.
+pub(crate) async fn replicate(State(app): State<App>, request: Request) -> Response {
+    match peers::answer(app.door(), Rpc::Replicate, request).await {
+        Ok(answer) => answer.into_response(),
+        Err(_) if app.store.status().role == Role::Leader => {
+            say(StatusCode::FORBIDDEN, "error", A_LEADER)
+        }
+        Err(error) => as_json(&error),
+    }
+}

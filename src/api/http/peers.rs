@@ -1,0 +1,125 @@
+//! Receives messages of other nodes over HTTP.
+
+use std::time::Duration;
+
+use axum::extract::Request;
+use bytes::Bytes;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+use crate::api::App;
+use crate::api::common::auth::policy::Guard;
+use crate::api::common::body;
+use crate::api::common::error::ApiError;
+use crate::api::common::traced::trace_of;
+use crate::peer::inbox::Inbox;
+use crate::peer::{self, MESSAGE_MAX_BYTES, Message, Refusal, RefusalReason, Rpc};
+use crate::store::ErrorCode;
+use crate::telemetry::Metrics;
+use crate::telemetry::metrics::RefusedReason;
+
+/// Maximum time to receive a message. A large one gets more time.
+const MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Only a message with a single, very large entry is larger than this.
+const USUAL_MAX_BYTES: u64 = 4 << 20;
+
+/// What is needed to receive messages.
+#[derive(Clone, Copy)]
+pub(crate) struct Door<'a> {
+    /// Handles the messages.
+    pub(crate) inbox: &'a Inbox,
+    /// Counts refused messages.
+    pub(crate) metrics: &'a Metrics,
+    /// Knows the nodes that may send messages.
+    pub(crate) guard: &'a Guard,
+    /// Lets one large message in at a time; without it, large messages are refused.
+    pub(crate) large: Option<&'a Semaphore>,
+}
+
+impl App {
+    /// What a member of a cluster needs to receive messages.
+    pub(crate) fn door(&self) -> Door<'_> {
+        let large = Some(&self.places.large_bodies);
+        Door { inbox: &self.inbox, metrics: &self.metrics, guard: &self.guard, large }
+    }
+}
+
+/// Answers a message. A refused message changes nothing.
+pub(crate) async fn answer(door: Door<'_>, rpc: Rpc, request: Request) -> Result<Bytes, ApiError> {
+    let (parts, incoming) = request.into_parts();
+    if !door.guard.is_node(&parts.extensions) {
+        let detail = "only nodes of this cluster use this route, with the cluster secret";
+        return Err(ApiError::new(ErrorCode::NoSuchRoute, detail));
+    }
+    let headers = &parts.headers;
+    let until = Instant::now() + MESSAGE_TIMEOUT + peer::travel_time(body::announced(headers));
+    let turn = match door.large {
+        None => None,
+        Some(turns) => body::turn(headers, USUAL_MAX_BYTES, turns, until).await?,
+    };
+    let max_bytes = if turn.is_some() { MESSAGE_MAX_BYTES } else { USUAL_MAX_BYTES };
+    let sealed = body::read_up_to(incoming, headers, max_bytes, until).await?;
+    drop(turn);
+    let body = door.inbox.receive(Message { rpc, body: sealed, trace: trace_of(&parts) }).await;
+    body.map_err(|refusal| refused(door.metrics, refusal))
+}
+
+fn refused(metrics: &Metrics, refusal: Refusal) -> ApiError {
+    let reason = match refusal.reason {
+        RefusalReason::Malformed => Some(RefusedReason::Malformed),
+        RefusalReason::WrongCluster => Some(RefusedReason::WrongCluster),
+        RefusalReason::WrongNode => Some(RefusedReason::WrongNode),
+        RefusalReason::NotReady => None,
+    };
+    if let Some(reason) = reason {
+        metrics.api.peer_messages_refused.increment(reason);
+    }
+    refusal.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use axum::body::Body;
+    use axum::http::header;
+    use futures_util::stream;
+
+    use super::*;
+    use crate::peer::{BoxFuture, Handler};
+    use crate::types::RaftId;
+
+    /// Answers with the length of the message.
+    struct Length;
+
+    impl Handler for Length {
+        fn handle(&self, _: RaftId, _: Message) -> BoxFuture<Result<Bytes, Refusal>> {
+            Box::pin(std::future::ready(Ok(Bytes::new())))
+        }
+
+        fn found(&self, body: Bytes) -> BoxFuture<Result<Bytes, Refusal>> {
+            Box::pin(std::future::ready(Ok(Bytes::from(body.len().to_string()))))
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_large_message_has_as_long_as_a_slow_network_needs() {
+        const PARTS: usize = 40;
+        let inbox = Inbox::new(None, Arc::new(Length));
+        let metrics = Metrics::new();
+        let (inbox, metrics, turn) = (&inbox, &metrics, Semaphore::new(1));
+        let part = |at| async move {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            (at < PARTS).then(|| (Ok::<_, std::io::Error>(Bytes::from(vec![0; 1 << 20])), at + 1))
+        };
+        let request = || {
+            let request = Request::post("/").header(header::CONTENT_LENGTH, PARTS << 20);
+            request.body(Body::from_stream(stream::unfold(0, part))).unwrap()
+        };
+        let guard = Guard::open();
+        let door = |large| Door { inbox, metrics, guard: &guard, large };
+        let answer = answer(door(Some(&turn)), Rpc::Found, request()).await;
+        assert_eq!(answer.unwrap(), (PARTS << 20).to_string());
+        assert!(super::answer(door(None), Rpc::Found, request()).await.is_err());
+    }
+}

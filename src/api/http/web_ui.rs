@@ -1,0 +1,24 @@
+//! The page that a browser gets at `/`. `npm run build` in `web/` makes both files in `page/`.
+
+use axum::http::{HeaderMap, header};
+use axum::response::{IntoResponse, Response};
+
+use crate::api::common::params;
+
+/// The whole page, with its script and its style.
+const PAGE: &str = include_str!("web_ui/index.html");
+/// Allows only that script and that style, by their hashes. `'self'` would also allow values that
+/// clients have stored.
+const POLICY: &str = include_str!("web_ui/policy.txt");
+
+/// The page, if the client is a browser.
+pub(crate) fn for_browser(headers: &HeaderMap) -> Option<Response> {
+    let ours = [
+        (header::CONTENT_TYPE, "text/html; charset=utf-8"),
+        (header::CONTENT_SECURITY_POLICY, POLICY.trim_ascii()),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (header::CACHE_CONTROL, "no-store"),
+        (header::VARY, "accept"),
+    ];
+    params::accepts(headers, "text/html").then(|| (ours, PAGE).into_response())
+}

@@ -1,0 +1,123 @@
+//! The routes of a node that belongs to no cluster yet: health, metrics, and what the node waits
+//! for.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::{Request, State};
+use axum::middleware;
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+use serde_json::{Value as Json, json};
+use tokio::sync::watch;
+
+use super::authenticate::admit_early;
+use super::origin;
+use crate::api::common::auth::access::Need;
+use crate::api::common::auth::policy::Guard;
+use crate::api::common::error::ApiError;
+use crate::api::common::names::ETCD;
+use crate::api::http::admin::health;
+use crate::api::http::peers::{self, Door};
+use crate::api::http::{legacy, web_ui};
+use crate::api::{Me, etcd};
+use crate::peer::Rpc;
+use crate::peer::inbox::Inbox;
+use crate::store::{ErrorCode, WriteOutcome};
+use crate::telemetry::Metrics;
+
+/// Shared state of these handlers.
+#[derive(Clone)]
+pub struct Waiting {
+    /// Handles the founder's messages.
+    pub inbox: Inbox,
+    /// What the node waits for, in words.
+    pub progress: watch::Receiver<String>,
+    /// Name, process and start time of this node.
+    pub me: Me,
+    /// Metrics.
+    pub metrics: Arc<Metrics>,
+    /// What this node demands of clients and of other nodes.
+    pub guard: Guard,
+}
+
+/// Builds the routes.
+pub fn router(waiting: Waiting) -> Router {
+    let found = |State(waiting): State<Waiting>, request: Request| async move {
+        let (inbox, metrics, guard) = (&waiting.inbox, &*waiting.metrics, &waiting.guard);
+        let door = Door { inbox, metrics, guard, large: None };
+        peers::answer(door, Rpc::Found, request).await
+    };
+    Router::new()
+        .route("/", get(root))
+        .route("/livez", get(health::livez))
+        .route("/heartbeat", get(heartbeat))
+        .route("/metrics", get(metrics))
+        .route(Rpc::Found.path(), post(found))
+        .route("/escribir", post(escribir))
+        .method_not_allowed_fallback(not_ready)
+        .fallback(not_ready)
+        .layer(middleware::from_fn_with_state(waiting.guard.clone(), origin::check))
+        .with_state(waiting)
+}
+
+/// The page tells a person what this node waits for.
+async fn root(State(waiting): State<Waiting>, request: Request) -> Response {
+    let page = admit_early(&waiting.guard, Need::Nothing, &request).ok();
+    let page = page.and_then(|()| web_ui::for_browser(request.headers()));
+    page.unwrap_or_else(|| refusal(&waiting, &request).into_response())
+}
+
+async fn metrics(State(waiting): State<Waiting>, request: Request) -> Result<String, ApiError> {
+    admit_early(&waiting.guard, Need::Metrics, &request)?;
+    Ok(waiting.metrics.render())
+}
+
+async fn heartbeat(
+    State(waiting): State<Waiting>,
+    request: Request,
+) -> Result<axum::Json<Json>, ApiError> {
+    admit_early(&waiting.guard, Need::Metrics, &request)?;
+    Ok(axum::Json(json!({
+        "cluster_id": null,
+        "node": waiting.me.name.as_str(),
+        "role": "learner",
+        "term": 0,
+        "leader": null,
+        "commit_index": null,
+        "applied_index": null,
+        "state_hash": null,
+        "pid": waiting.me.pid,
+        "uptime_ms": waiting.me.uptime_ms(),
+        "version": env!("CARGO_PKG_VERSION"),
+        "waiting_for": waiting.progress.borrow().as_str(),
+    })))
+}
+
+async fn escribir(State(waiting): State<Waiting>, request: Request) -> Response {
+    legacy::complain(&refusal(&waiting, &request))
+}
+
+async fn not_ready(State(waiting): State<Waiting>, request: Request) -> Response {
+    let refused = refusal(&waiting, &request).into_response();
+    let is_of_etcd = request.uri().path().starts_with(ETCD);
+    if is_of_etcd { etcd::in_their_words(refused) } else { refused }
+}
+
+fn refusal(waiting: &Waiting, request: &Request) -> ApiError {
+    let detail = match admit_early(&waiting.guard, Need::Metrics, request) {
+        Ok(()) => waiting.progress.borrow().clone(),
+        // A health check needs no token.
+        Err(refused)
+            if refused.code() == ErrorCode::TokenNeeded
+                && ["/readyz", "/health", "/version"].contains(&request.uri().path()) =>
+        {
+            health::UNSAID.to_owned()
+        }
+        Err(refused) => return refused.outcome(WriteOutcome::NotApplied),
+    };
+    ApiError::new(ErrorCode::NotReady, detail)
+        .outcome(WriteOutcome::NotApplied)
+        .retry_after(Duration::from_secs(1))
+}

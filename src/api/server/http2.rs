@@ -1,0 +1,266 @@
+//! HTTP/2 connections, which clients of gRPC need. Each request is a task of its own.
+
+use std::cell::Cell;
+use std::convert::Infallible;
+use std::io;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use axum::body::{Body, HttpBody};
+use axum::http::{HeaderValue, Request, Response, header};
+use bytes::Bytes;
+use futures_util::future::{FutureExt, poll_immediate};
+use http_body::{Frame, SizeHint};
+use hyper::body::Incoming;
+use hyper::rt::Executor;
+use hyper::server::conn::http2;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::time::{sleep, timeout};
+
+use super::listener::{Connection, HEAD_MAX_BYTES, LINGER, Server, refusal};
+use super::routes::Routes;
+use super::timeouts::{LOOKS, Line, WRITE_TIMEOUT};
+use super::write_coalescing::Gathering;
+use crate::api::etcd::{enter, leave};
+use crate::tasks::{OnError, Tasks, Worker};
+
+/// How often to ask an idle client whether it is still there. It may have lost power.
+const PING: Duration = Duration::from_secs(30);
+/// An answer is sent in parts of this size. The connection keeps a part that it cannot send yet.
+const PART_BYTES: usize = 64 << 10;
+/// One connection may use one quarter of the places for requests.
+const PART_OF_PLACES: u64 = 4;
+/// How much of a request a client may send before the node has read it.
+const STREAM_WINDOW_BYTES: u32 = 64 << 10;
+/// How much a client may send on all streams together. h2 counts each unread short message as 256
+/// bytes, and closes the connection when the sum reaches 4 MiB: half of this window. The
+/// keep-alives in one full stream count as about 2.3 MiB.
+const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
+
+thread_local! {
+    /// What the client has taken of the answer that [`send`] is polling. hyper is between the two.
+    static TAKEN: Cell<Taken> = Cell::default();
+}
+
+impl Server {
+    /// Serves a connection until it ends.
+    pub(super) async fn serve_http2(&self, line: Line, state: &Arc<Connection>) -> io::Result<()> {
+        // A gRPC client uses every node that answers the handshake, and does not repeat a refused
+        // write. So the node answers the handshake only after it has started, as etcd does.
+        let mut routes = self.routes.clone();
+        // Both branches are cancel-safe.
+        tokio::select! {
+            biased;
+            _ = routes.wait_for(Routes::are_of_member) => {}
+            () = state.end.notified() => return Ok(()),
+        }
+        let line = Gathering::new(line);
+        line.drive(async {
+            self.serve_streams(line.clone(), state).await.map_err(io::Error::other)
+        })
+        .await
+    }
+
+    async fn serve_streams(&self, line: Gathering, state: &Arc<Connection>) -> hyper::Result<()> {
+        let service = service_fn(|request: Request<Incoming>| {
+            self.answer(state, request.map(Body::new)).never_error()
+        });
+        let streams_max = (self.limits.connections_max / PART_OF_PLACES).max(1);
+        let connection = http2::Builder::new(Here(self.tasks.clone()))
+            .timer(TokioTimer::new())
+            .auto_date_header(false)
+            .keep_alive_interval(PING)
+            .max_concurrent_streams(u32::try_from(streams_max).ok())
+            // After a short pause of the node, many waiting calls may be canceled already.
+            .max_pending_accept_reset_streams(usize::try_from(streams_max).ok())
+            .initial_stream_window_size(STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            .max_header_list_size(u32::try_from(HEAD_MAX_BYTES).unwrap_or(u32::MAX))
+            .serve_connection(TokioIo::new(line), service);
+        let mut connection = pin!(connection);
+        // Both branches are cancel-safe: the connection is polled again.
+        tokio::select! {
+            biased;
+            ended = connection.as_mut() => return ended,
+            () = state.end.notified() => {}
+        }
+        // The client sends its next requests over another connection.
+        connection.as_mut().graceful_shutdown();
+        if state.evicted.load(Ordering::Relaxed) && state.is_idle() {
+            // Another connection has its place (SV1).
+            return poll_immediate(connection).await.unwrap_or(Ok(()));
+        }
+        loop {
+            match timeout(LINGER, connection.as_mut()).await {
+                Ok(ended) => return ended,
+                // A client that has lost power never confirms the end of the connection.
+                Err(_) if state.is_idle() && state.idle_for(self.now_ms()) >= LINGER => {
+                    return Ok(());
+                }
+                Err(_) => {}
+            }
+        }
+    }
+
+    /// Answers a request. All connections together have as many requests at a time as there may be
+    /// connections.
+    fn answer(
+        &self,
+        state: &Arc<Connection>,
+        mut request: Request<Body>,
+    ) -> impl Future<Output = Response<Parts>> + use<> {
+        // Only the first request must come in time (SV2).
+        state.progress.has_many();
+        let host = request.uri().authority().map(|host| HeaderValue::from_str(host.as_str()));
+        if let Some(Ok(host)) = host {
+            request.headers_mut().entry(header::HOST).or_insert(host);
+        }
+        if state.is_for_peers {
+            // This connection is only for other nodes, so the client gets an error. The node may
+            // accept the client's next connection.
+            state.end.notify_one();
+        }
+        let is_call = enter(&mut request);
+        let answer = match self.streams.clone().try_acquire_owned() {
+            Ok(place) => Ok(self.respond(state, request, Some(place))),
+            Err(_) => Err(Box::new(refusal(&request))),
+        };
+        async move {
+            let response = match answer {
+                Ok(answer) => answer.await.map(Body::new),
+                Err(refusal) => *refusal,
+            };
+            let response = if is_call { leave(response).await } else { response };
+            response.map(Parts::new)
+        }
+    }
+}
+
+/// What a client has taken of an answer.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct Taken {
+    parts: u64,
+    /// The answer has more parts, and the client has no room for them.
+    is_blocked: bool,
+}
+
+/// An answer in parts. The connection takes a part when its client has room for more.
+struct Parts {
+    body: Body,
+    rest: Bytes,
+}
+
+impl Parts {
+    fn new(body: Body) -> Self {
+        TAKEN.set(Taken { parts: 0, is_blocked: true });
+        Self { body, rest: Bytes::new() }
+    }
+}
+
+impl HttpBody for Parts {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let parts = TAKEN.get().parts;
+        TAKEN.set(Taken { parts, is_blocked: false });
+        while self.rest.is_empty() {
+            match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
+                Some(Ok(frame)) => match frame.into_data() {
+                    Ok(data) => self.rest = data,
+                    Err(end) => return Poll::Ready(Some(Ok(end))),
+                },
+                end => return Poll::Ready(end),
+            }
+        }
+        TAKEN.set(Taken { parts: parts.wrapping_add(1), is_blocked: true });
+        let length = self.rest.len().min(PART_BYTES);
+        Poll::Ready(Some(Ok(Frame::data(self.rest.split_to(length)))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.rest.is_empty() && self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        if self.rest.is_empty() { self.body.size_hint() } else { SizeHint::default() }
+    }
+}
+
+/// Sends an answer. Gives up if its client takes nothing for [`WRITE_TIMEOUT`] (SV4). The other
+/// answers of the connection go on.
+async fn send(mut stream: Pin<&mut impl Future<Output = ()>>) {
+    // Looks several times: the process may have had no CPU for a moment.
+    let pause = WRITE_TIMEOUT / u32::from(LOOKS);
+    // Most answers never wait for their client, and need no timer.
+    let (mut look, mut looks, mut taken) = (None, 0_u8, Taken::default());
+    std::future::poll_fn(|cx| {
+        TAKEN.set(taken);
+        if stream.as_mut().poll(cx).is_ready() {
+            return Poll::Ready(());
+        }
+        if TAKEN.get() != taken {
+            (look, looks, taken) = (None, 0, TAKEN.get());
+        }
+        if !taken.is_blocked {
+            return Poll::Pending;
+        }
+        while looks < LOOKS {
+            ready!(look.get_or_insert_with(|| Box::pin(sleep(pause))).as_mut().poll(cx));
+            (look, looks) = (None, looks.saturating_add(1));
+        }
+        Poll::Ready(())
+    })
+    .await;
+}
+
+/// Starts tasks on the thread of the connection.
+#[derive(Clone)]
+struct Here(Tasks);
+
+impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Here {
+    fn execute(&self, stream: F) {
+        // Boxed: each future around it would have room for a copy.
+        let mut stream = Box::pin(stream);
+        let answer = async move {
+            send(stream.as_mut()).await;
+            Ok::<_, Infallible>(())
+        };
+        self.0.spawn_on(&Worker::here(), "http-stream", OnError::Log, answer);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, poll_fn};
+
+    use futures_util::{StreamExt, stream};
+
+    use super::*;
+
+    /// Reads one part of an answer. If `goes_on`, tries to read one more part.
+    async fn read(body: Body, goes_on: bool) {
+        let mut parts = pin!(Parts::new(body));
+        poll_fn(|cx| parts.as_mut().poll_frame(cx)).await;
+        if goes_on {
+            poll_fn(|cx| parts.as_mut().poll_frame(cx)).await;
+        }
+        pending::<()>().await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_that_takes_nothing_loses_its_answer_and_one_that_waits_for_news_does_not() {
+        let long = || Body::from(vec![0; 2 * PART_BYTES]);
+        let news = stream::iter([Ok::<_, Infallible>("news")]).chain(stream::pending());
+        let ends = async |answer| timeout(10 * WRITE_TIMEOUT, send(pin!(answer))).await.is_ok();
+        assert!(ends(read(long(), false)).await);
+        assert!(!ends(read(Body::from_stream(news), true)).await);
+    }
+}

@@ -1,0 +1,636 @@
+//! The accept loop: accepts connections, limits them, and drains them when the node stops.
+//!
+//! `axum::serve` has neither a timeout for request heads nor a limit on connections. At the limit,
+//! the connection that has been idle longest is closed, so that idle or slow clients cannot lock
+//! out others. Connections with messages of other nodes are never closed for this. If all
+//! connections are busy, other nodes can still connect, and clients get an error.
+//!
+//! # Invariants
+//! - SV1 At most `connections_max` connections are open, and 64 more of other nodes.
+//! - SV2 The head of a request must arrive within `header_timeout` after its first byte. On a new
+//!   connection the time begins with the connection.
+//! - SV3 A drain ends. A busy connection ends after its answer or at the deadline, an idle one
+//!   after a short time, so that a request that is already on its way is still answered.
+//! - SV4 A connection ends if its client reads nothing of an answer for 10 s (`stream`).
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::task::Poll;
+use std::time::Duration;
+
+use axum::Error;
+use axum::body::Body;
+use axum::http::{HeaderValue, Method, Request, Response, header};
+use axum::response::IntoResponse;
+use bytes::Bytes;
+use futures_util::future::{FutureExt, poll_immediate, ready};
+use http_body_util::BodyExt;
+use hyper::body::{Body as HttpBody, Incoming};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
+use tokio::time::{Instant, MissedTickBehavior, timeout};
+
+use super::routes::Routes;
+use super::threads::{self, Beginning, Threads};
+use super::timeouts::{Guarded, LOOKS, Line, Progress};
+use crate::api::common::auth::policy::Via;
+use crate::api::common::error::ApiError;
+use crate::api::common::names::{ETCD, HOP};
+use crate::api::common::on_drop::OnDrop;
+use crate::api::etcd;
+use crate::config::LimitsConfig;
+use crate::os::clock::Clock;
+use crate::os::lock;
+use crate::peer::Rpc;
+use crate::security::accept;
+use crate::security::keyring::Keyring;
+use crate::security::secret::KeyId;
+use crate::store::{ErrorCode, WriteOutcome};
+use crate::tasks::{OnError, Stop, Tasks};
+use crate::telemetry::{Held, Metrics};
+use crate::types::whole_ms;
+
+/// Maximum headers of a request.
+const HEADERS_MAX: usize = 64;
+/// Maximum size of a request's head.
+pub(super) const HEAD_MAX_BYTES: usize = 64 << 10;
+/// Additional connections for other nodes when clients use all the others. Elections must not
+/// depend on clients.
+const FOR_PEERS: u64 = 64;
+/// Idle timeout of connections from other nodes. `header_timeout_ms` does not change it. The other
+/// node reuses a connection only for half of this time, so that it never sends a request over a
+/// connection that is closing.
+const PEERS_IDLE: Duration = Duration::from_secs(10);
+/// How long an idle connection stays open in a drain, because a request may be on its way. This
+/// is longer than writes pause when the leader changes: after the pause, all clients send their
+/// next request at once.
+pub(super) const LINGER: Duration = Duration::from_secs(1);
+const CLOSE: HeaderValue = HeaderValue::from_static("close");
+/// Pause after `accept` has failed, for example because there are no file descriptors left.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// The HTTP server. Its routes may be replaced while it runs.
+#[derive(Clone)]
+pub struct Server {
+    pub(super) routes: watch::Receiver<Routes>,
+    pub(super) limits: LimitsConfig,
+    clock: Arc<dyn Clock>,
+    metrics: Arc<Metrics>,
+    pub(super) tasks: Tasks,
+    open: Arc<Mutex<BTreeMap<u64, Arc<Connection>>>>,
+    /// Set in a drain: each answer to a client is the last one on its connection.
+    draining: Arc<AtomicBool>,
+    /// Counts connections with messages of other nodes that have ended.
+    lost: Arc<watch::Sender<u64>>,
+    threads: Threads,
+    /// `None`: this node speaks no TLS.
+    keyring: Option<Keyring>,
+    /// Clients take turns for the part of a handshake that takes time, and nodes do not wait.
+    handshakes: Arc<Semaphore>,
+    /// For requests over HTTP/2, of which a connection may have many at a time.
+    pub(super) streams: Arc<Semaphore>,
+}
+
+/// Who may use a new connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Place {
+    ForAnybody,
+    ForPeers,
+}
+
+/// The state of an open connection.
+#[derive(Default)]
+pub(super) struct Connection {
+    /// Answers in progress.
+    busy: AtomicU32,
+    /// End of the last answer, by the node's clock.
+    idle_since_ms: AtomicU64,
+    of_peer: AtomicBool,
+    /// Another node forwards requests of its clients over it.
+    forwards: AtomicBool,
+    /// Accepted when clients used all connections, so only other nodes may use it.
+    pub(super) is_for_peers: bool,
+    /// Must end: another connection needs its place, or its client is too slow.
+    pub(super) evicted: AtomicBool,
+    pub(super) progress: Arc<Progress>,
+    pub(super) end: Notify,
+    via: OnceLock<Via>,
+}
+
+impl Server {
+    /// Creates a server. The routes may be replaced while it runs.
+    pub fn new(
+        routes: watch::Receiver<Routes>,
+        limits: LimitsConfig,
+        clock: Arc<dyn Clock>,
+        metrics: Arc<Metrics>,
+        tasks: Tasks,
+    ) -> Self {
+        let (draining, lost) = (Arc::default(), Arc::new(watch::Sender::new(0)));
+        let (open, threads) = (Arc::default(), Threads::default());
+        let streams = usize::try_from(limits.connections_max).unwrap_or(usize::MAX);
+        Self {
+            routes,
+            limits,
+            clock,
+            metrics,
+            tasks,
+            open,
+            draining,
+            lost,
+            threads,
+            keyring: None,
+            handshakes: Arc::new(Semaphore::new(1)),
+            streams: Arc::new(Semaphore::new(streams.min(Semaphore::MAX_PERMITS))),
+        }
+    }
+
+    /// Serves clients on these threads, and speaks TLS with these keys.
+    #[must_use]
+    pub fn on(self, threads: Threads, keyring: Option<Keyring>) -> Self {
+        Self { threads, keyring, ..self }
+    }
+
+    /// Changes whenever a connection with messages of another node ends.
+    pub fn lost(&self) -> watch::Receiver<u64> {
+        self.lost.subscribe()
+    }
+
+    /// Accepts connections until the node stops, then waits for running requests. Other nodes can
+    /// connect during this time, because running requests may depend on their messages.
+    pub async fn run(self, listeners: Vec<TcpListener>, mut stop: Stop) -> io::Result<()> {
+        let mut next_id = 0_u64;
+        let drained = async {
+            stop.requested().await;
+            self.drain().await;
+        };
+        let mut drained = pin!(drained);
+        let mut look = tokio::time::interval(self.limits.header_timeout / u32::from(LOOKS));
+        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            // All branches are cancel-safe.
+            let accepted = tokio::select! {
+                accepted = accept(&listeners) => accepted,
+                _ = look.tick() => {
+                    self.end_slow();
+                    continue;
+                }
+                () = drained.as_mut() => break,
+            };
+            match accepted {
+                Ok((stream, _)) => {
+                    next_id = next_id.wrapping_add(1);
+                    self.admit(next_id, stream);
+                }
+                Err(error) => {
+                    tracing::warn!(event = "accept_failed", %error, "cannot accept a connection");
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                }
+            }
+        }
+        // The kernel may already have connected clients that were not accepted yet. They would lose
+        // what they have sent. Uses the socket itself, because the runtime may not know of these
+        // connections yet.
+        for listener in listeners {
+            let listener = listener.into_std()?;
+            while let Ok((stream, _)) = listener.accept() {
+                stream.set_nonblocking(true)?;
+                next_id = next_id.wrapping_add(1);
+                self.admit(next_id, TcpStream::from_std(stream)?);
+            }
+        }
+        self.end(|_| true);
+        Ok(())
+    }
+
+    fn admit(&self, id: u64, stream: TcpStream) {
+        // The places for other nodes are used up too, so the new connection is closed.
+        let Some(place) = self.make_room() else { return };
+        let connection = Arc::new(Connection {
+            idle_since_ms: AtomicU64::new(self.now_ms()),
+            is_for_peers: place == Place::ForPeers,
+            ..Connection::default()
+        });
+        lock(&self.open).insert(id, connection.clone());
+        let counted = self.metrics.api.http_connections.hold();
+        let open = Open { id, connection, server: self.clone(), _counted: counted };
+        self.tasks.spawn("http-connection", OnError::Log, ended(open.begin(stream)));
+    }
+
+    /// Makes room for one more connection. `None` if all connections are busy.
+    fn make_room(&self) -> Option<Place> {
+        let mut open = lock(&self.open);
+        let (count, max) = (open.len() as u64, self.limits.connections_max);
+        if count < max {
+            return Some(Place::ForAnybody);
+        }
+        let has_spare = count < max.saturating_add(FOR_PEERS);
+        // A follower may soon send a request here. The next connection can take a free place.
+        let is_spared = |it: &Connection| it.is_for_peers && count > max && has_spare;
+        let idle = open.iter().filter(|(_, it)| it.may_go() && !is_spared(it));
+        let since = |it: &Connection| it.idle_since_ms.load(Ordering::Relaxed);
+        let Some(id) = idle.min_by_key(|(_, it)| since(it)).map(|(id, _)| *id) else {
+            return has_spare.then_some(Place::ForPeers);
+        };
+        let closed = open.remove(&id)?;
+        closed.evicted.store(true, Ordering::Relaxed);
+        closed.end.notify_one();
+        // If the limit is still reached, the new connection gets the same kind of place.
+        Some(if closed.is_for_peers && count > max { Place::ForPeers } else { Place::ForAnybody })
+    }
+
+    pub(super) fn now_ms(&self) -> u64 {
+        whole_ms(self.clock.monotonic())
+    }
+
+    /// Answers a request, which keeps its `place` until all of the answer was taken.
+    ///
+    /// The future is small: hyper keeps memory for it as long as a connection is open.
+    pub(super) fn respond(
+        &self,
+        state: &Arc<Connection>,
+        mut request: Request<Body>,
+        place: Option<OwnedSemaphorePermit>,
+    ) -> impl Future<Output = Response<impl HttpBody<Data = Bytes, Error = Error> + use<>>> + use<>
+    {
+        state.busy.fetch_add(1, Ordering::Relaxed);
+        state.progress.answers();
+        let (connection, clock) = (state.clone(), self.clock.clone());
+        let answering = OnDrop::new(move || {
+            let _place = place;
+            let now = whole_ms(clock.monotonic());
+            connection.idle_since_ms.store(now, Ordering::Relaxed);
+            connection.progress.answered();
+            connection.busy.fetch_sub(1, Ordering::Relaxed);
+        });
+        let via = self.keyring.as_ref().zip(state.via.get()).map(|(keyring, via)| via.now(keyring));
+        let may_be_node = self.keyring.as_ref().is_none_or(Keyring::takes_plain)
+            || matches!(via, Some(Via::Node(_)));
+        let from_peer = may_be_node && is_peers(&request);
+        let is_forwarded = may_be_node && request.headers().contains_key(HOP);
+        if is_forwarded {
+            state.forwards.store(true, Ordering::Relaxed);
+        }
+        let has_place = !state.is_for_peers || from_peer || is_forwarded || is_probe(&request);
+        if let Some(via) = via {
+            request.extensions_mut().insert(via);
+        }
+        let answer = if has_place {
+            self.routes.borrow().answer(request)
+        } else {
+            Box::pin(ready(refusal(&request)))
+        };
+        let (state, draining) = (state.clone(), self.draining.clone());
+        answer.map(move |mut response| {
+            if from_peer && response.status().is_success() {
+                state.of_peer.store(true, Ordering::Relaxed);
+            }
+            if state.is_clients() && draining.load(Ordering::Relaxed) {
+                response.headers_mut().insert(header::CONNECTION, CLOSE);
+            }
+            // The connection is busy until hyper has taken the whole answer and drops its body.
+            let keep = move |error| {
+                let _answering = &answering;
+                error
+            };
+            response.map(|body| body.map_err(keep))
+        })
+    }
+
+    async fn serve(&self, line: Line, state: &Arc<Connection>) -> hyper::Result<()> {
+        let service = service_fn(|request: Request<Incoming>| {
+            self.respond(state, request.map(Body::new), None).never_error()
+        });
+        let connection = http1::Builder::new()
+            .max_headers(HEADERS_MAX)
+            .max_buf_size(HEAD_MAX_BYTES)
+            .serve_connection(TokioIo::new(line), service);
+        let mut connection = pin!(connection);
+        // Both branches are cancel-safe: the connection is polled again below. The connection comes
+        // first. If both are ready because the process had no CPU for a moment, a request that has
+        // arrived is still answered.
+        tokio::select! {
+            biased;
+            ended = connection.as_mut() => return ended,
+            () = state.end.notified() => {}
+        }
+        let is_evicted = state.evicted.load(Ordering::Relaxed);
+        if is_evicted && state.is_idle() {
+            // This loses at most the first bytes of a request's head, which had no effect yet. A
+            // graceful shutdown would wait for the rest of the head.
+            return Ok(());
+        }
+        // From now on each answer says that it is the last one. An earlier answer may still be on
+        // its way, and its client may send one more request.
+        while state.is_clients() && !is_evicted {
+            // Cancel-safe, and in the same order as above.
+            tokio::select! {
+                biased;
+                ended = connection.as_mut() => return ended,
+                () = linger() => {}
+            }
+            if state.is_idle() && state.idle_for(self.now_ms()) >= LINGER {
+                break;
+            }
+        }
+        if state.progress.is_closing() {
+            // The client has its answer. A node that stops does not wait for the rest of a body.
+            return Ok(());
+        }
+        if state.is_idle() {
+            state.progress.takes_leave();
+        }
+        connection.as_mut().graceful_shutdown();
+        loop {
+            // As above. A client that has begun a request may still be too slow, and the accept
+            // loop, which ends slow connections, may have stopped.
+            let is_late = tokio::select! {
+                biased;
+                ended = connection.as_mut() => return ended,
+                () = state.end.notified() => state.evicted.load(Ordering::Relaxed),
+                () = tokio::time::sleep(self.limits.header_timeout) => true,
+            };
+            if is_late && state.is_idle() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Ends the connections of clients that are too slow with a request's head (SV2). Also ends
+    /// connections of other nodes that have been idle for long: such a node may have lost power,
+    /// and its connections are never closed to make room.
+    fn end_slow(&self) {
+        let now_ms = self.now_ms();
+        let is_left = |it: &Connection| {
+            let of_peer = it.of_peer.load(Ordering::Relaxed);
+            of_peer && it.is_idle() && it.idle_for(now_ms) > PEERS_IDLE
+        };
+        for it in lock(&self.open).values().filter(|it| it.progress.is_slow() || is_left(it)) {
+            it.evicted.store(true, Ordering::Relaxed);
+            it.end.notify_one();
+        }
+    }
+
+    /// Ends the connections that clients have now. Later connections are served until these have
+    /// ended.
+    async fn drain(&self) {
+        // Then there is time to end the connections that are left, before all tasks are aborted.
+        let until = Instant::now() + self.limits.drain_timeout * 9 / 10;
+        self.draining.store(true, Ordering::Relaxed);
+        let clients: Vec<u64> =
+            lock(&self.open).iter().filter(|(_, it)| it.is_clients()).map(|(id, _)| *id).collect();
+        self.end(Connection::is_clients);
+        let left = || clients.iter().filter(|id| lock(&self.open).contains_key(id)).count();
+        while left() > 0 && Instant::now() < until {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        let left = left();
+        if left > 0 {
+            tracing::warn!(
+                event = "drain_timeout",
+                left,
+                "connections were still busy at the end of drain_timeout_ms"
+            );
+        }
+    }
+
+    /// Ends connections; a busy one ends after its answer.
+    fn end(&self, which: impl Fn(&Connection) -> bool) {
+        lock(&self.open).values().filter(|it| which(it)).for_each(|it| it.end.notify_one());
+    }
+}
+
+/// The next connection that any of the listeners has. Cancel-safe.
+async fn accept(listeners: &[TcpListener]) -> io::Result<(TcpStream, SocketAddr)> {
+    std::future::poll_fn(|cx| {
+        let mut accepted = listeners.iter().map(|listener| listener.poll_accept(cx));
+        accepted.find(Poll::is_ready).unwrap_or(Poll::Pending)
+    })
+    .await
+}
+
+/// A connection in the list of open ones, until this is dropped.
+struct Open {
+    id: u64,
+    connection: Arc<Connection>,
+    server: Server,
+    _counted: Held,
+}
+
+impl Drop for Open {
+    fn drop(&mut self) {
+        lock(&self.server.open).remove(&self.id);
+        if self.connection.of_peer.load(Ordering::Relaxed) {
+            self.server.lost.send_modify(|count| *count = count.wrapping_add(1));
+        }
+    }
+}
+
+impl Open {
+    /// Serves the connection until it ends, on another thread if there is one for it.
+    async fn begin(self, stream: TcpStream) -> io::Result<()> {
+        // Small answers must not wait in the kernel.
+        let _ = stream.set_nodelay(true);
+        let thread = self.server.threads.of(self.id);
+        let beginning = self.beginning(&stream).await?;
+        if self.server.keyring.is_some() && beginning == Beginning::Tls {
+            return self.begin_encrypted(stream);
+        }
+        if self.server.keyring.is_some() {
+            let _ = self.connection.via.set(Via::of_plain(&stream)?);
+        }
+        let mut line = Line::Plain(self.guarded(stream));
+        let is_http2 = beginning == Beginning::Http2;
+        let Some(thread) = thread.filter(|_| beginning != Beginning::Message) else {
+            return self.serve(line, is_http2).await;
+        };
+        let tasks = self.server.tasks.clone();
+        let serve = async move {
+            line.move_here()?;
+            self.serve(line, is_http2).await
+        };
+        tasks.spawn_on(&thread, "http-connection", OnError::Log, ended(serve));
+        Ok(())
+    }
+
+    fn guarded(&self, stream: TcpStream) -> Guarded {
+        Guarded::new(stream, self.connection.progress.clone(), self.server.metrics.clone())
+    }
+
+    /// What the connection begins with (TH1).
+    async fn beginning(&self, stream: &TcpStream) -> io::Result<Beginning> {
+        // All branches are cancel-safe: nothing is read yet.
+        tokio::select! {
+            beginning = threads::beginning(stream) => beginning,
+            // SV2, for a client that sends nothing at all.
+            () = tokio::time::sleep(self.server.limits.header_timeout) => {
+                Err(io::Error::new(io::ErrorKind::TimedOut, "no request arrived"))
+            }
+            () = self.connection.end.notified() => {
+                // Another connection has its place now (SV1).
+                if self.connection.evicted.load(Ordering::Relaxed) {
+                    return Err(io::ErrorKind::ConnectionAborted.into());
+                }
+                // Notifies again, because `serve` waits for this too.
+                self.connection.end.notify_one();
+                // A client that has just connected may be about to say something.
+                timeout(LINGER, threads::beginning(stream)).await.unwrap_or(Ok(Beginning::Message))
+            }
+        }
+    }
+
+    /// Makes the handshake on another thread (TH2). The messages of other nodes, and on a small
+    /// machine also the requests of clients, go on on the main thread.
+    fn begin_encrypted(self, stream: TcpStream) -> io::Result<()> {
+        let (threads, tasks) = (self.server.threads.clone(), self.server.tasks.clone());
+        let Some(thread) = threads.for_handshakes() else {
+            return Err(io::Error::other("there is no thread for handshakes"));
+        };
+        let mut stream = self.guarded(stream);
+        let home = tasks.clone();
+        let handshake = async move {
+            stream.move_here()?;
+            let (mut line, key) = self.await_handshake(stream).await?;
+            let _ = self.connection.via.set(key.map_or(Via::Private, Via::Node));
+            let thread = threads.of(self.id).filter(|_| key.is_none());
+            let serve = async move {
+                line.move_here()?;
+                let is_http2 = line.has_agreed_on_http2();
+                self.serve(line, is_http2).await
+            };
+            match thread {
+                Some(thread) => {
+                    home.spawn_on(&thread, "http-connection", OnError::Log, ended(serve));
+                }
+                None => home.spawn("http-connection", OnError::Log, ended(serve)),
+            }
+            Ok(())
+        };
+        tasks.spawn_on(&thread, "http-connection", OnError::Log, ended(handshake));
+        Ok(())
+    }
+
+    /// Makes the handshake. If the connection must end, it does so at once only to make room.
+    async fn await_handshake(&self, stream: Guarded) -> io::Result<(Line, Option<KeyId>)> {
+        let mut shaking = pin!(self.shake_hands(stream));
+        let until = Instant::now() + self.server.limits.header_timeout;
+        let mut must_end = false;
+        let shaken = loop {
+            // All branches are cancel-safe: `shaking` is polled again.
+            tokio::select! {
+                shaken = shaking.as_mut() => break shaken,
+                () = tokio::time::sleep_until(until) => return Err(io::ErrorKind::TimedOut.into()),
+                () = self.connection.end.notified() => {
+                    if self.connection.evicted.load(Ordering::Relaxed) {
+                        return Err(io::ErrorKind::ConnectionAborted.into());
+                    }
+                    must_end = true;
+                }
+            }
+        };
+        if must_end {
+            // `serve` waits for this too.
+            self.connection.end.notify_one();
+        }
+        shaken
+    }
+
+    async fn shake_hands(&self, stream: Guarded) -> io::Result<(Line, Option<KeyId>)> {
+        let Some(keyring) = &self.server.keyring else {
+            return Err(io::ErrorKind::NotFound.into());
+        };
+        let local = stream.local_ip()?;
+        let greeted = accept::greet(stream).await?;
+        let is_node = greeted.is_node();
+        let mut finishing = pin!(greeted.finish(keyring, local));
+        let turn = if is_node { None } else { self.server.handshakes.acquire().await.ok() };
+        // The first step makes the certificate and the keys. Then the client has to answer.
+        let begun = poll_immediate(finishing.as_mut()).await;
+        // Other handshakes go on before the next client's turn.
+        tokio::task::yield_now().await;
+        drop(turn);
+        let (stream, key) = match begun {
+            Some(finished) => finished?,
+            None => finishing.await?,
+        };
+        Ok((Line::Encrypted(Box::new(stream)), key))
+    }
+
+    async fn serve(&self, line: Line, is_http2: bool) -> io::Result<()> {
+        let (server, connection) = (&self.server, &self.connection);
+        if is_http2 {
+            return Box::pin(server.serve_http2(line, connection)).await;
+        }
+        server.serve(line, connection).await.map_err(io::Error::other)
+    }
+}
+
+impl Connection {
+    fn may_go(&self) -> bool {
+        self.is_idle() && !self.of_peer.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn idle_for(&self, now_ms: u64) -> Duration {
+        let since = self.idle_since_ms.load(Ordering::Relaxed);
+        Duration::from_millis(now_ms.saturating_sub(since))
+    }
+
+    /// Whether a client opened this connection. Connections of other nodes carry their messages, or
+    /// requests that they forward. Other nodes learn by themselves which node leads, and get
+    /// answers until then.
+    fn is_clients(&self) -> bool {
+        !self.of_peer.load(Ordering::Relaxed) && !self.forwards.load(Ordering::Relaxed)
+    }
+
+    /// No answer is being made or sent.
+    pub(super) fn is_idle(&self) -> bool {
+        self.busy.load(Ordering::Relaxed) == 0 && !self.progress.is_unsent()
+    }
+}
+
+/// Waits for a request that may be on its way, for a part of [`LINGER`]. Then the caller looks
+/// again how long the connection has been idle.
+async fn linger() {
+    tokio::time::sleep(LINGER / 4).await;
+    // The runtime polls all sockets before this task goes on.
+    tokio::task::yield_now().await;
+}
+
+/// A client that disconnects in the middle of a request is not an error of this node.
+async fn ended(connection: impl Future<Output = io::Result<()>>) -> Result<(), Infallible> {
+    if let Err(error) = connection.await {
+        tracing::debug!(event = "connection_ended", %error, "a connection ended early");
+    }
+    Ok(())
+}
+
+/// The answer if no place is left for the client's request.
+pub(super) fn refusal(request: &Request<Body>) -> Response<Body> {
+    let detail =
+        "all connections of this node are busy (connections_max); try another node, or try later";
+    let error = ApiError::new(ErrorCode::Overloaded, detail).retry_after(Duration::from_secs(1));
+    let mut response = error.outcome(WriteOutcome::NotApplied).into_response();
+    response.headers_mut().insert(header::CONNECTION, CLOSE);
+    let is_of_etcd = request.uri().path().starts_with(ETCD);
+    if is_of_etcd { etcd::in_their_words(response) } else { response }
+}
+
+fn is_peers(request: &Request<Body>) -> bool {
+    let path = request.uri().path();
+    let rpcs = Rpc::ALL.iter().filter(|rpc| **rpc != Rpc::Found);
+    request.method() == Method::POST && rpcs.map(|rpc| rpc.path()).any(|known| known == path)
+}
+
+/// Monitoring must reach a busy node too, or it reports the node as dead.
+fn is_probe(request: &Request<Body>) -> bool {
+    request.method() == Method::GET
+        && ["/livez", "/readyz", "/health", "/metrics"].contains(&request.uri().path())
+}

@@ -1,0 +1,16 @@
+//! From a socket to a handler: connections, HTTP/2, routing and authentication.
+
+mod authenticate;
+pub(crate) mod authority;
+pub mod bootstrap_routes;
+mod endpoint;
+pub(crate) mod endpoints;
+mod http2;
+pub mod listener;
+mod openapi;
+mod origin;
+pub(crate) mod routes;
+mod schemas;
+pub mod threads;
+mod timeouts;
+mod write_coalescing;

@@ -1,0 +1,253 @@
+//! `GET /openapi.json`: describes the HTTP API as an OpenAPI 3.1 document, made from the table of
+//! endpoints.
+//!
+//! utoipa and aide derive such a document from the types of handlers. These handlers take whole
+//! requests and write most answers by hand, so everything would have to be described here anyway.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Map, Value as Json, json};
+
+use super::endpoint::{Content, EVENTS, Endpoint, LINES};
+use super::schemas;
+use crate::api::common::auth::access::Need;
+use crate::api::common::json_schema::like;
+use crate::api::common::params::{Kind, Param, TRACEPARENT};
+use crate::store::ErrorCode;
+
+const PROBLEM: Content = ("application/problem+json", "Problem");
+const ABOUT: &str = "A replicated key-value store and log. docs/api.md explains the API. `HEAD` is \
+    answered like `GET`, without a body. Invalid HTTP gets status 400, 414 or 431 without a body.";
+
+/// Response headers: name, schema, description. An endpoint names those that only it has.
+const HEADERS: &[(&str, &str, &str)] = &[
+    ("Bitacora-Node", "Name", "The node that served the request."),
+    ("Bitacora-Leader", "Name", "The leader, if known."),
+    ("Bitacora-Term", "Whole", "The term of the written entry, else of the node."),
+    ("Trace-Id", "Text", "The trace of the request."),
+    ("Bitacora-Index", "Whole", "The index of the write, or of the state that was read."),
+    ("Bitacora-Consistency", "Consistency", "The consistency of the read."),
+    ("Bitacora-Staleness-Ms", "Whole", "The age of the state, without network delay."),
+    ("Bitacora-Next-Index", "Whole", "The `from` of the next page."),
+    ("Bitacora-Next-Cursor", "Text", "The `cursor` of the next page, percent-encoded."),
+    ("Bitacora-Current", "Boolean", "Whether the node was in touch with a majority."),
+    ("Bitacora-Error-Code", "Text", "The `code` of the error."),
+    ("ETag", "Text", "The index of the key's last change, in quotes. Of a list: of any key."),
+    ("Retry-After", "Whole", "Seconds to wait before the next try."),
+    ("Location", "Text", "The same request at the leader."),
+    ("Vary", "Text", "`accept`: the form of the answer depends on this header."),
+    ("Preference-Applied", "Text", "`return=minimal`, if the request asked for it."),
+    ("Cache-Control", "Text", "`no-store`."),
+    ("X-Accel-Buffering", "Text", "`no`: nginx must not hold lines back."),
+    ("Content-Disposition", "Text", "A name for the file."),
+];
+const ALWAYS_SENT: &[&str] = &["Bitacora-Node", "Bitacora-Leader", "Bitacora-Term", "Trace-Id"];
+
+/// The path parameters. A key may contain slashes, so it is always the last part of a path.
+pub(super) const IN_PATHS: &[Param] = &[
+    Param::new("key", Kind::Text("Key", None), "A key, percent-encoded."),
+    Param::new("lease", Kind::Text("LeaseId", None), "The id of a lease."),
+    Param::new("id", Kind::Text("WriteId", None), "The `Idempotency-Key` of a write."),
+    Param::new("name", Kind::Text("Name", None), "The name of a member."),
+    Param::new("call", Kind::Text("EtcdCall", None), "A call of etcd's API."),
+];
+
+/// The whole document. `is_open`: the node demands no token.
+pub(super) fn document(endpoints: &[Endpoint], is_open: bool) -> Json {
+    let mut paths: Map<String, Json> = Map::new();
+    for endpoint in endpoints {
+        let path = paths.entry(endpoint.path).or_insert_with(|| json!({}));
+        if let Json::Object(path) = path {
+            path.insert(endpoint.observed.method.to_lowercase(), operation(endpoint, is_open));
+        }
+    }
+    let header = |(name, schema, about): &(&str, &str, &str)| {
+        ((*name).to_owned(), json!({"description": about, "schema": like(schema)}))
+    };
+    json!({
+        "openapi": "3.1.0",
+        "info": {
+            "title": "bitacora", "version": env!("CARGO_PKG_VERSION"), "description": ABOUT,
+            "license": {"name": "Apache-2.0", "identifier": "Apache-2.0"},
+        },
+        "servers": [{"url": "/"}],
+        "paths": paths,
+        "components": {
+            "schemas": schemas::all(),
+            "headers": HEADERS.iter().map(header).collect::<Map<_, _>>(),
+            "securitySchemes": {"token": {
+                "type": "http", "scheme": "bearer",
+                "description": "A token. Only nodes with a cluster secret need it.",
+            }},
+        },
+    })
+}
+
+fn operation(endpoint: &Endpoint, is_open: bool) -> Json {
+    let is_here = |param: &&Param| endpoint.path.contains(&format!("{{{}}}", param.name));
+    let in_path = IN_PATHS.iter().filter(is_here).map(|param| parameter(param, "path"));
+    let query = endpoint.query.iter().map(|param| parameter(param, "query"));
+    let trace = endpoint.observed.is_traced.then_some(&TRACEPARENT);
+    let headers = endpoint.headers.iter().chain(trace).map(|param| parameter(param, "header"));
+    let security = match endpoint.needs {
+        Need::Nothing => json!([]),
+        _ if is_open => json!([{"token": []}, {}]),
+        _ => json!([{"token": []}]),
+    };
+    let mut operation = json!({
+        "summary": endpoint.summary,
+        "parameters": in_path.chain(query).chain(headers).collect::<Vec<_>>(),
+        "responses": responses(endpoint),
+        "security": security,
+    });
+    if let (Json::Object(operation), [_, ..]) = (&mut operation, endpoint.body) {
+        let content: Map<_, _> = endpoint.body.iter().map(content).collect();
+        let body = json!({"required": endpoint.needs_body, "content": content});
+        operation.insert("requestBody".to_owned(), body);
+    }
+    operation
+}
+
+fn parameter(param: &Param, place: &str) -> Json {
+    let (mut schema, default) = match param.kind {
+        Kind::Flag(default) => (json!({"type": "boolean"}), json!(default)),
+        Kind::Number(min, max, default) => {
+            (json!({"type": "integer", "minimum": min, "maximum": max}), json!(default))
+        }
+        Kind::Text(schema, default) => (like(schema), json!(default)),
+    };
+    if let (Json::Object(schema), false) = (&mut schema, default.is_null()) {
+        schema.insert("default".to_owned(), default);
+    }
+    json!({
+        "name": param.name, "in": place, "description": param.about,
+        "required": place == "path" || param.is_required, "schema": schema,
+        // `?forward` means `forward=true`.
+        "allowEmptyValue": matches!(param.kind, Kind::Flag(_)),
+    })
+}
+
+fn content((media, schema): &Content) -> (String, Json) {
+    let documents = |about: &str| {
+        json!({
+            "type": "string", "description": about,
+            "contentMediaType": "application/json", "contentSchema": like(schema),
+        })
+    };
+    let schema = match *media {
+        LINES => documents("One JSON document per line."),
+        EVENTS => documents("Server-sent events. The `data` of each is one JSON document."),
+        _ => like(schema),
+    };
+    ((*media).to_owned(), json!({"schema": schema}))
+}
+
+/// All answers by status.
+fn responses(endpoint: &Endpoint) -> Json {
+    let mut all: BTreeMap<u16, (Vec<String>, Map<String, Json>)> = BTreeMap::new();
+    for (status, media, schema) in endpoint.answers {
+        let (about, contents) = all.entry(*status).or_default();
+        if media.is_empty() {
+            about.push("No body".to_owned());
+        } else {
+            about.push((*schema).to_owned());
+            contents.extend([content(&(*media, *schema))]);
+        }
+    }
+    for (status, codes) in errors(endpoint) {
+        let (about, contents) = all.entry(status).or_default();
+        about.extend(codes.iter().map(|code| format!("`{}`: {}", code.as_str(), code.title())));
+        let codes: Vec<_> = codes.iter().map(|code| code.as_str()).collect();
+        let (media, _) = PROBLEM;
+        let schema = json!({"allOf": [like(PROBLEM.1), {"properties": {"code": {"enum": codes}}}]});
+        contents.insert(media.to_owned(), json!({"schema": schema}));
+    }
+    let response = |(status, (mut about, content)): (u16, (Vec<String>, Map<String, Json>))| {
+        // Several media types may have the same schema.
+        about.dedup();
+        let (about, headers) = (about.join("; "), headers(endpoint, status));
+        let response = json!({"description": about, "headers": headers, "content": content});
+        (status.to_string(), response)
+    };
+    Json::Object(all.into_iter().map(response).collect())
+}
+
+/// The codes of all errors by status, with those that every endpoint has.
+fn errors(endpoint: &Endpoint) -> BTreeMap<u16, Vec<ErrorCode>> {
+    // No connection is left for clients.
+    let mut codes = vec![ErrorCode::Overloaded, ErrorCode::TlsNeeded, ErrorCode::UnknownHost];
+    if endpoint.needs != Need::Nothing {
+        codes.extend([ErrorCode::TokenNeeded, ErrorCode::NotAllowed]);
+    }
+    if endpoint.observed.method != "GET" {
+        codes.extend([ErrorCode::CrossOrigin, ErrorCode::BodyEncoded]);
+    }
+    codes.extend(endpoint.errors.iter().copied().flatten());
+    let mut by_status: BTreeMap<u16, Vec<ErrorCode>> = BTreeMap::new();
+    for code in codes {
+        by_status.entry(code.status()).or_default().push(code);
+    }
+    by_status
+}
+
+fn headers(endpoint: &Endpoint, status: u16) -> Json {
+    // A read that finds no key says which state it has read.
+    let sends = if matches!(status, 200..300 | 304 | 404) { endpoint.sends } else { &[] };
+    let with_errors = match status {
+        200..300 | 304 => [].as_slice(),
+        307 => &["Bitacora-Error-Code", "Location"],
+        _ => &["Bitacora-Error-Code", "Retry-After"],
+    };
+    let header =
+        |name: &&str| ((*name).to_owned(), json!({"$ref": format!("#/components/headers/{name}")}));
+    Json::Object(ALWAYS_SENT.iter().chain(sends).chain(with_errors).map(header).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::api::server::endpoints::{ENDPOINTS, description};
+
+    /// The targets of all references.
+    fn references(json: &Json, found: &mut BTreeSet<String>) {
+        match json {
+            Json::Object(members) => {
+                found.extend(members.get("$ref").and_then(Json::as_str).map(str::to_owned));
+                members.values().for_each(|value| references(value, found));
+            }
+            Json::Array(elements) => elements.iter().for_each(|value| references(value, found)),
+            _ => {}
+        }
+    }
+
+    #[test]
+    fn every_reference_has_its_target_and_every_schema_is_used() {
+        let document = description();
+        let mut referred = BTreeSet::new();
+        references(&document, &mut referred);
+        let mut there = BTreeSet::new();
+        for kind in ["schemas", "headers"] {
+            let names = document["components"][kind].as_object().unwrap().keys();
+            there.extend(names.map(|name| format!("#/components/{kind}/{name}")));
+        }
+        assert_eq!(referred, there);
+    }
+
+    #[test]
+    fn every_parameter_in_a_path_is_described() {
+        for endpoint in ENDPOINTS {
+            let described = operation(endpoint, false)["parameters"].as_array().unwrap().clone();
+            let in_path = described.iter().filter(|parameter| parameter["in"] == "path").count();
+            assert_eq!(in_path, endpoint.path.matches('{').count(), "{}", endpoint.path);
+        }
+    }
+
+    #[test]
+    fn a_method_and_a_path_have_one_row() {
+        let rows: BTreeSet<_> =
+            ENDPOINTS.iter().map(|one| (one.observed.method, one.path)).collect();
+        assert_eq!(rows.len(), ENDPOINTS.len());
+    }
+}

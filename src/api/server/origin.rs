@@ -1,0 +1,121 @@
+//! Refuses what a web page of another origin asks for.
+//!
+//! A browser sends any request that a page asks for, also to a node on the same machine; it only
+//! hides the answer from the page. A browser sends the page's address in `Origin`. Other clients do
+//! not send this header.
+
+use axum::extract::{Request, State};
+use axum::http::{HeaderMap, Method, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+
+use crate::api::common::auth::policy::Guard;
+use crate::api::common::error::ApiError;
+use crate::store::{ErrorCode, WriteOutcome};
+
+/// The error for a request of such a page. `is_member` knows the host names of the members: other
+/// nodes use them, and no page can have one.
+pub(super) fn refusal(
+    request: &Request,
+    guard: &Guard,
+    is_member: impl Fn(&str) -> bool,
+) -> Option<ApiError> {
+    let headers = request.headers();
+    if let Some(host) = unknown_host(request, guard).filter(|host| !is_member(host)) {
+        let detail = format!(
+            "this node does not know the name {host}. A web page could use it to reach this node; \
+             if clients use this name, start the node with --advertise-client http://{host}:PORT"
+        );
+        let error = ApiError::new(ErrorCode::UnknownHost, detail);
+        return Some(error.outcome(WriteOutcome::NotApplied));
+    }
+    if !headers.contains_key(header::ORIGIN) || is_ours(request.method(), headers) {
+        return None;
+    }
+    let detail = "a web page of another origin may not change data here: the headers Origin and \
+                  Host differ; a client that is not a browser must not send Origin";
+    Some(ApiError::new(ErrorCode::CrossOrigin, detail).outcome(WriteOutcome::NotApplied))
+}
+
+/// The host name of a request, if a web page may have used it to reach a node that demands no
+/// token: its owner can let the name point to the node, and then the page and the node have the
+/// same origin (DNS rebinding). Browsers send `Origin` with all but `GET` and `HEAD`.
+fn unknown_host<'a>(request: &'a Request, guard: &Guard) -> Option<&'a str> {
+    let headers = request.headers();
+    let may_be_of_page = request.method().is_safe() || headers.contains_key(header::ORIGIN);
+    if guard.is_closed() || !may_be_of_page {
+        return None;
+    }
+    let host = headers.get(header::HOST)?.to_str().unwrap_or("?");
+    let name = match host.rsplit_once(':') {
+        // Otherwise the last colon belongs to an IPv6 address.
+        Some((name, port)) if !port.ends_with(']') => name,
+        _ => host,
+    };
+    (!guard.knows_host(name)).then_some(name)
+}
+
+/// Whether the request only reads, or comes from a page of this address.
+fn is_ours(method: &Method, headers: &HeaderMap) -> bool {
+    if matches!(*method, Method::GET | Method::HEAD) {
+        return true;
+    }
+    let mut hosts = headers.get_all(header::HOST).iter();
+    let (Some(host), None) = (hosts.next(), hosts.next()) else { return false };
+    headers.get_all(header::ORIGIN).iter().all(|origin| {
+        let text = origin.to_str().unwrap_or_default();
+        let authority = text.split_once("://").map_or("", |(_, authority)| authority);
+        authority.as_bytes().eq_ignore_ascii_case(host.as_bytes())
+    })
+}
+
+/// Like [`refusal`], as a layer for the routes of a node without a cluster.
+pub(super) async fn check(State(guard): State<Guard>, request: Request, next: Next) -> Response {
+    match refusal(&request, &guard, |_| false) {
+        Some(error) => error.into_response(),
+        None => next.run(request).await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use axum::body::Body;
+
+    fn is_refused(method: &str, headers: &[(&str, &str)]) -> bool {
+        let request = axum::http::Request::builder().method(method).uri("/write");
+        let add = |request: axum::http::request::Builder, (name, value): &(&str, &str)| {
+            request.header(*name, *value)
+        };
+        let request = headers.iter().fold(request, add).body(Body::empty()).unwrap();
+        refusal(&request, &Guard::open(), |_| false).is_some()
+    }
+
+    #[test]
+    fn a_page_of_another_origin_changes_nothing_and_everybody_else_may() {
+        let host = ("host", "localhost:5000");
+        let from = |origin| [host, ("origin", origin)];
+        for method in ["POST", "PUT", "DELETE", "PATCH", "OPTIONS"] {
+            assert!(!is_refused(method, &[host]), "{method} of curl");
+            assert!(!is_refused(method, &from("http://localhost:5000")), "{method} of our page");
+            assert!(!is_refused(method, &from("https://LOCALHOST:5000")), "{method} behind TLS");
+            for origin in
+                ["http://evil.example", "http://localhost", "http://localhost:5001", "null", ""]
+            {
+                assert!(is_refused(method, &from(origin)), "{method} of {origin:?}");
+            }
+        }
+        for method in ["GET", "HEAD"] {
+            assert!(!is_refused(method, &from("http://evil.example")), "{method}: reads only");
+        }
+    }
+
+    #[test]
+    fn no_host_two_hosts_or_a_second_origin_prove_nothing() {
+        let (host, ours) = (("host", "a:1"), ("origin", "http://a:1"));
+        assert!(!is_refused("POST", &[host, ours]));
+        assert!(is_refused("POST", &[ours]));
+        assert!(is_refused("POST", &[host, host, ours]));
+        assert!(is_refused("POST", &[host, ours, ("origin", "http://b:1")]));
+    }
+}

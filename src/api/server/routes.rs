@@ -1,0 +1,264 @@
+//! Finds the handler of a request, and adds what every request gets: metrics, a trace, and headers
+//! that name the answering node and the leader.
+//!
+//! Requests for keys and the leader's messages bypass axum's router: a node serves some ten
+//! thousand of them a second, and the router took an eighth of a write.
+
+use std::convert::Infallible;
+use std::panic::AssertUnwindSafe;
+
+use axum::Router;
+use axum::extract::{MatchedPath, Request, State};
+use axum::http::header::Entry;
+use axum::http::{HeaderName, HeaderValue, Method, Uri};
+use axum::middleware::{self, Next};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+use futures_util::future::{BoxFuture, FutureExt, TryFutureExt};
+use tokio::time::Instant;
+use tower::ServiceExt;
+use tracing::Instrument;
+
+use super::authenticate::admit;
+use super::endpoint::Endpoint;
+use super::endpoints::ENDPOINTS;
+use super::origin;
+use crate::api::common::auth::access::Access;
+use crate::api::common::error::{ApiError, ProblemDocument};
+use crate::api::common::names::{CODE, ETCD, ETCD_ROUTE, KEY_ROUTE, KEYS, REPLICAR, TERM};
+use crate::api::common::on_drop::OnDrop;
+use crate::api::common::traced::Traced;
+use crate::api::common::{body, params};
+use crate::api::http::admin::faults;
+use crate::api::http::data::{get, put, txn};
+use crate::api::http::{legacy, peers};
+use crate::api::{App, etcd};
+use crate::faults::PanicSite;
+use crate::os::process;
+use crate::peer::Rpc;
+use crate::store::ErrorCode;
+use crate::telemetry::traces::TraceId;
+
+/// Counted when the client disconnects before its answer. nginx uses the same code.
+const CLIENT_GONE: u16 = 499;
+const NODE: HeaderName = HeaderName::from_static("bitacora-node");
+const LEADER: HeaderName = HeaderName::from_static("bitacora-leader");
+
+/// The routes of a node.
+#[derive(Clone)]
+pub struct Routes {
+    /// Serves keys; `None` while the node belongs to no cluster.
+    keys: Option<App>,
+    all: Router,
+}
+
+impl From<Router> for Routes {
+    /// The routes of a node that belongs to no cluster yet.
+    fn from(all: Router) -> Self {
+        Self { keys: None, all }
+    }
+}
+
+impl Routes {
+    /// All routes of a member.
+    pub fn new(app: App) -> Self {
+        Self { keys: Some(app.clone()), all: router(app) }
+    }
+
+    /// Whether the node has started as a member of a cluster.
+    pub(super) const fn are_of_member(&self) -> bool {
+        self.keys.is_some()
+    }
+
+    /// Answers a request.
+    pub fn answer(&self, mut request: Request) -> BoxFuture<'static, Response> {
+        etcd::rename(&mut request);
+        if let (Some(app), Some((route, handler))) = (&self.keys, short_cut(&request)) {
+            return Box::pin(observed(app.clone(), route, request, handler));
+        }
+        let answered = self.all.clone().oneshot(request);
+        Box::pin(answered.unwrap_or_else(|never: Infallible| match never {}))
+    }
+}
+
+/// Boxed: otherwise the futures around a handler would have room for the largest one.
+type Handler = fn(State<App>, Request) -> BoxFuture<'static, Response>;
+
+/// The route and the handler of a request that bypasses the router.
+fn short_cut(request: &Request) -> Option<(&'static str, Handler)> {
+    let path = request.uri().path();
+    let after = |prefix| path.strip_prefix(prefix).filter(|rest| !rest.is_empty());
+    let is_key = after(KEYS).is_some();
+    Some(match *request.method() {
+        Method::GET if is_key => (KEY_ROUTE, |app, it| get::get(app, it.into_parts().0).boxed()),
+        Method::PUT if is_key => (KEY_ROUTE, |app, it| put::put(app, it).boxed()),
+        Method::DELETE if is_key => (KEY_ROUTE, |app, it| put::delete(app, it).boxed()),
+        Method::POST if after(ETCD).is_some_and(|call| call.starts_with("kv/")) => {
+            (ETCD_ROUTE, |app, it| etcd::call(app, it).map(IntoResponse::into_response).boxed())
+        }
+        Method::POST if path == Rpc::Replicate.path() => {
+            (Rpc::Replicate.path(), |app, it| receive(app, Rpc::Replicate, it).boxed())
+        }
+        Method::POST if path == Rpc::Heartbeat.path() => {
+            (Rpc::Heartbeat.path(), |app, it| receive(app, Rpc::Heartbeat, it).boxed())
+        }
+        _ => return None,
+    })
+}
+
+async fn receive(State(app): State<App>, rpc: Rpc, request: Request) -> Response {
+    match peers::answer(app.door(), rpc, request).await {
+        Ok(answer) => Response::new(answer.into()),
+        Err(refusal) => refusal.into_response(),
+    }
+}
+
+fn router(app: App) -> Router {
+    let mut router = Router::new();
+    for Endpoint { method, path, make_route, .. } in ENDPOINTS {
+        // `*`: a key and a call may contain slashes.
+        let path = path.replace("{key}", "{*key}").replace("{call}", "{*call}");
+        router = router.route(&path, make_route(*method));
+    }
+    // Without a key, `GET` lists all keys, and a write learns that the key is missing.
+    let no_key = get(get::list).put(put::put).delete(put::delete).post(txn::add);
+    router = router.route(KEYS, no_key);
+    // Messages between nodes are not in the table, because they are not for clients.
+    for rpc in Rpc::ALL {
+        router = router.route(rpc.path(), post(move |app, request| receive(app, rpc, request)));
+    }
+    let observe = |State(app): State<App>, request: Request, next: Next| async move {
+        let path = request.extensions().get::<MatchedPath>().cloned();
+        let route = match path.as_ref().map(MatchedPath::as_str) {
+            Some(KEYS) => "/v1/kv".to_owned(),
+            path => path.unwrap_or_default().replace('*', ""),
+        };
+        observed(app, &route, request, |_, request| next.run(request).boxed()).await
+    };
+    let observed = middleware::from_fn_with_state(app.clone(), observe);
+    router
+        .route(REPLICAR, post(legacy::replicate))
+        .method_not_allowed_fallback(method_not_allowed)
+        .fallback(no_such_route)
+        .layer(observed)
+        .with_state(app)
+}
+
+async fn no_such_route(uri: Uri) -> ApiError {
+    let detail = format!("there is no route {}; GET / lists all routes", uri.path());
+    ApiError::new(ErrorCode::NoSuchRoute, detail)
+}
+
+async fn method_not_allowed(method: Method, uri: Uri) -> ApiError {
+    let detail = format!(
+        "{} does not support {method}; the Allow header lists the methods that it supports",
+        uri.path()
+    );
+    ApiError::new(ErrorCode::MethodNotAllowed, detail)
+}
+
+/// Counts, times and traces a request. Adds the names of the answering node and the leader.
+async fn observed(
+    app: App,
+    route: &str,
+    mut request: Request,
+    answer: impl FnOnce(State<App>, Request) -> BoxFuture<'static, Response>,
+) -> Response {
+    let app = &app;
+    let answer = |request| answer(State(app.clone()), request);
+    let method = request.method().clone();
+    let started = Instant::now();
+    let in_flight = app.metrics.api.http_in_flight.hold();
+    let endpoint = app.endpoints.find(method.as_str(), route);
+    let traced = Traced::begin(&app.traces, &endpoint.endpoint, &mut request);
+    // This future is dropped when the client disconnects. The request is counted in that case too.
+    let abandoned = OnDrop::new(|| endpoint.answered(CLIENT_GONE, started.elapsed(), None));
+    if let Some(lab) = &app.lab {
+        // The main thread stands still too.
+        process::stand_still(lab.faults.pause_left());
+    }
+    let mut is_stranger = true;
+    let respond = async {
+        let refused = refusal(app, route, &mut request).await;
+        is_stranger = matches!(Access::of(app, request.extensions()), Access::None);
+        match (refused, &app.lab) {
+            (Some(refused), _) => refused.into_response(),
+            (None, Some(lab)) => {
+                if endpoint.endpoint.is_traced {
+                    lab.faults.inject_panic(PanicSite::Request);
+                    lab.faults.inject_panic(PanicSite::Lock);
+                }
+                Box::pin(faults::over_the_wire(lab, request, answer)).await
+            }
+            (None, None) => answer(request).await,
+        }
+    };
+    let response = AssertUnwindSafe(respond).catch_unwind().instrument(traced.span.clone()).await;
+    let mut response = response.unwrap_or_else(|_| panicked(&method).into_response());
+    if route.starts_with(ETCD) {
+        response = etcd::in_their_words(response);
+    }
+    abandoned.disarm();
+    drop(in_flight);
+    let took = started.elapsed();
+    endpoint.answered(response.status().as_u16(), took, traced.exemplar(&app.traces));
+    let trace = traced.end(&method, route, &mut response, took);
+    // The names of the nodes are not for strangers.
+    if !is_stranger && !knows_who(route, &response) {
+        say_who(app, trace, &mut response);
+    }
+    response
+}
+
+/// Checks the origin, the encoding and the token of a request.
+async fn refusal(app: &App, route: &str, request: &mut Request) -> Option<ApiError> {
+    let is_member = |host: &str| {
+        let members = app.store.status().members;
+        members.iter().any(|it| it.url.host() == host || it.client_url.host() == host)
+    };
+    match origin::refusal(request, &app.guard, is_member).or_else(|| body::refusal(request)) {
+        // Boxed: only a node with a cluster secret needs this future.
+        None if app.guard.keyring().is_some() => Box::pin(admit(app, route, request)).await.err(),
+        refused => refused,
+    }
+}
+
+/// The error for a request whose handler has panicked. A write may have been proposed before.
+fn panicked(method: &Method) -> ApiError {
+    let detail = "this request has hit a bug in bitacora, and the node continues; please report \
+                  the panic that the node has logged";
+    let error = ApiError::new(ErrorCode::Internal, detail);
+    if method.is_safe() { error } else { error.of_write() }
+}
+
+/// Whether the answer needs no headers with the names of nodes. The leader does not read them in a
+/// follower's acknowledgement. A gRPC message already contains the member's id and the term.
+fn knows_who(route: &str, response: &Response) -> bool {
+    response.status().is_success()
+        && (route == Rpc::Replicate.path() || params::is_grpc(response.headers()))
+}
+
+/// Adds the names of this node and the leader, unless the leader has already answered with them.
+fn say_who(app: &App, trace: Option<TraceId>, response: &mut Response) {
+    let is_success = response.status().is_success();
+    let headers = response.headers_mut();
+    let Entry::Vacant(node) = headers.entry(NODE) else { return };
+    node.insert(app.me.header.clone());
+    let status = app.store.status();
+    // An error `no_leader` must not name the last known leader, which could not be reached.
+    let is_leaderless = !is_success
+        && headers
+            .get(CODE)
+            .is_some_and(|code| code.as_bytes() == ErrorCode::NoLeader.as_str().as_bytes());
+    let leader = app.store.leader_now(&status).filter(|_| !is_leaderless);
+    let leader = leader.map(|leader| leader.name.as_str());
+    if leader == Some(app.me.name.as_str()) {
+        headers.insert(LEADER, app.me.header.clone());
+    } else if let Some(Ok(leader)) = leader.map(HeaderValue::from_str) {
+        headers.insert(LEADER, leader);
+    }
+    headers.entry(TERM).or_insert_with(|| status.term.get().into());
+    if let Some(problem) = response.extensions_mut().remove::<ProblemDocument>() {
+        *response.body_mut() = problem.body(app.me.name.as_str(), leader, trace).into_body();
+    }
+}

@@ -1,0 +1,128 @@
+//! The threads of a node for its connections.
+//!
+//! The main thread puts the writes of all clients in order, so it is the limit of a leader. On a
+//! machine with spare cores, other threads do the rest: some read the requests of clients, check
+//! them, ask the store and send the responses; one sends messages to other nodes. With one or two
+//! cores, the main thread does all this, because a change of threads costs more than it gains.
+//!
+//! # Invariants
+//! - TH1 Messages between nodes do not pass through the threads for clients: an election must not
+//!   wait for clients.
+//! - TH2 The main thread makes no TLS handshake for a client: each one takes about a millisecond,
+//!   and after a change of leader all clients connect at once.
+
+use std::io;
+use std::sync::Arc;
+
+use tokio::net::TcpStream;
+
+use crate::os::process;
+use crate::peer::Rpc;
+use crate::security::accept::FIRST_BYTE;
+use crate::tasks::Worker;
+
+/// Cores for the main thread and for the log.
+const CORES_KEPT: u64 = 2;
+/// Maximum of `http_threads`.
+const CLIENTS_MAX: u64 = 64;
+
+/// The threads of one node. None if the machine has no spare cores.
+#[derive(Clone, Default)]
+pub struct Threads {
+    clients: Arc<[Worker]>,
+    peers: Option<Worker>,
+    /// For TLS handshakes.
+    handshakes: Option<Worker>,
+}
+
+impl Threads {
+    /// Starts `count` threads for clients; with 0, one for each spare core. `has_tls`: connections
+    /// may begin with a handshake.
+    ///
+    /// # Errors
+    /// The system cannot start a thread.
+    pub fn start(count: u64, has_tls: bool) -> io::Result<Self> {
+        let spare = || process::cores().saturating_sub(CORES_KEPT).min(CLIENTS_MAX);
+        let count = if count == 0 { spare() } else { count };
+        let handshakes = has_tls.then(|| Worker::start("handshakes".to_owned())).transpose()?;
+        if count == 0 {
+            return Ok(Self { handshakes, ..Self::default() });
+        }
+        let start = |number| Worker::start(format!("http-{number}"));
+        let clients = (1..=count).map(start).collect::<io::Result<_>>()?;
+        let peers = Some(Worker::start("peers".to_owned())?);
+        Ok(Self { clients, peers, handshakes })
+    }
+
+    /// The threads that serve clients.
+    pub fn for_clients(&self) -> &[Worker] {
+        &self.clients
+    }
+
+    /// The thread that sends messages to other nodes.
+    pub fn for_peers(&self) -> Worker {
+        self.peers.clone().unwrap_or_else(Worker::here)
+    }
+
+    /// The thread for handshakes (TH1, TH2).
+    pub(super) fn for_handshakes(&self) -> Option<Worker> {
+        self.handshakes.clone()
+    }
+
+    /// The thread for the connection of a client; `None` for the main thread.
+    pub(crate) fn of(&self, connection: u64) -> Option<Worker> {
+        let index = connection.checked_rem(self.clients.len() as u64)?;
+        self.clients.get(usize::try_from(index).ok()?).cloned()
+    }
+}
+
+/// What a new connection begins with.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Beginning {
+    /// A TLS handshake.
+    Tls,
+    /// Perhaps a message of another node.
+    Message,
+    /// A request of a client.
+    Request,
+    /// The same over HTTP/2.
+    Http2,
+}
+
+/// Waits for the first bytes of a connection and leaves them in the socket.
+pub(crate) async fn beginning(stream: &TcpStream) -> io::Result<Beginning> {
+    let mut head = [0; 32];
+    let length = stream.peek(&mut head).await?;
+    let head = head.get(..length).unwrap_or_default();
+    Ok(match head.first() {
+        Some(&FIRST_BYTE) => Beginning::Tls,
+        // The client sends its preface at once. No method of HTTP/1 begins like it.
+        _ if head.starts_with(b"PRI") => Beginning::Http2,
+        _ if may_be_message(head) => Beginning::Message,
+        _ => Beginning::Request,
+    })
+}
+
+/// If there are too few bytes to decide, the answer is true.
+fn may_be_message(head: &[u8]) -> bool {
+    Rpc::ALL.iter().any(|rpc| {
+        let known = b"POST ".iter().chain(rpc.path().as_bytes());
+        head.iter().zip(known).all(|(found, known)| found == known)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_may_be_a_message_of_a_node_counts_as_one_th1() {
+        for head in ["", "PO", "POST /repl", "POST /replicate HTTP/1.1", "POST /vote HTTP/1.1\r\n"]
+        {
+            assert!(may_be_message(head.as_bytes()), "{head}");
+        }
+        for head in ["PUT /v1/kv/a", "GET /heartbeat HTTP/1.1", "POST /v1/batch", "POST /write"] {
+            assert!(!may_be_message(head.as_bytes()), "{head}");
+        }
+    }
+}

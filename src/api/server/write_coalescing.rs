@@ -1,0 +1,123 @@
+//! Sends all that an HTTP/2 connection has to say with one system call.
+//!
+//! The library flushes after each message of 256 bytes or more. With a thousand watches on a few
+//! connections, these system calls took as long as all other work. What the client sends
+//! passes through `authority`.
+
+use std::io::{self, IoSlice};
+use std::pin::{Pin, pin};
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, ready};
+
+use bytes::{Buf, BytesMut};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use super::authority::Received;
+use super::timeouts::Line;
+use crate::os::lock;
+
+/// With this many bytes gathered, a write waits until they are sent.
+const GATHERED_MAX_BYTES: usize = 64 << 10;
+/// Enough for some dozen short answers. A smaller buffer would grow several times.
+const GATHERED_USUAL_BYTES: usize = 4 << 10;
+
+/// A connection that keeps its writes until [`Gathering::drive`] sends them. Clones share it.
+#[derive(Clone)]
+pub(super) struct Gathering(Arc<Mutex<Gathered>>);
+
+struct Gathered {
+    line: Line,
+    received: Received,
+    unsent: BytesMut,
+}
+
+impl Gathered {
+    fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while !self.unsent.is_empty() {
+            match ready!(Pin::new(&mut self.line).poll_write(cx, &self.unsent))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                sent => self.unsent.advance(sent),
+            }
+        }
+        // An idle connection keeps no memory.
+        self.unsent = BytesMut::new();
+        Pin::new(&mut self.line).poll_flush(cx)
+    }
+}
+
+impl Gathering {
+    pub(super) fn new(line: Line) -> Self {
+        let (received, unsent) = (Received::new(), BytesMut::new());
+        Self(Arc::new(Mutex::new(Gathered { line, received, unsent })))
+    }
+
+    /// Runs the future that uses the connection, and sends its writes whenever it pauses.
+    pub(super) async fn drive(
+        &self,
+        serve: impl Future<Output = io::Result<()>>,
+    ) -> io::Result<()> {
+        let mut serve = pin!(serve);
+        std::future::poll_fn(|cx| {
+            lock(&self.0).received.begin_turn();
+            let served = serve.as_mut().poll(cx);
+            match lock(&self.0).poll_send(cx) {
+                Poll::Ready(Err(error)) if served.is_pending() => Poll::Ready(Err(error)),
+                _ => served,
+            }
+        })
+        .await
+    }
+}
+
+impl AsyncRead for Gathering {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let Gathered { line, received, .. } = &mut *lock(&self.0);
+        received.poll_read(line, cx, buffer)
+    }
+}
+
+impl AsyncWrite for Gathering {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let mut gathered = lock(&self.0);
+        if gathered.unsent.len() >= GATHERED_MAX_BYTES {
+            ready!(gathered.poll_send(cx))?;
+        }
+        if gathered.unsent.capacity() == 0 {
+            gathered.unsent.reserve(GATHERED_USUAL_BYTES);
+        }
+        for slice in slices {
+            gathered.unsent.extend_from_slice(slice);
+        }
+        Poll::Ready(Ok(slices.iter().map(|slice| slice.len()).sum()))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut gathered = lock(&self.0);
+        ready!(gathered.poll_send(cx))?;
+        Pin::new(&mut gathered.line).poll_shutdown(cx)
+    }
+}

@@ -1,0 +1,6 @@
+//! How a node gets its identity: it bootstraps a new cluster, or joins an existing one.
+
+mod discovery;
+pub(crate) mod join;
+pub mod new_cluster;
+mod startup;

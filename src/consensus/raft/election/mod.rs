@@ -1,0 +1,5 @@
+//! Elections, and what a node knows about its leader.
+
+pub(crate) mod campaign;
+pub(crate) mod heartbeat_stats;
+pub(crate) mod leader;

@@ -1,0 +1,9 @@
+//! openraft's log and state machine, on top of `wal` and `state`.
+
+pub(crate) mod commit_hint;
+pub(crate) mod initial_files;
+pub(crate) mod log_reader;
+pub(crate) mod log_storage;
+pub(crate) mod state_machine;
+#[cfg(test)]
+mod suite;
