@@ -47,7 +47,7 @@ fn snapshot_meta((term, index): (u64, u64)) -> Vec<u8> {
     meta.extend(3_u16.to_le_bytes());
     for id in 1..=3_u64 {
         meta.extend(id.to_le_bytes());
-        for text in [format!("node{id}"), format!("http://node{id}:5000")] {
+        for text in [format!("node{id}"), format!("http://node{id}:5000"), String::new()] {
             meta.extend(u16::try_from(text.len()).unwrap().to_le_bytes());
             meta.extend(text.as_bytes());
         }
@@ -332,10 +332,10 @@ fn a_snapshot_of_less_than_a_follower_has_in_its_log_does_not_end_it() {
 /// Sends a part of a snapshot as a leader does: again, while the node is still decoding, or has not
 /// yet synced its log.
 fn send_snapshot(node: &Node, message: &[u8]) -> Response {
-    const STILL_DECODING: u8 = 2;
+    const STILL_DECODING: u8 = 1;
     eventually("the snapshot is decoded", SOON, || {
         let answer = node.ask(&post("/snapshot", message.to_vec()));
-        let ask_again = answer.status == 200 && answer.body.first() == Some(&STILL_DECODING);
+        let ask_again = answer.status == 200 && answer.body.get(1) == Some(&STILL_DECODING);
         (!ask_again).then_some(answer)
     })
 }
