@@ -14,7 +14,7 @@ check:
 fix:
     cargo clippy --fix --allow-dirty --allow-staged --all-targets
     cargo fmt
-    UPDATE_GENERATED=1 cargo test --locked --test config --test telemetry
+    UPDATE_GENERATED=1 cargo test --locked --test config --test proto --test telemetry
 
 # Runs the tests of plain `cargo test`.
 test *ARGS:

@@ -203,6 +203,9 @@ const BANNED: &[(&str, &[&str])] = &[
     ("command", &["async", "tokio", "tracing", "HashMap", "HashSet", "serde"]),
     ("wal/", &["async", "tokio", "openraft", "Command", "Proposal"]),
     ("api/", &["openraft", "wal"]),
+    ("api/common/", &["api::server", "api::http", "api::etcd"]),
+    ("api/http/", &["api::server", "api::etcd"]),
+    ("api/etcd/", &["api::server", "api::http"]),
     ("", &["todo!", "unimplemented!", "dbg!", "println!", "eprintln!"]),
     ("", &["std::process::exit", "task::spawn_local"]),
 ];
@@ -242,6 +245,7 @@ fn sources() -> Vec<Source> {
         *path = format!("{CLIENT}/{path}");
     }
     collect("src", Path::new("src"), "rs", &mut paths);
+    paths.retain(|path| !path.contains("/generated/"));
     paths.sort();
     let read = |path: String| {
         let text = fs::read_to_string(format!("src/{path}")).unwrap();

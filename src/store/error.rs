@@ -41,6 +41,9 @@ macro_rules! error_codes {
         pub enum ErrorCode { $(#[doc = $title] $code,)+ }
 
         impl ErrorCode {
+            /// All codes.
+            pub const ALL: &[Self] = &[$(Self::$code,)+];
+
             const fn row(self) -> (u16, &'static str, &'static str) {
                 match self { $(Self::$code => ($status, $word, $title),)+ }
             }

@@ -5,13 +5,21 @@ use crate::support;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use bitacora::api::etcd::proto::messages::{
-    AlarmAction, AlarmRequest, AlarmResponse, AlarmType, CampaignRequest, CampaignResponse,
-    CompactionRequest, Compare, DeleteRangeRequest, DeleteRangeResponse, EventType, HeaderResponse,
-    LeaderRequest, LeaderResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseRequest,
-    LockResponse, MemberListResponse, Nothing, ProclaimRequest, PutRequest, PutResponse,
-    RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse, UnlockRequest,
-    WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse,
+use bitacora::api::etcd::proto::alarm_member::AlarmType;
+use bitacora::api::etcd::proto::alarm_request::AlarmAction;
+use bitacora::api::etcd::proto::event::EventType;
+use bitacora::api::etcd::proto::request_op::Request::{RequestPut, RequestRange, RequestTxn};
+use bitacora::api::etcd::proto::response_op::Response::{ResponseRange, ResponseTxn};
+use bitacora::api::etcd::proto::watch_request::Request::{
+    CancelRequest, CreateRequest, ProgressRequest,
+};
+use bitacora::api::etcd::proto::{
+    AlarmRequest, AlarmResponse, CampaignRequest, CampaignResponse, CompactionRequest, Compare,
+    DeleteRangeRequest, DeleteRangeResponse, Empty, HeaderResponse, LeaderRequest, LeaderResponse,
+    LeaseGrantRequest, LeaseGrantResponse, LeaseRequest, LockResponse, MemberListResponse,
+    ProclaimRequest, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest,
+    TxnResponse, UnlockRequest, WatchCancelRequest, WatchCreateRequest, WatchRequest,
+    WatchResponse,
 };
 use support::cluster::{CALM, Cluster, Node};
 use support::grpc::{Client, Stream};
@@ -39,7 +47,7 @@ fn watch(stream: &mut Stream, key: &str, start_revision: i64) -> WatchResponse {
         prev_kv: true,
         ..WatchCreateRequest::default()
     };
-    stream.send(&WatchRequest { create_request: Some(create), ..WatchRequest::default() }, false);
+    stream.send(&WatchRequest { request: Some(CreateRequest(create)) }, false);
     stream.next().unwrap()
 }
 
@@ -67,10 +75,10 @@ fn a_call_over_grpc_does_the_same_as_in_json_on_every_node() {
         let missing = client.call::<PutResponse>("KV/Put", &missing).unwrap_err();
         assert_eq!(missing, (3, "etcdserver: key not found".to_owned()));
     }
-    let members: MemberListResponse = at_follower.call("Cluster/MemberList", &Nothing {}).unwrap();
+    let members: MemberListResponse = at_follower.call("Cluster/MemberList", &Empty {}).unwrap();
     let is_leader = |url: &String| url.ends_with(&format!(":{}", leader.port));
     assert_eq!(
-        members.members.iter().filter(|one| one.client_urls.iter().any(is_leader)).count(),
+        members.members.iter().filter(|one| one.client_ur_ls.iter().any(is_leader)).count(),
         1
     );
 }
@@ -92,15 +100,12 @@ fn a_stream_has_many_watches_and_says_up_to_which_revision_they_have_seen_all() 
     let newest = set(&mut client, "b", "1");
     let now: WatchResponse = stream.next().unwrap();
     assert_eq!((now.watch_id, now.header.unwrap().revision, now.events.len()), (0, newest, 1));
-    let progress = WatchRequest { progress_request: Some(Nothing {}), ..WatchRequest::default() };
+    let progress = WatchRequest { request: Some(ProgressRequest(Empty {})) };
     stream.send(&progress, false);
     let told: WatchResponse = stream.next().unwrap();
     assert_eq!((told.watch_id, told.header.unwrap().revision), (-1, newest));
 
-    let cancel = WatchRequest {
-        cancel_request: Some(WatchCancelRequest { watch_id: 0 }),
-        ..WatchRequest::default()
-    };
+    let cancel = WatchRequest { request: Some(CancelRequest(WatchCancelRequest { watch_id: 0 })) };
     stream.send(&cancel, true);
     let canceled: WatchResponse = stream.next().unwrap();
     assert!(canceled.canceled && canceled.watch_id == 0);
@@ -111,7 +116,7 @@ fn a_stream_has_many_watches_and_says_up_to_which_revision_they_have_seen_all() 
     let deleted: WatchResponse = stream.next().unwrap();
     let event = &deleted.events[0];
     assert_eq!(
-        (event.kind, &*event.prev_kv.as_ref().unwrap().value),
+        (event.r#type(), &*event.prev_kv.as_ref().unwrap().value),
         (EventType::Delete, &b"2"[..])
     );
 }
@@ -214,11 +219,11 @@ fn then(success: Vec<RequestOp>) -> TxnRequest {
 }
 
 fn putting(key: &str, value: &str) -> RequestOp {
-    RequestOp { request_put: Some(put(key, value)), ..RequestOp::default() }
+    RequestOp { request: Some(RequestPut(put(key, value))) }
 }
 
 fn reading(range: RangeRequest) -> RequestOp {
-    RequestOp { request_range: Some(range), ..RequestOp::default() }
+    RequestOp { request: Some(RequestRange(range)) }
 }
 
 #[test]
@@ -229,17 +234,19 @@ fn a_transaction_checks_all_its_conditions_first_and_its_events_keep_their_order
     set(&mut client, "old", "2");
     let is_missing = Compare { key: b"z".to_vec(), ..Compare::default() };
     let inner = TxnRequest { compare: vec![is_missing], ..then(vec![putting("a", "1")]) };
-    let inner = RequestOp { request_txn: Some(inner), ..RequestOp::default() };
+    let inner = RequestOp { request: Some(RequestTxn(inner)) };
     let past = reading(RangeRequest { revision: old, ..range("old") });
     let done: TxnResponse =
         client.call("KV/Txn", &then(vec![putting("z", "1"), inner, past])).unwrap();
-    assert!(done.responses[1].response_txn.as_ref().unwrap().succeeded);
-    assert_eq!(done.responses[2].response_range.as_ref().unwrap().kvs[0].value, b"1");
+    assert!(matches!(&done.responses[1].response, Some(ResponseTxn(txn)) if txn.succeeded));
+    assert!(
+        matches!(&done.responses[2].response, Some(ResponseRange(range)) if range.kvs[0].value == b"1")
+    );
 
     let start_revision = done.header.unwrap().revision;
     let all = WatchCreateRequest { range_end: vec![0], start_revision, ..Default::default() };
     let mut stream = client.begin("Watch/Watch");
-    stream.send_compressed(&WatchRequest { create_request: Some(all), ..Default::default() });
+    stream.send_compressed(&WatchRequest { request: Some(CreateRequest(all)) });
     assert!(stream.next::<WatchResponse>().unwrap().created);
     let events = stream.next::<WatchResponse>().unwrap().events;
     assert_eq!(events.into_iter().map(|it| it.kv.unwrap().key).collect::<Vec<_>>(), [b"z", b"a"]);
@@ -260,7 +267,9 @@ fn every_node_gives_an_answer_that_is_too_long_to_forward() {
         let found: RangeResponse = client.call("KV/Range", &all).unwrap();
         assert_eq!((found.kvs.len(), found.more, found.kvs[4].value.len()), (5, false, 1 << 20));
         let done: TxnResponse = client.call("KV/Txn", &then(vec![reading(all.clone())])).unwrap();
-        assert!(done.responses[0].response_range.as_ref().unwrap().kvs == found.kvs);
+        assert!(
+            matches!(&done.responses[0].response, Some(ResponseRange(range)) if range.kvs == found.kvs)
+        );
     }
     let mut bomb = client.begin("KV/Put");
     bomb.send_compressed(&put("f", &"f".repeat(20 << 20)));
@@ -272,13 +281,16 @@ fn a_full_node_has_an_alarm_and_refuses_an_answer_that_would_fill_its_memory() {
     let cluster = Cluster::start(1, &["--state-max-bytes", "1048576"]);
     let mut client = Client::connect(cluster.nodes[0].port);
     let alarms = |client: &mut Client, action| {
-        let answer = client.call::<AlarmResponse>("Maintenance/Alarm", &AlarmRequest { action });
+        let answer = client.call::<AlarmResponse>(
+            "Maintenance/Alarm",
+            &AlarmRequest { action: i32::from(action) },
+        );
         answer.map(|answer| answer.alarms.iter().map(|it| it.alarm).collect::<Vec<_>>())
     };
     assert_eq!(alarms(&mut client, AlarmAction::Get), Ok(Vec::new()));
     assert_eq!(alarms(&mut client, AlarmAction::Activate).unwrap_err().0, 12);
     set(&mut client, "a", &"x".repeat(1 << 20));
-    assert_eq!(alarms(&mut client, AlarmAction::Get), Ok(vec![AlarmType::NoSpace]));
+    assert_eq!(alarms(&mut client, AlarmAction::Get), Ok(vec![AlarmType::Nospace.into()]));
     let often = then(vec![reading(range("a")); 100]);
     let refused = client.call::<TxnResponse>("KV/Txn", &often).unwrap_err();
     assert!(refused.1.contains("more than 64 MiB"), "{refused:?}");
@@ -425,7 +437,7 @@ fn the_watches_of_all_streams_together_have_a_limit() {
     let key = "k".repeat(4096);
     let (mut first, mut second) = (client.begin("Watch/Watch"), client.begin("Watch/Watch"));
     let create = WatchCreateRequest { key: key.clone().into(), ..Default::default() };
-    let create = WatchRequest { create_request: Some(create), ..WatchRequest::default() };
+    let create = WatchRequest { request: Some(CreateRequest(create)) };
     let is_refused = |_: &u32| {
         (0..10).for_each(|_| first.send(&create, false));
         (0..10).filter(|_| first.next::<WatchResponse>().unwrap().canceled).count() > 0

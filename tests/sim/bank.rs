@@ -7,7 +7,8 @@ use std::time::Duration;
 use axum::http::Request;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use bitacora::api::etcd::proto::messages::TxnResponse;
+use bitacora::api::etcd::proto::TxnResponse;
+use bitacora::api::etcd::proto::response_op::Response::ResponseRange;
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -141,7 +142,10 @@ async fn audit_by_ranges(clients: &Clients, node: usize) -> Option<()> {
     let txn = Request::post("/v3/kv/txn?timeout=900ms").body(txn.into()).unwrap();
     let answer = clients.ask(node, txn).await.filter(|answer| answer.status == 200)?;
     let told: TxnResponse = serde_json::from_slice(&answer.body).unwrap();
-    let accounts = told.responses.iter().flat_map(|one| &one.response_range).flat_map(|it| &it.kvs);
+    let accounts = told.responses.iter().flat_map(|one| match &one.response {
+        Some(ResponseRange(range)) => &range.kvs[..],
+        _ => &[],
+    });
     let money = |value: &[u8]| String::from_utf8_lossy(value).parse::<i64>().unwrap();
     if accounts.map(|account| money(&account.value)).sum::<i64>() != EACH * ACCOUNTS as i64 {
         clients.broken.lock().unwrap().push(format!("bank: {node} has other money in {told:?}"));

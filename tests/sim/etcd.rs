@@ -4,8 +4,10 @@
 use axum::http::{Request, Version, header};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use bitacora::api::etcd::proto::messages::{
-    Event, EventType, KeyValue, Nothing, WatchCreateRequest, WatchRequest, WatchResponse,
+use bitacora::api::etcd::proto::event::EventType;
+use bitacora::api::etcd::proto::watch_request::Request::{CreateRequest, ProgressRequest};
+use bitacora::api::etcd::proto::{
+    Empty, Event, KeyValue, WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use bitacora::types::LeaseId;
 use bitacora::verify::{Action, Change, Condition, Consistency, Found, Outcome};
@@ -108,8 +110,8 @@ pub fn watch(from: u64) -> Request<Bytes> {
         prev_kv: true,
         ..WatchCreateRequest::default()
     };
-    let create = WatchRequest { create_request: Some(create), ..WatchRequest::default() };
-    let progress = WatchRequest { progress_request: Some(Nothing {}), ..WatchRequest::default() };
+    let create = WatchRequest { request: Some(CreateRequest(create)) };
+    let progress = WatchRequest { request: Some(ProgressRequest(Empty {})) };
     let mut body = Vec::new();
     for message in [create, progress] {
         body.put_u8(0);
@@ -147,11 +149,11 @@ pub fn lines(mut frames: &[u8], from: u64) -> Bytes {
 
 fn change(event: &Event, from: u64) -> Value {
     let key = event.kv.as_ref().unwrap();
-    let mut change = match event.kind {
+    let mut change = match event.r#type() {
         EventType::Put => item(key),
         EventType::Delete => json!({"key": String::from_utf8_lossy(&key.key)}),
     };
-    change["op"] = json!(if event.kind == EventType::Put { "put" } else { "delete" });
+    change["op"] = json!(if event.r#type() == EventType::Put { "put" } else { "delete" });
     if let Some(before) = &event.prev_kv {
         change["prev"] = item(before);
     } else if key.mod_revision.unsigned_abs() == from {

@@ -3,12 +3,12 @@
 use std::io::Write;
 use std::sync::Arc;
 
-use bitacora::api::etcd::proto::Part;
 use bytes::{BufMut, Bytes, BytesMut};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
+use prost::Message;
 use rustls::ClientConfig;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -86,7 +86,11 @@ impl Client {
     }
 
     /// A call with one answer.
-    pub fn call<A: Part>(&mut self, method: &str, message: &impl Part) -> Result<A, Status> {
+    pub fn call<A: Message + Default + std::fmt::Debug>(
+        &mut self,
+        method: &str,
+        message: &impl Message,
+    ) -> Result<A, Status> {
         let mut stream = self.begin(method);
         stream.send(message, true);
         let answer = stream.next()?;
@@ -107,7 +111,7 @@ async fn shake_hands(
 }
 
 impl Stream {
-    pub fn send(&mut self, message: &impl Part, is_last: bool) {
+    pub fn send(&mut self, message: &impl Message, is_last: bool) {
         let mut frame = BytesMut::new();
         frame.put_u8(0);
         frame.put_u32(message.encoded_len().try_into().unwrap());
@@ -116,7 +120,7 @@ impl Stream {
     }
 
     /// Sends the last message, compressed with gzip.
-    pub fn send_compressed(&mut self, message: &impl Part) {
+    pub fn send_compressed(&mut self, message: &impl Message) {
         let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
         gzip.write_all(&message.encode_to_vec()).unwrap();
         let bytes = gzip.finish().unwrap();
@@ -125,11 +129,11 @@ impl Stream {
     }
 
     /// The next answer, or the status at the end.
-    pub fn next<A: Part>(&mut self) -> Result<A, Status> {
+    pub fn next<A: Message + Default + std::fmt::Debug>(&mut self) -> Result<A, Status> {
         let runtime = self.runtime.clone();
         let next = async { tokio::time::timeout(PATIENCE, self.read()).await };
         let frame = runtime.block_on(next).expect("an answer comes in time")?;
-        Ok(bitacora::api::etcd::proto::decode(&frame).unwrap())
+        Ok(A::decode(frame).unwrap())
     }
 
     async fn read(&mut self) -> Result<Bytes, Status> {

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use axum::Json;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde_json::{Map, Value, json};
@@ -11,14 +10,13 @@ use super::fields::given;
 use super::names::WRITES;
 use crate::peer::{Refusal, RefusalReason};
 use crate::store::{DiskSpace, ErrorCode, READ_FIRST, StoreError, WriteOutcome};
-use crate::telemetry::traces::TraceId;
 use crate::types::{Invalid, NodeName, WriteId, whole_ms};
 
 /// The error answer to a request.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct ApiError(Box<Problem>);
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Problem {
     code: ErrorCode,
     detail: String,
@@ -120,6 +118,33 @@ impl ApiError {
         );
         self.0.detail = self.0.detail.replace(READ_FIRST, &advice);
         self.with("write", json!(path))
+    }
+
+    /// The problem document, as JSON.
+    pub(crate) fn document(&self) -> String {
+        let error = &self.0;
+        let mut problem = given(json!({
+            "type": format!("urn:bitacora:error:{}", error.code.as_str()),
+            "title": error.code.title(),
+            "status": error.code.status(),
+            "detail": error.detail,
+            "code": error.code.as_str(),
+            "outcome": error.outcome.map(WriteOutcome::as_str),
+            "retry_after_ms": error.retry_after.map(whole_ms),
+        }));
+        problem.extend(error.more.clone());
+        Value::Object(problem).to_string()
+    }
+
+    /// The response headers, without the content type.
+    pub(crate) fn headers(&self) -> HeaderMap {
+        let mut headers = self.0.headers.clone();
+        headers.insert(super::names::CODE, HeaderValue::from_static(self.0.code.as_str()));
+        if let Some(after) = self.0.retry_after {
+            // The header has whole seconds; `retry_after_ms` is exact.
+            headers.insert(header::RETRY_AFTER, after.as_secs().max(1).into());
+        }
+        headers
     }
 
     /// The error code.
@@ -226,68 +251,13 @@ impl From<Refusal> for ApiError {
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        let error = *self.0;
-        let status = status(error.code);
-        let mut problem = given(json!({
-            "type": format!("urn:bitacora:error:{}", error.code.as_str()),
-            "title": error.code.title(),
-            "status": status.as_u16(),
-            "detail": error.detail,
-            "code": error.code.as_str(),
-            "outcome": error.outcome.map(WriteOutcome::as_str),
-            "retry_after_ms": error.retry_after.map(whole_ms),
-        }));
-        problem.extend(error.more);
-        let mut response = problem_response(status, &problem);
-        // `say_who` in `routes` adds the names of the node and the leader.
-        response.extensions_mut().insert(ProblemDocument(error.code, problem));
-        let headers = response.headers_mut();
-        headers.extend(error.headers);
-        headers.insert(super::names::CODE, HeaderValue::from_static(error.code.as_str()));
-        if let Some(after) = error.retry_after {
-            // The header has whole seconds; `retry_after_ms` is exact.
-            headers.insert(header::RETRY_AFTER, after.as_secs().max(1).into());
-        }
+        let media = [(header::CONTENT_TYPE, "application/problem+json")];
+        let mut response =
+            (status(self.code()), self.headers(), media, self.document()).into_response();
+        // `routes` adds the names of the node and the leader, or converts it for etcd's clients.
+        response.extensions_mut().insert(self);
         response
     }
-}
-
-/// A problem document, kept so that `routes` can add members to it.
-#[derive(Debug, Clone)]
-pub(crate) struct ProblemDocument(ErrorCode, Map<String, Value>);
-
-impl ProblemDocument {
-    /// The error code.
-    pub(crate) fn code(&self) -> ErrorCode {
-        self.0
-    }
-
-    /// The members of the document.
-    pub(crate) fn members(&self) -> &Map<String, Value> {
-        &self.1
-    }
-
-    /// Builds the body again, with the names of the node and the leader and the id of the trace.
-    pub(crate) fn body(
-        mut self,
-        node: &str,
-        leader: Option<&str>,
-        trace: Option<TraceId>,
-    ) -> Response {
-        self.1.insert("node".to_owned(), json!(node));
-        self.1.insert("leader".to_owned(), json!(leader));
-        if let Some(trace) = trace {
-            self.1.insert("trace_id".to_owned(), json!(trace.to_string()));
-        }
-        problem_response(StatusCode::OK, &self.1)
-    }
-}
-
-fn problem_response(status: StatusCode, problem: &Map<String, Value>) -> Response {
-    let mut response = (status, Json(problem)).into_response();
-    let json = HeaderValue::from_static("application/problem+json");
-    response.headers_mut().insert(header::CONTENT_TYPE, json);
-    response
 }
 
 #[cfg(test)]

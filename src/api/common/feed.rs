@@ -76,11 +76,15 @@ impl Framing {
         }
     }
 
-    const fn media(self) -> &'static str {
-        match self {
+    pub(crate) fn error_frame(self, error: StoreError) -> Frame<Bytes> {
+        Frame::data(self.event("error", None, &ApiError::from(error).members().into()).into())
+    }
+
+    pub(crate) const fn media(self) -> HeaderValue {
+        HeaderValue::from_static(match self {
             Self::Ndjson => "application/x-ndjson",
             Self::Events => "text/event-stream",
-        }
+        })
     }
 }
 
@@ -89,8 +93,8 @@ pub(crate) type Chunks = Box<dyn Iterator<Item = Bytes> + Send>;
 
 /// What a stream follows.
 pub(crate) trait Feed: Send + 'static {
-    /// The format of the text.
-    fn framing(&self) -> Framing;
+    /// The content type of the stream.
+    fn media(&self) -> HeaderValue;
 
     /// Feeds with the same name have the same text from the same index on. `None`: this feed has a
     /// text of its own now.
@@ -124,7 +128,7 @@ pub(crate) trait Feed: Send + 'static {
 
     /// Says that nothing is missing up to the index `upto`, and how old that may be. The age is
     /// `None` if there is already more to read.
-    fn still(&self, upto: Option<Index>, age: Option<Duration>) -> Option<Bytes>;
+    fn bookmark(&self, upto: Option<Index>, age: Option<Duration>) -> Option<Bytes>;
 
     /// Whether a stream that begins while the node is cut off lasts as long as any other. Such a
     /// stream also says later how fresh it is.
@@ -132,11 +136,8 @@ pub(crate) trait Feed: Send + 'static {
         false
     }
 
-    /// The end of a stream that ends with an error.
-    fn last_words(&self, error: StoreError) -> Frame<Bytes> {
-        let words = Json::Object(ApiError::from(error).members());
-        Frame::data(self.framing().event("error", None, &words).into())
-    }
+    /// The last frame of a stream that fails.
+    fn error_frame(&self, error: StoreError) -> Frame<Bytes>;
 }
 
 /// The answer: the first text, then everything else that `feed` has from `next` on. Ends when the
@@ -148,7 +149,7 @@ pub(crate) fn respond(
     (first, next): (Chunks, Index),
     (max_staleness, access): (Duration, Access),
 ) -> Response {
-    let framing = feed.framing();
+    let media = feed.media();
     let (store, stop, began) = (app.store.clone(), app.tasks.stop(), Instant::now());
     let told = feed.is_patient().then_some(began);
     let applied = store.applied();
@@ -173,14 +174,14 @@ pub(crate) fn respond(
         let _place = &place;
         Ok::<_, Infallible>(frame)
     });
-    with_headers(Body::new(StreamBody::new(frames)), framing)
+    with_headers(Body::new(StreamBody::new(frames)), media)
 }
 
 /// Adds the headers of a page or a stream.
-pub(crate) fn with_headers(body: Body, framing: Framing) -> Response {
+pub(crate) fn with_headers(body: Body, media: HeaderValue) -> Response {
     let mut response = body.into_response();
     let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(framing.media()));
+    headers.insert(header::CONTENT_TYPE, media);
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
     response
@@ -271,7 +272,7 @@ impl<F: Feed> Tail<F> {
             // The client may have seen entries at another node that this node does not have yet.
             if applied >= upto
                 && self.told.is_none_or(|told| told.elapsed() >= TELL)
-                && let Some(text) = self.feed.still(upto, (!is_due).then_some(age))
+                && let Some(text) = self.feed.bookmark(upto, (!is_due).then_some(age))
             {
                 self.told = Some(Instant::now());
                 return Some((framed(one(text)), Some(self)));
@@ -299,7 +300,7 @@ impl<F: Feed> Tail<F> {
     }
 
     fn end(&self, error: StoreError) -> Frames {
-        Box::new(std::iter::once(self.feed.last_words(error)))
+        Box::new(std::iter::once(self.feed.error_frame(error)))
     }
 
     /// Reads the next text, or takes the one that another stream has made.

@@ -18,7 +18,10 @@ use tokio::time::Instant;
 
 use super::auth::access::Access;
 use super::error::ApiError;
-use super::names::{ADDRESSEE, BEFORE_KEY, CODE, HOP, INDEX, PREFER, TRACEPARENT, WRITE_ID};
+use super::names::{
+    ADDRESSEE, BEFORE_KEY, CODE, GRPC_DETAILS, GRPC_MESSAGE, GRPC_STATUS, HOP, INDEX, PREFER,
+    TRACEPARENT, WRITE_ID,
+};
 use super::traced::trace_of;
 use crate::api::App;
 use crate::peer::{HttpRequest, HttpResponse, PeerError};
@@ -64,7 +67,10 @@ const PASSED_ON: [HeaderName; 7] = [
 ];
 
 /// Headers of the leader's answer that the client needs, besides those of bitacora.
-const PASSED_BACK: [HeaderName; 5] = [
+const PASSED_BACK: [HeaderName; 8] = [
+    GRPC_STATUS,
+    GRPC_MESSAGE,
+    GRPC_DETAILS,
     header::CONTENT_TYPE,
     header::ETAG,
     header::RETRY_AFTER,

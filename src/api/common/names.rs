@@ -53,3 +53,9 @@ pub(crate) const HOP: HeaderName = HeaderName::from_static("bitacora-forwarded")
 /// Of a forwarded request: the cluster and the raft id of the node that it is for. Another node may
 /// have this address by now.
 pub(crate) const ADDRESSEE: HeaderName = HeaderName::from_static("bitacora-addressee");
+/// The code of a gRPC status.
+pub(crate) const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
+/// Its message, percent-encoded.
+pub(crate) const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
+/// Its details, in base64.
+pub(crate) const GRPC_DETAILS: HeaderName = HeaderName::from_static("grpc-status-details-bin");

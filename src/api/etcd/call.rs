@@ -1,151 +1,201 @@
-//! What all calls of etcd's API have in common.
+//! The context of one call: its client, its deadline, and its way to the leader.
 
 use axum::extract::Request;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::request::Parts;
-use axum::http::{HeaderValue, Method};
-use axum::response::Response;
+use axum::http::{self, HeaderMap, HeaderValue, Uri};
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::form::Form;
-use super::proto::messages::Header;
-use super::proto::range::signed;
-use super::proto::txn::{Wrong, has_changed};
-use super::proto::{Part, Refusal};
+use super::budget::ResponseBudget;
+use super::encoding::{Encoding, Message};
+use super::method::{BodyLimit, Method};
+use super::proto::ResponseHeader;
+use super::reply::Reply;
+use super::status::Status;
+use super::translate::range::signed;
+use super::translate::txn::has_changed;
 use crate::api::App;
 use crate::api::common::auth::access::Access;
-use crate::api::common::body;
 use crate::api::common::error::ApiError;
 use crate::api::common::forward::{self, Served};
 use crate::api::common::names::{ETCD, HOP, INDEX, TERM};
 use crate::api::common::params::{self, Param, Params};
-use crate::api::http::data::put::{self, Submission};
+use crate::api::common::traced::trace_of;
+use crate::api::common::{body, read, write};
 use crate::command::txn::{Done, StepResult};
 use crate::command::{Command, Outcome};
-use crate::store::{Consistency, ErrorCode, Receipt, StoreError};
+use crate::store::{Receipt, StoreError};
+use crate::telemetry::TraceContext;
 use crate::telemetry::metrics::WriteOp;
 use crate::types::Index;
 
-/// Parameters of all calls.
-pub(in crate::api) const PARAMS: &[Param] = &[params::TIMEOUT];
+/// The query parameters of all methods.
+pub(crate) const PARAMS: &[Param] = &[params::TIMEOUT];
+/// [`BodyLimit::Small`].
+const SMALL_MAX_BYTES: u64 = 64 << 10;
 
-/// Maximum body of a call that carries no values.
-const SHORT_MAX_BYTES: u64 = 64 << 10;
-
-/// A call with its body.
+#[derive(Clone)]
 pub(super) struct Call {
-    pub(super) app: App,
-    pub(super) form: Form,
-    pub(super) head: Parts,
-    pub(super) body: Bytes,
-    /// The deadline.
-    pub(super) until: Instant,
+    pub app: App,
+    pub access: Access,
+    pub deadline: Instant,
+    pub trace: Option<TraceContext>,
+    pub encoding: Encoding,
+    /// The encoded request. If another node leads, it gets these three fields.
+    pub body: Bytes,
+    uri: Uri,
+    headers: HeaderMap,
 }
 
 impl Call {
-    /// Reads a call. Only a few have a long body.
-    pub(super) async fn read(app: App, request: Request, is_long: bool) -> Result<Self, ApiError> {
+    /// A call with the default deadline, and without a request.
+    pub(super) fn new(app: App, head: Parts) -> Self {
+        Self {
+            access: Access::of(&app, &head.extensions),
+            deadline: Instant::now() + app.config.limits.request_timeout,
+            trace: trace_of(&head),
+            encoding: Encoding::of(&head.headers),
+            body: Bytes::new(),
+            uri: head.uri,
+            headers: head.headers,
+            app,
+        }
+    }
+
+    /// Reads and decodes the only message of a request.
+    pub(super) async fn read<T: Message>(
+        app: App,
+        method: Method,
+        request: Request,
+    ) -> Result<(Self, T), ApiError> {
         let (head, body) = request.into_parts();
         params::no_write_id(&head.headers, "not possible here; use it with /v1/txn")?;
         let mut params = Params::parse(&head.uri)?;
-        let until = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
+        let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
         params.finish(PARAMS)?;
-        let (body, max_bytes) = if is_long {
-            (body::read(body, &head, &app, until).await?, app.config.limits.body_max_bytes)
-        } else {
-            (body::read_up_to(body, &head.headers, SHORT_MAX_BYTES, until).await?, SHORT_MAX_BYTES)
+        let (body, max_bytes) = match method.spec().body {
+            BodyLimit::Large => {
+                (body::read(body, &head, &app, deadline).await?, app.config.limits.body_max_bytes)
+            }
+            BodyLimit::Small => (
+                body::read_up_to(body, &head.headers, SMALL_MAX_BYTES, deadline).await?,
+                SMALL_MAX_BYTES,
+            ),
         };
-        let form = Form::of(&head.headers);
-        Ok(Self { body: form.plain(body, max_bytes)?, app, form, head, until })
+        let call = Self::new(app, head);
+        let body = call.encoding.decompress(body, max_bytes)?;
+        let message = call.encoding.decode(&body)?;
+        Ok((Self { deadline, body, ..call }, message))
     }
 
-    /// Another call for the same client, with a deadline of its own.
-    pub(super) fn another(&self, name: &str, message: &impl Part) -> Self {
-        let (app, form) = (self.app.clone(), Form::Grpc);
-        let mut head = forward::head(Method::POST, &format!("{ETCD}{name}"), &self.head);
-        head.headers.insert(CONTENT_TYPE, form.media());
-        let until = Instant::now() + app.config.limits.request_timeout;
-        Self { app, form, head, body: form.bytes(message), until }
+    /// Calls the handler of another method for the same client, with a new deadline.
+    pub(super) async fn invoke<Q: Message, R: Message, F>(
+        &self,
+        method: Method,
+        handler: impl FnOnce(Self, Q) -> F,
+        request: Q,
+    ) -> Result<R, Status>
+    where
+        F: Future<Output = Result<Reply<R>, Status>>,
+    {
+        let encoding = Encoding::Grpc;
+        let mut call = Self {
+            deadline: Instant::now() + self.app.config.limits.request_timeout,
+            encoding,
+            body: encoding.encode(&request),
+            uri: [ETCD, method.spec().path].concat().parse().unwrap_or_default(),
+            ..self.clone()
+        };
+        call.headers.insert(CONTENT_TYPE, encoding.media());
+        let response = async { Box::pin(handler(call, request)).await?.into_message().await };
+        response.await.map_err(|status| status.for_method(method))
     }
 
-    pub(super) fn message<T: Part>(&self) -> Result<T, ApiError> {
-        self.form.parse(&self.body)
-    }
-
-    pub(super) fn access(&self) -> Access {
-        Access::of(&self.app, &self.head.extensions)
-    }
-
-    /// The id of the member that the client asked. For a forwarded call, this is the follower.
-    pub(super) fn asked_member(&self) -> u64 {
+    /// The id of the member that the client has called. For a forwarded call, that is the follower.
+    pub(super) fn member_id(&self) -> u64 {
         let store = &self.app.store;
-        let follower = self.head.headers.get(HOP).and_then(|name| {
+        let follower = self.headers.get(HOP).and_then(|name| {
             let members = store.status().members;
             members.iter().find(|it| name == it.name.as_str()).map(|it| it.node)
         });
         follower.unwrap_or(store.identity().node).get()
     }
 
-    /// The header of the answer.
-    pub(super) fn header(&self, revision: Index) -> Header {
-        Header { member_id: self.asked_member(), ..header(&self.app, revision) }
+    pub(super) fn header_at(&self, revision: Index) -> ResponseHeader {
+        ResponseHeader { member_id: self.member_id(), ..header(&self.app, revision) }
     }
 
-    /// Answers a read on the leader, after a majority has confirmed that it still leads.
-    pub(super) async fn lead<T>(
+    /// The header with this node's current revision.
+    pub(super) fn header(&self) -> ResponseHeader {
+        self.header_at(self.app.store.revision().0)
+    }
+
+    pub(super) fn response_budget(&self) -> ResponseBudget {
+        ResponseBudget::new(self.app.clone(), self.headers.contains_key(HOP))
+    }
+
+    /// Calls `read` after a read barrier if this node leads. Otherwise forwards the call.
+    pub(super) async fn read_on_leader<T>(
         &self,
-        find: impl Fn() -> Result<T, StoreError>,
+        read: impl Fn() -> Result<T, StoreError>,
     ) -> Result<Served<T>, ApiError> {
-        self.on_leader(true, find).await
+        let request = forward::Request { is_repeatable: true, ..self.to_forward() };
+        read::on_leader(&self.app, &request, &self.access, read).await
     }
 
-    /// Like [`Self::lead`]. The leader may get the call twice only if the call `is_repeatable`.
-    pub(super) async fn on_leader<T>(
+    /// Like [`Self::read_on_leader`], but never forwards twice, because the call also writes.
+    pub(super) async fn read_before_write<T>(
         &self,
-        is_repeatable: bool,
-        find: impl Fn() -> Result<T, StoreError>,
+        read: impl Fn() -> Result<T, StoreError>,
     ) -> Result<Served<T>, ApiError> {
-        let routed = forward::Request::new(&self.head, self.body.clone(), self.until, true);
-        let routed = forward::Request { is_repeatable, ..routed };
-        let serve = async || {
-            self.app.store.prepare(Consistency::Linearizable, self.until).await?;
-            self.access().check_again(&self.app)?;
-            find()
-        };
-        forward::on_leader(&self.app, &routed, serve).await
+        read::on_leader(&self.app, &self.to_forward(), &self.access, read).await
     }
 
-    /// Does a write. `tell` makes the answer from what the write did, and from the header.
-    pub(super) async fn write<T: Part>(
+    /// Proposes `command` and formats its result if this node leads. Otherwise forwards the call.
+    pub(super) async fn write<T>(
         &self,
         op: WriteOp,
         command: &Command,
-        tell: impl FnOnce(&Done, Header) -> Result<T, ApiError>,
-    ) -> Result<Response, ApiError> {
-        let Self { app, form, head, body, until } = self;
-        let how = Submission { acks: None, may_forward: true, until: *until };
-        let count = put::counter(app, op, head);
-        let served = count(put::submit(app, head, body, command, &how).await)?;
-        let Receipt { position: at, outcome, .. } = match served {
-            Served::Elsewhere(response) => return Ok(response),
+        format: impl FnOnce(&Done, ResponseHeader) -> Result<T, Status>,
+    ) -> Result<Reply<T>, Status> {
+        let count = write::counter(&self.app, op, self.trace);
+        let served =
+            write::submit(&self.app, &self.to_forward(), &self.access, command, None).await;
+        let Receipt { position, outcome, .. } = match count(served)? {
+            Served::Elsewhere(response) => return Ok(Reply::Forwarded(response)),
             Served::Here(receipt) => receipt,
         };
-        let done = done(outcome);
-        let has_changed = has_changed(&done);
-        let revision = if has_changed { at.index } else { app.store.revision_at(at.index) };
-        let mut response = form.answer(&tell(&done, self.header(revision))?);
-        let mut index = HeaderValue::from(at.index.get());
+        let (result, index) = (to_txn_result(outcome), position.index);
+        let revision = if has_changed(&result) { index } else { self.app.store.revision_at(index) };
+        let mut index = HeaderValue::from(index.get());
         // So HTTP/2 keeps it out of its table of repeated headers, where it would replace others.
         index.set_sensitive(true);
-        response.headers_mut().insert(INDEX, index);
-        response.headers_mut().insert(TERM, at.term.get().into());
-        Ok(response)
+        let headers = HeaderMap::from_iter([(INDEX, index), (TERM, position.term.get().into())]);
+        Ok(Reply::Local {
+            message: format(&result, self.header_at(revision))?,
+            headers,
+            budget: None,
+        })
+    }
+
+    fn to_forward(&self) -> forward::Request<'_> {
+        forward::Request {
+            method: &http::Method::POST,
+            uri: &self.uri,
+            headers: &self.headers,
+            body: self.body.clone(),
+            trace: self.trace,
+            until: self.deadline,
+            may_forward: true,
+            is_repeatable: false,
+            is_of_stream: false,
+        }
     }
 }
 
 /// What a command did, as if it were a transaction.
-fn done(outcome: Outcome) -> Done {
+fn to_txn_result(outcome: Outcome) -> Done {
     let result = match outcome {
         Outcome::Txn(done) => return done,
         Outcome::Put { previous } => StepResult::Put { created: previous.is_none() },
@@ -157,27 +207,11 @@ fn done(outcome: Outcome) -> Done {
     Done { succeeded: true, results: vec![result] }
 }
 
-impl From<Refusal> for ApiError {
-    fn from(refusal: Refusal) -> Self {
-        Self::new(ErrorCode::BadRequest, refusal.to_string())
-    }
-}
-
-impl From<Wrong> for ApiError {
-    fn from(wrong: Wrong) -> Self {
-        match wrong {
-            Wrong::Refused(refusal) => refusal.into(),
-            Wrong::Invalid(invalid) => invalid.into(),
-            Wrong::NotYet(_) => Self::new(ErrorCode::BadRequest, wrong.to_string()),
-        }
-    }
-}
-
-/// The header of an answer to a client of this node. etcd begins with revision 1.
-pub(super) fn header(app: &App, revision: Index) -> Header {
+/// The header of a response to a client of this node. etcd begins with revision 1.
+pub(super) fn header(app: &App, revision: Index) -> ResponseHeader {
     let identity = app.store.identity();
     let [first @ .., _, _, _, _, _, _, _, _] = identity.cluster.to_bytes();
-    Header {
+    ResponseHeader {
         cluster_id: u64::from_be_bytes(first).max(1),
         member_id: identity.node.get(),
         revision: signed(revision.get()).max(1),

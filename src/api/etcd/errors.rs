@@ -1,173 +1,78 @@
-//! Errors as etcd's clients expect them: with its texts and codes.
+//! etcd's errors. Clients compare their messages byte by byte.
 
-use std::collections::BTreeMap;
+use super::proto::rpc::Code;
 
-use axum::Json;
-use axum::http::StatusCode;
-use axum::response::{IntoResponse, Response};
-use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value, json};
-
-use super::proto::errors::{
-    BAD_TOKEN, COMPACTED, DENIED, NO_LEADER, NO_LEASE, NO_SPACE, NO_SUCH_KEY, STOPPED, TIMED_OUT,
-    TOO_LARGE, code_of,
-};
-use crate::api::common::error::{ApiError, ProblemDocument, status};
-use crate::store::{ErrorCode, WriteOutcome};
-
-/// The code of gRPC for an error that has no better one.
-const UNKNOWN: u8 = 2;
-
-/// The text of etcd for an error; `None` if etcd has no such error.
-fn text(code: ErrorCode) -> Option<&'static str> {
-    use ErrorCode::{
-        BodyTooLarge, ChangesForgotten, DiskFull, KeyNotFound, KeyTooLarge, LeaseNotFound,
-        NoLeader, NoQuorum, NotAllowed, NotLeader, NotReady, NotUpgraded, ShuttingDown, StateFull,
-        Timeout, TokenNeeded, ValueTooLarge,
-    };
-    let refusal = match code {
-        BodyTooLarge | KeyTooLarge | ValueTooLarge => TOO_LARGE,
-        ChangesForgotten => COMPACTED,
-        DiskFull | StateFull => NO_SPACE,
-        KeyNotFound => NO_SUCH_KEY,
-        LeaseNotFound => NO_LEASE,
-        NoLeader | NotLeader | NotUpgraded => NO_LEADER,
-        NoQuorum | Timeout => TIMED_OUT,
-        NotAllowed => DENIED,
-        NotReady | ShuttingDown => STOPPED,
-        TokenNeeded => BAD_TOKEN,
-        _ => return None,
-    };
-    Some(refusal.0)
+/// An error with the gRPC code and the message that etcd has for it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub(crate) struct EtcdError {
+    pub code: Code,
+    pub message: &'static str,
 }
 
-/// An error of HTTP itself keeps its status.
-const fn is_of_http(code: ErrorCode) -> bool {
-    use ErrorCode::{BodyEncoded, BodyTimeout, CrossOrigin, MethodNotAllowed, UnknownHost};
-    matches!(code, BodyEncoded | BodyTimeout | CrossOrigin | MethodNotAllowed | UnknownHost)
+macro_rules! errors {
+    ($($(#[$doc:meta])* $name:ident = $code:ident $message:literal;)+) => {$(
+        $(#[$doc])*
+        pub(super) const $name: EtcdError = EtcdError { code: Code::$code, message: $message };
+    )+};
 }
 
-/// The HTTP status that belongs to a code of gRPC.
-fn http_status(code: u8) -> StatusCode {
-    match code {
-        5 => StatusCode::NOT_FOUND,
-        7 => StatusCode::FORBIDDEN,
-        8 => StatusCode::TOO_MANY_REQUESTS,
-        13 => StatusCode::INTERNAL_SERVER_ERROR,
-        14 => StatusCode::SERVICE_UNAVAILABLE,
-        16 => StatusCode::UNAUTHORIZED,
-        _ => StatusCode::BAD_REQUEST,
-    }
-}
-
-/// The code of gRPC and the text. `detail` is that of the problem document.
-fn told(code: ErrorCode, detail: &str) -> (u8, String) {
-    match text(code) {
-        Some(text) => (code_of(text), text.to_owned()),
-        None if code == ErrorCode::NoSuchRoute => (5, detail.to_owned()),
-        None if code == ErrorCode::BodyEncoded => (12, detail.to_owned()),
-        // Clients then ask another node.
-        None if code == ErrorCode::Overloaded => (14, detail.to_owned()),
-        None if status(code).is_server_error() => (13, detail.to_owned()),
-        None => (code_of(detail), detail.to_owned()),
-    }
-}
-
-/// Turns a problem document into an error of etcd. The document stays in its details.
-pub(in crate::api) fn in_their_words(mut response: Response) -> Response {
-    let Some(problem) = response.extensions_mut().remove::<ProblemDocument>() else {
-        return response;
-    };
-    let body = Document::new(problem.code(), problem.members());
-    if !is_of_http(problem.code()) {
-        *response.status_mut() = http_status(body.code);
-    }
-    let (mut head, _) = response.into_parts();
-    let (told, body) = Json(body).into_response().into_parts();
-    head.headers.extend(told.headers);
-    Response::from_parts(head, body)
-}
-
-/// An error in JSON.
-#[derive(Default, Serialize, Deserialize)]
-pub(super) struct Document {
-    /// The same as `message`, for old clients.
-    pub(super) error: String,
-    /// The code of gRPC.
-    pub(super) code: u8,
-    pub(super) message: String,
-    pub(super) details: Vec<Detail>,
-}
-
-/// `google.rpc.ErrorInfo` in JSON.
-#[derive(Default, Serialize, Deserialize)]
-pub(super) struct Detail {
-    #[serde(rename = "@type")]
-    pub(super) type_url: String,
-    pub(super) domain: String,
-    /// The code of our own error.
-    pub(super) reason: String,
-    /// What our problem document says.
-    pub(super) metadata: BTreeMap<String, String>,
-}
-
-impl Document {
-    /// `members` are those of the problem document.
-    pub(super) fn new(error: ErrorCode, members: &Map<String, Value>) -> Self {
-        let said = |name: &str| members.get(name)?.as_str().map(str::to_owned);
-        let (code, message) = told(error, &said("detail").unwrap_or_default());
-        let metadata = ["outcome", "detail"].map(|name| Some((name.to_owned(), said(name)?)));
-        let detail = Detail {
-            type_url: "type.googleapis.com/google.rpc.ErrorInfo".to_owned(),
-            domain: "bitacora".to_owned(),
-            reason: error.as_str().to_owned(),
-            metadata: metadata.into_iter().flatten().collect(),
-        };
-        Self { error: message.clone(), code, message, details: vec![detail] }
-    }
-
-    /// The error in the body of an answer.
-    pub(super) fn parse(body: &[u8]) -> Self {
-        let message = "the answer was lost".to_owned();
-        serde_json::from_slice(body).unwrap_or(Self { code: UNKNOWN, message, ..Self::default() })
-    }
-
-    /// Whether it is the error of a write that may have happened.
-    pub(super) fn is_unknown(&self) -> bool {
-        let mut outcomes = self.details.iter().filter_map(|detail| detail.metadata.get("outcome"));
-        outcomes.any(|outcome| outcome == WriteOutcome::Unknown.as_str())
-    }
-
-    /// The answer of a call for a lock or an election. There, etcd has one code for all that is
-    /// wrong with a request.
-    pub(super) fn of_line(mut self) -> Response {
-        let status = http_status(self.code);
-        if matches!(self.code, 3 | 5) {
-            self.code = UNKNOWN;
-        }
-        (status, Json(self)).into_response()
-    }
-}
-
-impl<E: Into<ApiError>> From<E> for Document {
-    fn from(error: E) -> Self {
-        let error = error.into();
-        Self::new(error.code(), &error.members())
-    }
-}
-
-/// The text of an error.
-pub(super) fn message(error: &ApiError) -> String {
-    told(error.code(), error.detail()).1
-}
-
-/// The last line of a stream that ends with an error.
-pub(super) fn last_words(error: &ApiError) -> String {
-    let (code, message) = told(error.code(), error.detail());
-    let http = http_status(code);
-    let error = json!({
-        "grpc_code": code, "http_code": http.as_u16(), "message": message,
-        "http_status": http.canonical_reason(),
-    });
-    format!("{}\n", json!({"error": error}))
+errors! {
+    /// An enumeration has an unknown number.
+    UNKNOWN_OPTION = InvalidArgument "etcdserver: the request has an unknown option";
+    /// A key is empty.
+    NO_KEY = InvalidArgument "etcdserver: key is not provided";
+    /// `ignore_value` or `ignore_lease` for a missing key, and an empty operation of a transaction.
+    NO_SUCH_KEY = InvalidArgument "etcdserver: key not found";
+    /// `ignore_value` with a value.
+    VALUE_GIVEN = InvalidArgument "etcdserver: value is provided";
+    /// `ignore_lease` with a lease.
+    LEASE_GIVEN = InvalidArgument "etcdserver: lease is provided";
+    /// A list of a transaction is too long.
+    TOO_MANY_OPERATIONS = InvalidArgument "etcdserver: too many operations in txn request";
+    /// A transaction changes a key twice.
+    DUPLICATE_KEY = InvalidArgument "etcdserver: duplicate key given in txn request";
+    /// The password is not a valid token.
+    BAD_PASSWORD = InvalidArgument "etcdserver: authentication failed, invalid user ID or password";
+    /// The body, a key or a value.
+    TOO_LARGE = InvalidArgument "etcdserver: request is too large";
+    /// The changes since this revision are no longer kept.
+    COMPACTED = OutOfRange "etcdserver: mvcc: required revision has been compacted";
+    /// This revision does not exist yet.
+    FUTURE = OutOfRange "etcdserver: mvcc: required revision is a future revision";
+    /// The client has selection the id of another watch.
+    DUPLICATE_WATCH = InvalidArgument "mvcc: duplicate watch ID provided on the WatchStream";
+    /// The range of a watch ends before it begins.
+    EMPTY_RANGE = InvalidArgument "mvcc: watcher range is empty";
+    /// Too many watches in a stream, or in all streams of a node.
+    TOO_MANY_WATCHES = ResourceExhausted
+        "etcdserver: too many watches; use another stream, or another node";
+    /// More than 9,000,000,000 seconds.
+    TTL_TOO_LARGE = OutOfRange "etcdserver: too large lease TTL";
+    /// The lease has ended, or never was one.
+    NO_LEASE = NotFound "etcdserver: requested lease not found";
+    /// Another lease has this id.
+    LEASE_EXISTS = FailedPrecondition "etcdserver: lease already exists";
+    /// This node needs no token.
+    NO_TOKENS = FailedPrecondition "etcdserver: authentication is not enabled";
+    /// No leader is known.
+    NO_LEADER = Unavailable "etcdserver: no leader";
+    /// The outcome of a write is not known.
+    TIMED_OUT = Unavailable "etcdserver: request timed out";
+    /// The node is shutting down.
+    STOPPED = Unavailable "etcdserver: server stopped";
+    /// The disk or the memory is full.
+    NO_SPACE = ResourceExhausted "etcdserver: mvcc: database space exceeded";
+    /// The token is missing or no longer valid.
+    BAD_TOKEN = Unauthenticated "etcdserver: invalid auth token";
+    /// The key of a waiting client is gone.
+    SESSION_EXPIRED = Unknown "mutex: session is expired";
+    /// A request does not name the winner of an election.
+    NO_LEADER_KEY = Unknown "\"leader\" field must be provided";
+    /// The key of the client is gone.
+    NOT_ELECTED = Unknown "election: not leader";
+    /// No client takes part in the election.
+    NOBODY_ELECTED = Unknown "election: no leader";
+    /// The token lacks a right.
+    DENIED = PermissionDenied "etcdserver: permission denied";
 }

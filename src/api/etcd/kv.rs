@@ -1,24 +1,22 @@
-//! Keys: `POST /v3/kv/…`.
+//! The KV service: `POST /v3/kv/…`.
 
-use axum::response::Response;
-use bytes::Bytes;
-use http_body_util::{BodyExt, Collected};
+use axum::http::HeaderMap;
 use tokio::time::Instant;
 
+use super::budget::{self, ResponseBudget};
 use super::call::{Call, header};
-use super::proto::Part;
-use super::proto::errors::{COMPACTED, FUTURE};
-use super::proto::messages::{
-    CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, Header, HeaderResponse, PutRequest,
-    PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
+use super::errors::{COMPACTED, FUTURE};
+use super::proto::{
+    CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, HeaderResponse, PutRequest,
+    PutResponse, RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse,
 };
-use super::proto::range::signed;
-use super::proto::txn::{Past, has_changed};
-use super::room::{self, Room};
+use super::reply::Reply;
+use super::status::Status;
+use super::translate::range::signed;
+use super::translate::txn::{Past, has_changed};
 use crate::api::common::auth::access::Asked;
-use crate::api::common::error::ApiError;
 use crate::api::common::forward::{self, Served};
-use crate::api::http::data::get;
+use crate::api::common::read;
 use crate::command::Command;
 use crate::command::txn::{Done, Step};
 use crate::store::{Consistency, ErrorCode, Read, StateView, StoreError};
@@ -29,74 +27,80 @@ use crate::types::Index;
 const SHORT_KEYS: usize = 1000;
 const SHORT_BYTES: usize = 1 << 20;
 
-pub(super) async fn range(call: Call) -> Result<Response, ApiError> {
-    let request: RangeRequest = call.message()?;
+pub(super) async fn range(
+    call: Call,
+    request: RangeRequest,
+) -> Result<Reply<RangeResponse>, Status> {
     let ranges = [request.clone()];
-    let find = move |view: &StateView, room: &mut Room, header| {
-        Ok(RangeResponse { header: Some(header), ..room.read(view, &request)? })
+    let find = move |view: &StateView, budget: &mut ResponseBudget, header| {
+        Ok(RangeResponse { header: Some(header), ..budget.read(view, &request)? })
     };
-    read(&call, &ranges, find).await
+    serve_read(&call, &ranges, find).await
 }
 
-/// Answers a call that reads some of these ranges and writes nothing. Counts the read, and adds how
-/// fresh its answer is.
-async fn read<T: Part>(
+/// Serves a call that reads some of these ranges and writes nothing. Counts the read, and adds the
+/// freshness headers.
+async fn serve_read<T: Send + 'static>(
     call: &Call,
     ranges: &[RangeRequest],
-    find: impl FnOnce(&StateView, &mut Room, Header) -> Result<T, ApiError> + Send + 'static,
-) -> Result<Response, ApiError> {
-    let (started, form) = (Instant::now(), call.form);
+    find: impl FnOnce(&StateView, &mut ResponseBudget, ResponseHeader) -> Result<T, Status>
+    + Send
+    + 'static,
+) -> Result<Reply<T>, Status> {
+    let started = Instant::now();
     let is_stale = !ranges.is_empty() && ranges.iter().all(|range| range.serializable);
     let consistency = if is_stale { Consistency::Stale } else { Consistency::Linearizable };
-    let (app, mut room, member_id) = (call.app.clone(), Room::new(call), call.asked_member());
-    let answer = move |view: &StateView| {
-        let header = Header { member_id, ..header(&app, view.revision()) };
-        let answer = form.bytes(&find(view, &mut room, header)?);
-        Ok(room.fill(answer))
+    let (app, mut budget, member_id) = (call.app.clone(), call.response_budget(), call.member_id());
+    let find = move |view: &StateView| {
+        let header = ResponseHeader { member_id, ..header(&app, view.revision()) };
+        Ok((find(view, &mut budget, header)?, budget))
     };
-    let read: Result<Served<Read<Bytes>>, _> = look(call, ranges, consistency, answer).await;
-    let count = |result| get::count_read(&call.app, consistency, result, &call.head, started);
-    match read.inspect_err(|_| count(ReadResult::Error))? {
+    let served = with_fresh_state(call, ranges, consistency, find).await;
+    let count = |result| read::count_read(&call.app, consistency, result, call.trace, started);
+    match served.inspect_err(|_| count(ReadResult::Error))? {
         // The leader has counted it.
-        Served::Elsewhere(response) => Ok(response),
-        Served::Here(mut read) => {
+        Served::Elsewhere(response) => Ok(Reply::Forwarded(response)),
+        Served::Here(found) => {
             count(ReadResult::Ok);
-            let mut response = form.respond(std::mem::take(&mut read.value));
-            get::read_headers(&mut response, &read, consistency);
-            Ok(response)
+            let mut headers = HeaderMap::new();
+            read::freshness_headers(&mut headers, &found, consistency);
+            let (message, budget) = found.value;
+            Ok(Reply::Local { message, headers, budget: Some(budget) })
         }
     }
 }
 
 /// Lets `find` look at the ranges in a state that is fresh enough.
-async fn look<T: Send + 'static>(
+async fn with_fresh_state<T: Send + 'static>(
     call: &Call,
     ranges: &[RangeRequest],
     consistency: Consistency,
-    find: impl FnOnce(&StateView) -> Result<T, ApiError> + Send + 'static,
-) -> Result<Served<Read<T>>, ApiError> {
+    find: impl FnOnce(&StateView) -> Result<T, Status> + Send + 'static,
+) -> Result<Served<Read<T>>, Status> {
     check_rights(call, ranges)?;
     if consistency != Consistency::Stale
-        && let Served::Elsewhere(response) = call.lead(|| Ok(())).await?
+        && let Served::Elsewhere(response) = call.read_on_leader(|| Ok(())).await?
     {
-        // With an error, the leader names its index if the answer is too long to send.
+        // With an error, the leader names its index if the response is too long to send.
         let index = forward::index_of(&response).filter(|_| !response.status().is_success());
         let Some(index) = index else { return Ok(Served::Elsewhere(response)) };
-        call.app.store.wait_until_applied(index, call.until).await?;
+        call.app.store.wait_until_applied(index, call.deadline).await?;
     }
     let Read { value: view, index, staleness } = call.app.store.view(consistency);
-    call.access().check_again(&call.app)?;
+    call.access.check_again(&call.app)?;
     let value = if is_short(&view, ranges) {
         find(&view)?
     } else {
-        get::look(&call.app, call.until, move |_| find(&view)).await??
+        read::blocking(&call.app, call.deadline, move |_| find(&view)).await??
     };
     Ok(Served::Here(Read { value, index, staleness }))
 }
 
-fn check_rights(call: &Call, ranges: &[RangeRequest]) -> Result<(), ApiError> {
-    let access = call.access();
-    ranges.iter().try_for_each(|range| Asked(range.keys()?).for_reader(&access).map(drop))
+fn check_rights(call: &Call, ranges: &[RangeRequest]) -> Result<(), Status> {
+    for range in ranges {
+        Asked(range.keys()?).for_reader(&call.access)?;
+    }
+    Ok(())
 }
 
 fn is_short(view: &StateView, ranges: &[RangeRequest]) -> bool {
@@ -112,67 +116,75 @@ fn is_short(view: &StateView, ranges: &[RangeRequest]) -> bool {
     })
 }
 
-pub(super) async fn put(call: &Call) -> Result<Response, ApiError> {
-    let request: PutRequest = call.message()?;
-    let tell = |done: &Done, header| {
-        Ok(PutResponse { header: Some(header), ..request.answer(&mut done.results.iter()) })
+pub(super) async fn put(call: Call, request: PutRequest) -> Result<Reply<PutResponse>, Status> {
+    let format = |done: &Done, header| {
+        Ok(PutResponse { header: Some(header), ..request.response(&mut done.results.iter()) })
     };
-    call.write(WriteOp::Put, &request.command()?, tell).await
+    call.write(WriteOp::Put, &request.command()?, format).await
 }
 
-pub(super) async fn delete_range(call: Call) -> Result<Response, ApiError> {
-    let request: DeleteRangeRequest = call.message()?;
-    let tell = |done: &Done, header| {
-        Ok(DeleteRangeResponse { header: Some(header), ..request.answer(&mut done.results.iter()) })
+pub(super) async fn delete_range(
+    call: Call,
+    request: DeleteRangeRequest,
+) -> Result<Reply<DeleteRangeResponse>, Status> {
+    let format = |done: &Done, header| {
+        Ok(DeleteRangeResponse {
+            header: Some(header),
+            ..request.response(&mut done.results.iter())
+        })
     };
-    call.write(WriteOp::Delete, &request.command()?, tell).await
+    call.write(WriteOp::Delete, &request.command()?, format).await
 }
 
-pub(super) async fn compact(call: Call) -> Result<Response, ApiError> {
-    let CompactionRequest { revision, .. } = call.message()?;
+pub(super) async fn compact(
+    call: Call,
+    request: CompactionRequest,
+) -> Result<Reply<HeaderResponse>, Status> {
+    let CompactionRequest { revision, .. } = request;
     let before = Index::new(u64::try_from(revision).unwrap_or_default());
     let is_future =
-        || Ok(before > room::revision(&call.app.store.view(Consistency::Linearizable).value));
-    match call.on_leader(false, is_future).await? {
-        Served::Elsewhere(response) => return Ok(response),
+        || Ok(before > budget::revision(&call.app.store.view(Consistency::Linearizable).value));
+    match call.read_before_write(is_future).await? {
+        Served::Elsewhere(response) => return Ok(Reply::Forwarded(response)),
         Served::Here(true) => return Err(FUTURE.into()),
         Served::Here(false) => {}
     }
-    let tell = |_: &Done, header| Ok(HeaderResponse { header: Some(header) });
+    let format = |_: &Done, header| Ok(HeaderResponse { header: Some(header) });
     let compact = Command::Txn(vec![Step::Compact { before }].into());
-    call.write(WriteOp::Write, &compact, tell).await.map_err(|error| match error.code() {
+    call.write(WriteOp::Write, &compact, format).await.map_err(|error| match error.cause.code() {
         ErrorCode::TxnFailed => COMPACTED.into(),
         _ => error,
     })
 }
 
-pub(super) async fn txn(call: Call) -> Result<Response, ApiError> {
-    let mut request: TxnRequest = call.message()?;
-    let command = Command::Txn(request.translated()?);
+pub(super) async fn txn(call: Call, mut request: TxnRequest) -> Result<Reply<TxnResponse>, Status> {
+    let command = Command::Txn(request.to_txn()?);
     let mut ranges: Vec<_> = request.ranges().into_iter().map(|range| range.clone()).collect();
     if request.only_reads() {
-        call.app.store.check_rights(call.access().by().as_ref(), &command)?;
+        call.app.store.check_rights(call.access.by().as_ref(), &command)?;
         let _admitted = call.app.store.admit(1, call.body.len())?;
-        return read(&call, &ranges, |view, room, header| read_txn(request, view, room, header))
-            .await;
+        return serve_read(&call, &ranges, |view, budget, header| {
+            read_txn(request, view, budget, header)
+        })
+        .await;
     }
     ranges.retain(|range| range.at().is_some());
-    let (mut past, room) = match read_past(&call, ranges).await? {
-        Served::Elsewhere(response) => return Ok(response),
+    let (mut past, budget) = match read_past(&call, ranges).await? {
+        Served::Elsewhere(response) => return Ok(Reply::Forwarded(response)),
         Served::Here(read) => read,
     };
     let store = call.app.store.clone();
-    let tell = |done: &Done, header: Header| {
+    let format = |done: &Done, header: ResponseHeader| {
         let after = header.revision;
         let before = u64::try_from(after).ok().and_then(|after| Index::new(after).previous());
         let before = before.filter(|_| has_changed(done)).map(|before| store.revision_at(before));
         let before = before.map_or(after, |before| signed(before.get()));
-        Ok(TxnResponse { header: Some(header), ..request.answer(done, [before, after], &mut past) })
+        Ok(TxnResponse {
+            header: Some(header),
+            ..request.response(done, [before, after], &mut past)
+        })
     };
-    let (head, body) = call.write(WriteOp::Write, &command, tell).await?.into_parts();
-    // The body is in memory, so this cannot fail.
-    let body = body.collect().await.map(Collected::to_bytes).unwrap_or_default();
-    Ok(Response::from_parts(head, room.fill(body).into()))
+    Ok(call.write(WriteOp::Write, &command, format).await?.with_budget(budget))
 }
 
 /// Answers a transaction that only reads. The state checks only its conditions, so its ranges may
@@ -180,39 +192,39 @@ pub(super) async fn txn(call: Call) -> Result<Response, ApiError> {
 fn read_txn(
     mut request: TxnRequest,
     view: &StateView,
-    room: &mut Room,
-    header: Header,
-) -> Result<TxnResponse, ApiError> {
+    budget: &mut ResponseBudget,
+    header: ResponseHeader,
+) -> Result<TxnResponse, Status> {
     for range in request.ranges().into_iter().filter(|range| range.at().is_none()) {
         range.revision = header.revision;
     }
-    let done = view.try_txn(&request.translated()?).map_err(StoreError::TxnFailed)?;
-    let read = |range: &RangeRequest| Ok((range.clone(), room.read(view, range)?));
-    let mut past = request.past(&done).into_iter().map(read).collect::<Result<_, ApiError>>()?;
-    let told = request.answer(&done, [header.revision; 2], &mut past);
-    Ok(TxnResponse { header: Some(header), ..told })
+    let done = view.try_txn(&request.to_txn()?).map_err(StoreError::TxnFailed)?;
+    let read = |range: &RangeRequest| Ok((range.clone(), budget.read(view, range)?));
+    let mut past = request.past(&done).into_iter().map(read).collect::<Result<_, Status>>()?;
+    let response = request.response(&done, [header.revision; 2], &mut past);
+    Ok(TxnResponse { header: Some(header), ..response })
 }
 
 /// Reads ranges at old revisions before a write: afterwards, an error could not undo the write.
 async fn read_past(
     call: &Call,
     ranges: Vec<RangeRequest>,
-) -> Result<Served<(Past, Room)>, ApiError> {
-    let mut room = Room::new(call);
+) -> Result<Served<(Past, ResponseBudget)>, Status> {
+    let mut budget = call.response_budget();
     if ranges.is_empty() {
-        return Ok(Served::Here((Vec::new(), room)));
+        return Ok(Served::Here((Vec::new(), budget)));
     }
     check_rights(call, &ranges)?;
     let _admitted = call.app.store.admit(1, call.body.len())?;
     let view = || Ok(call.app.store.view(Consistency::Linearizable).value);
-    let view = match call.on_leader(false, view).await? {
+    let view = match call.read_before_write(view).await? {
         Served::Elsewhere(response) => return Ok(Served::Elsewhere(response)),
         Served::Here(view) => view,
     };
     let find = move |_: &_| {
-        let read = |range| room.read(&view, &range).map(|found| (range, found));
+        let read = |range| budget.read(&view, &range).map(|found| (range, found));
         let past = ranges.into_iter().map(read).collect::<Result<_, _>>()?;
-        Ok(Served::Here((past, room)))
+        Ok(Served::Here((past, budget)))
     };
-    get::look(&call.app, call.until, find).await?
+    read::blocking(&call.app, call.deadline, find).await?
 }

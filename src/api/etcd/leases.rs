@@ -1,38 +1,38 @@
-//! Leases: `POST /v3/lease/…`.
+//! The Lease service: `POST /v3/lease/…`.
 
 use std::convert::Infallible;
 
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::header::CONTENT_TYPE;
-use axum::http::request::Parts;
 use axum::response::Response;
-use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use http_body::Frame;
 use http_body_util::StreamBody;
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::Instant;
 
 use super::call::Call;
-use super::form::Form;
-use super::grpc::{self, Sent};
-use super::proto::errors::{LEASE_EXISTS, NO_LEASE, TTL_TOO_LARGE};
-use super::proto::messages::{
-    HeaderResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseLeasesResponse, LeaseRequest,
-    LeaseStatus, LeaseTimeToLiveResponse,
+use super::encoding::Encoding;
+use super::errors::{LEASE_EXISTS, NO_LEASE, STOPPED, TTL_TOO_LARGE};
+use super::grpc::{self, MessageStream};
+use super::method::Method;
+use super::proto::{
+    Empty, HeaderResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseLeasesResponse,
+    LeaseRequest, LeaseStatus, LeaseTimeToLiveResponse,
 };
-use super::proto::range::{lease, signed};
+use super::reply::Reply;
+use super::status::Status;
+use super::translate::range::{lease, signed};
 use crate::api::App;
-use crate::api::common::auth::access::{Access, Need};
+use crate::api::common::auth::access::Need;
 use crate::api::common::error::ApiError;
 use crate::api::common::forward::Served;
-use crate::api::http::data::get;
+use crate::api::common::read;
 use crate::command::Command;
 use crate::command::txn::{Done, Step, StepResult};
 use crate::store::{ErrorCode, LeaseReport, Store, StoreError};
 use crate::telemetry::metrics::WriteOp;
-use crate::types::{Index, LeaseId};
+use crate::types::LeaseId;
 
 /// In seconds. etcd grants at least as much.
 const TTL_MIN: i64 = 2;
@@ -40,47 +40,49 @@ const TTL_MAX: i64 = 9_000_000_000;
 /// How many leases are listed at once. Keep-alives wait meanwhile.
 const PAGE: usize = 1000;
 
-pub(super) async fn grant(call: Call) -> Result<Response, ApiError> {
-    let request: LeaseGrantRequest = call.message()?;
+pub(super) async fn grant(
+    call: Call,
+    request: LeaseGrantRequest,
+) -> Result<Reply<LeaseGrantResponse>, Status> {
     if request.ttl > TTL_MAX {
         return Err(TTL_TOO_LARGE.into());
     }
     let (ttl, lease) = (request.ttl.max(TTL_MIN), lease(request.id));
     if request.id != 0 && lease.is_none() {
         let detail = "the id of a lease must be positive, or 0 for a new one";
-        return Err(ApiError::new(ErrorCode::BadRequest, detail));
+        return Err(ApiError::new(ErrorCode::BadRequest, detail).into());
     }
     let ttl_ms = ttl.unsigned_abs().saturating_mul(1000);
-    let tell = |done: &Done, header| {
+    let format = |done: &Done, header| {
         let Some(StepResult::Granted { lease }) = done.results.first() else {
             return Err(NO_LEASE.into());
         };
         Ok(LeaseGrantResponse { header: Some(header), id: signed(lease.get()), ttl })
     };
     let grant = Command::Txn(vec![Step::Grant { lease, ttl_ms }].into());
-    call.write(WriteOp::Write, &grant, tell).await.map_err(|error| match error.code() {
+    call.write(WriteOp::Write, &grant, format).await.map_err(|error| match error.cause.code() {
         ErrorCode::TxnFailed => LEASE_EXISTS.into(),
         _ => error,
     })
 }
 
-/// The lease that a call is about.
-fn named(request: &LeaseRequest) -> Result<LeaseId, ApiError> {
-    lease(request.id).ok_or_else(|| NO_LEASE.into())
-}
-
-pub(super) async fn revoke(call: Call) -> Result<Response, ApiError> {
-    let revoke = Step::Revoke { lease: named(&call.message()?)?, granted: None };
-    let tell = |done: &Done, header| match done.results.first() {
+pub(super) async fn revoke(
+    call: Call,
+    request: LeaseRequest,
+) -> Result<Reply<HeaderResponse>, Status> {
+    let revoke = Step::Revoke { lease: lease(request.id).ok_or(NO_LEASE)?, granted: None };
+    let format = |done: &Done, header| match done.results.first() {
         Some(StepResult::Revoked { keys: None }) => Err(NO_LEASE.into()),
         _ => Ok(HeaderResponse { header: Some(header) }),
     };
-    call.write(WriteOp::Write, &Command::Txn(vec![revoke].into()), tell).await
+    call.write(WriteOp::Write, &Command::Txn(vec![revoke].into()), format).await
 }
 
-pub(super) async fn keep_alive(call: Call) -> Result<Response, ApiError> {
-    let request: LeaseRequest = call.message()?;
-    let (app, access, lease) = (&call.app, call.access(), lease(request.id));
+pub(super) async fn keep_alive(
+    call: Call,
+    request: LeaseRequest,
+) -> Result<Reply<LeaseGrantResponse>, Status> {
+    let (app, access, lease) = (&call.app, &call.access, lease(request.id));
     let keep_alive = || {
         let Some(lease) = lease else { return Ok(0) };
         access.check_lease(app, lease)?;
@@ -91,60 +93,55 @@ pub(super) async fn keep_alive(call: Call) -> Result<Response, ApiError> {
             Err(error) => Err(error),
         }
     };
-    let ttl = match call.lead(keep_alive).await? {
-        Served::Elsewhere(response) => return Ok(response),
+    let ttl = match call.read_on_leader(keep_alive).await? {
+        Served::Elsewhere(response) => return Ok(Reply::Forwarded(response)),
         Served::Here(ttl) => ttl,
     };
-    let (header, id) = (Some(call.header(app.store.revision().0)), request.id);
-    Ok(call.form.respond(call.form.line(&LeaseGrantResponse { header, id, ttl })))
+    let (header, id) = (Some(call.header()), request.id);
+    Ok(Reply::new(LeaseGrantResponse { header, id, ttl }))
 }
 
 /// Over gRPC, a client keeps all its leases alive in one stream.
-pub(super) fn keep_alive_each(app: App, request: Request) -> Result<Response, ApiError> {
+pub(super) fn keep_alive_stream(app: App, request: Request) -> Result<Response, Status> {
     let what = "too many clients keep leases alive";
-    let place = app.places.keepers.clone().try_acquire_owned();
-    let place = place.map_err(|_| StoreError::Overloaded { what })?;
+    let permit = app.places.keepers.clone().try_acquire_owned();
+    let permit = permit.map_err(|_| StoreError::Overloaded { what })?;
     let (head, body) = request.into_parts();
-    let form = Form::of(&head.headers);
-    let keeper = Keeper { app, head, sent: Sent::new(body), _place: place };
-    let answers = stream::unfold(Some(keeper), async |keeper| keeper?.next().await);
-    let mut response = Response::new(Body::new(StreamBody::new(answers.map(Ok::<_, Infallible>))));
-    response.headers_mut().insert(CONTENT_TYPE, form.media());
+    let (call, requests) = (Call::new(app, head), MessageStream::new(body));
+    let stream = KeepAliveStream { call, requests, _permit: permit };
+    let frames = stream::unfold(Some(stream), async |stream| {
+        let mut stream = stream?;
+        Some(match stream.next_response().await {
+            Ok(Some(response)) => (Frame::data(Encoding::Grpc.encode(&response)), Some(stream)),
+            Ok(None) => (Frame::trailers(grpc::ok()), None),
+            Err(status) => (status.into_frame(Encoding::Grpc), None),
+        })
+    });
+    let mut response = Response::new(Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>))));
+    response.headers_mut().insert(CONTENT_TYPE, Encoding::Grpc.media());
     Ok(response)
 }
 
-/// A client that keeps leases alive.
-struct Keeper {
-    app: App,
-    head: Parts,
-    sent: Sent,
-    _place: OwnedSemaphorePermit,
+struct KeepAliveStream {
+    call: Call,
+    requests: MessageStream,
+    _permit: OwnedSemaphorePermit,
 }
 
-impl Keeper {
-    /// The next answer. The stream ends after a status.
-    async fn next(mut self) -> Option<(Frame<Bytes>, Option<Self>)> {
-        let mut stop = self.app.tasks.stop();
-        let access = Access::of(&self.app, &self.head.extensions);
+impl KeepAliveStream {
+    /// Serves the next request. `None` after the last one.
+    async fn next_response(&mut self) -> Result<Option<LeaseGrantResponse>, Status> {
+        let (call, mut stop) = (&self.call, self.call.app.tasks.stop());
         // All branches are cancel-safe.
-        let sent = tokio::select! {
-            sent = self.sent.next() => sent,
-            ended = access.ended(&self.app) => Err(ended.into()),
-            () = stop.requested() => return None,
+        let frame = tokio::select! {
+            frame = self.requests.next() => frame?,
+            ended = call.access.ended(&call.app) => return Err(ended.into()),
+            () = stop.requested() => return Err(STOPPED.into()),
         };
-        let answer = match sent {
-            Ok(Some(body)) => {
-                let until = Instant::now() + self.app.config.limits.request_timeout;
-                let (app, head) = (self.app.clone(), self.head.clone());
-                keep_alive(Call { app, form: Form::of(&head.headers), head, body, until }).await
-            }
-            Ok(None) => return Some((Frame::trailers(grpc::done()), None)),
-            Err(error) => Err(error),
-        };
-        Some(match grpc::message_of(answer).await {
-            Ok(message) => (Frame::data(message), Some(self)),
-            Err(error) => (Frame::trailers(grpc::failed(error)), None),
-        })
+        let Some(frame) = frame else { return Ok(None) };
+        call.invoke(Method::LeaseKeepAlive, keep_alive, Encoding::Grpc.decode(&frame)?)
+            .await
+            .map(Some)
     }
 }
 
@@ -152,9 +149,11 @@ fn seconds(time: std::time::Duration) -> i64 {
     signed(time.as_secs())
 }
 
-pub(super) async fn time_to_live(call: Call) -> Result<Response, ApiError> {
-    let request: LeaseRequest = call.message()?;
-    call.access().check(Need::AllKeys)?;
+pub(super) async fn time_to_live(
+    call: Call,
+    request: LeaseRequest,
+) -> Result<Reply<LeaseTimeToLiveResponse>, Status> {
+    call.access.check(Need::AllKeys)?;
     let keys = if request.keys { usize::MAX } else { 0 };
     let find = |app: &App| match lease(request.id) {
         Some(id) => {
@@ -163,29 +162,29 @@ pub(super) async fn time_to_live(call: Call) -> Result<Response, ApiError> {
         }
         None => Ok(None),
     };
-    let found = match call.lead(|| find(&call.app)).await? {
-        Served::Elsewhere(response) => return Ok(response),
+    let found = match call.read_on_leader(|| find(&call.app)).await? {
+        Served::Elsewhere(response) => return Ok(Reply::Forwarded(response)),
         Served::Here(found) => found,
     };
-    let (app, id) = (&call.app, request.id);
+    let id = request.id;
     let missing = LeaseTimeToLiveResponse {
-        header: Some(call.header(app.store.revision().0)),
+        header: Some(call.header()),
         id,
         ttl: -1,
         ..LeaseTimeToLiveResponse::default()
     };
     let Some(LeaseReport { ttl, left, keys, .. }) = found else {
-        return Ok(call.form.answer(&missing));
+        return Ok(Reply::new(missing));
     };
     let keys = keys.iter().map(|key| key.as_bytes().to_vec()).collect();
     let (ttl, granted_ttl) = (seconds(left), seconds(ttl));
-    Ok(call.form.answer(&LeaseTimeToLiveResponse { ttl, granted_ttl, keys, ..missing }))
+    Ok(Reply::new(LeaseTimeToLiveResponse { ttl, granted_ttl, keys, ..missing }))
 }
 
-pub(super) async fn list(call: Call) -> Result<Response, ApiError> {
-    call.access().check(Need::AllKeys)?;
-    if let Served::Elsewhere(response) = call.lead(|| Ok(())).await? {
-        return Ok(response);
+pub(super) async fn list(call: Call, _: Empty) -> Result<Reply<LeaseLeasesResponse>, Status> {
+    call.access.check(Need::AllKeys)?;
+    if let Served::Elsewhere(response) = call.read_on_leader(|| Ok(())).await? {
+        return Ok(Reply::Forwarded(response));
     }
     let find = |store: &Store| {
         let (mut all, mut from) = (Vec::new(), None);
@@ -198,7 +197,6 @@ pub(super) async fn list(call: Call) -> Result<Response, ApiError> {
             }
         }
     };
-    let leases = get::look(&call.app, call.until, find).await??;
-    let revision: Index = call.app.store.revision().0;
-    Ok(call.form.answer(&LeaseLeasesResponse { header: Some(call.header(revision)), leases }))
+    let leases = read::blocking(&call.app, call.deadline, find).await??;
+    Ok(Reply::new(LeaseLeasesResponse { header: Some(call.header()), leases }))
 }

@@ -1,54 +1,46 @@
-//! etcd's API as JSON: `POST /v3/…`. `self::proto` has the messages and translates them.
+//! etcd's v3 API, as gRPC and as JSON.
+//!
+//! `dispatch` decodes a request, calls the handler of its method, and encodes the reply or the
+//! status. There is one file of handlers for each service.
 
+mod budget;
 mod call;
 mod cluster;
 mod elections;
+mod encoding;
 mod errors;
-mod form;
-mod grpc;
+pub(super) mod grpc;
 mod kv;
 mod leases;
 mod locks;
+mod method;
 pub mod proto;
-mod room;
+mod reply;
 mod schemas;
+mod status;
+mod translate;
 mod watch;
 
 use axum::extract::{Request, State};
 use axum::http::uri::PathAndQuery;
 use axum::response::Response;
-use futures_util::future::{BoxFuture, FutureExt, ready};
 use percent_encoding::percent_decode_str;
-
-use self::proto::messages::HeaderResponse;
-use super::App;
-use super::common::error::ApiError;
-use super::common::names::ETCD;
-use crate::store::ErrorCode;
 
 use self::call::Call;
 pub(super) use self::call::PARAMS;
-pub(super) use self::cluster::{authenticate, health, version};
-use self::errors::Document;
-pub(super) use self::errors::in_their_words;
-pub(super) use self::grpc::{enter, leave};
+pub(super) use self::cluster::{health, version};
+pub(super) use self::encoding::Encoding;
+use self::encoding::Message;
+use self::method::Method;
+use self::reply::Reply;
 pub(super) use self::schemas::schemas;
+use self::status::Status;
+pub(super) use self::status::to_etcd_error;
+use super::App;
+use super::common::names::ETCD;
 
-/// The calls that change something.
-const WRITES: [&str; 6] =
-    ["kv/put", "kv/deleterange", "kv/txn", "kv/compaction", "lease/grant", "lease/revoke"];
-/// The calls that may have a long body.
-const WITH_VALUES: [&str; 4] = ["kv/put", "kv/txn", "election/campaign", "election/proclaim"];
-/// What bitacora does in its own way: words in the names of calls, and what to use instead.
-const INSTEAD: [(&str, &str); 4] = [
-    ("auth/", "`bitacora token` manages who may do what"),
-    ("member", "`bitacora cluster` changes the members"),
-    ("snapshot", "`bitacora backup` saves all data"),
-    ("leader", "`bitacora cluster transfer` changes the leader"),
-];
-
-/// etcd also answers at `/v3beta/`, the name that its older releases had.
-pub(super) fn rename(request: &mut Request) {
+/// Replaces `/v3beta/`, the prefix of older etcd releases, with `/v3/`.
+pub(super) fn rewrite_beta_path(request: &mut Request) {
     let path = request.uri().path_and_query().map(PathAndQuery::as_str);
     if let Some(call) = path.and_then(|path| path.strip_prefix("/v3beta/")) {
         *request.uri_mut() = format!("{ETCD}{call}").parse().unwrap_or_default();
@@ -56,65 +48,70 @@ pub(super) fn rename(request: &mut Request) {
 }
 
 /// `POST /v3/{call}`.
-pub(super) async fn call(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
-    let uri = request.uri().clone();
-    let path = percent_decode_str(uri.path()).decode_utf8_lossy();
-    let name = path.strip_prefix(ETCD).unwrap_or_default();
-    // etcd has both names for some calls.
-    let name = name.strip_prefix("kv/").filter(|rest| rest.starts_with("lease/")).unwrap_or(name);
-    let answer = match name {
-        "watch" => Box::pin(watch::watch(app, request)).await,
-        "lease/keepalive" if grpc::is_stream(&request) => leases::keep_alive_each(app, request),
-        _ => match Call::read(app, request, WITH_VALUES.contains(&name)).await {
-            // The most frequent call needs no box.
-            Ok(call) if name == "kv/put" => kv::put(&call).await,
-            Ok(call) => answer(name, call).await,
-            Err(error) => Err(error),
-        },
+pub(super) async fn handle(State(app): State<App>, request: Request) -> Response {
+    let encoding = Encoding::of(request.headers());
+    let path = percent_decode_str(request.uri().path()).decode_utf8_lossy();
+    let result = match Method::from_path(path.strip_prefix(ETCD).unwrap_or_default()) {
+        Ok(method) => dispatch(app, method, request).await.map_err(|it| it.for_method(method)),
+        Err(error) => Err(error.into()),
     };
-    if WRITES.contains(&name) { answer.map_err(ApiError::of_write) } else { answer }
+    result.unwrap_or_else(|status| status.into_response(encoding))
 }
 
-/// Boxed: otherwise each call would have room for the largest handler.
-fn answer(name: &str, call: Call) -> BoxFuture<'static, Result<Response, ApiError>> {
-    let of_line = |answer: Result<Response, Document>| Ok(answer.unwrap_or_else(Document::of_line));
-    match name {
-        "kv/range" => kv::range(call).boxed(),
-        "kv/deleterange" => kv::delete_range(call).boxed(),
-        "kv/txn" => kv::txn(call).boxed(),
-        "kv/compaction" => kv::compact(call).boxed(),
-        "lease/grant" => leases::grant(call).boxed(),
-        "lease/revoke" => leases::revoke(call).boxed(),
-        "lease/keepalive" => leases::keep_alive(call).boxed(),
-        "lease/timetolive" => leases::time_to_live(call).boxed(),
-        "lease/leases" => leases::list(call).boxed(),
-        "lock/lock" => locks::lock(call).map(of_line).boxed(),
-        "lock/unlock" => locks::unlock(call).map(of_line).boxed(),
-        "election/campaign" => elections::campaign(call).map(of_line).boxed(),
-        "election/proclaim" => elections::proclaim(call).map(of_line).boxed(),
-        "election/resign" => elections::resign(call).map(of_line).boxed(),
-        "election/leader" => elections::leader(call).boxed(),
-        "election/observe" => elections::observe(call).map(of_line).boxed(),
-        "maintenance/hashkv" | "maintenance/hash" => cluster::hash_kv(call).boxed(),
-        _ => ready(answer_now(name, &call)).boxed(),
+async fn dispatch(app: App, method: Method, request: Request) -> Result<Response, Status> {
+    let rpc = Incoming { app, method, request };
+    match method {
+        Method::Range => rpc.serve(kv::range).await,
+        Method::Put => rpc.serve(kv::put).await,
+        Method::DeleteRange => rpc.serve(kv::delete_range).await,
+        Method::Txn => rpc.serve(kv::txn).await,
+        Method::Compact => rpc.serve(kv::compact).await,
+        Method::Watch => Box::pin(watch::watch(rpc.app, rpc.request)).await,
+        Method::LeaseGrant => rpc.serve(leases::grant).await,
+        Method::LeaseRevoke => rpc.serve(leases::revoke).await,
+        Method::LeaseKeepAlive if grpc::is_stream(&rpc.request) => {
+            leases::keep_alive_stream(rpc.app, rpc.request)
+        }
+        Method::LeaseKeepAlive => rpc.serve(leases::keep_alive).await,
+        Method::LeaseTimeToLive => rpc.serve(leases::time_to_live).await,
+        Method::LeaseLeases => rpc.serve(leases::list).await,
+        Method::MemberList => rpc.serve(cluster::members).await,
+        Method::Alarm => rpc.serve(cluster::alarm).await,
+        Method::Status => rpc.serve(cluster::status).await,
+        Method::Defragment => rpc.serve(cluster::defragment).await,
+        Method::HashKv | Method::Hash => rpc.serve(cluster::hash_kv).await,
+        Method::Authenticate => Box::pin(cluster::authenticate(rpc.app, rpc.request)).await,
+        Method::AuthStatus => rpc.serve(cluster::auth_status).await,
+        Method::Lock => rpc.serve(locks::lock).await,
+        Method::Unlock => rpc.serve(locks::unlock).await,
+        Method::Campaign => rpc.serve(elections::campaign).await,
+        Method::Proclaim => rpc.serve(elections::proclaim).await,
+        Method::Leader => rpc.serve(elections::leader).await,
+        Method::Observe => Box::pin(elections::observe(rpc.app, rpc.request)).await,
+        Method::Resign => rpc.serve(elections::resign).await,
     }
 }
 
-fn answer_now(name: &str, call: &Call) -> Result<Response, ApiError> {
-    match name {
-        "cluster/member/list" => Ok(cluster::members(call)),
-        "maintenance/status" => Ok(cluster::status(call)),
-        "maintenance/alarm" => cluster::alarm(call),
-        "maintenance/defragment" => Ok(call.form.answer(&HeaderResponse::default())),
-        "auth/status" => Ok(cluster::auth_status(call)),
-        _ => Err(unknown(name)),
-    }
+/// A request whose body is not read yet.
+struct Incoming {
+    app: App,
+    method: Method,
+    request: Request,
 }
 
-fn unknown(name: &str) -> ApiError {
-    let lower = name.to_ascii_lowercase();
-    let instead =
-        INSTEAD.iter().find(|(word, _)| lower.contains(word)).map(|(_, instead)| *instead);
-    let instead = instead.unwrap_or("EtcdCall in GET /openapi.json lists all calls");
-    ApiError::new(ErrorCode::NoSuchRoute, format!("there is no call {name:?}; {instead}"))
+impl Incoming {
+    /// Serves a method that has one request and one response.
+    async fn serve<Q: Message, R: Message, F>(
+        self,
+        handler: impl FnOnce(Call, Q) -> F,
+    ) -> Result<Response, Status>
+    where
+        F: Future<Output = Result<Reply<R>, Status>>,
+    {
+        let (call, request) = Call::read(self.app.clone(), self.method, self.request).await?;
+        let encoding = call.encoding;
+        // Boxed: otherwise each request would allocate the size of the largest handler.
+        let reply = Box::pin(handler(call, request)).await?;
+        reply.into_response(&self.app, self.method, encoding).await
+    }
 }

@@ -1,77 +1,80 @@
 //! `POST /v3/watch`: the changes of keys. Over gRPC, a client may watch many ranges in one stream.
 //!
 //! # Invariants
-//! - EW1 All changes of a revision that a watch sees come in one answer, unless its client takes
+//! - EW1 All changes of a revision that a watch sees come in one response, unless its client takes
 //!   fragments.
-//! - EW2 An answer without changes has a revision up to which no more changes come.
+//! - EW2 A response without changes has a revision up to which no more changes come.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::Request;
-use axum::http::header;
+use axum::http::HeaderValue;
 use axum::response::Response;
 use bytes::Bytes;
 use http_body::Frame;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::call::{Call, header};
-use super::errors;
-use super::form::Form;
-use super::grpc::{self, Sent};
-use super::proto::errors::{
-    COMPACTED, DUPLICATE_WATCH, EMPTY_RANGE, NO_LEADER, Refusal, TOO_MANY_WATCHES,
+use super::encoding::Encoding;
+use super::errors::{
+    COMPACTED, DUPLICATE_WATCH, EMPTY_RANGE, EtcdError, NO_LEADER, TOO_MANY_WATCHES, UNKNOWN_OPTION,
 };
-use super::proto::messages::{
-    Event, EventType, Filter, Header, KeyValue, WatchCancelRequest, WatchCreateRequest,
-    WatchRequest, WatchResponse,
+use super::grpc::{self, MessageStream};
+use super::method::Method;
+use super::proto::event::EventType;
+use super::proto::watch_create_request::Filter;
+use super::proto::watch_request::Request::{CancelRequest, CreateRequest, ProgressRequest};
+use super::proto::{
+    Event, KeyValue, ResponseHeader, WatchCancelRequest, WatchCreateRequest, WatchRequest,
+    WatchResponse,
 };
-use super::proto::range::{self, key_value, signed};
+use super::status::Status;
+use super::translate::range::{self, key_value, signed};
 use crate::api::App;
 use crate::api::common::auth::access::{Access, Asked};
 use crate::api::common::error::ApiError;
-use crate::api::common::feed::{self, Chunks, Feed, Framing, MAX_STALENESS_DEFAULT};
+use crate::api::common::feed::{self, Chunks, Feed, MAX_STALENESS_DEFAULT};
 use crate::command::txn::KeyRange;
 use crate::store::{ErrorCode, KeyChange, StoreError, UNSORTED_MAX};
 use crate::types::{Entry, Index};
 
-/// Maximum bytes of values in an answer. It may take several times as much memory.
-const ANSWER_MAX_BYTES: usize = 8 << 20;
+/// Maximum bytes of values in a response. It may take several times as much memory.
+const RESPONSE_MAX_BYTES: usize = 8 << 20;
 /// A fragment ends after this many bytes of values.
 const FRAGMENT_BYTES: usize = 2 << 20;
 /// Maximum watches of a stream. Each change is compared with each of them.
 const WATCHES_MAX: usize = 4_000;
 /// Memory of a watch, besides the bounds of its range.
 const WATCH_BYTES: usize = 512;
-/// The id in answers that are about no single watch.
+/// The id in responses that are about no single watch.
 const NO_WATCH: i64 = -1;
 
-pub(super) async fn watch(app: App, request: Request) -> Result<Response, ApiError> {
-    let form = Form::of(request.headers());
+pub(super) async fn watch(app: App, request: Request) -> Result<Response, Status> {
+    let encoding = Encoding::of(request.headers());
     let needs_leader = request.headers().get("hasleader").is_some_and(|value| value == "true");
     let place = feed::take_place(&app)?;
     let (mut watches, first) = if grpc::is_stream(&request) {
         let (head, body) = request.into_parts();
         let access = Access::of(&app, &head.extensions);
-        (Watches::new(app.clone(), access, form, Some(Sent::new(body))), None)
+        (Watches::new(app.clone(), access, encoding, Some(MessageStream::new(body))), None)
     } else {
-        let call = Call::read(app.clone(), request, false).await?;
-        let Some(request) = call.message::<WatchRequest>()?.create_request else {
+        let (call, WatchRequest { request }) =
+            Call::read(app.clone(), Method::Watch, request).await?;
+        let Some(CreateRequest(request)) = request else {
             let detail = "a watch begins with create_request; to end it, close the connection";
-            return Err(ApiError::new(ErrorCode::BadRequest, detail));
+            return Err(ApiError::new(ErrorCode::BadRequest, detail).into());
         };
-        let mut watches = Watches::new(app.clone(), call.access(), form, None);
+        let mut watches = Watches::new(app.clone(), call.access, encoding, None);
         let created = watches.create(request)?;
-        (watches, Some(form.line(&created)))
+        (watches, Some(encoding.encode_item(&created)))
     };
     watches.needs_leader = needs_leader;
     let begun: Chunks = Box::new(first.into_iter());
     let begun = (begun, watches.next());
     let limits = (MAX_STALENESS_DEFAULT, watches.access.clone());
-    let mut response = feed::respond(&app, place, watches, begun, limits);
-    response.headers_mut().insert(header::CONTENT_TYPE, form.media());
-    Ok(response)
+    Ok(feed::respond(&app, place, watches, begun, limits))
 }
 
 /// The watches of a stream.
@@ -79,11 +82,11 @@ pub(super) async fn watch(app: App, request: Request) -> Result<Response, ApiErr
 struct Watches {
     app: App,
     access: Access,
-    form: Form,
+    encoding: Encoding,
     /// What the client sends; `None` after its last message.
-    messages: Option<Sent>,
+    messages: Option<MessageStream>,
     /// The message that was not served yet.
-    asked: Option<Result<WatchRequest, ApiError>>,
+    asked: Option<Result<WatchRequest, Status>>,
     all: BTreeMap<i64, Watch>,
     /// Ids are not used again: a client may still cancel an old watch.
     next_id: i64,
@@ -100,15 +103,15 @@ struct Watches {
 }
 
 struct Watch {
-    wish: Arc<Wish>,
+    spec: Arc<WatchSpec>,
     /// Changes from here on were not sent yet.
     next: Index,
-    /// The watch began in the past. Until it has caught up, an answer has many revisions.
+    /// The watch began in the past. Until it has caught up, a response has many revisions.
     is_behind: bool,
 }
 
 /// What a client wants to know.
-struct Wish {
+struct WatchSpec {
     keys: KeyRange,
     /// Without its filters.
     request: WatchCreateRequest,
@@ -118,11 +121,11 @@ struct Wish {
 }
 
 impl Watches {
-    fn new(app: App, access: Access, form: Form, messages: Option<Sent>) -> Self {
+    fn new(app: App, access: Access, encoding: Encoding, messages: Option<MessageStream>) -> Self {
         Self {
             app,
             access,
-            form,
+            encoding,
             messages,
             asked: None,
             all: BTreeMap::new(),
@@ -151,37 +154,41 @@ impl Watches {
         WatchResponse { canceled: true, cancel_reason: reason, ..response }
     }
 
-    /// The answer to a watch that does not begin.
+    /// The response to a watch that does not begin.
     fn refused(&self, reason: String) -> WatchResponse {
         WatchResponse { created: true, ..self.canceled(NO_WATCH, reason) }
     }
 
     /// Answers a message.
-    fn serve(&mut self, asked: Result<WatchRequest, ApiError>) -> Option<WatchResponse> {
-        match asked {
-            Ok(WatchRequest { create_request: Some(request), .. }) => {
+    fn serve(&mut self, asked: Result<WatchRequest, Status>) -> Option<WatchResponse> {
+        match asked.map(|message| message.request) {
+            Ok(Some(CreateRequest(request))) => {
                 let created = self.create(request);
-                Some(created.unwrap_or_else(|error| self.refused(errors::message(&error))))
+                Some(created.unwrap_or_else(|error| self.refused(error.message)))
             }
-            Ok(WatchRequest { cancel_request: Some(WatchCancelRequest { watch_id }), .. }) => {
+            Ok(Some(CancelRequest(WatchCancelRequest { watch_id }))) => {
                 self.all.remove(&watch_id)?;
                 Some(self.canceled(watch_id, String::new()))
             }
-            Ok(WatchRequest { progress_request, .. }) => {
-                self.wants_progress |= progress_request.is_some();
+            Ok(None) => None,
+            Ok(Some(ProgressRequest(_))) => {
+                self.wants_progress = true;
                 None
             }
-            Err(error) => Some(self.refused(errors::message(&error))),
+            Err(error) => Some(self.refused(error.message)),
         }
     }
 
-    fn create(&mut self, mut request: WatchCreateRequest) -> Result<WatchResponse, ApiError> {
+    fn create(&mut self, mut request: WatchCreateRequest) -> Result<WatchResponse, Status> {
         // Without a key, a range begins at the first one.
         let key = if request.key.is_empty() { &[0][..] } else { &request.key };
-        let keys = range::keys(key, &request.range_end)?.checked()?;
+        let keys = range::keys(key, &request.range_end)?.checked().map_err(ApiError::from)?;
         let keys = Asked(keys).for_reader(&self.access)?;
         let (revision, now) = self.app.store.revision();
-        let refuse = |Refusal(reason)| Ok(self.refused(reason.to_owned()));
+        let refuse = |error: EtcdError| Ok(self.refused(error.to_string()));
+        if request.filters.iter().any(|filter| Filter::try_from(*filter).is_err()) {
+            return refuse(UNKNOWN_OPTION);
+        }
         if keys.end.as_ref().is_some_and(|end| *end <= keys.start) {
             return refuse(EMPTY_RANGE);
         }
@@ -199,13 +206,13 @@ impl Watches {
             return refuse(TOO_MANY_WATCHES);
         };
         self.next_id = self.next_id.max(request.watch_id.saturating_add(1));
-        self.name = self.all.is_empty().then(|| format!("etcd {:?} {request:?}", self.form));
+        self.name = self.all.is_empty().then(|| format!("etcd {:?} {request:?}", self.encoding));
         let (id, next) = (request.watch_id, range::at(request.start_revision).unwrap_or(now));
         let filters = std::mem::take(&mut request.filters);
-        let has = |left_out| !filters.contains(&left_out);
-        let (has_puts, has_deletes) = (has(Filter::NoPut), has(Filter::NoDelete));
-        let wish = Arc::new(Wish { keys, request, has_puts, has_deletes, _place: place });
-        self.all.insert(id, Watch { wish, next, is_behind: next < now });
+        let has = |filter: Filter| !filters.contains(&filter.into());
+        let (has_puts, has_deletes) = (has(Filter::Noput), has(Filter::Nodelete));
+        let spec = Arc::new(WatchSpec { keys, request, has_puts, has_deletes, _place: place });
+        self.all.insert(id, Watch { spec, next, is_behind: next < now });
         Ok(WatchResponse { created: true, ..self.response(id, revision) })
     }
 
@@ -220,25 +227,25 @@ impl Watches {
             let ids = live().filter(|(_, watch)| watch.next == next).map(|(id, _)| *id);
             (ids.collect(), next)
         });
-        let mut answers = feed::none();
+        let mut responses = feed::none();
         for (ids, next) in behind.into_iter().chain(live) {
-            answers = Box::new(answers.chain(self.look_for(ids, next)?));
+            responses = Box::new(responses.chain(self.look_for(ids, next)?));
         }
-        Ok(answers)
+        Ok(responses)
     }
 
     /// Finds changes for watches that have seen all before `next`.
     fn look_for(&mut self, ids: Vec<i64>, next: Index) -> Result<Chunks, StoreError> {
-        let wish = |id: i64| Some((id, self.all.get(&id)?.wish.clone()));
-        let mut wishes: Vec<_> = ids.into_iter().filter_map(wish).collect();
-        let Some(keys) = wishes.iter().map(|(_, wish)| wish.keys.clone()).reduce(around) else {
+        let spec = |id: i64| Some((id, self.all.get(&id)?.spec.clone()));
+        let mut specs: Vec<_> = ids.into_iter().filter_map(spec).collect();
+        let Some(keys) = specs.iter().map(|(_, spec)| spec.keys.clone()).reduce(around) else {
             return Ok(feed::none());
         };
         // A compaction stops only watches that begin before it.
         let is_behind =
-            |(id, _): &(i64, Arc<Wish>)| self.all.get(id).is_some_and(|it| it.is_behind);
+            |(id, _): &(i64, Arc<WatchSpec>)| self.all.get(id).is_some_and(|it| it.is_behind);
         let compacted = self.app.store.compacted();
-        let found = match compacted.filter(|first| next < *first && wishes.iter().any(is_behind)) {
+        let found = match compacted.filter(|first| next < *first && specs.iter().any(is_behind)) {
             Some(first) => Err(StoreError::ChangesForgotten { first }),
             None => self.app.store.changes(next, &keys),
         };
@@ -247,18 +254,19 @@ impl Watches {
             Err(StoreError::ChangesForgotten { first }) => (Vec::new(), next, Some(first)),
             Err(error) => return Err(error),
         };
-        let is_much = changes.iter().map(KeyChange::value_bytes).sum::<usize>() > ANSWER_MAX_BYTES;
+        let is_much =
+            changes.iter().map(KeyChange::value_bytes).sum::<usize>() > RESPONSE_MAX_BYTES;
         // The node cancels these watches. Then their clients read all keys again.
         let mut canceled = Vec::new();
-        wishes.retain(|(id, wish)| {
-            let is_too_much = || is_much && wish.is_too_much(&changes);
+        specs.retain(|(id, spec)| {
+            let is_too_much = || is_much && spec.is_too_much(&changes);
             let first = forgotten.or_else(|| is_too_much().then_some(then));
             canceled.extend(first.map(|first| (*id, first)));
             first.is_none()
         });
         let (revision, now) = self.app.store.revision();
         let mut has_many = false;
-        for (id, _) in &wishes {
+        for (id, _) in &specs {
             self.all.entry(*id).and_modify(|watch| {
                 has_many = watch.is_behind;
                 (watch.next, watch.is_behind) = (then, watch.is_behind && then < now);
@@ -275,25 +283,25 @@ impl Watches {
             let parts = changes.chunk_by(is_same_revision);
             parts.filter_map(|part| Some((part.first()?.index, part.to_vec()))).collect()
         };
-        // Each answer is made when the client reads it: all together could fill the memory.
-        let (app, form, wishes) = (self.app.clone(), self.form, Arc::new(wishes));
-        let answers = parts.into_iter().flat_map(move |(revision, changes)| {
-            let (app, wishes, changes) = (app.clone(), wishes.clone(), Arc::new(changes));
-            let answers = move |place: usize| {
-                let (_, wish) = wishes.get(place)?;
-                Some(wish.answers(&app, form, revision, &changes))
+        // Each response is made when the client reads it: all together could fill the memory.
+        let (app, encoding, specs) = (self.app.clone(), self.encoding, Arc::new(specs));
+        let responses = parts.into_iter().flat_map(move |(revision, changes)| {
+            let (app, specs, changes) = (app.clone(), specs.clone(), Arc::new(changes));
+            let responses = move |place: usize| {
+                let (_, spec) = specs.get(place)?;
+                Some(spec.responses(&app, encoding, revision, &changes))
             };
-            (0..).map_while(answers).flatten()
+            (0..).map_while(responses).flatten()
         });
-        Ok(Box::new(canceled.into_iter().chain(answers)))
+        Ok(Box::new(canceled.into_iter().chain(responses)))
     }
 
-    /// Cancels a watch, because this node has forgotten the changes before `first`. The answer has
+    /// Cancels a watch, because this node has forgotten the changes before `first`. The response has
     /// no revision. The client gets a new revision when it reads the keys again.
     fn forget(&mut self, id: i64, first: Index) -> Bytes {
         self.all.remove(&id);
-        let header = Some(Header { revision: 0, ..header(&self.app, first) });
-        self.form.line(&WatchResponse {
+        let header = Some(ResponseHeader { revision: 0, ..header(&self.app, first) });
+        self.encoding.encode_item(&WatchResponse {
             header,
             watch_id: id,
             canceled: true,
@@ -313,9 +321,9 @@ impl Watches {
         }
         self.wants_progress = false;
         let revision = self.app.store.revision_at(next.previous()?);
-        let has_begun = |watch: &Watch| watch.wish.request.start_revision <= signed(revision.get());
+        let has_begun = |watch: &Watch| watch.spec.request.start_revision <= signed(revision.get());
         let has_begun = !self.all.is_empty() && self.all.values().all(has_begun);
-        has_begun.then(|| self.form.line(&self.response(NO_WATCH, revision)))
+        has_begun.then(|| self.encoding.encode_item(&self.response(NO_WATCH, revision)))
     }
 }
 
@@ -329,7 +337,7 @@ fn is_same_revision(one: &KeyChange, other: &KeyChange) -> bool {
     one.index == other.index
 }
 
-impl Wish {
+impl WatchSpec {
     fn sees(&self, change: &KeyChange) -> bool {
         let is_wanted = if change.after.is_some() { self.has_puts } else { self.has_deletes };
         is_wanted && self.keys.contains(&change.key)
@@ -357,19 +365,25 @@ impl Wish {
         both.into_iter().flatten().map(value_len).sum()
     }
 
-    /// Whether a revision has more than fits into an answer (EW1).
+    /// Whether a revision has more than fits into a response (EW1).
     fn is_too_much(&self, changes: &[KeyChange]) -> bool {
         let bytes = |changes: &[KeyChange]| -> usize {
             changes.iter().filter(|change| self.sees(change)).map(|it| self.bytes_of(it)).sum()
         };
         !self.request.fragment
-            && bytes(changes) > ANSWER_MAX_BYTES
-            && changes.chunk_by(is_same_revision).any(|changes| bytes(changes) > ANSWER_MAX_BYTES)
+            && bytes(changes) > RESPONSE_MAX_BYTES
+            && changes.chunk_by(is_same_revision).any(|changes| bytes(changes) > RESPONSE_MAX_BYTES)
     }
 
-    /// The answer with changes up to a revision, in fragments if the client takes them.
-    fn answers(&self, app: &App, form: Form, revision: Index, changes: &[KeyChange]) -> Vec<Bytes> {
-        let mut answers = Vec::new();
+    /// The response with changes up to a revision, in fragments if the client takes them.
+    fn responses(
+        &self,
+        app: &App,
+        encoding: Encoding,
+        revision: Index,
+        changes: &[KeyChange],
+    ) -> Vec<Bytes> {
+        let mut responses = Vec::new();
         let changes = self.narrow(changes).iter();
         let mut rest = changes.filter(|change| self.sees(change)).peekable();
         while rest.peek().is_some() {
@@ -381,7 +395,7 @@ impl Wish {
                 bytes = bytes.saturating_add(self.bytes_of(change));
                 events.push(self.event(change));
             }
-            answers.push(form.line(&WatchResponse {
+            responses.push(encoding.encode_item(&WatchResponse {
                 header: Some(header(app, revision)),
                 watch_id: self.request.watch_id,
                 fragment: rest.peek().is_some(),
@@ -389,7 +403,7 @@ impl Wish {
                 ..WatchResponse::default()
             }));
         }
-        answers
+        responses
     }
 
     fn event(&self, change: &KeyChange) -> Event {
@@ -401,13 +415,13 @@ impl Wish {
             (EventType::Delete, KeyValue { key, mod_revision: revision, ..KeyValue::default() })
         };
         let before = change.before.as_ref().filter(|_| self.request.prev_kv);
-        Event { kind, kv: Some(kv), prev_kv: before.map(shown) }
+        Event { r#type: kind.into(), kv: Some(kv), prev_kv: before.map(shown) }
     }
 }
 
 impl Feed for Watches {
-    fn framing(&self) -> Framing {
-        Framing::Ndjson
+    fn media(&self) -> HeaderValue {
+        self.encoding.media()
     }
 
     fn name(&self) -> Option<&str> {
@@ -417,7 +431,7 @@ impl Feed for Watches {
 
     /// Streams of gRPC share a connection. The node sends their texts together.
     fn is_paced(&self) -> bool {
-        self.form == Form::Json
+        self.encoding == Encoding::Json
     }
 
     /// Clients watch again at once when a watch ends.
@@ -430,7 +444,9 @@ impl Feed for Watches {
             return std::future::pending().await;
         };
         match messages.next().await {
-            Ok(Some(message)) => self.asked = Some(self.form.parse(&message)),
+            Ok(Some(message)) => {
+                self.asked = Some(self.encoding.decode(&message).map_err(Status::from));
+            }
             // A client that has sent its last message still listens.
             Ok(None) => self.messages = None,
             Err(error) => {
@@ -440,49 +456,52 @@ impl Feed for Watches {
     }
 
     fn is_over(&self) -> bool {
-        self.is_broken || (self.form == Form::Json && self.all.is_empty())
+        self.is_broken || (self.encoding == Encoding::Json && self.all.is_empty())
     }
 
     fn is_due(&self, next: Index, applied: Option<Index>) -> bool {
         self.asked.is_some() || applied >= Some(next)
     }
 
-    /// Each answer in a chunk of its own: some clients parse chunks.
+    /// Each response in a chunk of its own: some clients parse chunks.
     async fn read(&mut self, next: Index) -> Result<(Chunks, Index), StoreError> {
         // The only watch may have got the text of another stream.
         self.all.values_mut().for_each(|watch| watch.next = watch.next.max(next));
         let is_behind = self.all.values().any(|watch| watch.is_behind);
         self.is_own_text = self.asked.is_some() || self.wants_progress || is_behind;
-        let answers: Chunks = match self.asked.take() {
+        let responses: Chunks = match self.asked.take() {
             Some(asked) => {
-                let answer = self.serve(asked).map(|answer| self.form.line(&answer));
+                let response =
+                    self.serve(asked).map(|response| self.encoding.encode_item(&response));
                 if self.next() < self.app.store.next_index() {
                     // Progress comes after the changes that are already there.
-                    return Ok((Box::new(answer.into_iter()), self.next()));
+                    return Ok((Box::new(response.into_iter()), self.next()));
                 }
-                Box::new(answer.into_iter())
+                Box::new(response.into_iter())
             }
             None => self.look()?,
         };
-        let answers = answers.chain(self.progress());
-        Ok((Box::new(answers), self.next()))
+        let responses = responses.chain(self.progress());
+        Ok((Box::new(responses), self.next()))
     }
 
-    fn still(&self, upto: Option<Index>, _: Option<Duration>) -> Option<Bytes> {
+    fn bookmark(&self, upto: Option<Index>, _: Option<Duration>) -> Option<Bytes> {
         let (upto, revision) = (upto?, self.app.store.revision_at(upto?));
         let seen = self.all.values().filter(|watch| watch.next <= upto.next());
-        let wishes = seen.map(|watch| &watch.wish.request);
+        let specs = seen.map(|watch| &watch.spec.request);
         let has_begun = |it: &&WatchCreateRequest| it.start_revision <= signed(revision.get());
-        let wishes = wishes.filter(|it| it.progress_notify).filter(has_begun);
-        let lines = wishes.map(|it| self.form.line(&self.response(it.watch_id, revision)));
+        let specs = specs.filter(|it| it.progress_notify).filter(has_begun);
+        let lines =
+            specs.map(|it| self.encoding.encode_item(&self.response(it.watch_id, revision)));
         Some(lines.collect::<Vec<_>>().concat().into()).filter(|lines: &Bytes| !lines.is_empty())
     }
 
     /// Some clients end all their watches after the error "no leader". So the node sends this error
     /// only to clients that have asked for it.
-    fn last_words(&self, error: StoreError) -> Frame<Bytes> {
+    fn error_frame(&self, error: StoreError) -> Frame<Bytes> {
         let is_stale = matches!(error, StoreError::Stale { .. });
-        let error = if is_stale && self.needs_leader { NO_LEADER.into() } else { error.into() };
-        grpc::last_words(self.form, error)
+        let status: Status =
+            if is_stale && self.needs_leader { NO_LEADER.into() } else { error.into() };
+        status.into_frame(self.encoding)
     }
 }

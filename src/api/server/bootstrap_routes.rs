@@ -18,6 +18,7 @@ use crate::api::common::auth::access::Need;
 use crate::api::common::auth::policy::Guard;
 use crate::api::common::error::ApiError;
 use crate::api::common::names::ETCD;
+use crate::api::common::readiness;
 use crate::api::http::admin::health;
 use crate::api::http::peers::{self, Door};
 use crate::api::http::{legacy, web_ui};
@@ -102,7 +103,11 @@ async fn escribir(State(waiting): State<Waiting>, request: Request) -> Response 
 async fn not_ready(State(waiting): State<Waiting>, request: Request) -> Response {
     let refused = refusal(&waiting, &request).into_response();
     let is_of_etcd = request.uri().path().starts_with(ETCD);
-    if is_of_etcd { etcd::in_their_words(refused) } else { refused }
+    if is_of_etcd {
+        etcd::to_etcd_error(refused, etcd::Encoding::of(request.headers()))
+    } else {
+        refused
+    }
 }
 
 fn refusal(waiting: &Waiting, request: &Request) -> ApiError {
@@ -113,7 +118,7 @@ fn refusal(waiting: &Waiting, request: &Request) -> ApiError {
             if refused.code() == ErrorCode::TokenNeeded
                 && ["/readyz", "/health", "/version"].contains(&request.uri().path()) =>
         {
-            health::UNSAID.to_owned()
+            readiness::REDACTED_REASON.to_owned()
         }
         Err(refused) => return refused.outcome(WriteOutcome::NotApplied),
     };

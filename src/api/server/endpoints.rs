@@ -382,10 +382,10 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         .answers(&[(200, TEXT, "Text"), (200, "application/openmetrics-text", "Text")])
         .errors(&[]),
     // For clients of etcd.
-    post("/v3/auth/authenticate", Nothing, |m| on(m, etcd::authenticate), "Checks a token")
+    post("/v3/auth/authenticate", Nothing, |m| on(m, etcd::handle), "Checks a token")
         .may_take(&[(JSON, "EtcdRequest")])
         .answers(ETCD),
-    post("/v3/{call}", Token, |m| on(m, etcd::call), "etcd's API as JSON: docs/etcd.md")
+    post("/v3/{call}", Token, |m| on(m, etcd::handle), "etcd's API as JSON: docs/etcd.md")
         .query(etcd::PARAMS)
         .may_take(&[(JSON, "EtcdRequest")])
         .answers(ETCD)

@@ -25,7 +25,7 @@ use super::listener::{Connection, HEAD_MAX_BYTES, LINGER, Server, refusal};
 use super::routes::Routes;
 use super::timeouts::{LOOKS, Line, WRITE_TIMEOUT};
 use super::write_coalescing::Gathering;
-use crate::api::etcd::{enter, leave};
+use crate::api::etcd::grpc;
 use crate::tasks::{OnError, Tasks, Worker};
 
 /// How often to ask an idle client whether it is still there. It may have lost power.
@@ -124,7 +124,7 @@ impl Server {
             // accept the client's next connection.
             state.end.notify_one();
         }
-        let is_call = enter(&mut request);
+        let is_grpc = grpc::rewrite_request(&mut request);
         let answer = match self.streams.clone().try_acquire_owned() {
             Ok(place) => Ok(self.respond(state, request, Some(place))),
             Err(_) => Err(Box::new(refusal(&request))),
@@ -134,7 +134,7 @@ impl Server {
                 Ok(answer) => answer.await.map(Body::new),
                 Err(refusal) => *refusal,
             };
-            let response = if is_call { leave(response).await } else { response };
+            let response = if is_grpc { grpc::finish_response(response) } else { response };
             response.map(Parts::new)
         }
     }

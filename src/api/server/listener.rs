@@ -620,7 +620,11 @@ pub(super) fn refusal(request: &Request<Body>) -> Response<Body> {
     let mut response = error.outcome(WriteOutcome::NotApplied).into_response();
     response.headers_mut().insert(header::CONNECTION, CLOSE);
     let is_of_etcd = request.uri().path().starts_with(ETCD);
-    if is_of_etcd { etcd::in_their_words(response) } else { response }
+    if is_of_etcd {
+        etcd::to_etcd_error(response, etcd::Encoding::of(request.headers()))
+    } else {
+        response
+    }
 }
 
 fn is_peers(request: &Request<Body>) -> bool {

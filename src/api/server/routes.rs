@@ -24,7 +24,7 @@ use super::endpoint::Endpoint;
 use super::endpoints::ENDPOINTS;
 use super::origin;
 use crate::api::common::auth::access::Access;
-use crate::api::common::error::{ApiError, ProblemDocument};
+use crate::api::common::error::ApiError;
 use crate::api::common::names::{CODE, ETCD, ETCD_ROUTE, KEY_ROUTE, KEYS, REPLICAR, TERM};
 use crate::api::common::on_drop::OnDrop;
 use crate::api::common::traced::Traced;
@@ -72,7 +72,7 @@ impl Routes {
 
     /// Answers a request.
     pub fn answer(&self, mut request: Request) -> BoxFuture<'static, Response> {
-        etcd::rename(&mut request);
+        etcd::rewrite_beta_path(&mut request);
         if let (Some(app), Some((route, handler))) = (&self.keys, short_cut(&request)) {
             return Box::pin(observed(app.clone(), route, request, handler));
         }
@@ -94,7 +94,7 @@ fn short_cut(request: &Request) -> Option<(&'static str, Handler)> {
         Method::PUT if is_key => (KEY_ROUTE, |app, it| put::put(app, it).boxed()),
         Method::DELETE if is_key => (KEY_ROUTE, |app, it| put::delete(app, it).boxed()),
         Method::POST if after(ETCD).is_some_and(|call| call.starts_with("kv/")) => {
-            (ETCD_ROUTE, |app, it| etcd::call(app, it).map(IntoResponse::into_response).boxed())
+            (ETCD_ROUTE, |app, it| etcd::handle(app, it).boxed())
         }
         Method::POST if path == Rpc::Replicate.path() => {
             (Rpc::Replicate.path(), |app, it| receive(app, Rpc::Replicate, it).boxed())
@@ -167,6 +167,7 @@ async fn observed(
     let app = &app;
     let answer = |request| answer(State(app.clone()), request);
     let method = request.method().clone();
+    let encoding = etcd::Encoding::of(request.headers());
     let started = Instant::now();
     let in_flight = app.metrics.api.http_in_flight.hold();
     let endpoint = app.endpoints.find(method.as_str(), route);
@@ -196,7 +197,7 @@ async fn observed(
     let response = AssertUnwindSafe(respond).catch_unwind().instrument(traced.span.clone()).await;
     let mut response = response.unwrap_or_else(|_| panicked(&method).into_response());
     if route.starts_with(ETCD) {
-        response = etcd::in_their_words(response);
+        response = etcd::to_etcd_error(response, encoding);
     }
     abandoned.disarm();
     drop(in_flight);
@@ -258,7 +259,13 @@ fn say_who(app: &App, trace: Option<TraceId>, response: &mut Response) {
         headers.insert(LEADER, leader);
     }
     headers.entry(TERM).or_insert_with(|| status.term.get().into());
-    if let Some(problem) = response.extensions_mut().remove::<ProblemDocument>() {
-        *response.body_mut() = problem.body(app.me.name.as_str(), leader, trace).into_body();
+    if let Some(error) = response.extensions_mut().remove::<ApiError>() {
+        let mut error =
+            error.with("node", app.me.name.as_str().into()).with("leader", leader.into());
+        if let Some(trace) = trace {
+            error = error.with("trace_id", trace.to_string().into());
+        }
+        *response.body_mut() = error.document().into();
+        response.extensions_mut().insert(error);
     }
 }

@@ -1,22 +1,16 @@
 //! Health checks and metrics.
 
-use std::time::Duration;
-
 use axum::extract::State;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 
 use crate::api::App;
-use crate::api::common::auth::access::Access;
 use crate::api::common::error::ApiError;
-use crate::api::common::params;
+use crate::api::common::{params, readiness};
 use crate::os::process;
-use crate::store::ErrorCode;
 use crate::telemetry::Metrics;
 
-/// Why a node is not ready, for a client without a token.
-pub(crate) const UNSAID: &str = "this node is not ready; with a token it says why";
 const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
@@ -28,16 +22,7 @@ pub(crate) async fn livez() -> &'static str {
 
 /// `GET /readyz`: succeeds when this node can serve clients.
 pub(crate) async fn readyz(State(app): State<App>, head: Parts) -> Result<&'static str, ApiError> {
-    if app.tasks.stop().is_requested() {
-        let detail = "this node is shutting down; send requests to another node";
-        return Err(ApiError::new(ErrorCode::ShuttingDown, detail));
-    }
-    let is_stranger = matches!(Access::of(&app, &head.extensions), Access::None);
-    let not_ready = |why: String| {
-        let why = if is_stranger { UNSAID.to_owned() } else { why };
-        ApiError::new(ErrorCode::NotReady, why).retry_after(Duration::from_secs(1))
-    };
-    app.store.readiness().map(|()| "ok\n").map_err(not_ready)
+    readiness::check(&app, &head).map(|()| "ok\n")
 }
 
 /// `GET /metrics`: Prometheus text, or OpenMetrics with exemplars if the client accepts it.

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::json;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout};
 
 use super::parse;
 use crate::api::App;
@@ -19,17 +19,18 @@ use crate::api::common::auth::access::Access;
 use crate::api::common::error::ApiError;
 use crate::api::common::fields::{self, item};
 use crate::api::common::forward::{self, Served};
-use crate::api::common::names::{HOP, INDEX, KEYS};
+use crate::api::common::names::{HOP, KEYS};
 use crate::api::common::on_drop::OnDrop;
 use crate::api::common::params::{
     self, CONSISTENCY, FORWARD, Kind, Param, Params, TIMEOUT, TIMEOUT_MAX,
 };
+use crate::api::common::read::{self, count_read, freshness_headers};
 use crate::api::common::traced::trace_of;
 use crate::api::common::{feed, receipt};
 use crate::command::txn::KeyRange;
-use crate::store::{Consistency, ErrorCode, ListPage, Read, Store, StoreError};
-use crate::telemetry::metrics::{ReadConsistency, ReadResult};
-use crate::types::{Index, Key, Value, whole_ms};
+use crate::store::{Consistency, ErrorCode, ListPage, Read, StoreError};
+use crate::telemetry::metrics::ReadResult;
+use crate::types::{Index, Key, Value};
 
 pub(crate) const MAX_STALENESS: Param = Param::new(
     "max_staleness",
@@ -85,8 +86,6 @@ pub(crate) const LIST: &[Param] = &[
 ];
 // Constants, because a name as text is parsed and copied each time.
 const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
-const FRESHNESS: HeaderName = HeaderName::from_static("bitacora-consistency");
-const STALENESS: HeaderName = HeaderName::from_static("bitacora-staleness-ms");
 
 /// A page with more bytes of values than this is encoded on another thread.
 const ENCODE_HERE_MAX_BYTES: usize = 64 << 10;
@@ -160,12 +159,12 @@ async fn value(app: &App, head: &Parts) -> Result<Response, ApiError> {
         }
     };
     let Some(entry) = &read.value else {
-        count_read(app, wanted.consistency, ReadResult::NotFound, head, started);
+        count_read(app, wanted.consistency, ReadResult::NotFound, trace_of(head), started);
         let mut missing = ApiError::from(StoreError::KeyNotFound).into_response();
-        read_headers(&mut missing, &read, wanted.consistency);
+        freshness_headers(missing.headers_mut(), &read, wanted.consistency);
         return Ok(missing);
     };
-    count_read(app, wanted.consistency, ReadResult::Ok, head, started);
+    count_read(app, wanted.consistency, ReadResult::Ok, trace_of(head), started);
     let index = entry.numbers().modify_index;
     let mut response = if params::has_etag(&head.headers, index) {
         StatusCode::NOT_MODIFIED.into_response()
@@ -173,7 +172,7 @@ async fn value(app: &App, head: &Parts) -> Result<Response, ApiError> {
         receipt::ok(entry.value().to_bytes(), content_type(entry.value()))
     };
     receipt::etag(response.headers_mut(), index.get());
-    read_headers(&mut response, &read, wanted.consistency);
+    freshness_headers(response.headers_mut(), &read, wanted.consistency);
     Ok(response)
 }
 
@@ -253,7 +252,7 @@ pub(crate) async fn list(State(app): State<App>, head: Parts) -> Result<Response
             Read { value, index: Some(at), staleness: None }
         }
     };
-    count_read(&app, consistency, ReadResult::Ok, &head, started);
+    count_read(&app, consistency, ReadResult::Ok, trace_of(&head), started);
     let read = Arc::new(read);
     let revision = read.value.revision;
     let is_known = revision.is_some_and(|revision| params::has_etag(&head.headers, revision));
@@ -267,7 +266,7 @@ pub(crate) async fn list(State(app): State<App>, head: Parts) -> Result<Response
     response.headers_mut().extend(tag.map(|tag| (header::ETAG, tag)));
     // One URL has two forms, and caches must not mix them.
     response.headers_mut().insert(header::VARY, HeaderValue::from_static("accept"));
-    read_headers(&mut response, &read, consistency);
+    freshness_headers(response.headers_mut(), &read, consistency);
     Ok(response)
 }
 
@@ -299,27 +298,6 @@ async fn encoded(
     Ok(response)
 }
 
-fn of_metrics(consistency: Consistency) -> ReadConsistency {
-    match consistency {
-        // Lease reads are counted as linearizable: a label of their own would add twenty series.
-        Consistency::Linearizable | Consistency::Lease => ReadConsistency::Linearizable,
-        Consistency::Stale => ReadConsistency::Stale,
-    }
-}
-
-pub(crate) fn count_read(
-    app: &App,
-    consistency: Consistency,
-    result: ReadResult,
-    head: &Parts,
-    started: Instant,
-) {
-    let consistency = of_metrics(consistency);
-    app.metrics.api.reads.increment(consistency, result);
-    let exemplar = app.traces.exemplar(trace_of(head));
-    app.metrics.api.read_duration.observe_in(consistency, started.elapsed(), exemplar);
-}
-
 fn document(read: &Read<ListPage>, keys_only: bool) -> String {
     let items = read.value.items.iter().map(|(key, entry)| item(key, entry, keys_only));
     json!({
@@ -347,7 +325,7 @@ pub(crate) async fn prepare(
     wanted: Wanted,
 ) -> Result<Served<Wanted>, ApiError> {
     let abandoned = OnDrop::new(|| {
-        app.metrics.api.reads.increment(of_metrics(wanted.consistency), ReadResult::Error);
+        app.metrics.api.reads.increment(read::metric_label(wanted.consistency), ReadResult::Error);
     });
     let routed = forward::Request::new(head, Bytes::new(), wanted.until, wanted.may_forward);
     // Also for `HEAD`: axum drops the body of the answer.
@@ -358,7 +336,7 @@ pub(crate) async fn prepare(
     let prepared = prepared.and_then(|prepared| Ok(check(&prepared).map(|()| prepared)?));
     abandoned.disarm();
     if prepared.is_err() {
-        app.metrics.api.reads.increment(of_metrics(wanted.consistency), ReadResult::Error);
+        app.metrics.api.reads.increment(read::metric_label(wanted.consistency), ReadResult::Error);
     }
     prepared
 }
@@ -403,27 +381,6 @@ async fn wait_for_index(app: &App, wanted: Wanted, until: Instant) -> Result<(),
     }
 }
 
-pub(crate) fn read_headers<T>(response: &mut Response, read: &Read<T>, consistency: Consistency) {
-    let headers = response.headers_mut();
-    if let Some(index) = read.index {
-        headers.insert(INDEX, index.get().into());
-    }
-    let name = match consistency {
-        Consistency::Linearizable => "linearizable",
-        Consistency::Lease => "lease",
-        Consistency::Stale => "stale",
-    };
-    headers.insert(FRESHNESS, HeaderValue::from_static(name));
-    tell_staleness(headers, read.staleness);
-}
-
-/// Adds the header with the maximum age of the answer, if that is known.
-pub(super) fn tell_staleness(headers: &mut HeaderMap, staleness: Option<Duration>) {
-    if let Some(staleness) = staleness {
-        headers.insert(STALENESS, whole_ms(staleness).into());
-    }
-}
-
 /// Some keys of a range, as they were after the entry `at`.
 pub(super) async fn page_at(
     app: &App,
@@ -432,27 +389,5 @@ pub(super) async fn page_at(
     at: Index,
     until: Instant,
 ) -> Result<ListPage, StoreError> {
-    look(app, until, move |store| store.list_at(&keys, limit, at)).await?
-}
-
-/// Runs a long read outside of the runtime's thread, a few at a time.
-pub(crate) async fn look<T: Send + 'static>(
-    app: &App,
-    until: Instant,
-    read: impl FnOnce(&Store) -> T + Send + 'static,
-) -> Result<T, StoreError> {
-    let late = |why: &str| StoreError::ReadTimeout { why: why.to_owned() };
-    let place = timeout_at(until, app.places.past.clone().acquire_owned());
-    let Ok(Ok(place)) = place.await else {
-        return Err(late("other reads of the past are still running"));
-    };
-    let store = app.store.clone();
-    let look = move || {
-        // Kept to the end of the read, also if the client has gone.
-        let _place = place;
-        read(&store)
-    };
-    let done = timeout_at(until, app.tasks.spawn_blocking("read-past", look)).await;
-    let done = done.map_err(|_| late("there are many changes to look at"))?;
-    done.map_err(|failure| StoreError::Internal { why: failure.to_string() })
+    read::blocking(app, until, move |store| store.list_at(&keys, limit, at)).await?
 }

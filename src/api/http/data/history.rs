@@ -13,7 +13,7 @@ use crate::api::common::error::ApiError;
 use crate::api::common::forward::Served;
 use crate::api::common::names::HISTORY;
 use crate::api::common::params::{self, Kind, Param};
-use crate::api::common::receipt;
+use crate::api::common::{read, receipt};
 use crate::store::{KeyChange, Store};
 use crate::types::Index;
 
@@ -50,7 +50,7 @@ pub(crate) async fn history(State(app): State<App>, head: Parts) -> Result<Respo
         })
         .to_string()
     };
-    Ok(receipt::json(get::look(&app, wanted.until, read).await?))
+    Ok(receipt::json(read::blocking(&app, wanted.until, read).await?))
 }
 
 fn entry(change: &KeyChange) -> Value {

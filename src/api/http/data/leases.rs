@@ -17,10 +17,10 @@ use crate::api::common::fields::{given, only_key};
 use crate::api::common::forward::{self, Served};
 use crate::api::common::names::LEASES;
 use crate::api::common::params::{self, Kind, Param, Params};
-use crate::api::common::{body, receipt};
+use crate::api::common::{body, read, receipt};
 use crate::command::txn::{Step, StepResult};
 use crate::command::{Command, Outcome};
-use crate::store::{Consistency, LeaseReport, StoreError};
+use crate::store::{LeaseReport, StoreError};
 use crate::types::{LeaseId, parse_duration, whole_ms};
 
 /// How many keys of each lease are shown.
@@ -153,12 +153,8 @@ pub(crate) async fn lead<T: Clone>(
     let routed = forward::Request::new(head, Bytes::new(), until, may_forward);
     // A keep-alive may come twice.
     let routed = forward::Request { is_repeatable: true, ..routed };
-    let serve = async || {
-        app.store.prepare(Consistency::Linearizable, until).await?;
-        Access::of(app, &head.extensions).check_again(app)?;
-        find(taken.clone())
-    };
-    match forward::on_leader(app, &routed, serve).await? {
+    let access = Access::of(app, &head.extensions);
+    match read::on_leader(app, &routed, &access, || find(taken.clone())).await? {
         Served::Elsewhere(response) => Ok(response),
         Served::Here(found) => Ok(receipt::json(found.to_string())),
     }

@@ -1,7 +1,6 @@
 //! Locks: `POST /v1/locks/{name}` waits in line, and `GET` shows the line.
 
 use std::convert::Infallible;
-use std::time::Duration;
 
 use axum::extract::{Request, State};
 use axum::http::{Method, Uri, request::Parts};
@@ -20,6 +19,7 @@ use crate::api::common::auth::access::Access;
 use crate::api::common::error::ApiError;
 use crate::api::common::fields::members;
 use crate::api::common::forward::{self, Served};
+use crate::api::common::lock::{SHUTDOWN_GRACE, acquire_waiter_permit};
 use crate::api::common::names::{HOP, LEASES, LOCKS};
 use crate::api::common::on_drop::OnDrop;
 use crate::api::common::params::{self, Kind, Param, Params};
@@ -35,9 +35,6 @@ const SLOTS_MAX: u64 = 1000;
 const TTL_DEFAULT_MS: u64 = 10_000;
 /// The shown part of a line ends after this many bytes of values.
 const SHOWN_MAX_BYTES: usize = 1 << 20;
-/// How long a client stays in line after its node was asked to stop, and how long it may then take
-/// to leave.
-pub(crate) const TO_MOVE_ON: Duration = Duration::from_secs(1);
 /// `/` and the id of a lease, which follow the name.
 const SUFFIX_BYTES: usize = 17;
 
@@ -98,7 +95,7 @@ pub(crate) async fn take(State(app): State<App>, request: Request) -> Result<Res
         ttl_ms,
         slots: usize::try_from(slots).unwrap_or(usize::MAX),
     };
-    let place = take_place(&app)?;
+    let place = acquire_waiter_permit(&app)?;
     let how = How { by: access.by(), acks: None, trace: trace_of(&head), until };
     // With the same lease, the next leader finds the client in the line.
     let with_lease = lease.is_none() && may_forward;
@@ -132,17 +129,11 @@ pub(crate) async fn take(State(app): State<App>, request: Request) -> Result<Res
     Ok(response)
 }
 
-/// Takes one of the places for clients that wait for locks.
-pub(crate) fn take_place(app: &App) -> Result<OwnedSemaphorePermit, StoreError> {
-    let place = app.places.locks.clone().try_acquire_owned();
-    place.map_err(|_| StoreError::Overloaded { what: "too many clients wait for locks" })
-}
-
 /// Waits until a request for a lock must end because this node stops. If the node led, it has
 /// handed leadership over by then, and the new leader has the request.
 async fn must_end(mut stop: Stop) {
     stop.requested().await;
-    tokio::time::sleep(TO_MOVE_ON).await;
+    tokio::time::sleep(SHUTDOWN_GRACE).await;
 }
 
 /// Puts the client in line, even if its request is cancelled meanwhile.
@@ -170,7 +161,7 @@ async fn leave_line(
 ) -> Result<(), Infallible> {
     let head = forward::head(Method::DELETE, &format!("{LEASES}{lease}"), &client);
     let is_stopping = app.tasks.stop().is_requested();
-    let left = if is_stopping { TO_MOVE_ON } else { app.config.limits.request_timeout };
+    let left = if is_stopping { SHUTDOWN_GRACE } else { app.config.limits.request_timeout };
     let until = Instant::now() + left;
     let by = Access::of(&app, &head.extensions).by();
     let how = How { by, acks: None, trace: None, until };

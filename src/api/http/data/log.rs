@@ -5,17 +5,20 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use axum::extract::{Request, State};
+use axum::http::HeaderValue;
 use axum::response::Response;
 use bytes::Bytes;
+use http_body::Frame;
 use serde_json::{Map, Value as Json, json};
 
-use super::{get, txn};
+use super::txn;
 use crate::api::App;
 use crate::api::common::auth::access::Access;
 use crate::api::common::error::ApiError;
 use crate::api::common::feed::{self, Chunks, Feed, Framing};
 use crate::api::common::fields::{given, only_key, put_value};
 use crate::api::common::params::{self, Kind, Param, Params};
+use crate::api::common::read;
 use crate::command::txn::{KeyRange, TxnKind};
 use crate::command::{Command, Ends, NewToken, Operation, Precondition, TokenChange};
 use crate::store::{EntryKind, LogEntry, LogPage, Store, StoreError};
@@ -56,7 +59,7 @@ pub(crate) async fn log(State(app): State<App>, request: Request) -> Result<Resp
     let (first, next) = entries.page(from, if follow { FOLLOW_PAGE } else { limit }).await?;
     let mut response = match place {
         None => {
-            let mut page = feed::with_headers(first.into(), framing);
+            let mut page = feed::with_headers(first.into(), framing.media());
             page.headers_mut().insert(NEXT_INDEX, next.get().into());
             page
         }
@@ -65,7 +68,7 @@ pub(crate) async fn log(State(app): State<App>, request: Request) -> Result<Resp
             feed::respond(&app, place, entries, (feed::one(first), next), limits)
         }
     };
-    get::tell_staleness(response.headers_mut(), staleness);
+    read::staleness_header(response.headers_mut(), staleness);
     Ok(response)
 }
 
@@ -125,8 +128,12 @@ fn writes(entry: &LogEntry, keys: &KeyRange) -> bool {
 }
 
 impl Feed for Entries {
-    fn framing(&self) -> Framing {
-        self.framing
+    fn media(&self) -> HeaderValue {
+        self.framing.media()
+    }
+
+    fn error_frame(&self, error: StoreError) -> Frame<Bytes> {
+        self.framing.error_frame(error)
     }
 
     fn name(&self) -> Option<&str> {
@@ -138,7 +145,7 @@ impl Feed for Entries {
         Ok((feed::one(text), next))
     }
 
-    fn still(&self, upto: Option<Index>, age: Option<Duration>) -> Option<Bytes> {
+    fn bookmark(&self, upto: Option<Index>, age: Option<Duration>) -> Option<Bytes> {
         let age = age.filter(|_| self.framing == Framing::Events)?.as_millis();
         // With `prefix=`, the last entry that was sent may be old. A client that connects again
         // must not ask for what is no longer in the log.

@@ -20,17 +20,14 @@ use crate::api::common::auth::access::Access;
 use crate::api::common::error::ApiError;
 use crate::api::common::forward::{self, Served};
 use crate::api::common::names::{HOP, KEYS};
-use crate::api::common::on_drop::OnDrop;
 use crate::api::common::params::{self, Param, Params};
 use crate::api::common::traced::trace_of;
+use crate::api::common::write::{Written, counter, submit};
 use crate::api::common::{body, receipt};
 use crate::command::Command;
-use crate::store::{Acks, ErrorCode, Event, How, Receipt, WriteOutcome};
-use crate::telemetry::metrics::{WriteOp, WriteResult};
+use crate::store::{Acks, ErrorCode};
+use crate::telemetry::metrics::WriteOp;
 use crate::types::{Invalid, Key, Value};
-
-/// The receipt of a write, the answer of the leader, or an error.
-pub(crate) type Written = Result<Served<Receipt>, ApiError>;
 
 /// `POST /write`: each member of a JSON object becomes a key, all in one log entry.
 pub(crate) fn write(State(app): State<App>, request: Request) -> impl Future<Output = Response> {
@@ -127,63 +124,8 @@ pub(crate) async fn perform_write(
     build: impl FnOnce(&Parts, Bytes, &mut Params) -> Result<Command, ApiError>,
 ) -> Written {
     let (head, body) = request.into_parts();
-    let count = counter(app, kind.op, &head);
+    let count = counter(app, kind.op, trace_of(&head));
     count(write_inner(app, &kind, &head, body, build).await)
-}
-
-/// Begins to time a write. The closure counts its result. If the closure is dropped, the client has
-/// disconnected before the answer, and the outcome counts as unknown.
-pub(crate) fn counter(app: &App, op: WriteOp, head: &Parts) -> impl FnOnce(Written) -> Written {
-    let started = Instant::now();
-    let abandoned = OnDrop::new(move || {
-        app.metrics.api.writes.increment(op, WriteResult::Unknown);
-        app.metrics.api.write_duration.observe(op, started.elapsed());
-    });
-    move |done| {
-        abandoned.disarm();
-        let result = match &done {
-            // The leader counts a forwarded write.
-            Ok(Served::Elsewhere(_)) => return done,
-            Ok(Served::Here(_)) => WriteResult::Ok,
-            Err(error) => write_result(error),
-        };
-        app.metrics.api.writes.increment(op, result);
-        let exemplar = app.traces.exemplar(trace_of(head));
-        app.metrics.api.write_duration.observe_in(op, started.elapsed(), exemplar);
-        done
-    }
-}
-
-pub(super) fn write_result(error: &ApiError) -> WriteResult {
-    use ErrorCode::{
-        BadAcks, BadFault, BadJson, BadKey, BadParameter, BadPeerMessage, BadRequest, BodyEncoded,
-        BodyTimeout, BodyTooLarge, ChangeInProgress, ChangeRefused, ChangesForgotten, CrossOrigin,
-        DiskFull, FaultsDisabled, Internal, KeyNotFound, KeyTooLarge, LeaseNotFound, LockTaken,
-        LogTrimmed, MethodNotAllowed, NoLeader, NoQuorum, NoSuchMember, NoSuchRoute, NotAllowed,
-        NotAnObject, NotLeader, NotReady, NotUpgraded, OtherWrite, Overloaded, PreconditionFailed,
-        ShuttingDown, StateFull, Timeout, TlsNeeded, TokenExists, TokenNeeded, TokenNotFound,
-        TxnFailed, UnknownHost, ValueTooLarge, WriteCancelled, WriteNotFound, WrongCluster,
-        WrongNode,
-    };
-    match error.code() {
-        PreconditionFailed | TxnFailed | WriteCancelled => WriteResult::Rejected,
-        NotLeader => WriteResult::NotLeader,
-        NoLeader | NotReady | NotUpgraded => WriteResult::NoLeader,
-        NoQuorum => WriteResult::NoQuorum,
-        Overloaded | ShuttingDown | DiskFull | StateFull => WriteResult::Overloaded,
-        Internal => WriteResult::Internal,
-        Timeout => match error.write_outcome() {
-            Some(WriteOutcome::Applied) => WriteResult::Timeout,
-            _ => WriteResult::Unknown,
-        },
-        BadAcks | BadFault | BadJson | BadKey | BadParameter | BadPeerMessage | BadRequest
-        | BodyEncoded | BodyTimeout | BodyTooLarge | ChangeInProgress | ChangeRefused
-        | ChangesForgotten | CrossOrigin | FaultsDisabled | KeyNotFound | KeyTooLarge
-        | LeaseNotFound | LockTaken | LogTrimmed | MethodNotAllowed | NoSuchMember
-        | NoSuchRoute | NotAllowed | NotAnObject | OtherWrite | TlsNeeded | TokenExists
-        | TokenNeeded | TokenNotFound | UnknownHost | ValueTooLarge | WriteNotFound
-        | WrongCluster | WrongNode => WriteResult::Invalid,
-    }
 }
 
 async fn write_inner(
@@ -201,46 +143,8 @@ async fn write_inner(
     let body = body::read(body, head, app, until).await?;
     let command = build(head, body.clone(), &mut params)?;
     params.finish(kind.query)?;
-    submit(app, head, &body, &command, &Submission { acks, may_forward, until }).await
-}
-
-/// The options of a client for its write.
-#[derive(Clone, Copy)]
-pub(crate) struct Submission {
-    pub acks: Option<Acks>,
-    pub may_forward: bool,
-    pub until: Instant,
-}
-
-/// Performs the command of a request, or forwards the request to the leader.
-pub(crate) async fn submit(
-    app: &App,
-    head: &Parts,
-    body: &Bytes,
-    command: &Command,
-    &Submission { acks, may_forward, until }: &Submission,
-) -> Written {
-    let id = params::write_id(&head.headers)?;
-    let command = if id.is_some() { &command.clone().once(id.clone()) } else { command };
-    let bytes = body.len();
-    let admitted = app.store.admit(1, bytes)?;
-    let routed = forward::Request::new(head, body.clone(), until, may_forward);
-    let by = Access::of(app, &head.extensions).by();
-    let how = How { by, acks, trace: routed.trace, until };
-    let write = || app.store.write(&admitted, command, &how);
-    let served = forward::on_leader(app, &routed, write).await;
-    let served = served.map_err(|error| error.with_link(id.as_ref()));
-    let served = served.inspect_err(|error| log_failure(app, command, error.code()))?;
-    if matches!(served, Served::Here(_)) {
-        app.metrics.api.write_bytes.add(bytes as u64);
-    }
-    Ok(served)
-}
-
-fn log_failure(app: &App, command: &Command, code: ErrorCode) {
-    let lacks_confirmations =
-        matches!(code, ErrorCode::Timeout | ErrorCode::NoLeader | ErrorCode::NoQuorum);
-    app.store.log_event(&Event::WriteFailed { command, code: code.as_str(), lacks_confirmations });
+    let routed = forward::Request::new(head, body, until, may_forward);
+    submit(app, &routed, &Access::of(app, &head.extensions), &command, acks).await
 }
 
 /// Parses the members of a JSON object: a string becomes its text, any other value compact JSON.

@@ -6,18 +6,20 @@ use std::time::Duration;
 use std::vec;
 
 use axum::extract::{Request, State};
+use axum::http::HeaderValue;
 use axum::response::Response;
 use bytes::Bytes;
+use http_body::Frame;
 use serde_json::{Map, Value as Json, json};
 use tokio::time::Instant;
 
-use super::get;
 use crate::api::App;
 use crate::api::common::auth::access::Access;
 use crate::api::common::error::ApiError;
 use crate::api::common::feed::{self, Chunks, Feed, Framing};
 use crate::api::common::fields::{item, members, only_key};
 use crate::api::common::params::{self, Kind, Param, Params};
+use crate::api::common::read;
 use crate::command::txn::KeyRange;
 use crate::store::{KeyChange, ListPage, StoreError};
 use crate::types::{Index, whole_ms};
@@ -71,7 +73,7 @@ pub(crate) async fn watch(State(app): State<App>, request: Request) -> Result<Re
     let mut feed = Watch { app: app.clone(), name, keys, with_prev, framing, state };
     let first = if from.is_some() { feed.read(next).await? } else { (feed::none(), next) };
     let mut response = feed::respond(&app, place, feed, first, (max_staleness, access));
-    get::tell_staleness(response.headers_mut(), staleness);
+    read::staleness_header(response.headers_mut(), staleness);
     Ok(response)
 }
 
@@ -89,8 +91,12 @@ struct Watch {
 type Beginning = (Box<dyn Iterator<Item = ListPage> + Send + Sync>, Instant);
 
 impl Feed for Watch {
-    fn framing(&self) -> Framing {
-        self.framing
+    fn media(&self) -> HeaderValue {
+        self.framing.media()
+    }
+
+    fn error_frame(&self, error: StoreError) -> Frame<Bytes> {
+        self.framing.error_frame(error)
     }
 
     fn name(&self) -> Option<&str> {
@@ -123,7 +129,7 @@ impl Feed for Watch {
         Ok((Box::new(lines), next))
     }
 
-    fn still(&self, upto: Option<Index>, age: Option<Duration>) -> Option<Bytes> {
+    fn bookmark(&self, upto: Option<Index>, age: Option<Duration>) -> Option<Bytes> {
         // Until the current state is sent, a client cannot continue at an index.
         if self.state.is_some() {
             return None;

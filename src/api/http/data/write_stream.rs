@@ -28,7 +28,6 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 use super::batch::operation;
-use super::put::write_result;
 use crate::api::App;
 use crate::api::common::app::STREAMS_MAX;
 use crate::api::common::auth::access::Access;
@@ -37,6 +36,7 @@ use crate::api::common::error::ApiError;
 use crate::api::common::forward::{self, Served};
 use crate::api::common::names::HOP;
 use crate::api::common::params::{self, Kind, Param, Params};
+use crate::api::common::write::write_result;
 use crate::command::Operation;
 use crate::store::{Admitted, ErrorCode, StoreError, WriteOutcome};
 use crate::tasks::Stop;

@@ -162,7 +162,7 @@ fn give_up(stage: Stage) {
 
 /// A complete snapshot, until it is installed or its installation has failed.
 pub(crate) struct Installation {
-    pub(crate) which: Which,
+    pub(super) which: Which,
     /// The vote of the leader that sent the last message. The snapshot is installed with it.
     vote: Mutex<Vote>,
     decoded: AtomicU64,

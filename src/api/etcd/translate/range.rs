@@ -2,19 +2,20 @@
 
 use std::cmp::Ordering;
 
-use super::errors::{NO_KEY, Refusal};
-use super::messages::{KeyValue, RangeRequest, RangeResponse, SortOrder, SortTarget};
+use crate::api::etcd::errors::{EtcdError, NO_KEY, UNKNOWN_OPTION};
+use crate::api::etcd::proto::range_request::{SortOrder, SortTarget};
+use crate::api::etcd::proto::{KeyValue, RangeRequest, RangeResponse};
 use crate::command::txn::KeyRange;
 use crate::types::{Entry, Index, Key, LeaseId};
 
-/// Counted for each key in an answer, besides its key and its value.
+/// Counted for each key in a response, besides its key and its value.
 const ITEM_BYTES: usize = 160;
 
 /// The range of a request. Without `end` it has one key, and the end `"\0"` stands for no end.
 ///
 /// # Errors
 /// The key is empty.
-pub fn keys(key: &[u8], end: &[u8]) -> Result<KeyRange, Refusal> {
+pub(crate) fn keys(key: &[u8], end: &[u8]) -> Result<KeyRange, EtcdError> {
     if key.is_empty() {
         return Err(NO_KEY);
     }
@@ -26,17 +27,17 @@ pub fn keys(key: &[u8], end: &[u8]) -> Result<KeyRange, Refusal> {
 }
 
 /// A number in a message. Indexes and sizes never come near 2^63.
-pub fn signed(number: u64) -> i64 {
+pub(crate) fn signed(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
 /// The index of a revision in a request; `None` for 0 or less, which stands for now.
-pub fn at(revision: i64) -> Option<Index> {
+pub(crate) fn at(revision: i64) -> Option<Index> {
     u64::try_from(revision).ok().filter(|revision| *revision > 0).map(Index::new)
 }
 
 /// A key with its numbers.
-pub fn key_value(key: &Key, entry: &Entry, keys_only: bool) -> KeyValue {
+pub(crate) fn key_value(key: &Key, entry: &Entry, keys_only: bool) -> KeyValue {
     let numbers = entry.numbers();
     let value = if keys_only { Vec::new() } else { entry.value().as_bytes().to_vec() };
     KeyValue {
@@ -50,16 +51,16 @@ pub fn key_value(key: &Key, entry: &Entry, keys_only: bool) -> KeyValue {
 }
 
 /// What a request wants of a range. Nothing is copied yet.
-pub struct Chosen<'a> {
+pub(crate) struct Selection<'a> {
     items: Vec<(&'a Key, &'a Entry)>,
     keys_only: bool,
     more: bool,
     count: i64,
 }
 
-impl Chosen<'_> {
-    /// The memory that the answer takes, roughly.
-    pub fn bytes(&self) -> usize {
+impl Selection<'_> {
+    /// The memory that the response takes, roughly.
+    pub(crate) fn bytes(&self) -> usize {
         let size = |(key, entry): &(&Key, &Entry)| {
             let value = if self.keys_only { 0 } else { entry.value().as_bytes().len() };
             key.as_bytes().len().saturating_add(value).saturating_add(ITEM_BYTES)
@@ -67,8 +68,8 @@ impl Chosen<'_> {
         self.items.iter().map(size).sum()
     }
 
-    /// The answer without its header.
-    pub fn answer(self) -> RangeResponse {
+    /// The response without its header.
+    pub(crate) fn response(self) -> RangeResponse {
         let Self { items, keys_only, more, count } = self;
         let kvs = items.into_iter().map(|(key, entry)| key_value(key, entry, keys_only));
         RangeResponse { header: None, kvs: kvs.collect(), more, count }
@@ -79,42 +80,47 @@ impl RangeRequest {
     /// The keys that the request asks for.
     ///
     /// # Errors
-    /// The key is empty.
-    pub fn keys(&self) -> Result<KeyRange, Refusal> {
+    /// The key is empty, or a sort option is unknown.
+    pub(crate) fn keys(&self) -> Result<KeyRange, EtcdError> {
+        SortOrder::try_from(self.sort_order).map_err(|_| UNKNOWN_OPTION)?;
+        SortTarget::try_from(self.sort_target).map_err(|_| UNKNOWN_OPTION)?;
         keys(&self.key, &self.range_end)
     }
 
     /// The index after which the client wants to know the keys; `None`: now.
-    pub fn at(&self) -> Option<Index> {
+    pub(crate) fn at(&self) -> Option<Index> {
         at(self.revision)
     }
 
     /// Chooses and sorts some of the keys that were found, which come in order.
-    pub fn choose<'a>(&self, found: impl Iterator<Item = (&'a Key, &'a Entry)>) -> Chosen<'a> {
+    pub(crate) fn select<'a>(
+        &self,
+        found: impl Iterator<Item = (&'a Key, &'a Entry)>,
+    ) -> Selection<'a> {
         let limit = usize::try_from(self.limit).ok().filter(|limit| *limit > 0);
-        let descends = self.sort_order == SortOrder::Descending;
-        let is_sorted = self.sort_target == SortTarget::Key && !descends;
+        let descends = self.sort_order() == SortOrder::Descend;
+        let is_sorted = self.sort_target() == SortTarget::Key && !descends;
         // One more shows that there are more.
         let needed = limit.filter(|_| is_sorted).map(|limit| limit.saturating_add(1));
-        let (needed, mut count, mut chosen) = (needed.unwrap_or(usize::MAX), 0_u64, Vec::new());
+        let (needed, mut count, mut selection) = (needed.unwrap_or(usize::MAX), 0_u64, Vec::new());
         for (key, entry) in found {
             count = count.saturating_add(1);
-            if !self.count_only && chosen.len() < needed && self.lets_in(entry) {
-                chosen.push((key, entry));
+            if !self.count_only && selection.len() < needed && self.matches_filters(entry) {
+                selection.push((key, entry));
             }
         }
         if !is_sorted {
-            chosen.sort_by(|one, other| {
+            selection.sort_by(|one, other| {
                 let order = self.compare(*one, *other);
                 if descends { order.reverse() } else { order }
             });
         }
-        let more = limit.is_some_and(|limit| chosen.len() > limit);
-        chosen.truncate(limit.unwrap_or(usize::MAX));
-        Chosen { items: chosen, keys_only: self.keys_only, more, count: signed(count) }
+        let more = limit.is_some_and(|limit| selection.len() > limit);
+        selection.truncate(limit.unwrap_or(usize::MAX));
+        Selection { items: selection, keys_only: self.keys_only, more, count: signed(count) }
     }
 
-    fn lets_in(&self, entry: &Entry) -> bool {
+    fn matches_filters(&self, entry: &Entry) -> bool {
         let numbers = entry.numbers();
         let is_within = |index: Index, least: i64, most: i64| {
             let index = signed(index.get());
@@ -126,7 +132,7 @@ impl RangeRequest {
 
     fn compare(&self, one: (&Key, &Entry), other: (&Key, &Entry)) -> Ordering {
         let [first, second] = [one, other].map(|(_, entry)| entry.numbers());
-        match self.sort_target {
+        match self.sort_target() {
             SortTarget::Key => one.0.cmp(other.0),
             SortTarget::Version => first.version.cmp(&second.version),
             SortTarget::Create => first.create_index.cmp(&second.create_index),
@@ -137,7 +143,7 @@ impl RangeRequest {
 }
 
 /// The lease with this number; `None` for 0, which stands for none, and for a negative number.
-pub fn lease(number: i64) -> Option<LeaseId> {
+pub(crate) fn lease(number: i64) -> Option<LeaseId> {
     u64::try_from(number).ok().and_then(LeaseId::new)
 }
 
@@ -152,14 +158,14 @@ mod tests {
         Entry::new(Value::new(value).unwrap(), numbers)
     }
 
-    fn chosen(request: &RangeRequest) -> (String, i64, bool) {
+    fn selection(request: &RangeRequest) -> (String, i64, bool) {
         let all = [
             ("a", entry("3", [2, 9, 3])),
             ("b", entry("1", [3, 3, 1])),
             ("c", entry("2", [5, 6, 2])),
         ];
         let all = all.map(|(key, entry)| (Key::new(key).unwrap(), entry));
-        let found = request.choose(all.iter().map(|(key, entry)| (key, entry))).answer();
+        let found = request.select(all.iter().map(|(key, entry)| (key, entry))).response();
         let keys = found.kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned());
         (keys.collect(), found.count, found.more)
     }
@@ -168,13 +174,16 @@ mod tests {
     fn a_range_is_sorted_before_it_is_cut_and_counted_as_a_whole() {
         let all = RangeRequest::default();
         let told = |(keys, count, more): (&str, i64, bool)| (keys.to_owned(), count, more);
-        assert_eq!(chosen(&all), told(("abc", 3, false)));
-        assert_eq!(chosen(&RangeRequest { limit: 3, ..all.clone() }), told(("abc", 3, false)));
-        assert_eq!(chosen(&RangeRequest { limit: 2, ..all.clone() }), told(("ab", 3, true)));
-        assert_eq!(chosen(&RangeRequest { count_only: true, ..all.clone() }), told(("", 3, false)));
+        assert_eq!(selection(&all), told(("abc", 3, false)));
+        assert_eq!(selection(&RangeRequest { limit: 3, ..all.clone() }), told(("abc", 3, false)));
+        assert_eq!(selection(&RangeRequest { limit: 2, ..all.clone() }), told(("ab", 3, true)));
+        assert_eq!(
+            selection(&RangeRequest { count_only: true, ..all.clone() }),
+            told(("", 3, false))
+        );
         let descending =
-            RangeRequest { sort_order: SortOrder::Descending, limit: 2, ..all.clone() };
-        assert_eq!(chosen(&descending), told(("cb", 3, true)));
+            RangeRequest { sort_order: SortOrder::Descend.into(), limit: 2, ..all.clone() };
+        assert_eq!(selection(&descending), told(("cb", 3, true)));
         for (sort_target, keys) in [
             (SortTarget::Value, "bca"),
             (SortTarget::Mod, "bca"),
@@ -182,14 +191,14 @@ mod tests {
             (SortTarget::Version, "bca"),
         ] {
             assert_eq!(
-                chosen(&RangeRequest { sort_target, ..all.clone() }),
+                selection(&RangeRequest { sort_target: sort_target.into(), ..all.clone() }),
                 told((keys, 3, false))
             );
         }
         let between = RangeRequest { min_mod_revision: 4, max_mod_revision: 8, ..all.clone() };
-        assert_eq!(chosen(&between), told(("c", 3, false)));
+        assert_eq!(selection(&between), told(("c", 3, false)));
         let old = RangeRequest { max_create_revision: 3, limit: 1, ..all };
-        assert_eq!(chosen(&old), told(("a", 3, true)));
+        assert_eq!(selection(&old), told(("a", 3, true)));
     }
 
     #[test]

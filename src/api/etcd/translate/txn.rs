@@ -3,15 +3,22 @@
 use std::collections::BTreeSet;
 use std::slice::Iter;
 
-use super::errors::{
-    DUPLICATE_KEY, LEASE_GIVEN, NO_KEY, NO_SUCH_KEY, Refusal, TOO_MANY_OPERATIONS, VALUE_GIVEN,
-};
-use super::messages::{
-    Compare, CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse, Header,
-    PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseOp, TxnRequest,
-    TxnResponse,
-};
 use super::range::{self, key_value, signed};
+use crate::api::etcd::errors::{
+    DUPLICATE_KEY, EtcdError, LEASE_GIVEN, NO_KEY, NO_LEASE, NO_SUCH_KEY, TOO_MANY_OPERATIONS,
+    UNKNOWN_OPTION, VALUE_GIVEN,
+};
+use crate::api::etcd::proto::compare::{CompareResult, CompareTarget};
+use crate::api::etcd::proto::request_op::Request::{
+    RequestDeleteRange, RequestPut, RequestRange, RequestTxn,
+};
+use crate::api::etcd::proto::response_op::Response::{
+    self, ResponseDeleteRange, ResponsePut, ResponseRange, ResponseTxn,
+};
+use crate::api::etcd::proto::{
+    Compare, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest,
+    RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
+};
 use crate::command::txn::{
     Condition, Done, Field, KeyRange, NESTING_MAX, Operand, Relation, Step, StepResult, Txn,
 };
@@ -26,28 +33,28 @@ const PARTS_MAX: usize = 4096;
 
 /// Why a request cannot become a command.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Wrong {
+pub(crate) enum InvalidRequest {
     /// etcd refuses it too.
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Refused(#[from] EtcdError),
     /// A key or a value is too long.
     #[error(transparent)]
     Invalid(#[from] Invalid),
     /// bitacora cannot do this yet.
     #[error("{0}")]
-    NotYet(&'static str),
+    Unsupported(&'static str),
 }
 
 impl PutRequest {
     /// With `prev_kv`, the first step reads the key.
-    fn steps(&self) -> Result<Vec<Step>, Wrong> {
+    fn steps(&self) -> Result<Vec<Step>, InvalidRequest> {
         let put = self.step()?;
         let key = self.prev_kv.then(|| Key::new(&self.key)).transpose()?;
         Ok(key.map(|key| Step::Get { key }).into_iter().chain([put]).collect())
     }
 
     /// The step that sets the key.
-    fn step(&self) -> Result<Step, Wrong> {
+    fn step(&self) -> Result<Step, InvalidRequest> {
         if self.key.is_empty() {
             return Err(NO_KEY.into());
         }
@@ -60,7 +67,7 @@ impl PutRequest {
         let (key, value) = (Key::new(&self.key)?, Value::new(&self.value)?);
         let lease = match self.lease {
             0 => None,
-            lease => Some(range::lease(lease).ok_or(super::errors::NO_LEASE)?),
+            lease => Some(range::lease(lease).ok_or(NO_LEASE)?),
         };
         Ok(if self.ignore_value || self.ignore_lease {
             let value = (!self.ignore_value).then_some(value);
@@ -73,8 +80,8 @@ impl PutRequest {
     /// The command of a write.
     ///
     /// # Errors
-    /// See [`Wrong`].
-    pub fn command(&self) -> Result<Command, Wrong> {
+    /// See [`InvalidRequest`].
+    pub(crate) fn command(&self) -> Result<Command, InvalidRequest> {
         if self.prev_kv {
             return Ok(Command::Txn(self.steps()?.into()));
         }
@@ -88,7 +95,7 @@ impl PutRequest {
     }
 
     /// Takes the results of the steps.
-    pub fn answer(&self, results: &mut Iter<'_, StepResult>) -> PutResponse {
+    pub(crate) fn response(&self, results: &mut Iter<'_, StepResult>) -> PutResponse {
         let read = if self.prev_kv { results.next() } else { None };
         results.next();
         let prev_kv = match read {
@@ -103,8 +110,8 @@ impl DeleteRangeRequest {
     /// The command of a deletion. That of a single key needs no right to read.
     ///
     /// # Errors
-    /// See [`Wrong`].
-    pub fn command(&self) -> Result<Command, Wrong> {
+    /// See [`InvalidRequest`].
+    pub(crate) fn command(&self) -> Result<Command, InvalidRequest> {
         let is_for_one = self.range_end.is_empty() && !self.key.is_empty() && !self.prev_kv;
         if is_for_one {
             let key = Key::new(&self.key)?;
@@ -114,14 +121,14 @@ impl DeleteRangeRequest {
     }
 
     /// With `prev_kv`, the first step reads the keys.
-    fn steps(&self) -> Result<Vec<Step>, Wrong> {
+    fn steps(&self) -> Result<Vec<Step>, InvalidRequest> {
         let keys = range::keys(&self.key, &self.range_end)?.checked()?;
         let read = self.prev_kv.then(|| Step::List { keys: keys.clone(), limit: u32::MAX });
         Ok(read.into_iter().chain([Step::Delete { keys }]).collect())
     }
 
     /// Takes the results of the steps.
-    pub fn answer(&self, results: &mut Iter<'_, StepResult>) -> DeleteRangeResponse {
+    pub(crate) fn response(&self, results: &mut Iter<'_, StepResult>) -> DeleteRangeResponse {
         let read = if self.prev_kv { results.next() } else { None };
         let deleted = match results.next() {
             Some(StepResult::Deleted { count }) => signed(*count),
@@ -140,8 +147,8 @@ impl TxnRequest {
     /// The transaction.
     ///
     /// # Errors
-    /// See [`Wrong`].
-    pub fn translated(&self) -> Result<Txn, Wrong> {
+    /// See [`InvalidRequest`].
+    pub(crate) fn to_txn(&self) -> Result<Txn, InvalidRequest> {
         if self.parts() > PARTS_MAX {
             return Err(TOO_MANY_OPERATIONS.into());
         }
@@ -152,19 +159,21 @@ impl TxnRequest {
     }
 
     fn parts(&self) -> usize {
-        let inner = |operation: &RequestOp| operation.request_txn.as_ref().map_or(1, Self::parts);
+        let inner = |operation: &RequestOp| operation.nested().map_or(1, Self::parts);
         let operations = self.success.iter().chain(&self.failure);
         operations.map(inner).sum::<usize>().saturating_add(self.compare.len()).saturating_add(1)
     }
 
     /// A transaction that is inside `depth` others, and whose lists have at most `most` elements.
-    fn within(&self, most: usize, depth: u32) -> Result<Txn, Wrong> {
+    fn within(&self, most: usize, depth: u32) -> Result<Txn, InvalidRequest> {
         if depth > NESTING_MAX {
-            return Err(Wrong::NotYet("at most 8 transactions can be inside each other"));
+            return Err(InvalidRequest::Unsupported(
+                "at most 8 transactions can be inside each other",
+            ));
         }
         let longest = self.compare.len().max(self.success.len()).max(self.failure.len());
         let left = most.checked_sub(longest).ok_or(TOO_MANY_OPERATIONS)?;
-        let steps = |operations: &[RequestOp]| -> Result<Vec<Step>, Wrong> {
+        let steps = |operations: &[RequestOp]| -> Result<Vec<Step>, InvalidRequest> {
             let mut steps = Vec::new();
             for operation in operations {
                 steps.extend(operation.steps(left, depth)?);
@@ -180,51 +189,57 @@ impl TxnRequest {
     }
 
     /// Whether the transaction has only operations that read.
-    pub fn only_reads(&self) -> bool {
+    pub(crate) fn only_reads(&self) -> bool {
         self.success.iter().chain(&self.failure).all(RequestOp::only_reads)
     }
 
     /// All ranges that the transaction may read. One at a revision is no step of the translated
     /// transaction: what was there then does not depend on the transaction.
-    pub fn ranges(&mut self) -> Vec<&mut RangeRequest> {
+    pub(crate) fn ranges(&mut self) -> Vec<&mut RangeRequest> {
         let mut ranges = Vec::new();
-        for RequestOp { request_range, request_txn, .. } in
-            self.success.iter_mut().chain(&mut self.failure)
-        {
-            ranges.extend(request_range);
-            ranges.extend(request_txn.iter_mut().flat_map(Self::ranges));
+        for operation in self.success.iter_mut().chain(&mut self.failure) {
+            match &mut operation.request {
+                Some(RequestRange(range)) => ranges.push(range),
+                Some(RequestTxn(txn)) => ranges.extend(txn.ranges()),
+                _ => {}
+            }
         }
         ranges
     }
 
     /// The ranges at a revision in the branches that were taken. `done` is what the transaction
     /// did, which must only read.
-    pub fn past(&self, done: &Done) -> Vec<&RangeRequest> {
+    pub(crate) fn past(&self, done: &Done) -> Vec<&RangeRequest> {
         let operations = if done.succeeded { &self.success } else { &self.failure };
         let mut results = done.results.iter();
         operations.iter().flat_map(|one| one.past(&mut results)).collect()
     }
 
-    /// What the transaction did. The answers inside it have the revision before the first change,
+    /// What the transaction did. The responses inside it have the revision before the first change,
     /// or after it. `past` has what was found at old revisions.
-    pub fn answer(&self, done: &Done, [mut now, after]: [i64; 2], past: &mut Past) -> TxnResponse {
+    pub(crate) fn response(
+        &self,
+        done: &Done,
+        [mut now, after]: [i64; 2],
+        past: &mut Past,
+    ) -> TxnResponse {
         let operations = if done.succeeded { &self.success } else { &self.failure };
         let mut results = done.results.iter();
         let responses = operations.iter().map(|one| {
             let next = one.revision(&results, [now, after]);
             let before = std::mem::replace(&mut now, next);
-            let header = Some(Header { revision: now, ..Header::default() });
-            one.answer(&mut results, header, [before, after], past)
+            let header = Some(ResponseHeader { revision: now, ..ResponseHeader::default() });
+            ResponseOp { response: one.response(&mut results, header, [before, after], past) }
         });
         TxnResponse { header: None, succeeded: done.succeeded, responses: responses.collect() }
     }
 }
 
 /// The ranges of a transaction that were read at an old revision, with what was there.
-pub type Past = Vec<(RangeRequest, RangeResponse)>;
+pub(crate) type Past = Vec<(RangeRequest, RangeResponse)>;
 
 /// Whether a transaction changed a key.
-pub fn has_changed(done: &Done) -> bool {
+pub(crate) fn has_changed(done: &Done) -> bool {
     done.results.iter().any(has_changed_a_key)
 }
 
@@ -240,15 +255,21 @@ fn has_changed_a_key(result: &StepResult) -> bool {
 
 impl RequestOp {
     fn only_reads(&self) -> bool {
-        self.request_put.is_none()
-            && self.request_delete_range.is_none()
-            && self.request_txn.as_ref().is_none_or(TxnRequest::only_reads)
+        match &self.request {
+            Some(RequestPut(_) | RequestDeleteRange(_)) => false,
+            Some(RequestTxn(txn)) => txn.only_reads(),
+            Some(RequestRange(_)) | None => true,
+        }
+    }
+
+    fn nested(&self) -> Option<&TxnRequest> {
+        if let Some(RequestTxn(txn)) = &self.request { Some(txn) } else { None }
     }
 
     fn past(&self, results: &mut Iter<'_, StepResult>) -> Vec<&RangeRequest> {
-        match self {
-            Self { request_range: Some(range), .. } if range.at().is_some() => vec![range],
-            Self { request_txn: Some(txn), .. } => match results.next() {
+        match &self.request {
+            Some(RequestRange(range)) if range.at().is_some() => vec![range],
+            Some(RequestTxn(txn)) => match results.next() {
                 Some(StepResult::Txn(done)) => txn.past(done),
                 _ => Vec::new(),
             },
@@ -259,94 +280,96 @@ impl RequestOp {
         }
     }
 
-    fn steps(&self, left: usize, depth: u32) -> Result<Vec<Step>, Wrong> {
-        match self {
-            Self { request_range: Some(range), .. } if range.at().is_some() => Ok(Vec::new()),
-            Self { request_range: Some(range), .. } => range.step().map(|step| vec![step]),
-            Self { request_put: Some(put), .. } => put.steps(),
-            Self { request_delete_range: Some(delete), .. } => delete.steps(),
-            Self { request_txn: Some(txn), .. } => {
+    fn steps(&self, left: usize, depth: u32) -> Result<Vec<Step>, InvalidRequest> {
+        match &self.request {
+            Some(RequestRange(range)) if range.at().is_some() => Ok(Vec::new()),
+            Some(RequestRange(range)) => range.step().map(|step| vec![step]),
+            Some(RequestPut(put)) => put.steps(),
+            Some(RequestDeleteRange(delete)) => delete.steps(),
+            Some(RequestTxn(txn)) => {
                 let txn = txn.within(left, depth.saturating_add(1))?;
                 Ok(vec![Step::Branch(txn)])
             }
-            _ => Err(NO_SUCH_KEY.into()),
+            None => Err(NO_SUCH_KEY.into()),
         }
     }
 
     /// The revision after this operation. `results` begins with the results of this operation.
     fn revision(&self, results: &Iter<'_, StepResult>, [before, after]: [i64; 2]) -> i64 {
-        let reads_first = self.request_put.as_ref().is_some_and(|put| put.prev_kv)
-            || self.request_delete_range.as_ref().is_some_and(|delete| delete.prev_kv);
-        let own = results.clone().take(1 + usize::from(reads_first));
-        let only_reads = self.request_range.is_some();
-        if !only_reads && own.clone().any(has_changed_a_key) { after } else { before }
+        let steps = match &self.request {
+            Some(RequestPut(put)) => 1 + usize::from(put.prev_kv),
+            Some(RequestDeleteRange(delete)) => 1 + usize::from(delete.prev_kv),
+            Some(RequestTxn(_)) => 1,
+            Some(RequestRange(_)) | None => 0,
+        };
+        if results.clone().take(steps).any(has_changed_a_key) { after } else { before }
     }
 
-    fn answer(
+    fn response(
         &self,
         results: &mut Iter<'_, StepResult>,
-        header: Option<Header>,
+        header: Option<ResponseHeader>,
         revisions: [i64; 2],
         past: &mut Past,
-    ) -> ResponseOp {
-        let none = ResponseOp::default();
-        match self {
-            Self { request_range: Some(range), .. } if range.at().is_some() => {
+    ) -> Option<Response> {
+        match &self.request {
+            Some(RequestRange(range)) if range.at().is_some() => {
                 let found = past.iter().position(|(asked, _)| asked == range);
                 let found = found.map(|at| past.swap_remove(at).1).unwrap_or_default();
-                ResponseOp { response_range: Some(RangeResponse { header, ..found }), ..none }
+                Some(ResponseRange(RangeResponse { header, ..found }))
             }
-            Self { request_range: Some(range), .. } => {
+            Some(RequestRange(range)) => {
                 let found = listed(results.next()).iter().map(|(key, entry)| (key, entry));
-                let found = range.choose(found).answer();
-                ResponseOp { response_range: Some(RangeResponse { header, ..found }), ..none }
+                let found = range.select(found).response();
+                Some(ResponseRange(RangeResponse { header, ..found }))
             }
-            Self { request_put: Some(put), .. } => {
-                let answer = PutResponse { header, ..put.answer(results) };
-                ResponseOp { response_put: Some(answer), ..none }
+            Some(RequestPut(put)) => {
+                let response = PutResponse { header, ..put.response(results) };
+                Some(ResponsePut(response))
             }
-            Self { request_delete_range: Some(delete), .. } => {
-                let answer = DeleteRangeResponse { header, ..delete.answer(results) };
-                ResponseOp { response_delete_range: Some(answer), ..none }
+            Some(RequestDeleteRange(delete)) => {
+                let response = DeleteRangeResponse { header, ..delete.response(results) };
+                Some(ResponseDeleteRange(response))
             }
-            Self { request_txn: Some(txn), .. } => {
+            Some(RequestTxn(txn)) => {
                 let done = match results.next() {
-                    Some(StepResult::Txn(done)) => txn.answer(done, revisions, past),
+                    Some(StepResult::Txn(done)) => txn.response(done, revisions, past),
                     _ => TxnResponse::default(),
                 };
-                let header = Some(Header::default());
-                ResponseOp { response_txn: Some(TxnResponse { header, ..done }), ..none }
+                let header = Some(ResponseHeader::default());
+                Some(ResponseTxn(TxnResponse { header, ..done }))
             }
-            _ => none,
+            None => None,
         }
     }
 }
 
 impl RangeRequest {
     /// Reads the whole range, because its keys are counted.
-    fn step(&self) -> Result<Step, Wrong> {
+    fn step(&self) -> Result<Step, InvalidRequest> {
         Ok(Step::List { keys: self.keys()?.checked()?, limit: u32::MAX })
     }
 }
 
-fn condition(compare: &Compare) -> Result<Condition, Wrong> {
+fn condition(compare: &Compare) -> Result<Condition, InvalidRequest> {
     let keys = range::keys(&compare.key, &compare.range_end)?.checked()?;
-    let relation = match compare.result {
+    let relation = match CompareResult::try_from(compare.result).map_err(|_| UNKNOWN_OPTION)? {
         CompareResult::Equal => Relation::Equal,
         CompareResult::Greater => Relation::Greater,
         CompareResult::Less => Relation::Less,
         CompareResult::NotEqual => Relation::NotEqual,
     };
-    let (field, number) = match compare.target {
-        CompareTarget::Value => {
-            let operand = Operand::Value(Value::new(&compare.value)?);
-            return Ok(Condition { keys, relation, operand });
-        }
-        CompareTarget::Version => (Field::Version, compare.version),
-        CompareTarget::Create => (Field::CreateIndex, compare.create_revision),
-        CompareTarget::Mod => (Field::ModifyIndex, compare.mod_revision),
-        CompareTarget::Lease => (Field::Lease, compare.lease),
-    };
+    let (field, number) =
+        match CompareTarget::try_from(compare.target).map_err(|_| UNKNOWN_OPTION)? {
+            CompareTarget::Value => {
+                let operand = Operand::Value(Value::new(&compare.value)?);
+                return Ok(Condition { keys, relation, operand });
+            }
+            CompareTarget::Version => (Field::Version, compare.version),
+            CompareTarget::Create => (Field::CreateIndex, compare.create_revision),
+            CompareTarget::Mod => (Field::ModifyIndex, compare.mod_revision),
+            CompareTarget::Lease => (Field::Lease, compare.lease),
+        };
     // No key has a negative number, or one that is as large as this.
     let (relation, number) = match (u64::try_from(number), relation) {
         (Ok(number), relation) => (relation, number),
@@ -359,9 +382,9 @@ fn condition(compare: &Compare) -> Result<Condition, Wrong> {
 
 /// The keys that operations set and delete. A key may be set once, and not be deleted too. Like
 /// etcd, this overlooks a transaction inside that deletes a key which an earlier one has set.
-fn changes(operations: &[RequestOp]) -> Result<(BTreeSet<&[u8]>, Vec<KeyRange>), Refusal> {
+fn changes(operations: &[RequestOp]) -> Result<(BTreeSet<&[u8]>, Vec<KeyRange>), EtcdError> {
     let deleted = |operation: &RequestOp| {
-        let delete = operation.request_delete_range.as_ref()?;
+        let Some(RequestDeleteRange(delete)) = &operation.request else { return None };
         range::keys(&delete.key, &delete.range_end).ok()
     };
     let mut deletes: Vec<KeyRange> = operations.iter().filter_map(deleted).collect();
@@ -372,7 +395,7 @@ fn changes(operations: &[RequestOp]) -> Result<(BTreeSet<&[u8]>, Vec<KeyRange>),
         };
         !deletes.iter().any(is_deleted)
     };
-    for txn in operations.iter().filter_map(|operation| operation.request_txn.as_ref()) {
+    for txn in operations.iter().filter_map(RequestOp::nested) {
         let (then, then_deletes) = changes(&txn.success)?;
         let (otherwise, other_deletes) = changes(&txn.failure)?;
         // Only one of its branches is done.
@@ -383,7 +406,8 @@ fn changes(operations: &[RequestOp]) -> Result<(BTreeSet<&[u8]>, Vec<KeyRange>),
         puts.extend(its_puts);
         deletes.extend(then_deletes.into_iter().chain(other_deletes));
     }
-    for put in operations.iter().filter_map(|operation| operation.request_put.as_ref()) {
+    for operation in operations {
+        let Some(RequestPut(put)) = &operation.request else { continue };
         if !is_free(&put.key, &deletes) || !puts.insert(&put.key) {
             return Err(DUPLICATE_KEY);
         }
@@ -398,7 +422,7 @@ mod tests {
     use super::*;
 
     fn request(json: &Json) -> TxnRequest {
-        crate::api::etcd::proto::parse(json.to_string().as_bytes()).unwrap()
+        serde_json::from_value(json.clone()).unwrap()
     }
 
     fn put(key: &str) -> Json {
@@ -419,7 +443,7 @@ mod tests {
         let (a, b) = ("YQ==", "Yg==");
         let is_free = |operations: &[Json]| {
             let both = request(&json!({"success": operations, "failure": operations}));
-            match both.translated() {
+            match both.to_txn() {
                 Ok(_) => true,
                 Err(wrong) => {
                     assert_eq!(wrong, DUPLICATE_KEY.into());
@@ -448,7 +472,7 @@ mod tests {
         assert!(fits(27, 100).is_ok());
         assert_eq!(fits(28, 100), Err(TOO_MANY_OPERATIONS.into()));
         let deep = |depth: u32| (0..depth).fold(put("YQ=="), |inside, _| inner(&[inside], &[]));
-        assert!(request(&json!({"success": [deep(NESTING_MAX)]})).translated().is_ok());
-        assert!(request(&json!({"success": [deep(NESTING_MAX + 1)]})).translated().is_err());
+        assert!(request(&json!({"success": [deep(NESTING_MAX)]})).to_txn().is_ok());
+        assert!(request(&json!({"success": [deep(NESTING_MAX + 1)]})).to_txn().is_err());
     }
 }

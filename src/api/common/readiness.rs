@@ -1,0 +1,27 @@
+//! Whether this node can serve clients.
+
+use std::time::Duration;
+
+use axum::http::request::Parts;
+
+use super::auth::access::Access;
+use super::error::ApiError;
+use crate::api::App;
+use crate::store::ErrorCode;
+
+/// Why a node is not ready, for a client without a token.
+pub(crate) const REDACTED_REASON: &str = "this node is not ready; with a token it says why";
+
+/// Fails with `not_ready` or `shutting_down`.
+pub(crate) fn check(app: &App, head: &Parts) -> Result<(), ApiError> {
+    if app.tasks.stop().is_requested() {
+        let detail = "this node is shutting down; send requests to another node";
+        return Err(ApiError::new(ErrorCode::ShuttingDown, detail));
+    }
+    let is_stranger = matches!(Access::of(app, &head.extensions), Access::None);
+    let not_ready = |why: String| {
+        let why = if is_stranger { REDACTED_REASON.to_owned() } else { why };
+        ApiError::new(ErrorCode::NotReady, why).retry_after(Duration::from_secs(1))
+    };
+    app.store.readiness().map_err(not_ready)
+}

@@ -1,0 +1,105 @@
+//! The path of a write in both APIs: admits it, proposes or forwards it, and counts its result.
+
+use tokio::time::Instant;
+
+use super::auth::access::Access;
+use super::error::ApiError;
+use super::forward::{self, Served};
+use super::on_drop::OnDrop;
+use super::params;
+use crate::api::App;
+use crate::command::Command;
+use crate::store::{Acks, ErrorCode, Event, How, Receipt, WriteOutcome};
+use crate::telemetry::TraceContext;
+use crate::telemetry::metrics::{WriteOp, WriteResult};
+
+/// The receipt of a write, the answer of the leader, or an error.
+pub(crate) type Written = Result<Served<Receipt>, ApiError>;
+
+/// Performs the command of a request, or forwards the request to the leader.
+pub(crate) async fn submit(
+    app: &App,
+    request: &forward::Request<'_>,
+    access: &Access,
+    command: &Command,
+    acks: Option<Acks>,
+) -> Written {
+    let id = params::write_id(request.headers)?;
+    let command = if id.is_some() { &command.clone().once(id.clone()) } else { command };
+    let bytes = request.body.len();
+    let admitted = app.store.admit(1, bytes)?;
+    let how = How { by: access.by(), acks, trace: request.trace, until: request.until };
+    let write = || app.store.write(&admitted, command, &how);
+    let served = forward::on_leader(app, request, write).await;
+    let served = served.map_err(|error| error.with_link(id.as_ref()));
+    let served = served.inspect_err(|error| log_failure(app, command, error.code()))?;
+    if matches!(served, Served::Here(_)) {
+        app.metrics.api.write_bytes.add(bytes as u64);
+    }
+    Ok(served)
+}
+
+fn log_failure(app: &App, command: &Command, code: ErrorCode) {
+    let lacks_confirmations =
+        matches!(code, ErrorCode::Timeout | ErrorCode::NoLeader | ErrorCode::NoQuorum);
+    app.store.log_event(&Event::WriteFailed { command, code: code.as_str(), lacks_confirmations });
+}
+
+/// Begins to time a write. The closure counts its result. If the closure is dropped, the client has
+/// disconnected before the answer, and the outcome counts as unknown.
+pub(crate) fn counter(
+    app: &App,
+    op: WriteOp,
+    trace: Option<TraceContext>,
+) -> impl FnOnce(Written) -> Written {
+    let started = Instant::now();
+    let abandoned = OnDrop::new(move || {
+        app.metrics.api.writes.increment(op, WriteResult::Unknown);
+        app.metrics.api.write_duration.observe(op, started.elapsed());
+    });
+    move |done| {
+        abandoned.disarm();
+        let result = match &done {
+            // The leader counts a forwarded write.
+            Ok(Served::Elsewhere(_)) => return done,
+            Ok(Served::Here(_)) => WriteResult::Ok,
+            Err(error) => write_result(error),
+        };
+        app.metrics.api.writes.increment(op, result);
+        let exemplar = app.traces.exemplar(trace);
+        app.metrics.api.write_duration.observe_in(op, started.elapsed(), exemplar);
+        done
+    }
+}
+
+pub(crate) fn write_result(error: &ApiError) -> WriteResult {
+    use ErrorCode::{
+        BadAcks, BadFault, BadJson, BadKey, BadParameter, BadPeerMessage, BadRequest, BodyEncoded,
+        BodyTimeout, BodyTooLarge, ChangeInProgress, ChangeRefused, ChangesForgotten, CrossOrigin,
+        DiskFull, FaultsDisabled, Internal, KeyNotFound, KeyTooLarge, LeaseNotFound, LockTaken,
+        LogTrimmed, MethodNotAllowed, NoLeader, NoQuorum, NoSuchMember, NoSuchRoute, NotAllowed,
+        NotAnObject, NotLeader, NotReady, NotUpgraded, OtherWrite, Overloaded, PreconditionFailed,
+        ShuttingDown, StateFull, Timeout, TlsNeeded, TokenExists, TokenNeeded, TokenNotFound,
+        TxnFailed, UnknownHost, ValueTooLarge, WriteCancelled, WriteNotFound, WrongCluster,
+        WrongNode,
+    };
+    match error.code() {
+        PreconditionFailed | TxnFailed | WriteCancelled => WriteResult::Rejected,
+        NotLeader => WriteResult::NotLeader,
+        NoLeader | NotReady | NotUpgraded => WriteResult::NoLeader,
+        NoQuorum => WriteResult::NoQuorum,
+        Overloaded | ShuttingDown | DiskFull | StateFull => WriteResult::Overloaded,
+        Internal => WriteResult::Internal,
+        Timeout => match error.write_outcome() {
+            Some(WriteOutcome::Applied) => WriteResult::Timeout,
+            _ => WriteResult::Unknown,
+        },
+        BadAcks | BadFault | BadJson | BadKey | BadParameter | BadPeerMessage | BadRequest
+        | BodyEncoded | BodyTimeout | BodyTooLarge | ChangeInProgress | ChangeRefused
+        | ChangesForgotten | CrossOrigin | FaultsDisabled | KeyNotFound | KeyTooLarge
+        | LeaseNotFound | LockTaken | LogTrimmed | MethodNotAllowed | NoSuchMember
+        | NoSuchRoute | NotAllowed | NotAnObject | OtherWrite | TlsNeeded | TokenExists
+        | TokenNeeded | TokenNotFound | UnknownHost | ValueTooLarge | WriteNotFound
+        | WrongCluster | WrongNode => WriteResult::Invalid,
+    }
+}

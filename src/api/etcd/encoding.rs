@@ -1,0 +1,230 @@
+//! The two encodings of a message: protobuf's JSON mapping, and protobuf in a gRPC frame.
+
+use std::any::TypeId;
+use std::fmt::Display;
+use std::io::Read;
+
+use axum::http::{HeaderMap, HeaderValue};
+use bytes::{BufMut, Bytes, BytesMut};
+use flate2::bufread::GzDecoder;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value as Json;
+
+use super::proto::TxnRequest;
+use crate::api::common::error::ApiError;
+use crate::api::common::names::GRPC;
+use crate::api::common::params;
+use crate::store::ErrorCode;
+
+/// Maximum number of fields and list elements in a request. A decoded element may take a hundred
+/// times the memory of its encoding.
+const PARTS_MAX: usize = 1 << 16;
+/// What precedes a message of gRPC: whether it is compressed, and its length.
+pub(super) const PREFIX_BYTES: usize = 1 + 4;
+
+/// A request or a response.
+pub(super) trait Message:
+    prost::Message + Default + Serialize + DeserializeOwned + 'static
+{
+}
+
+impl<T: prost::Message + Default + Serialize + DeserializeOwned + 'static> Message for T {}
+
+/// The encoding of the messages of a call.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Encoding {
+    Json,
+    Grpc,
+}
+
+impl Encoding {
+    /// The encoding of a request or a response with these headers.
+    pub(crate) fn of(headers: &HeaderMap) -> Self {
+        if params::is_grpc(headers) { Self::Grpc } else { Self::Json }
+    }
+
+    /// Decompresses the frame of a request, if it is compressed. It may then have `max_bytes`.
+    pub(super) fn decompress(self, body: Bytes, max_bytes: u64) -> Result<Bytes, ApiError> {
+        let (Self::Grpc, [1, _, _, _, _, compressed @ ..]) = (self, &*body) else {
+            return Ok(body);
+        };
+        let mut message = Vec::new();
+        GzDecoder::new(compressed).take(max_bytes).read_to_end(&mut message).map_err(|error| {
+            let detail = format!("this node decompresses only gzip: {error}");
+            ApiError::new(ErrorCode::BodyEncoded, detail)
+        })?;
+        let fits = (PREFIX_BYTES + message.len()) as u64 <= max_bytes;
+        let length = u32::try_from(message.len()).ok().filter(|_| fits).ok_or_else(|| {
+            ApiError::new(ErrorCode::BodyTooLarge, "the decompressed message is too large")
+        })?;
+        Ok([&[0][..], &length.to_be_bytes(), &message].concat().into())
+    }
+
+    /// Decodes a message, and ignores unknown fields.
+    pub(super) fn decode<T: Message>(self, body: &[u8]) -> Result<T, ApiError> {
+        match (self, body) {
+            (Self::Json, _) => from_json(body),
+            (Self::Grpc, [0, a, b, c, d, message @ ..])
+                if usize::try_from(u32::from_be_bytes([*a, *b, *c, *d])) == Ok(message.len()) =>
+            {
+                // No other request has a list of messages.
+                if TypeId::of::<T>() == TypeId::of::<TxnRequest>() {
+                    check_txn_parts(message)?;
+                }
+                T::decode(message).map_err(invalid)
+            }
+            (Self::Grpc, _) => Err(invalid("expected one frame")),
+        }
+    }
+
+    /// A message as a whole body.
+    pub(super) fn encode<T: Message>(self, message: &T) -> Bytes {
+        if self == Self::Json {
+            // A message has no map with keys that are no text, so this cannot fail.
+            return serde_json::to_vec(message).unwrap_or_default().into();
+        }
+        let length = message.encoded_len();
+        let mut frame = BytesMut::with_capacity(PREFIX_BYTES.saturating_add(length));
+        frame.put_u8(0);
+        frame.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
+        // The buffer grows, so this cannot fail.
+        let _ = message.encode(&mut frame);
+        frame.freeze()
+    }
+
+    /// A message of a stream.
+    pub(super) fn encode_item<T: Message>(self, message: &T) -> Bytes {
+        match self {
+            Self::Json => {
+                let message = serde_json::to_string(message).unwrap_or_default();
+                format!("{{\"result\":{message}}}\n").into()
+            }
+            Self::Grpc => self.encode(message),
+        }
+    }
+
+    pub(super) fn media(self) -> HeaderValue {
+        match self {
+            Self::Json => HeaderValue::from_static("application/json"),
+            Self::Grpc => HeaderValue::from_static(GRPC),
+        }
+    }
+}
+
+fn invalid(reason: impl Display) -> ApiError {
+    ApiError::new(
+        ErrorCode::BadJson,
+        format!("the body is not a valid request for this call: {reason}"),
+    )
+}
+
+/// An empty body is the default message.
+fn from_json<T: Message>(body: &[u8]) -> Result<T, ApiError> {
+    if body.trim_ascii().is_empty() {
+        return Ok(T::default());
+    }
+    if memchr::memchr3_iter(b',', b'[', b'{', body).count() > PARTS_MAX {
+        return Err(invalid("it has too many parts"));
+    }
+    let mut json = serde_json::from_slice(body).map_err(invalid)?;
+    remove_nulls(&mut json);
+    serde_json::from_value(json)
+        .map_err(|error| invalid(format_args!("{error} (keys and values must be base64)")))
+}
+
+/// In protobuf's JSON mapping, `null` is the default value. pbjson refuses it.
+fn remove_nulls(json: &mut Json) {
+    match json {
+        Json::Object(fields) => {
+            fields.retain(|_, value| !value.is_null());
+            fields.values_mut().for_each(remove_nulls);
+        }
+        Json::Array(elements) => elements.iter_mut().for_each(remove_nulls),
+        _ => {}
+    }
+}
+
+/// Counts the fields of an encoded `TxnRequest` and of the transactions inside it.
+fn check_txn_parts(message: &[u8]) -> Result<(), ApiError> {
+    enum Type {
+        TxnRequest,
+        RequestOp,
+    }
+    let (mut pending, mut parts) = (vec![(Type::TxnRequest, message)], 0);
+    while let Some((outer, mut input)) = pending.pop() {
+        while !input.is_empty() {
+            match (&outer, next_field(&mut input).ok_or_else(|| invalid("a field is malformed"))?) {
+                (Type::TxnRequest, (2 | 3, inner)) => pending.push((Type::RequestOp, inner)),
+                (Type::RequestOp, (4, inner)) => pending.push((Type::TxnRequest, inner)),
+                _ => {}
+            }
+            parts += 1;
+            if parts > PARTS_MAX {
+                return Err(invalid("it has too many parts"));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The number and the payload of a field: <https://protobuf.dev/programming-guides/encoding/>.
+fn next_field<'a>(input: &mut &'a [u8]) -> Option<(usize, &'a [u8])> {
+    let mut varint = || prost::decode_length_delimiter(&mut *input).ok();
+    let tag = varint()?;
+    let length = match tag & 0b111 {
+        0 => varint().map(|_| 0)?,
+        1 => 8,
+        2 => varint()?,
+        5 => 4,
+        _ => return None,
+    };
+    Some((tag >> 3, input.split_off(..length)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::api::etcd::proto::range_request::SortOrder;
+    use crate::api::etcd::proto::request_op::Request;
+    use crate::api::etcd::proto::{RangeRequest, RequestOp};
+
+    #[test]
+    fn names_numbers_and_bytes_may_come_in_each_form_that_protobuf_allows() {
+        let expected = RangeRequest {
+            key: b"\xfb\xff".to_vec(),
+            range_end: b"b".to_vec(),
+            limit: 7,
+            sort_order: SortOrder::Descend.into(),
+            ..RangeRequest::default()
+        };
+        for form in [
+            json!({"key": "+/8=", "range_end": "Yg==", "limit": "7", "sort_order": "DESCEND"}),
+            json!({"key": "-_8", "rangeEnd": "Yg", "limit": 7, "sortOrder": 2, "new": [1]}),
+        ] {
+            let parsed: RangeRequest = from_json(form.to_string().as_bytes()).unwrap();
+            assert_eq!(parsed, expected);
+        }
+        assert_eq!(from_json::<RangeRequest>(b" ").unwrap(), RangeRequest::default());
+        assert_eq!(from_json::<RangeRequest>(b"{\"key\":null}").unwrap(), RangeRequest::default());
+        let many = format!("{{\"x\":[0{}]}}", ",0".repeat(PARTS_MAX + 1));
+        for wrong in [&many, r#"{"limit":"x"}"#, r#"{"limit":1.5}"#, r#"{"key":"%"}"#, "[]", "{"] {
+            assert!(from_json::<RangeRequest>(wrong.as_bytes()).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn the_parts_of_nested_transactions_are_limited_before_they_are_decoded() {
+        let decode = |count| {
+            let inner =
+                TxnRequest { failure: vec![RequestOp::default(); count], ..Default::default() };
+            let success = vec![RequestOp { request: Some(Request::RequestTxn(inner)) }; 2];
+            let frame = Encoding::Grpc.encode(&TxnRequest { success, ..Default::default() });
+            Encoding::Grpc.decode::<TxnRequest>(&frame).map(drop)
+        };
+        decode(PARTS_MAX / 2 - 2).unwrap();
+        assert!(decode(PARTS_MAX / 2 - 1).unwrap_err().detail().contains("too many parts"));
+    }
+}

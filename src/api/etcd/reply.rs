@@ -1,0 +1,80 @@
+//! The result of a handler: a typed message from this node, or the leader's encoded response.
+
+use axum::http::HeaderMap;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::Response;
+
+use super::budget::ResponseBudget;
+use super::encoding::{Encoding, Message};
+use super::method::{Kind, Method};
+use super::status::Status;
+use crate::api::App;
+use crate::store::StoreError;
+
+/// A larger response is encoded on a blocking thread.
+const INLINE_MAX_BYTES: usize = 1 << 20;
+
+pub(super) enum Reply<T> {
+    Local {
+        message: T,
+        headers: HeaderMap,
+        budget: Option<ResponseBudget>,
+    },
+    /// The leader's message or status, in the encoding of the request.
+    Forwarded(Response),
+}
+
+impl<T: Message> Reply<T> {
+    pub(super) fn new(message: T) -> Self {
+        Self::Local { message, headers: HeaderMap::new(), budget: None }
+    }
+
+    /// Holds `budget` until the client has read the response.
+    pub(super) fn with_budget(mut self, budget: ResponseBudget) -> Self {
+        if let Self::Local { budget: slot, .. } = &mut self {
+            *slot = Some(budget);
+        }
+        self
+    }
+
+    /// The message, for another handler. Decodes it only if it comes from the leader.
+    pub(super) async fn into_message(self) -> Result<T, Status> {
+        match self {
+            Self::Local { message, .. } => Ok(message),
+            Self::Forwarded(response) if response.status().is_success() => {
+                let body = axum::body::to_bytes(response.into_body(), usize::MAX).await;
+                Ok(Encoding::Grpc.decode(&body.unwrap_or_default())?)
+            }
+            Self::Forwarded(response) => Err(Status::from_trailers(response.headers())),
+        }
+    }
+
+    /// Encodes the message for the client.
+    pub(super) async fn into_response(
+        self,
+        app: &App,
+        method: Method,
+        encoding: Encoding,
+    ) -> Result<Response, Status> {
+        let (message, mut headers, budget) = match self {
+            Self::Local { message, headers, budget } => (message, headers, budget),
+            Self::Forwarded(response) => return Ok(response),
+        };
+        let encode = move || match method.spec().kind {
+            Kind::Stream => encoding.encode_item(&message),
+            Kind::Read | Kind::Write | Kind::Recipe => encoding.encode(&message),
+        };
+        let body = match budget {
+            Some(budget) if budget.bytes() > INLINE_MAX_BYTES => {
+                let body = app.tasks.spawn_blocking("etcd-encode", move || budget.attach(encode()));
+                body.await.map_err(|error| StoreError::Internal { why: error.to_string() })?
+            }
+            Some(budget) => budget.attach(encode()),
+            None => encode(),
+        };
+        headers.insert(CONTENT_TYPE, encoding.media());
+        let mut response = Response::new(body.into());
+        *response.headers_mut() = headers;
+        Ok(response)
+    }
+}

@@ -1,0 +1,232 @@
+//! The error of a method, with etcd's code and message. It is encoded once, as JSON or as trailers.
+
+use axum::Json;
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
+use bytes::Bytes;
+use http_body::Frame;
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+use prost::Message;
+use serde_json::json;
+
+use super::encoding::Encoding;
+use super::errors::{
+    BAD_TOKEN, COMPACTED, DENIED, EtcdError, NO_LEADER, NO_LEASE, NO_SPACE, NO_SUCH_KEY, STOPPED,
+    TIMED_OUT, TOO_LARGE,
+};
+use super::method::{Kind, Method};
+use super::proto::rpc::{self, Code, ErrorInfo};
+use super::translate::txn::InvalidRequest;
+use crate::api::common::error::{self, ApiError};
+use crate::api::common::names::{GRPC_DETAILS, GRPC_MESSAGE, GRPC_STATUS};
+use crate::store::{ErrorCode, StoreError, WriteOutcome};
+
+const ERROR_INFO: &str = "type.googleapis.com/google.rpc.ErrorInfo";
+/// The characters that `grpc-message` cannot contain.
+const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
+
+#[derive(Debug)]
+pub(super) struct Status {
+    code: Code,
+    pub message: String,
+    /// Sent with JSON. With gRPC, only metrics and a forwarding node see it.
+    http_code: StatusCode,
+    /// The same error in bitacora's own API. It has the outcome of a write.
+    pub cause: ApiError,
+}
+
+impl Status {
+    fn new(code: Code, message: String, cause: ApiError) -> Self {
+        use ErrorCode::{BodyEncoded, BodyTimeout, CrossOrigin, MethodNotAllowed, UnknownHost};
+        let http_code = match (cause.code(), code) {
+            (BodyEncoded | BodyTimeout | CrossOrigin | MethodNotAllowed | UnknownHost, _) => {
+                error::status(cause.code())
+            }
+            (_, Code::NotFound) => StatusCode::NOT_FOUND,
+            (_, Code::PermissionDenied) => StatusCode::FORBIDDEN,
+            (_, Code::ResourceExhausted) => StatusCode::TOO_MANY_REQUESTS,
+            (_, Code::Internal) => StatusCode::INTERNAL_SERVER_ERROR,
+            (_, Code::Unavailable) => StatusCode::SERVICE_UNAVAILABLE,
+            (_, Code::Unauthenticated) => StatusCode::UNAUTHORIZED,
+            _ => StatusCode::BAD_REQUEST,
+        };
+        Self { code, message, http_code, cause }
+    }
+
+    /// Applies the rules for the errors of this kind of method.
+    pub(super) fn for_method(self, method: Method) -> Self {
+        match (method.spec().kind, self.code) {
+            (Kind::Write, _) => Self { cause: self.cause.of_write(), ..self },
+            // etcd's lock and election services have one code for all invalid requests.
+            (Kind::Recipe, Code::InvalidArgument | Code::NotFound) => {
+                Self { code: Code::Unknown, ..self }
+            }
+            _ => self,
+        }
+    }
+
+    /// The response of a method that fails before its first message.
+    pub(super) fn into_response(self, encoding: Encoding) -> Response {
+        let mut response = match encoding {
+            Encoding::Grpc => self.to_trailers().into_response(),
+            Encoding::Json => {
+                let ErrorInfo { reason, domain, metadata } = self.info();
+                let details = [json!({
+                    "@type": ERROR_INFO, "domain": domain, "reason": reason, "metadata": metadata,
+                })];
+                let (code, message) = (self.code as i32, &self.message);
+                Json(
+                    json!({"error": message, "code": code, "message": message, "details": details}),
+                )
+                .into_response()
+            }
+        };
+        *response.status_mut() = self.http_code;
+        response.headers_mut().extend(self.cause.headers());
+        response.headers_mut().insert(header::CONTENT_TYPE, encoding.media());
+        response
+    }
+
+    /// The last frame of a stream that fails.
+    pub(super) fn into_frame(self, encoding: Encoding) -> Frame<Bytes> {
+        if encoding == Encoding::Grpc {
+            return Frame::trailers(self.to_trailers());
+        }
+        let line = json!({"error": {
+            "grpc_code": self.code as i32, "http_code": self.http_code.as_u16(),
+            "message": self.message, "http_status": self.http_code.canonical_reason(),
+        }});
+        Frame::data(format!("{line}\n").into())
+    }
+
+    pub(super) fn to_trailers(&self) -> HeaderMap {
+        let is_unknown_method = self.cause.code() == ErrorCode::NoSuchRoute;
+        let code = i32::from(if is_unknown_method { Code::Unimplemented } else { self.code });
+        let details = vec![rpc::Any { type_url: ERROR_INFO.to_owned(), value: Some(self.info()) }];
+        let status = rpc::Status { code, message: self.message.clone(), details };
+        let trailers = [
+            (GRPC_STATUS, code.to_string()),
+            (GRPC_MESSAGE, utf8_percent_encode(&self.message, ESCAPED).to_string()),
+            (GRPC_DETAILS, STANDARD_NO_PAD.encode(status.encode_to_vec())),
+        ];
+        let header = |(name, text)| Some((name, HeaderValue::try_from(text).ok()?));
+        trailers.into_iter().filter_map(header).collect()
+    }
+
+    /// Decodes the status that the leader has sent. An invalid one becomes an internal error.
+    pub(super) fn from_trailers(trailers: &HeaderMap) -> Self {
+        let decode = || {
+            let bytes = STANDARD_NO_PAD.decode(trailers.get(GRPC_DETAILS)?).ok()?;
+            let mut status = rpc::Status::decode(&*bytes).ok()?;
+            let ErrorInfo { reason, metadata, .. } = status.details.pop()?.value?;
+            let code = ErrorCode::ALL.iter().find(|code| code.as_str() == reason)?;
+            let mut cause = ApiError::new(*code, metadata.get("detail")?);
+            if let Some(outcome) = metadata.get("outcome") {
+                cause = cause.outcome(*WriteOutcome::ALL.iter().find(|it| it.as_str() == outcome)?);
+            }
+            Some(Self::new(status.code(), status.message, cause))
+        };
+        let invalid = || ApiError::new(ErrorCode::Internal, "the response has no valid status");
+        decode().unwrap_or_else(|| invalid().into())
+    }
+
+    fn info(&self) -> ErrorInfo {
+        let outcome = self.cause.write_outcome().map(|outcome| ("outcome", outcome.as_str()));
+        let metadata = outcome.into_iter().chain([("detail", self.cause.detail())]);
+        ErrorInfo {
+            reason: self.cause.code().as_str().to_owned(),
+            domain: "bitacora".to_owned(),
+            metadata: metadata.map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),
+        }
+    }
+}
+
+/// Converts an error that the server has returned before it reached a handler of etcd's API.
+pub(crate) fn to_etcd_error(mut response: Response, encoding: Encoding) -> Response {
+    let Some(error) = response.extensions_mut().remove::<ApiError>() else { return response };
+    let mut converted = Status::from(error).into_response(encoding);
+    response.headers_mut().remove(header::CONTENT_TYPE);
+    response.headers_mut().remove(header::CONTENT_LENGTH);
+    converted.headers_mut().extend(response.into_parts().0.headers);
+    converted
+}
+
+/// `None` if etcd has no such error.
+fn equivalent(code: ErrorCode) -> Option<EtcdError> {
+    use ErrorCode::{
+        BodyTooLarge, ChangesForgotten, DiskFull, KeyNotFound, KeyTooLarge, LeaseNotFound,
+        NoLeader, NoQuorum, NotAllowed, NotLeader, NotReady, NotUpgraded, ShuttingDown, StateFull,
+        Timeout, TokenNeeded, ValueTooLarge,
+    };
+    Some(match code {
+        BodyTooLarge | KeyTooLarge | ValueTooLarge => TOO_LARGE,
+        ChangesForgotten => COMPACTED,
+        DiskFull | StateFull => NO_SPACE,
+        KeyNotFound => NO_SUCH_KEY,
+        LeaseNotFound => NO_LEASE,
+        NoLeader | NotLeader | NotUpgraded => NO_LEADER,
+        NoQuorum | Timeout => TIMED_OUT,
+        NotAllowed => DENIED,
+        NotReady | ShuttingDown => STOPPED,
+        TokenNeeded => BAD_TOKEN,
+        _ => return None,
+    })
+}
+
+impl From<ApiError> for Status {
+    fn from(cause: ApiError) -> Self {
+        if let Some(EtcdError { code, message }) = equivalent(cause.code()) {
+            return Self::new(code, message.to_owned(), cause);
+        }
+        let code = match cause.code() {
+            ErrorCode::NoSuchRoute => Code::NotFound,
+            ErrorCode::BodyEncoded => Code::Unimplemented,
+            // Clients then try another node.
+            ErrorCode::Overloaded => Code::Unavailable,
+            code if error::status(code).is_server_error() => Code::Internal,
+            _ => Code::InvalidArgument,
+        };
+        Self::new(code, cause.detail().to_owned(), cause)
+    }
+}
+
+impl From<StoreError> for Status {
+    fn from(error: StoreError) -> Self {
+        ApiError::from(error).into()
+    }
+}
+
+impl From<EtcdError> for Status {
+    fn from(EtcdError { code, message }: EtcdError) -> Self {
+        Self::new(code, message.to_owned(), ApiError::new(ErrorCode::BadRequest, message))
+    }
+}
+
+impl From<InvalidRequest> for Status {
+    fn from(error: InvalidRequest) -> Self {
+        match error {
+            InvalidRequest::Refused(error) => error.into(),
+            InvalidRequest::Invalid(error) => ApiError::from(error).into(),
+            InvalidRequest::Unsupported(detail) => {
+                ApiError::new(ErrorCode::BadRequest, detail).into()
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_status_from_the_leader_keeps_its_code_and_its_outcome() {
+        let sent = Status::from(StoreError::Unknown { why: "100 %\n".to_owned() }).to_trailers();
+        let received = Status::from_trailers(&sent).for_method(Method::Txn);
+        assert_eq!(received.to_trailers(), sent);
+        assert_eq!(received.cause.write_outcome(), Some(WriteOutcome::Unknown));
+        let invalid = Status::from_trailers(&HeaderMap::new()).for_method(Method::Txn);
+        assert_eq!(invalid.cause.write_outcome(), Some(WriteOutcome::Unknown));
+    }
+}

@@ -1,0 +1,7 @@
+//! Translates etcd's requests to commands and key ranges, and their results to responses. No I/O.
+//!
+//! A revision is the index of the last log entry that changed a key.
+
+mod locks;
+pub(super) mod range;
+pub(super) mod txn;
