@@ -1,8 +1,5 @@
 //! Finds the handler of a request, and adds what every request gets: metrics, a trace, and headers
 //! that name the answering node and the leader.
-//!
-//! Requests for keys and the leader's messages bypass axum's router: a node serves some ten
-//! thousand of them a second, and the router took an eighth of a write.
 
 use std::convert::Infallible;
 use std::panic::AssertUnwindSafe;
@@ -25,7 +22,7 @@ use super::endpoints::ENDPOINTS;
 use super::origin;
 use crate::api::common::auth::access::Access;
 use crate::api::common::error::ApiError;
-use crate::api::common::names::{CODE, ETCD, ETCD_ROUTE, KEY_ROUTE, KEYS, REPLICAR, TERM};
+use crate::api::common::names::{CODE, ETCD, KEYS, REPLICAR, TERM};
 use crate::api::common::on_drop::OnDrop;
 use crate::api::common::traced::Traced;
 use crate::api::common::{body, params};
@@ -47,63 +44,34 @@ const LEADER: HeaderName = HeaderName::from_static("bitacora-leader");
 /// The routes of a node.
 #[derive(Clone)]
 pub struct Routes {
-    /// Serves keys; `None` while the node belongs to no cluster.
-    keys: Option<App>,
-    all: Router,
+    is_member: bool,
+    router: Router,
 }
 
 impl From<Router> for Routes {
     /// The routes of a node that belongs to no cluster yet.
-    fn from(all: Router) -> Self {
-        Self { keys: None, all }
+    fn from(router: Router) -> Self {
+        Self { is_member: false, router }
     }
 }
 
 impl Routes {
     /// All routes of a member.
     pub fn new(app: App) -> Self {
-        Self { keys: Some(app.clone()), all: router(app) }
+        Self { is_member: true, router: router(app) }
     }
 
     /// Whether the node has started as a member of a cluster.
     pub(super) const fn are_of_member(&self) -> bool {
-        self.keys.is_some()
+        self.is_member
     }
 
     /// Answers a request.
     pub fn answer(&self, mut request: Request) -> BoxFuture<'static, Response> {
         etcd::rewrite_beta_path(&mut request);
-        if let (Some(app), Some((route, handler))) = (&self.keys, short_cut(&request)) {
-            return Box::pin(observed(app.clone(), route, request, handler));
-        }
-        let answered = self.all.clone().oneshot(request);
+        let answered = self.router.clone().oneshot(request);
         Box::pin(answered.unwrap_or_else(|never: Infallible| match never {}))
     }
-}
-
-/// Boxed: otherwise the futures around a handler would have room for the largest one.
-type Handler = fn(State<App>, Request) -> BoxFuture<'static, Response>;
-
-/// The route and the handler of a request that bypasses the router.
-fn short_cut(request: &Request) -> Option<(&'static str, Handler)> {
-    let path = request.uri().path();
-    let after = |prefix| path.strip_prefix(prefix).filter(|rest| !rest.is_empty());
-    let is_key = after(KEYS).is_some();
-    Some(match *request.method() {
-        Method::GET if is_key => (KEY_ROUTE, |app, it| get::get(app, it.into_parts().0).boxed()),
-        Method::PUT if is_key => (KEY_ROUTE, |app, it| put::put(app, it).boxed()),
-        Method::DELETE if is_key => (KEY_ROUTE, |app, it| put::delete(app, it).boxed()),
-        Method::POST if after(ETCD).is_some_and(|call| call.starts_with("kv/")) => {
-            (ETCD_ROUTE, |app, it| etcd::handle(app, it).boxed())
-        }
-        Method::POST if path == Rpc::Replicate.path() => {
-            (Rpc::Replicate.path(), |app, it| receive(app, Rpc::Replicate, it).boxed())
-        }
-        Method::POST if path == Rpc::Heartbeat.path() => {
-            (Rpc::Heartbeat.path(), |app, it| receive(app, Rpc::Heartbeat, it).boxed())
-        }
-        _ => return None,
-    })
 }
 
 async fn receive(State(app): State<App>, rpc: Rpc, request: Request) -> Response {
@@ -127,20 +95,11 @@ fn router(app: App) -> Router {
     for rpc in Rpc::ALL {
         router = router.route(rpc.path(), post(move |app, request| receive(app, rpc, request)));
     }
-    let observe = |State(app): State<App>, request: Request, next: Next| async move {
-        let path = request.extensions().get::<MatchedPath>().cloned();
-        let route = match path.as_ref().map(MatchedPath::as_str) {
-            Some(KEYS) => "/v1/kv".to_owned(),
-            path => path.unwrap_or_default().replace('*', ""),
-        };
-        observed(app, &route, request, |_, request| next.run(request).boxed()).await
-    };
-    let observed = middleware::from_fn_with_state(app.clone(), observe);
     router
         .route(REPLICAR, post(legacy::replicate))
         .method_not_allowed_fallback(method_not_allowed)
         .fallback(no_such_route)
-        .layer(observed)
+        .layer(middleware::from_fn_with_state(app.clone(), handle))
         .with_state(app)
 }
 
@@ -157,15 +116,19 @@ async fn method_not_allowed(method: Method, uri: Uri) -> ApiError {
     ApiError::new(ErrorCode::MethodNotAllowed, detail)
 }
 
-/// Counts, times and traces a request. Adds the names of the answering node and the leader.
-async fn observed(
-    app: App,
-    route: &str,
-    mut request: Request,
-    answer: impl FnOnce(State<App>, Request) -> BoxFuture<'static, Response>,
-) -> Response {
-    let app = &app;
-    let answer = |request| answer(State(app.clone()), request);
+/// The route of a request as `ENDPOINTS` spells it. Empty if no route matches.
+fn route_of(request: &Request) -> String {
+    match request.extensions().get::<MatchedPath>().map(MatchedPath::as_str) {
+        Some(KEYS) => "/v1/kv".to_owned(),
+        path => path.unwrap_or_default().replace('*', ""),
+    }
+}
+
+/// The middleware of all routes: authenticates, counts, times and traces a request, catches a panic
+/// of its handler, and adds the names of this node and the leader.
+async fn handle(State(app): State<App>, mut request: Request, next: Next) -> Response {
+    let (app, route) = (&app, &*route_of(&request));
+    let answer = |request| next.run(request);
     let method = request.method().clone();
     let encoding = etcd::Encoding::of(request.headers());
     let started = Instant::now();
