@@ -28,6 +28,7 @@ use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::task::AbortHandle;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 pub use self::worker::Worker;
 use crate::os::panic::OnPanic;
@@ -65,7 +66,8 @@ pub struct Tasks {
 struct Shared {
     /// The runtime of the first task: a node's main thread. The threads of clients may end first.
     home: OnceLock<Handle>,
-    stop: watch::Sender<bool>,
+    /// Cancels its token also when the last clone of `Tasks` is dropped.
+    stop: DropGuard,
     failed: watch::Sender<Option<TaskFailure>>,
     /// Whether no task runs.
     is_idle: watch::Sender<bool>,
@@ -85,7 +87,7 @@ impl Tasks {
     pub fn new() -> Self {
         let shared = Shared {
             home: OnceLock::new(),
-            stop: watch::Sender::new(false),
+            stop: CancellationToken::new().drop_guard(),
             failed: watch::Sender::new(None),
             is_idle: watch::Sender::new(true),
             running: Mutex::default(),
@@ -101,7 +103,7 @@ impl Tasks {
 
     /// Signals a task when it must end.
     pub fn stop(&self) -> Stop {
-        Stop(self.shared.stop.subscribe())
+        Stop(self.shared.stop.token().clone())
     }
 
     /// Starts a task on the main thread, whichever thread calls this. The task should end soon
@@ -214,7 +216,7 @@ impl Tasks {
     /// Asks all tasks to end, waits until the deadline, and aborts the rest (TK3). Returns the
     /// names of the tasks that did not end by themselves.
     pub async fn shutdown(&self, deadline: Duration) -> Vec<&'static str> {
-        self.shared.stop.send_replace(true);
+        self.shared.stop.token().cancel();
         if tokio::time::timeout(deadline, self.all_ended()).await.is_ok() {
             return Vec::new();
         }
@@ -304,23 +306,22 @@ fn panic_text(panic: &(dyn Any + Send)) -> String {
 
 /// Signals when a task must end. Clones share the same signal.
 #[derive(Debug, Clone)]
-pub struct Stop(watch::Receiver<bool>);
+pub struct Stop(CancellationToken);
 
 impl Stop {
     /// Waits until the task must end. Returns at once if that is already so. Cancel-safe.
-    pub async fn requested(&mut self) {
-        // An error means that `Tasks` no longer exists, so the task must end too.
-        let _ = self.0.wait_for(|stop| *stop).await;
+    pub async fn requested(&self) {
+        self.0.cancelled().await;
     }
 
     /// Waits for this time, or until the task must end. Returns whether the task may go on.
-    pub async fn pause(&mut self, time: Duration) -> bool {
+    pub async fn pause(&self, time: Duration) -> bool {
         tokio::time::timeout(time, self.requested()).await.is_err()
     }
 
     /// Whether the task must end.
     pub fn is_requested(&self) -> bool {
-        *self.0.borrow()
+        self.0.is_cancelled()
     }
 }
 
@@ -337,7 +338,7 @@ mod tests {
     async fn a_task_that_hears_the_stop_ends_and_nothing_is_aborted() {
         let tasks = Tasks::new();
         let ended = Arc::new(AtomicBool::new(false));
-        let (mut stop, flag) = (tasks.stop(), Arc::clone(&ended));
+        let (stop, flag) = (tasks.stop(), Arc::clone(&ended));
         tasks.spawn("listener", OnError::StopNode, async move {
             stop.requested().await;
             tokio::time::sleep(MINUTE / 2).await;

@@ -115,8 +115,8 @@ const CLIENT: &str = "..";
 const DOORS: &[(&str, &[&str])] = &[
     ("openraft", &["consensus/raft/"]),
     ("axum", &["api/"]),
-    ("hyper", &["api/server/listener.rs", "api/server/http2.rs"]),
-    ("hyper_util", &["api/server/listener.rs", "api/server/http2.rs"]),
+    ("hyper", &["api/server/listener.rs", "api/server/http2.rs", "cli/bench/"]),
+    ("hyper_util", &["api/server/listener.rs", "api/server/http2.rs", "cli/bench/"]),
     ("prost", &["api/etcd/"]),
     ("bitacora_client", &["cli/"]),
     ("rustls", &["security/", "../clients/rust/src/access.rs"]),
@@ -149,7 +149,7 @@ const DOORS: &[(&str, &[&str])] = &[
     ("metrics_exporter_prometheus", &["telemetry/recorder.rs"]),
     // Our own module of this name is always reached through `super` or `crate`.
     ("use metrics::", &["telemetry/recorder.rs"]),
-    ("opentelemetry", &["telemetry/traces/"]),
+    ("opentelemetry", &["telemetry/context.rs", "telemetry/traces/"]),
     ("tracing_subscriber", &["telemetry/diagnostics.rs", "telemetry/traces/requests.rs"]),
     ("clap", &["cli/", "config/load.rs"]),
     ("clap_complete", &["cli/completions.rs"]),

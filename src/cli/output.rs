@@ -125,30 +125,13 @@ pub fn or_dash<T: std::fmt::Display>(value: Option<T>) -> String {
 
 /// Formats a time as `2026-01-31 23:59:59Z`. `unix_ms`: milliseconds since 1970.
 pub fn utc(unix_ms: u64) -> String {
-    let seconds = unix_ms / 1_000;
-    let (year, month, day) = date_of(seconds / 86_400);
-    format!("{year:04}-{month:02}-{day:02} {}Z", time_of_day(unix_ms))
+    format!("{} {}Z", crate::os::clock::utc(unix_ms).date(), time_of_day(unix_ms))
 }
 
 /// Formats the time of day in UTC as `23:59:59`. `unix_ms`: milliseconds since 1970.
 pub fn time_of_day(unix_ms: u64) -> String {
-    let seconds = unix_ms / 1_000 % 86_400;
-    format!("{:02}:{:02}:{:02}", seconds / 3_600, seconds / 60 % 60, seconds % 60)
-}
-
-/// Year, month and day for a number of days since 1970. Counts years from 1 March, so that the leap
-/// day is the last day of a year.
-fn date_of(days: u64) -> (u64, u64, u64) {
-    let shifted = days + 719_468;
-    let era = shifted / 146_097;
-    let day_of_era = shifted % 146_097;
-    let year_of_era =
-        (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let from_march = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * from_march + 2) / 5 + 1;
-    let month = if from_march < 10 { from_march + 3 } else { from_march - 9 };
-    (year_of_era + era * 400 + u64::from(month <= 2), month, day)
+    let (hour, minute, second) = crate::os::clock::utc(unix_ms).as_hms();
+    format!("{hour:02}:{minute:02}:{second:02}")
 }
 
 #[cfg(test)]

@@ -212,25 +212,8 @@ fn of_a_service(variable: &str, value: &str) -> bool {
 /// Says that no option has this name, and suggests the name of an option that is similar.
 fn unknown(name: &str, name_of: impl Fn(&OptionRow) -> String) -> String {
     let known = OPTIONS.iter().map(name_of);
-    let nearest = known.map(|known| (distance(name, &known), known)).min();
+    let nearest = known.map(|known| (strsim::levenshtein(name, &known), known)).min();
     let nearest = nearest.filter(|(distance, _)| *distance <= 2 + name.len() / 4);
     let suggestion = nearest.map(|(_, known)| format!("; did you mean {known}?"));
     format!("no option has this name{}", suggestion.unwrap_or_default())
-}
-
-/// The number of letters to insert, delete or replace (Levenshtein distance).
-fn distance(one: &str, other: &str) -> usize {
-    let mut row: Vec<usize> = (0..=other.chars().count()).collect();
-    for (place, letter) in one.chars().enumerate() {
-        let mut diagonal = place;
-        let mut left = place + 1;
-        let mut next = vec![left];
-        for (above, against) in row.iter().skip(1).zip(other.chars()) {
-            left = (diagonal + usize::from(letter != against)).min(above + 1).min(left + 1);
-            diagonal = *above;
-            next.push(left);
-        }
-        row = next;
-    }
-    row.last().copied().unwrap_or_default()
 }

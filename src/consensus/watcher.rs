@@ -23,7 +23,7 @@ const START_LEASES: u32 = 5;
 impl Consensus {
     pub(super) fn keep_watch(&self, log: LogConfig) {
         let (this, context) = (self.clone(), self.raft.context());
-        let mut stop = context.tasks.stop();
+        let stop = context.tasks.stop();
         let mut changes = self.raft.changes();
         context.metrics.follower.show_timing(&context.timing);
         context.metrics.show_cluster(context.me.cluster, &context.name);

@@ -49,7 +49,7 @@ fn show(keyring: &Keyring, metrics: &Metrics) {
 
 /// Reads the files again and again.
 pub(super) fn follow(keyring: Keyring, tasks: &Tasks, metrics: Arc<Metrics>) {
-    let (mut stop, reader) = (tasks.stop(), tasks.clone());
+    let (stop, reader) = (tasks.stop(), tasks.clone());
     let follow = async move {
         while stop.pause(LOOK).await {
             let reads = keyring.clone();

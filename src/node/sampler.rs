@@ -49,7 +49,7 @@ pub(super) fn start(
 /// Bounds the memory of histograms if nobody scrapes. Not a part of `sample`, which can wait for a
 /// disk that hangs.
 async fn upkeep(tasks: Tasks, metrics: Arc<Metrics>) -> Result<(), TaskFailure> {
-    let mut stop = tasks.stop();
+    let stop = tasks.stop();
     while stop.pause(LOOK).await {
         let metrics = metrics.clone();
         tasks.spawn_blocking("metrics-upkeep", move || metrics.run_upkeep()).await?;
@@ -63,7 +63,7 @@ async fn measure_lag(
     clock: Arc<dyn Clock>,
     metrics: Arc<Metrics>,
 ) -> Result<(), Infallible> {
-    let mut stop = tasks.stop();
+    let stop = tasks.stop();
     let mut ticks = interval(tick);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -79,7 +79,7 @@ async fn measure_lag(
 }
 
 async fn sample(tasks: Tasks, look: Look) -> Result<(), Infallible> {
-    let mut stop = tasks.stop();
+    let stop = tasks.stop();
     let look = Arc::new(look);
     loop {
         let began = Instant::now();

@@ -149,42 +149,33 @@ pub fn cpu_time() -> Duration {
     Duration::try_from(cpu).unwrap_or_default()
 }
 
-/// The current resource usage of this process. Fails on systems other than Linux. Reads small files
-/// in `/proc`, which takes longer if many files are open.
+/// The current resource usage of this process. Reads small files in `/proc`.
+#[cfg(target_os = "linux")]
 pub fn usage() -> io::Result<Usage> {
-    let cpu = cpu_time();
-    let open_files = std::fs::read_dir("/proc/self/fd")?.count() as u64;
-    let limit = rustix::process::getrlimit(Resource::Nofile);
-    let stat = std::fs::read_to_string("/proc/self/stat")?;
-    let whole = std::fs::read_to_string("/proc/stat")?;
-    let usage = from_stat(&stat, &whole).ok_or(io::ErrorKind::InvalidData)?;
-    Ok(Usage {
-        cpu,
-        // One of them was open to read this directory.
-        open_files: open_files.saturating_sub(1),
-        open_files_max: limit.current.unwrap_or(u64::MAX),
-        ..usage
-    })
+    let read = || -> procfs::ProcResult<Usage> {
+        let process = procfs::process::Process::myself()?;
+        let stat = process.stat()?;
+        let since_boot_ms = stat.starttime.saturating_mul(1000) / procfs::ticks_per_second();
+        Ok(Usage {
+            cpu: cpu_time(),
+            // `process` holds one of them.
+            open_files: process.fd_count()?.saturating_sub(1) as u64,
+            open_files_max: rustix::process::getrlimit(Resource::Nofile)
+                .current
+                .unwrap_or(u64::MAX),
+            resident: stat.rss.saturating_mul(procfs::page_size()),
+            address_space: stat.vsize,
+            threads: stat.num_threads.unsigned_abs(),
+            started_unix_ms: procfs::boot_time_secs()? * 1000 + since_boot_ms,
+        })
+    };
+    read().map_err(io::Error::other)
 }
 
-/// Parses `/proc/self/stat`, and the boot time in `/proc/stat`.
-fn from_stat(stat: &str, whole: &str) -> Option<Usage> {
-    // The name of the program is in parentheses and can contain any character.
-    let (_, fields) = stat.rsplit_once(") ")?;
-    let mut fields = fields.split_whitespace().skip(17).map(str::parse::<u64>);
-    let mut next = || fields.next()?.ok();
-    let (threads, _, ticks, address_space, pages) = (next()?, next()?, next()?, next()?, next()?);
-    let booted = whole.lines().find_map(|line| line.strip_prefix("btime "))?;
-    let booted: u64 = booted.trim().parse().ok()?;
-    let since_boot_ms =
-        ticks.saturating_mul(1000).checked_div(rustix::param::clock_ticks_per_second())?;
-    Some(Usage {
-        resident: pages.saturating_mul(rustix::param::page_size() as u64),
-        address_space,
-        threads,
-        started_unix_ms: booted.saturating_mul(1000).saturating_add(since_boot_ms),
-        ..Usage::default()
-    })
+/// Fails, because only Linux has `/proc`.
+#[cfg(not(target_os = "linux"))]
+pub fn usage() -> io::Result<Usage> {
+    Err(io::ErrorKind::Unsupported.into())
 }
 
 /// Niceness of a background thread. It gets a quarter of a CPU that another thread also wants.
@@ -349,14 +340,5 @@ mod tests {
         assert!(usage.address_space > usage.resident, "{usage:?}");
         assert!((3..usage.open_files_max).contains(&usage.open_files), "{usage:?}");
         assert!(usage.started_unix_ms > 1_600_000_000_000, "{usage:?}");
-    }
-
-    #[test]
-    fn a_programs_name_may_look_like_anything() {
-        let stat = "7 (a) 1 (b) S 1 7 7 0 -1 0 0 0 0 0 0 0 0 0 20 0 5 0 250 4096000 3 0";
-        let usage = from_stat(stat, "cpu 1\nbtime 1000\n").unwrap();
-        assert_eq!((usage.threads, usage.address_space), (5, 4_096_000));
-        assert_eq!(usage.resident, 3 * rustix::param::page_size() as u64);
-        assert!(usage.started_unix_ms >= 1_000_000, "{usage:?}");
     }
 }

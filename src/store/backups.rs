@@ -27,7 +27,7 @@ impl Store {
     pub fn write_backups(&self, config: &BackupConfig, tasks: &Tasks) {
         let Some(dir) = config.dir.clone() else { return };
         let schedule = Schedule { store: self.clone(), dir, config: config.clone() };
-        let (of_backups, mut stop) = (tasks.clone(), tasks.stop());
+        let (of_backups, stop) = (tasks.clone(), tasks.stop());
         let write = async move {
             let mut next = Instant::now();
             while stop.pause(LOOK_EVERY).await {

@@ -169,7 +169,7 @@ impl LeaseReport {
 impl Store {
     /// Starts to look for leases that have ended, whenever this node leads.
     pub fn end_leases(&self, tasks: &Tasks) {
-        let (store, mut stop) = (self.clone(), tasks.stop());
+        let (store, stop) = (self.clone(), tasks.stop());
         let watch = async move {
             while stop.pause(LOOK).await {
                 store.end_some_leases(stop.clone()).await;
@@ -179,7 +179,7 @@ impl Store {
         tasks.spawn("leases", OnError::StopNode, watch);
     }
 
-    async fn end_some_leases(&self, mut stop: Stop) {
+    async fn end_some_leases(&self, stop: Stop) {
         loop {
             let ended = self.deadlines().map(|(mut deadlines, view)| deadlines.ended(&view));
             let Some(ended) = ended.filter(|ended| !ended.is_empty()) else { return };

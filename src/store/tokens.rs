@@ -79,7 +79,7 @@ impl Store {
 
     /// Starts to look for tokens that have expired, whenever this node leads.
     pub fn end_tokens(&self, tasks: &Tasks) {
-        let (store, mut stop) = (self.clone(), tasks.stop());
+        let (store, stop) = (self.clone(), tasks.stop());
         let watch = async move {
             while stop.pause(LOOK).await {
                 if store.status().role == Role::Leader {

@@ -3,7 +3,13 @@
 //! Format: <https://www.w3.org/TR/trace-context/#traceparent-header>. The header `tracestate` is
 //! ignored and not forwarded: it is for specific tracing systems, and bitacora does not need it.
 
+use std::collections::HashMap;
 use std::time::Duration;
+
+use opentelemetry::Context;
+use opentelemetry::propagation::TextMapPropagator;
+use opentelemetry::trace::TraceContextExt;
+use opentelemetry_sdk::propagation::TraceContextPropagator;
 
 use super::traces::TraceId;
 
@@ -29,37 +35,29 @@ pub struct Exemplar {
 
 /// Name of the header.
 pub const TRACEPARENT: &str = "traceparent";
-/// The flag that says that the sender records the trace.
-const SAMPLED: u8 = 1;
 
 impl TraceContext {
     /// Parses a `traceparent` header; `None` if it is not valid. Versions after 00 may have more
     /// fields, which are ignored.
     pub fn parse(header: &str) -> Option<Self> {
-        let mut fields = header.split('-');
-        let version = hex(fields.next()?, 2)?;
-        let trace = hex(fields.next()?, 32)?;
-        let span = u64::try_from(hex(fields.next()?, 16)?).ok()?;
-        let flags = u8::try_from(hex(fields.next()?, 2)?).ok()?;
-        let is_known = version == 0 && fields.next().is_none();
-        let is_later = (1..0xff).contains(&version);
-        if trace == 0 || span == 0 || !(is_known || is_later) {
+        // The propagator would also accept short and signed numbers.
+        if header.contains('+') || !header.split('-').map(str::len).take(4).eq([2, 32, 16, 2]) {
             return None;
         }
-        Some(Self { trace: trace.into(), span, is_sampled: flags & SAMPLED != 0 })
+        let headers = HashMap::from([(TRACEPARENT.to_owned(), header.to_owned())]);
+        let context = TraceContextPropagator::new().extract_with_context(&Context::new(), &headers);
+        let span = context.span().span_context().clone();
+        span.is_valid().then(|| Self {
+            trace: span.trace_id(),
+            span: u64::from_be_bytes(span.span_id().to_bytes()),
+            is_sampled: span.is_sampled(),
+        })
     }
 
     /// Formats the `traceparent` header.
     pub fn header(self) -> String {
         format!("00-{}-{:016x}-{:02x}", self.trace, self.span, u8::from(self.is_sampled))
     }
-}
-
-/// Parses exactly `digits` lower-case hexadecimal digits.
-fn hex(text: &str, digits: usize) -> Option<u128> {
-    let is_digit = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
-    let is_hex = text.len() == digits && text.bytes().all(is_digit);
-    if is_hex { u128::from_str_radix(text, 16).ok() } else { None }
 }
 
 #[cfg(test)]

@@ -131,7 +131,7 @@ struct KeepAliveStream {
 impl KeepAliveStream {
     /// Serves the next request. `None` after the last one.
     async fn next_response(&mut self) -> Result<Option<LeaseGrantResponse>, Status> {
-        let (call, mut stop) = (&self.call, self.call.app.tasks.stop());
+        let (call, stop) = (&self.call, self.call.app.tasks.stop());
         // All branches are cancel-safe.
         let frame = tokio::select! {
             frame = self.requests.next() => frame?,

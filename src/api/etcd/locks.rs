@@ -83,7 +83,7 @@ async fn enqueue_and_wait(
         Ok(own) => own,
         Err(error) => return drop(result.send(Err(error))),
     };
-    let mut stop = call.app.tasks.stop();
+    let stop = call.app.tasks.stop();
     // All branches are cancel-safe.
     let turn = tokio::select! {
         biased;

@@ -166,7 +166,7 @@ impl Server {
 
     /// Accepts connections until the node stops, then waits for running requests. Other nodes can
     /// connect during this time, because running requests may depend on their messages.
-    pub async fn run(self, listeners: Vec<TcpListener>, mut stop: Stop) -> io::Result<()> {
+    pub async fn run(self, listeners: Vec<TcpListener>, stop: Stop) -> io::Result<()> {
         let mut next_id = 0_u64;
         let drained = async {
             stop.requested().await;

@@ -114,7 +114,7 @@ impl Disks {
         self.look_at_disk().await;
         self.ask_others();
         let this = self.clone();
-        let mut stop = self.raft.context().tasks.stop();
+        let stop = self.raft.context().tasks.stop();
         let keep = async move {
             let (mut snapshot, mut purged) = (None, None);
             while !stop.is_requested() {
@@ -188,7 +188,7 @@ impl Disks {
     /// Starts to ask the other voters, whenever this node leads.
     fn ask_others(&self) {
         let this = self.clone();
-        let mut stop = self.raft.context().tasks.stop();
+        let stop = self.raft.context().tasks.stop();
         let ask = async move {
             while !stop.is_requested() {
                 this.ask_each().await;

@@ -45,7 +45,7 @@ impl Leadership {
     /// connection.
     pub fn watch_leader(&self, mut lost: watch::Receiver<u64>) {
         let this = self.clone();
-        let mut stop = self.raft.context().tasks.stop();
+        let stop = self.raft.context().tasks.stop();
         let watch = async move {
             while !stop.is_requested() {
                 // Both branches are cancel-safe. The loop's condition checks for a stop. The sender

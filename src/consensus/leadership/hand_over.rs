@@ -206,7 +206,7 @@ impl Leadership {
     /// Opens the gate as soon as openraft accepts proposals again. It never does in a term in which
     /// it was asked to hand over.
     async fn reopen(&self, before: &Status) {
-        let mut stop = self.raft.context().tasks.stop();
+        let stop = self.raft.context().tasks.stop();
         let still = |status: &Status| status.role == Role::Leader && status.term == before.term;
         while still(&self.raft.status()) && !stop.is_requested() {
             let later = Instant::now() + self.raft.lease();

@@ -51,7 +51,7 @@ impl Leadership {
     /// Starts to check whether this leader's disk is a reason to let another node lead.
     pub(super) fn watch(&self) {
         let this = self.clone();
-        let mut stop = self.raft.context().tasks.stop();
+        let stop = self.raft.context().tasks.stop();
         let watch = async move {
             let (mut slow, mut short) = (SlowDisk::default(), ShortDisk::default());
             let bound = this.raft.context().timing.slow_disk;

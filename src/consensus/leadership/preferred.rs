@@ -22,7 +22,7 @@ impl Leadership {
     /// Makes this node the preferred leader.
     pub(in crate::consensus) fn prefer_this_node(&self) {
         let (this, tasks) = (self.clone(), &self.raft.context().tasks);
-        let mut stop = tasks.stop();
+        let stop = tasks.stop();
         tasks.spawn("preferred-leader", OnError::StopNode, async move {
             // Cancel-safe: the leader finishes a hand-over by itself.
             tokio::select! {

@@ -128,7 +128,7 @@ impl Cluster {
             cluster_id = %cluster,
             "this node already belongs to a cluster: --join is only for empty data directories"
         );
-        let (this, mut stop, urls) =
+        let (this, stop, urls) =
             (self.clone(), self.inner.raft.context().tasks.stop(), urls.to_vec());
         let look = async move {
             let hello = |url: &NodeUrl| {

@@ -58,7 +58,7 @@ impl Tending {
 impl Cluster {
     /// Starts to look after this node's membership.
     pub(super) fn tend(&self) {
-        let (this, mut stop) = (self.clone(), self.inner.raft.context().tasks.stop());
+        let (this, stop) = (self.clone(), self.inner.raft.context().tasks.stop());
         let mut tending = Tending::new(self.inner.raft.now());
         let tend = async move {
             while !stop.is_requested() {

@@ -46,7 +46,7 @@ impl Store {
 }
 
 async fn follow(store: Store, mut journal: Journal, tasks: Tasks) -> Result<(), TaskFailure> {
-    let (mut applied, mut stop) = (store.applied(), tasks.stop());
+    let (mut applied, stop) = (store.applied(), tasks.stop());
     loop {
         let is_last_round = stop.is_requested();
         applied.mark_unchanged();

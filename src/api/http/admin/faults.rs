@@ -162,7 +162,7 @@ pub(crate) async fn begin(State(app): State<App>, request: Request) -> Result<Re
 
 /// Starts a fault. A task pauses or crashes the process if the fault is one of these.
 fn play(app: &App, lab: &Lab, effect: Effect, lasts: Duration) {
-    let (faults, kind, mut stop) = (lab.faults.clone(), effect.kind(), app.tasks.stop());
+    let (faults, kind, stop) = (lab.faults.clone(), effect.kind(), app.tasks.stop());
     let until_pause = if kind == FaultKind::Pause { ANSWER_FIRST } else { Duration::ZERO };
     let number = faults.begin(effect, lasts.saturating_add(until_pause));
     app.tasks.spawn("fault", OnError::Log, async move {
@@ -181,7 +181,7 @@ fn play(app: &App, lab: &Lab, effect: Effect, lasts: Duration) {
             | FaultKind::SlowPeer
             | FaultKind::Drop
             | FaultKind::Panic => {
-                wait_for_end(&faults, number, &mut stop).await;
+                wait_for_end(&faults, number, &stop).await;
             }
         }
         if !stop.is_requested() && faults.active().iter().all(|one| one.effect.kind() != kind) {
@@ -193,7 +193,7 @@ fn play(app: &App, lab: &Lab, effect: Effect, lasts: Duration) {
 }
 
 /// Waits until a fault ends by itself, is replaced, or is ended early.
-async fn wait_for_end(faults: &Faults, number: u64, stop: &mut Stop) {
+async fn wait_for_end(faults: &Faults, number: u64, stop: &Stop) {
     while let Some(left) = faults.left(number)
         && stop.pause(left.min(LOOK_AGAIN)).await
     {}

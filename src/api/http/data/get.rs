@@ -198,7 +198,7 @@ async fn wait(app: &App, head: &Parts, key: &Key) -> Result<Duration, ApiError> 
     }
     let (_place, began) = (feed::take_place(app)?, Instant::now());
     let known = params::etag(&head.headers);
-    let (mut applied, mut stop) = (app.store.applied(), app.tasks.stop());
+    let (mut applied, stop) = (app.store.applied(), app.tasks.stop());
     let is_new = |applied: Option<Index>| {
         let read = app.store.get(key, Consistency::Linearizable).value;
         let read = read.map(|entry| entry.numbers().modify_index);

@@ -131,7 +131,7 @@ pub(crate) async fn take(State(app): State<App>, request: Request) -> Result<Res
 
 /// Waits until a request for a lock must end because this node stops. If the node led, it has
 /// handed leadership over by then, and the new leader has the request.
-async fn must_end(mut stop: Stop) {
+async fn must_end(stop: Stop) {
     stop.requested().await;
     tokio::time::sleep(SHUTDOWN_GRACE).await;
 }

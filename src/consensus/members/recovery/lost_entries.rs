@@ -92,7 +92,7 @@ impl Cluster {
     /// Begins to ask the other members, and to tell them what this node knows.
     pub(crate) fn watch_own_disk(&self) {
         let context = self.inner.raft.context();
-        let (this, mut stop) = (self.clone(), context.tasks.stop());
+        let (this, stop) = (self.clone(), context.tasks.stop());
         let mut disk = self.inner.own_disk.subscribe();
         context.metrics.wal.lost_entries.set(0);
         let watch = async move {

@@ -20,7 +20,7 @@ impl Raft {
     /// Starts to send heartbeats whenever this node leads.
     pub(crate) fn keep_beating(&self) {
         let this = self.clone();
-        let mut stop = self.inner.context.tasks.stop();
+        let stop = self.inner.context.tasks.stop();
         let beat = async move {
             let mut due = interval(this.inner.context.timing.heartbeat_interval);
             due.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -98,7 +98,7 @@ impl Raft {
         received: SnapshotFile,
         installation: &Arc<Installation>,
     ) -> Result<(), Refusal> {
-        let mut stop = self.inner.context.tasks.stop();
+        let stop = self.inner.context.tasks.stop();
         let (of_thread, meta) = (installation.clone(), installation.which.meta.clone());
         let decode = move || {
             process::in_background(|| {

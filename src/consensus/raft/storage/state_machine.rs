@@ -420,7 +420,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = SnapshotFile;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
-        let mut stop = self.machine.shared.context.tasks.stop();
+        let stop = self.machine.shared.context.tasks.stop();
         let mut is_told = false;
         let snapshot = loop {
             match self.build().await {
