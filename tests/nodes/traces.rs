@@ -379,3 +379,15 @@ fn a_follower_that_is_gone_does_not_make_a_trace_grow() {
         tries.iter().filter(|s| s.trace == TRACE && s.name == "POST /replicate" && s.is_error);
     assert!((1..=8).contains(&tries.count()), "of a dozen attempts those of the first two seconds");
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+fn spans_reach_a_collector_over_tls() {
+    let (collector, certificate) = Collector::start_with_tls();
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, certificate).unwrap();
+    let url = collector.url().replace("http:", "https:");
+    let cluster = traced(&url, &[("SSL_CERT_FILE", file.path().to_str().unwrap())]);
+    let written = cluster.nodes[0].ask(&put("/v1/kv/colour", "blue")).expect(200);
+    collector.trace(written.member("trace_id").as_str().unwrap(), |spans| !spans.is_empty());
+}

@@ -40,12 +40,30 @@ pub struct Collector {
 
 impl Collector {
     pub fn start() -> Self {
+        Self::listen(|stream| stream)
+    }
+
+    /// A collector with TLS, and its self-signed certificate for 127.0.0.1 as PEM.
+    pub fn start_with_tls() -> (Self, String) {
+        let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+        let (chain, key) = (vec![own.cert.der().clone()], own.signing_key.into());
+        let config = rustls::ServerConfig::builder().with_no_client_auth();
+        let config = Arc::new(config.with_single_cert(chain, key).unwrap());
+        let accept = move |stream| {
+            rustls::StreamOwned::new(rustls::ServerConnection::new(config.clone()).unwrap(), stream)
+        };
+        (Self::listen(accept), own.cert.pem())
+    }
+
+    fn listen<S: Read + Write + Send + 'static>(
+        accept: impl Fn(TcpStream) -> S + Send + 'static,
+    ) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         let spans: Arc<Mutex<Vec<Span>>> = Arc::default();
         let of_thread = spans.clone();
         std::thread::spawn(move || {
-            for stream in listener.incoming().map_while(Result::ok) {
+            for stream in listener.incoming().map_while(Result::ok).map(accept) {
                 let spans = of_thread.clone();
                 std::thread::spawn(move || serve(stream, &spans));
             }
@@ -71,9 +89,8 @@ impl Collector {
 }
 
 /// Handles the requests of one connection, one after the other.
-fn serve(stream: TcpStream, spans: &Mutex<Vec<Span>>) {
-    let mut reader = BufReader::new(stream.try_clone().unwrap());
-    let mut writer = stream;
+fn serve(stream: impl Read + Write, spans: &Mutex<Vec<Span>>) {
+    let mut reader = BufReader::new(stream);
     loop {
         let mut line = String::new();
         if reader.read_line(&mut line).unwrap_or(0) == 0 {
@@ -94,7 +111,7 @@ fn serve(stream: TcpStream, spans: &Mutex<Vec<Span>>) {
         spans.lock().unwrap().extend(read(request));
         let answer =
             "HTTP/1.1 200 OK\r\nContent-Type: application/x-protobuf\r\nContent-Length: 0\r\n\r\n";
-        if writer.write_all(answer.as_bytes()).is_err() {
+        if reader.get_mut().write_all(answer.as_bytes()).is_err() {
             return;
         }
     }

@@ -94,10 +94,10 @@ impl Settings {
             ));
             is_on = false;
         }
-        if endpoint.is_some_and(|it| is_on && !it.to_ascii_lowercase().starts_with("http://")) {
+        let is_url = |it: &str| it.starts_with("http://") || it.starts_with("https://");
+        if endpoint.is_some_and(|it| is_on && !is_url(&it.to_ascii_lowercase())) {
             complaints.push(
-                "traces are off: the address of the collector must begin with http://. For https, \
-                 run a collector next to this node"
+                "traces are off: the address of the collector must begin with http:// or https://"
                     .to_owned(),
             );
             is_on = false;
@@ -181,7 +181,7 @@ mod tests {
     fn what_cannot_be_done_is_told_and_does_not_stop_the_node() {
         for variables in [
             vec![ON, ("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc")],
-            vec![("OTEL_EXPORTER_OTLP_ENDPOINT", "https://collector:4318")],
+            vec![("OTEL_EXPORTER_OTLP_ENDPOINT", "collector:4318")],
         ] {
             let settings = read(&variables);
             assert!(!settings.is_on);
