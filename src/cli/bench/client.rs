@@ -11,12 +11,10 @@ use crate::cli::failure::Failure;
 use super::Shared;
 use super::connection::{ConnectionError, Reply};
 use super::link::{Fate, Link};
-use super::load::Draft;
 
 /// Sends requests until the run is over.
 pub async fn client(shared: Arc<Shared>, number: usize) -> Result<(), Failure> {
     let mut link = Link::new(&shared, number).await;
-    let mut draft = Draft::default();
     // Connects first: in an open loop, a client that takes a request must be able to send it.
     while link.ready().await.is_some() {
         let Some(due) = shared.pace.next().await else {
@@ -29,9 +27,9 @@ pub async fn client(shared: Arc<Shared>, number: usize) -> Result<(), Failure> {
             break;
         };
         let ask = shared.load.ask(&shared.random);
-        shared.load.request(&mut draft, host, ask);
+        let request = shared.load.request(host, ask)?;
         let from = if shared.pace.is_open() { due } else { Instant::now() };
-        let answer = timeout(shared.load.args.timeout, connection.exchange(&draft.bytes[..])).await;
+        let answer = timeout(shared.load.args.timeout, connection.exchange(request)).await;
         let answer =
             answer.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut).into()));
         let fate = count(&shared, ask.is_write, from, answer)?;
@@ -44,7 +42,7 @@ fn count(
     shared: &Shared,
     is_write: bool,
     from: Instant,
-    answer: Result<Reply<'_>, ConnectionError>,
+    answer: Result<Reply, ConnectionError>,
 ) -> Result<Fate, Failure> {
     let answered = Instant::now();
     let reply = match answer {
@@ -62,7 +60,7 @@ fn count(
     if (200..300).contains(&reply.status) {
         shared.succeeded(is_write, from, answered);
     } else {
-        let problem: Problem = serde_json::from_slice(reply.body).unwrap_or_default();
+        let problem: Problem = serde_json::from_slice(&reply.body).unwrap_or_default();
         shared.failed(&format!("{} {}", reply.status, problem.code), answered);
     }
     Ok(if reply.status == 503 { Fate::Busy } else { Fate::Good })

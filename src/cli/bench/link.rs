@@ -13,8 +13,6 @@ use super::route::Target;
 /// The pause after a response with status 503. Without it, a closed loop would send without a
 /// break.
 const BUSY_PAUSE: Duration = Duration::from_millis(10);
-/// More than the largest value, and than the receipt of any batch.
-const ANSWER_MAX_BYTES: usize = 32 << 20;
 
 /// The connection of a client, and the node that it leads to.
 pub struct Link<'a> {
@@ -43,7 +41,9 @@ impl<'a> Link<'a> {
 
     /// The connection and its host. Connects if necessary. `None` if the run ended before that.
     pub async fn ready(&mut self) -> Option<(&mut Connection, &str)> {
-        if self.connection.as_mut().is_some_and(Connection::has_ended) {
+        if let Some(connection) = &mut self.connection
+            && timeout(self.shared.load.args.timeout, connection.ready()).await != Ok(true)
+        {
             self.connection = None;
         }
         while self.connection.is_none() {
@@ -55,7 +55,7 @@ impl<'a> Link<'a> {
         Some((self.connection.as_mut()?, authority(&self.target.url)))
     }
 
-    /// Hands over the connection, for another protocol.
+    /// Hands over the connection, for a stream.
     pub async fn take(&mut self) -> Option<(Connection, &str)> {
         self.ready().await?;
         Some((self.connection.take()?, authority(&self.target.url)))
@@ -64,10 +64,10 @@ impl<'a> Link<'a> {
     /// Tries to connect once. After a failure, the next attempt goes to another node.
     async fn connect(&mut self) {
         let url = &self.target.url;
-        let opening = self.shared.route.connector.open(url);
+        let opening = async { Connection::new(self.shared.route.connector.open(url).await?).await };
         let opened = timeout(self.shared.load.args.timeout, opening).await;
         match opened.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
-            Ok(stream) => self.connection = Some(Connection::new(stream, ANSWER_MAX_BYTES)),
+            Ok(connection) => self.connection = Some(connection),
             Err(error) => {
                 self.shared.tally().connect_failed(format!("{url}: {error}"));
                 self.go_on(Fate::Lost).await;

@@ -1,15 +1,18 @@
-//! The requests of a bench, as bytes that are ready to be sent.
-//!
-//! Each client reuses the memory of its last request.
+//! The requests of a bench.
 
 use std::io::Write;
 
 use bitacora_client::Access;
+use hyper::Request;
+use hyper::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HOST};
+use hyper::http::request::Builder;
 
 use crate::cli::failure::Failure;
 use crate::os::random::Random;
 
 use super::options::BenchArgs;
+
+const NDJSON: &str = "application/x-ndjson";
 
 /// The kind of requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -62,14 +65,6 @@ pub struct Ask {
     pub key: u64,
 }
 
-/// The memory in which a client builds its requests.
-#[derive(Default)]
-pub struct Draft {
-    /// The complete request.
-    pub bytes: Vec<u8>,
-    body: Vec<u8>,
-}
-
 impl Load {
     /// Checks the options.
     pub fn new(args: &BenchArgs) -> Result<Self, Failure> {
@@ -97,58 +92,49 @@ impl Load {
         Ask { is_write, key: random.next_u64() % self.args.keys }
     }
 
-    /// Builds a request in `draft`, and replaces the last one.
-    pub fn request(&self, draft: &mut Draft, host: &str, ask: Ask) {
-        let Draft { bytes: out, body } = draft;
-        out.clear();
-        body.clear();
-        let Ask { is_write, key } = ask;
-        let mut content_type = "";
-        // Writing to memory cannot fail, here and below.
-        let _ = match self.args.op {
+    /// Builds a request. Fails if an option or the token has characters that HTTP forbids.
+    pub fn request(
+        &self,
+        host: &str,
+        Ask { is_write, key }: Ask,
+    ) -> Result<Request<Vec<u8>>, Failure> {
+        let query = match (is_write, &self.args.acks, self.args.consistency) {
+            (true, Some(acks), _) => format!("?acks={acks}"),
+            (false, _, Some(consistency)) => format!("?consistency={}", consistency.as_str()),
+            _ => String::new(),
+        };
+        let mut body = Vec::new();
+        let head = match self.args.op {
             Op::Write => {
-                self.object(body, self.keys_from(key));
-                content_type = "Content-Type: application/json\r\n";
-                write!(out, "POST /write")
+                self.object(&mut body, self.keys_from(key));
+                Request::post(format!("/write{query}")).header(CONTENT_TYPE, "application/json")
             }
             Op::Batch => {
-                self.keys_from(key).for_each(|key| self.line(body, key));
-                content_type = "Content-Type: application/x-ndjson\r\n";
-                write!(out, "POST /v1/batch")
+                self.keys_from(key).for_each(|key| self.line(&mut body, key));
+                Request::post(format!("/v1/batch{query}")).header(CONTENT_TYPE, NDJSON)
             }
             _ if is_write => {
                 body.extend_from_slice(self.value.as_bytes());
-                write!(out, "PUT /v1/kv/bench-{key:08}")
+                // hyper would omit a length of 0.
+                Request::put(format!("/v1/kv/bench-{key:08}{query}"))
+                    .header(CONTENT_LENGTH, body.len())
             }
-            _ => write!(out, "GET /v1/kv/bench-{key:08}"),
+            _ => Request::get(format!("/v1/kv/bench-{key:08}{query}")),
         };
-        let _ = match (is_write, &self.args.acks, self.args.consistency) {
-            (true, Some(acks), _) => write!(out, "?acks={acks}"),
-            (false, _, Some(consistency)) => write!(out, "?consistency={}", consistency.as_str()),
-            _ => Ok(()),
-        };
-        self.head(out, host);
-        if is_write {
-            let _ = write!(out, "{content_type}Content-Length: {}\r\n", body.len());
-        }
-        out.extend_from_slice(b"\r\n");
-        out.extend_from_slice(body);
+        self.finish(head, host, body)
     }
 
-    /// Appends what each request has after its path.
-    fn head(&self, out: &mut Vec<u8>, host: &str) {
-        let _ = write!(out, " HTTP/1.1\r\nHost: {host}\r\n");
+    /// Builds the request of a stream. Fails like [`Self::request`].
+    pub fn stream_request<B>(&self, host: &str, body: B) -> Result<Request<B>, Failure> {
+        self.finish(Request::post("/v1/stream").header(CONTENT_TYPE, NDJSON), host, body)
+    }
+
+    fn finish<B>(&self, mut head: Builder, host: &str, body: B) -> Result<Request<B>, Failure> {
         if let Some(token) = &self.access.token {
-            let _ = write!(out, "Authorization: Bearer {}\r\n", token.trim());
+            head = head.header(AUTHORIZATION, format!("Bearer {}", token.trim()));
         }
-    }
-
-    /// Appends the head of a stream. Its body has no length, because lines are added later.
-    pub fn stream_head(&self, out: &mut Vec<u8>, host: &str) {
-        out.extend_from_slice(b"POST /v1/stream");
-        self.head(out, host);
-        let kind = "Content-Type: application/x-ndjson";
-        let _ = write!(out, "{kind}\r\nTransfer-Encoding: chunked\r\n\r\n");
+        let request = head.header(HOST, host).body(body);
+        request.map_err(|error| Failure::Failed(format!("cannot build a request: {error}")))
     }
 
     /// Appends an operation that sets one key, as a line of JSON.
@@ -199,37 +185,28 @@ mod tests {
         Load::new(&BenchArgs { op, ..args(options) }).unwrap()
     }
 
-    fn request(op: Op) -> String {
-        let mut draft = Draft { bytes: b"left".to_vec(), body: b"over".to_vec() };
-        load(op, OPTIONS).request(&mut draft, "h:1", Ask { is_write: op != Op::Get, key: 9 });
-        String::from_utf8(draft.bytes).unwrap()
+    /// The method with the URI, and the body.
+    fn request(op: Op) -> [String; 2] {
+        let ask = Ask { is_write: op != Op::Get, key: 9 };
+        let (head, body) = load(op, OPTIONS).request("h:1", ask).unwrap().into_parts();
+        assert_eq!(head.headers[HOST], "h:1");
+        [format!("{} {}", head.method, head.uri), String::from_utf8(body).unwrap()]
     }
 
     #[test]
     fn each_operation_is_the_request_of_the_contract() {
-        assert_eq!(
-            request(Op::Put),
-            "PUT /v1/kv/bench-00000009?acks=all HTTP/1.1\r\nHost: h:1\r\n\
-             Content-Length: 8\r\n\r\nxxxxxxxx"
-        );
-        assert_eq!(
-            request(Op::Get),
-            "GET /v1/kv/bench-00000009?consistency=stale HTTP/1.1\r\nHost: h:1\r\n\r\n"
-        );
-        let write = request(Op::Write);
-        let (head, body) = write.split_once("\r\n\r\n").unwrap();
-        assert!(head.starts_with("POST /write?acks=all HTTP/1.1\r\n"));
-        assert!(head.ends_with(&format!("Content-Length: {}", body.len())));
+        assert_eq!(request(Op::Put), ["PUT /v1/kv/bench-00000009?acks=all", "xxxxxxxx"]);
+        assert_eq!(request(Op::Get), ["GET /v1/kv/bench-00000009?consistency=stale", ""]);
+        let [head, body] = &request(Op::Write);
+        assert_eq!(head, "POST /write?acks=all");
         let object: Json = serde_json::from_str(body).unwrap();
         assert_eq!(object, json!({"bench-00000009": "xxxxxxxx", "bench-00000000": "xxxxxxxx"}));
     }
 
     #[test]
     fn a_batch_has_an_operation_a_line_and_no_key_twice() {
-        let batch = request(Op::Batch);
-        let (head, body) = batch.split_once("\r\n\r\n").unwrap();
-        assert!(head.starts_with("POST /v1/batch?acks=all HTTP/1.1\r\n"));
-        assert!(head.ends_with(&format!("Content-Length: {}", body.len())));
+        let [head, body] = request(Op::Batch);
+        assert_eq!(head, "POST /v1/batch?acks=all");
         let lines: Vec<Json> =
             body.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
         let expected = ["bench-00000009", "bench-00000000"]
@@ -238,14 +215,12 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_begins_with_a_head_that_promises_chunks() {
-        let (mut stream, mut out) = (load(Op::Stream, ""), Vec::new());
+    fn a_stream_has_the_token() {
+        let mut stream = load(Op::Stream, "");
         stream.access.token = Some("bita_0".to_owned());
-        stream.stream_head(&mut out, "h:1");
-        let head = String::from_utf8(out).unwrap();
-        let begins = "POST /v1/stream HTTP/1.1\r\nHost: h:1\r\nAuthorization: Bearer bita_0\r\n";
-        assert!(head.starts_with(begins), "{head}");
-        assert!(head.ends_with("\r\nTransfer-Encoding: chunked\r\n\r\n"), "{head}");
+        let request = stream.stream_request("h:1", ()).unwrap();
+        assert_eq!(request.uri(), "/v1/stream");
+        assert_eq!(request.headers()[AUTHORIZATION], "Bearer bita_0");
     }
 
     #[test]

@@ -8,7 +8,6 @@ pub mod client;
 pub mod compare;
 pub mod connection;
 pub mod cpu;
-pub mod lines;
 pub mod link;
 pub mod load;
 pub mod options;

@@ -4,25 +4,32 @@
 //! together, and all responses that have come are read together. This keeps the cost of a line low.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
-use std::io::{self, Write};
+use std::io;
 use std::sync::Arc;
 
 use bitacora_client::answers::Problem;
+use bytes::Bytes;
+use futures_util::stream::{self, BoxStream};
+use futures_util::{StreamExt, TryFutureExt, TryStreamExt};
+use http_body_util::{BodyExt, StreamBody};
+use hyper::Response;
+use hyper::body::{Frame, Incoming};
 use serde::Deserialize;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
-use crate::cli::failure::Failure;
-use crate::security::connect::Wire;
-
 use super::Shared;
-use super::connection::ConnectionError;
-use super::lines::Lines;
+use super::connection::{ConnectionError, Reply};
 use super::link::{Fate, Link};
+use crate::cli::failure::Failure;
 
-/// The smallest buffer for a read.
-const READ_MIN_BYTES: usize = 16 * 1024;
+/// A part of the response.
+enum Event {
+    Data(Bytes),
+    Refused(Reply),
+}
+
+type Events = BoxStream<'static, Result<Event, ConnectionError>>;
 
 /// The response to a line.
 #[derive(Deserialize)]
@@ -39,80 +46,90 @@ struct Sent {
 }
 
 /// One stream.
-struct Talk<'a> {
+struct StreamClient<'a> {
     shared: &'a Shared,
-    reader: ReadHalf<Box<dyn Wire>>,
-    writer: WriteHalf<Box<dyn Wire>>,
+    /// The body of the request; `None` after its end. The window bounds this queue.
+    body: Option<mpsc::UnboundedSender<Bytes>>,
+    response: Events,
     /// Lines for the next chunk.
     chunk: Vec<u8>,
-    /// Bytes that the connection has not accepted yet.
-    out: Vec<u8>,
-    /// Whether the end of the request was sent.
-    is_closed: bool,
     sent: VecDeque<Sent>,
-    lines: Lines,
+    /// The incomplete last line of the response.
+    received: Vec<u8>,
 }
 
 /// Sends lines until the run is over.
 pub async fn client(shared: Arc<Shared>, number: usize) -> Result<(), Failure> {
     let mut link = Link::new(&shared, number).await;
-    while let Some((connection, host)) = link.take().await {
-        let mut out = Vec::new();
-        shared.load.stream_head(&mut out, host);
-        let (reader, writer) = tokio::io::split(connection.stream);
-        let mut talk = Talk {
-            shared: &shared,
-            reader,
-            writer,
-            chunk: Vec::new(),
-            out,
-            is_closed: false,
-            sent: VecDeque::new(),
-            lines: Lines::default(),
-        };
-        let fate = talk.go_on().await?;
-        link.go_on(fate).await;
+    while let Some((mut connection, host)) = link.take().await {
+        let (body, mut chunks) = mpsc::unbounded_channel();
+        let frames = stream::poll_fn(move |cx| chunks.poll_recv(cx)).map(Frame::data).map(Ok);
+        let request = shared.load.stream_request(host, StreamBody::new(frames).boxed_unsync())?;
+        let response =
+            connection.send(request).err_into().and_then(events).try_flatten_stream().boxed();
+        let (chunk, sent, received) = Default::default();
+        let mut stream =
+            StreamClient { shared: &shared, body: Some(body), response, chunk, sent, received };
+        link.go_on(stream.run().await?).await;
     }
     Ok(())
 }
 
-impl Talk<'_> {
+async fn events(response: Response<Incoming>) -> Result<Events, ConnectionError> {
+    if !response.status().is_success() {
+        return Ok(stream::iter([Ok(Event::Refused(Reply::read(response).await?))]).boxed());
+    }
+    Ok(response.into_body().into_data_stream().map_ok(Event::Data).err_into().boxed())
+}
+
+impl StreamClient<'_> {
     /// Sends lines until the run is over or the stream ends.
-    async fn go_on(&mut self) -> Result<Fate, Failure> {
+    async fn run(&mut self) -> Result<Fate, Failure> {
+        let failed = |error: ConnectionError| Failure::Failed(error.to_string());
         loop {
             self.fill();
-            match timeout_at(self.deadline(), self.exchange()).await {
-                Ok(Ok(())) => {}
-                Ok(Err(error)) => return Ok(self.lose(&error)),
+            let may_send = !self.is_full() && !self.shared.pace.is_over();
+            // Both branches are cancel-safe.
+            let event = tokio::select! {
+                biased;
+                event = timeout_at(self.deadline(), self.response.next()) => event,
+                due = self.shared.pace.next(), if may_send => {
+                    due.into_iter().for_each(|due| self.ask(due));
+                    continue;
+                }
+            };
+            match event {
+                Ok(Some(Ok(Event::Data(data)))) => self.read_answers(&data).map_err(failed)?,
+                Ok(Some(Ok(Event::Refused(reply)))) => return self.refused(&reply),
+                Ok(Some(Err(ConnectionError::Io(error)))) => return Ok(self.lose(&error)),
+                Ok(Some(Err(error))) => return Err(failed(error)),
+                Ok(None) => {
+                    self.give_up("stream ended");
+                    return Ok(if self.body.is_none() { Fate::Good } else { Fate::Busy });
+                }
                 // No line was due for a long time.
-                Err(_) if self.sent.is_empty() && !self.is_closed => {}
+                Err(_) if self.sent.is_empty() && self.body.is_some() => {}
                 Err(_) => return Ok(self.lose(&io::ErrorKind::TimedOut.into())),
             }
-            self.read_answers().map_err(|error| Failure::Failed(error.to_string()))?;
-            if let Some((status, body)) = self.lines.refusal() {
-                let problem: Problem = serde_json::from_slice(body).unwrap_or_default();
-                if (400..500).contains(&status) {
-                    let Problem { code, detail, .. } = problem;
-                    return Err(Failure::Failed(format!(
-                        "the node refuses POST /v1/stream: {status} {code} {detail}; is it an \
-                         older version?"
-                    )));
-                }
-                self.give_up(&format!("{status} {}", problem.code));
-                return Ok(Fate::Busy);
-            }
-            if self.lines.is_over {
-                self.give_up("stream ended");
-                return Ok(if self.is_closed { Fate::Good } else { Fate::Busy });
-            }
         }
+    }
+
+    fn refused(&mut self, Reply { status, body }: &Reply) -> Result<Fate, Failure> {
+        let Problem { code, detail, .. } = serde_json::from_slice(body).unwrap_or_default();
+        if (400..500).contains(status) {
+            return Err(Failure::Failed(format!(
+                "the node refuses POST /v1/stream: {status} {code} {detail}"
+            )));
+        }
+        self.give_up(&format!("{status} {code}"));
+        Ok(Fate::Busy)
     }
 
     fn is_full(&self) -> bool {
         self.sent.len() >= usize::from(self.shared.load.args.window)
     }
 
-    /// Takes the lines that are due, up to the window. At the end of the run, closes the stream
+    /// Sends the lines that are due, up to the window. At the end of the run, closes the stream
     /// when all lines are answered.
     fn fill(&mut self) {
         while !self.is_full()
@@ -120,9 +137,12 @@ impl Talk<'_> {
         {
             self.ask(due);
         }
-        if self.sent.is_empty() && !self.is_closed && self.shared.pace.is_over() {
-            self.out.extend_from_slice(b"0\r\n\r\n");
-            self.is_closed = true;
+        if let Some(body) = self.body.as_ref().filter(|_| !self.chunk.is_empty()) {
+            // If the connection is lost, the response reports it.
+            let _ = body.send(std::mem::take(&mut self.chunk).into());
+        }
+        if self.sent.is_empty() && self.shared.pace.is_over() {
+            self.body = None;
         }
     }
 
@@ -138,36 +158,11 @@ impl Talk<'_> {
         oldest + self.shared.load.args.timeout
     }
 
-    /// Sends, and waits until answers come or another line is due.
-    async fn exchange(&mut self) -> io::Result<()> {
-        if !self.chunk.is_empty() {
-            write!(self.out, "{:x}\r\n", self.chunk.len())?;
-            self.out.append(&mut self.chunk);
-            self.out.extend_from_slice(b"\r\n");
-        }
-        let may_ask = !self.is_full() && !self.shared.pace.is_over();
-        self.lines.raw.reserve(READ_MIN_BYTES);
-        // All branches are cancel-safe.
-        tokio::select! {
-            biased;
-            Err(error) = send(&mut self.writer, &mut self.out) => Err(error),
-            read = self.reader.read_buf(&mut self.lines.raw) => match read? {
-                0 => Err(io::ErrorKind::UnexpectedEof.into()),
-                _ => Ok(()),
-            },
-            due = self.shared.pace.next(), if may_ask => {
-                // `None`: the run is over.
-                if let Some(due) = due {
-                    self.ask(due);
-                }
-                Ok(())
-            }
-        }
-    }
-
-    fn read_answers(&mut self) -> Result<(), ConnectionError> {
+    fn read_answers(&mut self, data: &[u8]) -> Result<(), ConnectionError> {
         use ConnectionError::Protocol;
-        let lines = self.lines.take()?;
+        self.received.extend_from_slice(data);
+        let end = memchr::memrchr(b'\n', &self.received).map_or(0, |at| at + 1);
+        let lines: Vec<u8> = self.received.drain(..end).collect();
         let answered = Instant::now();
         for line in lines.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
             let answer: LineAnswer = serde_json::from_slice(line)
@@ -184,7 +179,7 @@ impl Talk<'_> {
 
     /// The connection is lost, and with it all outstanding responses.
     fn lose(&mut self, error: &io::Error) -> Fate {
-        if self.is_closed {
+        if self.body.is_none() {
             return Fate::Good;
         }
         self.shared.tally().connection_lost(error.to_string());
@@ -197,16 +192,4 @@ impl Talk<'_> {
         let now = Instant::now();
         self.sent.drain(..).for_each(|_| self.shared.failed(what, now));
     }
-}
-
-/// Sends the bytes in `out` and removes them. Ends only with an error.
-async fn send(writer: &mut WriteHalf<Box<dyn Wire>>, out: &mut Vec<u8>) -> io::Result<Infallible> {
-    while !out.is_empty() {
-        match writer.write(out).await? {
-            0 => return Err(io::ErrorKind::WriteZero.into()),
-            written => drop(out.drain(..written)),
-        }
-    }
-    writer.flush().await?;
-    std::future::pending().await
 }
