@@ -63,9 +63,36 @@ macro_rules! names {
                 match self { $(Self::$value => $text,)+ }
             }
         }
+
+        $crate::types::json_string!($name, {"type": "string", "enum": [$($text,)+]});
     };
 }
 pub(crate) use names;
+
+/// Serializes a type as the result of its `as_str`, with this JSON schema.
+macro_rules! json_string {
+    ($name:ident, $schema:tt) => {
+        impl ::serde::Serialize for $name {
+            fn serialize<S: serde::Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+                out.serialize_str(self.as_str())
+            }
+        }
+
+        impl ::schemars::JsonSchema for $name {
+            fn schema_name() -> ::std::borrow::Cow<'static, str> {
+                stringify!($name).into()
+            }
+
+            fn json_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
+                schemars::json_schema!($schema)
+            }
+        }
+    };
+}
+pub(crate) use json_string;
+
+json_string!(NodeName, {"type": "string", "maxLength": NODE_NAME_MAX_BYTES});
+json_string!(TokenName, {"type": "string", "maxLength": NODE_NAME_MAX_BYTES});
 
 /// Why a value was refused. The text says what is allowed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

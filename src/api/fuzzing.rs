@@ -17,6 +17,7 @@ use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use super::common::names::KEYS;
 use super::common::params::{self, Params};
 use super::http::admin::faults::Reading;
+use super::http::data::log_entry::LoggedTxn;
 use super::http::data::{put, txn};
 use super::server::authority;
 use crate::config::load;
@@ -65,7 +66,7 @@ fn frame(bytes: &[u8]) {
 
 fn transaction(bytes: &[u8]) {
     let Ok(read) = txn::parse(bytes) else { return };
-    let written = serde_json::Value::Object(txn::describe(&read)).to_string();
+    let written = serde_json::json!(LoggedTxn::from(&read)).to_string();
     assert_eq!(txn::parse(written.as_bytes()).ok(), Some(read), "U1: a transaction: {written}");
 }
 

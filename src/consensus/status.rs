@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::types::{Index, NodeName, NodeUrl, RaftId, Term};
+use crate::types::{Index, NodeName, NodeUrl, RaftId, Term, json_string};
 
 /// The role of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -17,6 +17,8 @@ pub enum Role {
     /// Receives the log but does not vote.
     Learner,
 }
+
+json_string!(Role, {"type": "string", "enum": ["leader", "follower", "candidate", "learner"]});
 
 impl Role {
     /// The role's name in the API and in metrics.

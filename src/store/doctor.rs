@@ -17,6 +17,7 @@ mod security;
 use std::sync::Arc;
 use std::time::Duration;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::options::Options;
@@ -25,7 +26,7 @@ use super::{Heard, Member, Room, Seen, Shape, Transfer};
 use crate::types::{NodeName, names};
 
 /// The report of a node about itself. Older versions leave out some fields.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Report {
     /// Its name.
@@ -139,7 +140,7 @@ names! {
 }
 
 /// One finding.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Finding {
     /// How serious it is.
     pub severity: Severity,

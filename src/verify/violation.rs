@@ -3,27 +3,47 @@
 use serde::Serialize;
 
 use super::history::{Action, Change, Condition, Found, Operation, Outcome};
-use crate::types::names;
 
-names! {
-    /// The rule that is broken, and a short description.
-    #[derive(Serialize)]
-    #[serde(rename_all = "snake_case")]
-    Rule {
-        Flaw = "the history itself is wrong",
-        Phantom = "a value that no client wrote",
-        NotApplied = "a write happened, but was reported as not applied",
-        Lost = "an acknowledged write is lost",
-        Duplicate = "a write has two indexes, or two writes have the same index",
-        RealTime = "the order of the log contradicts the order in time",
-        Future = "a value was read before it was written",
-        ReadAtIndex = "a read contradicts its index",
-        Precondition = "an answer contradicts the state of the key before",
-        Term = "a later entry has a lower term",
-        Linearizability = "no order of the operations explains their answers",
-        LogShape = "a log has a gap or an entry twice",
-        LogsDiffer = "two nodes have different entries at one index",
-        Replay = "the log does not lead to what a read or a scan shows",
+/// The rule that is broken.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[expect(missing_docs, reason = "`as_str` describes the rules")]
+pub enum Rule {
+    Flaw,
+    Phantom,
+    NotApplied,
+    Lost,
+    Duplicate,
+    RealTime,
+    Future,
+    ReadAtIndex,
+    Precondition,
+    Term,
+    Linearizability,
+    LogShape,
+    LogsDiffer,
+    Replay,
+}
+
+impl Rule {
+    /// A short description.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Flaw => "the history itself is wrong",
+            Self::Phantom => "a value that no client wrote",
+            Self::NotApplied => "a write happened, but was reported as not applied",
+            Self::Lost => "an acknowledged write is lost",
+            Self::Duplicate => "a write has two indexes, or two writes have the same index",
+            Self::RealTime => "the order of the log contradicts the order in time",
+            Self::Future => "a value was read before it was written",
+            Self::ReadAtIndex => "a read contradicts its index",
+            Self::Precondition => "an answer contradicts the state of the key before",
+            Self::Term => "a later entry has a lower term",
+            Self::Linearizability => "no order of the operations explains their answers",
+            Self::LogShape => "a log has a gap or an entry twice",
+            Self::LogsDiffer => "two nodes have different entries at one index",
+            Self::Replay => "the log does not lead to what a read or a scan shows",
+        }
     }
 }
 

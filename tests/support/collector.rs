@@ -47,7 +47,12 @@ impl Collector {
     pub fn start_with_tls() -> (Self, String) {
         let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
         let (chain, key) = (vec![own.cert.der().clone()], own.signing_key.into());
-        let config = rustls::ServerConfig::builder().with_no_client_auth();
+        bitacora::security::install_provider();
+        let provider = rustls::crypto::CryptoProvider::get_default().unwrap().clone();
+        let config = rustls::ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth();
         let config = Arc::new(config.with_single_cert(chain, key).unwrap());
         let accept = move |stream| {
             rustls::StreamOwned::new(rustls::ServerConnection::new(config.clone()).unwrap(), stream)

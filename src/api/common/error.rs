@@ -4,27 +4,87 @@ use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use serde_json::{Map, Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_with::skip_serializing_none;
 
-use super::fields::given;
+use super::fields::to_json;
 use super::names::WRITES;
+use super::plan::PlanJson;
+use super::receipt::ReceiptJson;
 use crate::peer::{Refusal, RefusalReason};
 use crate::store::{DiskSpace, ErrorCode, READ_FIRST, StoreError, WriteOutcome};
 use crate::types::{Invalid, NodeName, WriteId, whole_ms};
 
 /// The error answer to a request.
 #[derive(Debug, Clone)]
-pub(crate) struct ApiError(Box<Problem>);
+pub(crate) struct ApiError(Box<Inner>);
 
 #[derive(Debug, Clone)]
-struct Problem {
+struct Inner {
     code: ErrorCode,
     detail: String,
     outcome: Option<WriteOutcome>,
     retry_after: Option<Duration>,
-    /// Additional members of the document.
-    more: Map<String, Value>,
+    more: Extensions,
     headers: HeaderMap,
+}
+
+/// RFC 9457. For a write, `outcome` says whether it was applied.
+#[skip_serializing_none]
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Problem {
+    r#type: String,
+    title: &'static str,
+    status: u16,
+    detail: String,
+    code: &'static str,
+    outcome: Option<WriteOutcome>,
+    retry_after_ms: Option<u64>,
+    #[serde(flatten)]
+    more: Extensions,
+}
+
+/// An error inside a successful response, for example in a line of a stream.
+#[skip_serializing_none]
+#[derive(Clone, Serialize, JsonSchema)]
+pub(crate) struct InlineError {
+    pub error: String,
+    pub outcome: Option<WriteOutcome>,
+    pub detail: String,
+    #[serde(flatten)]
+    pub more: Extensions,
+}
+
+/// The fields that only some errors have.
+#[skip_serializing_none]
+#[expect(clippy::option_option, reason = "a null field differs from a missing one")]
+#[derive(Debug, Clone, Default, Serialize, JsonSchema)]
+pub(crate) struct Extensions {
+    /// The index of the key's last change, or null if the key does not exist.
+    pub actual: Option<Option<u64>>,
+    /// The operation of a batch whose precondition has failed, counted from 1.
+    pub operation: Option<u32>,
+    /// The oldest index that the node still has.
+    pub first_index: Option<u64>,
+    pub receipt: Option<ReceiptJson>,
+    pub short: Option<Vec<Shortage>>,
+    /// The path that reports the state of the write.
+    pub write: Option<String>,
+    pub plan: Option<PlanJson>,
+    pub problems: Option<Vec<String>>,
+    pub node: Option<NodeName>,
+    pub leader: Option<Option<NodeName>>,
+    pub trace_id: Option<String>,
+}
+
+/// A node that lacks disk space.
+#[derive(Debug, Clone, Serialize, JsonSchema)]
+pub(crate) struct Shortage {
+    node: NodeName,
+    free_bytes: u64,
+    reserve_bytes: u64,
+    missing_bytes: u64,
 }
 
 /// The HTTP status of an error code.
@@ -35,12 +95,12 @@ pub(crate) fn status(code: ErrorCode) -> StatusCode {
 impl ApiError {
     /// Creates an error. `detail` says what happened and what to do next.
     pub(crate) fn new(code: ErrorCode, detail: impl Into<String>) -> Self {
-        Self(Box::new(Problem {
+        Self(Box::new(Inner {
             code,
             detail: detail.into(),
             outcome: None,
             retry_after: None,
-            more: Map::new(),
+            more: Extensions::default(),
             headers: HeaderMap::new(),
         }))
     }
@@ -71,10 +131,10 @@ impl ApiError {
         self
     }
 
-    /// Adds a member to the problem document.
+    /// Sets optional fields of the problem document.
     #[must_use]
-    pub(crate) fn with(mut self, name: &str, value: Value) -> Self {
-        self.0.more.insert(name.to_owned(), value);
+    pub(crate) fn with(mut self, set: impl FnOnce(&mut Extensions)) -> Self {
+        set(&mut self.0.more);
         self
     }
 
@@ -94,16 +154,10 @@ impl ApiError {
         self
     }
 
-    /// The members of an answer to a single line: `error`, `outcome`, `detail` and the additional
-    /// ones.
-    pub(crate) fn members(&self) -> Map<String, Value> {
-        let mut members = given(json!({
-            "error": self.0.code.as_str(),
-            "outcome": self.0.outcome.map(WriteOutcome::as_str),
-            "detail": self.0.detail,
-        }));
-        members.extend(self.0.more.clone());
-        members
+    /// The form of this error inside a successful response.
+    pub(crate) fn inline(self) -> InlineError {
+        let Inner { code, outcome, detail, more, .. } = *self.0;
+        InlineError { error: code.as_str().to_owned(), outcome, detail, more }
     }
 
     /// Adds how to find out what became of a write, if that is not known.
@@ -117,23 +171,22 @@ impl ApiError {
              ask GET {path} what became of it"
         );
         self.0.detail = self.0.detail.replace(READ_FIRST, &advice);
-        self.with("write", json!(path))
+        self.with(|it| it.write = Some(path))
     }
 
     /// The problem document, as JSON.
     pub(crate) fn document(&self) -> String {
         let error = &self.0;
-        let mut problem = given(json!({
-            "type": format!("urn:bitacora:error:{}", error.code.as_str()),
-            "title": error.code.title(),
-            "status": error.code.status(),
-            "detail": error.detail,
-            "code": error.code.as_str(),
-            "outcome": error.outcome.map(WriteOutcome::as_str),
-            "retry_after_ms": error.retry_after.map(whole_ms),
-        }));
-        problem.extend(error.more.clone());
-        Value::Object(problem).to_string()
+        to_json(&Problem {
+            r#type: format!("urn:bitacora:error:{}", error.code.as_str()),
+            title: error.code.title(),
+            status: error.code.status(),
+            detail: error.detail.clone(),
+            code: error.code.as_str(),
+            outcome: error.outcome,
+            retry_after_ms: error.retry_after.map(whole_ms),
+            more: error.more.clone(),
+        })
     }
 
     /// The response headers, without the content type.
@@ -163,11 +216,13 @@ impl ApiError {
     }
 }
 
-fn short_of_space((node, disk): &(NodeName, DiskSpace)) -> Value {
-    json!({
-        "node": node.as_str(), "free_bytes": disk.free, "reserve_bytes": disk.reserve,
-        "missing_bytes": disk.missing(),
-    })
+fn short_of_space((node, disk): &(NodeName, DiskSpace)) -> Shortage {
+    Shortage {
+        node: node.clone(),
+        free_bytes: disk.free,
+        reserve_bytes: disk.reserve,
+        missing_bytes: disk.missing(),
+    }
 }
 
 impl From<StoreError> for ApiError {
@@ -182,22 +237,19 @@ impl From<StoreError> for ApiError {
         match &error {
             StoreError::PreconditionFailed { operation, actual } => {
                 let actual = actual.map(crate::types::Index::get);
-                let api = api.with("actual", json!(actual)).outcome(error.outcome());
-                match operation {
-                    Some(place) => api.with("operation", json!(place)),
-                    None => api,
-                }
+                let api = api.with(|it| it.actual = Some(actual)).outcome(error.outcome());
+                api.with(|it| it.operation = *operation)
             }
             StoreError::LogTrimmed { first } | StoreError::ChangesForgotten { first } => {
-                api.with("first_index", json!(first.get()))
+                api.with(|it| it.first_index = Some(first.get()))
             }
             StoreError::AcksMissing { receipt } => {
-                let receipt = super::receipt::Document::from(&**receipt);
-                api.with("receipt", json!(receipt)).outcome(error.outcome())
+                let receipt = ReceiptJson::from(&**receipt);
+                api.with(|it| it.receipt = Some(receipt)).outcome(error.outcome())
             }
             StoreError::DiskFull { short } => {
                 let short: Vec<_> = short.0.iter().map(short_of_space).collect();
-                api.with("short", json!(short)).outcome(error.outcome())
+                api.with(|it| it.short = Some(short)).outcome(error.outcome())
             }
             StoreError::Unknown { .. }
             | StoreError::NotUpgraded { .. }

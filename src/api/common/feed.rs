@@ -16,13 +16,14 @@ use futures_util::future::poll_immediate;
 use futures_util::{StreamExt, stream};
 use http_body::Frame;
 use http_body_util::StreamBody;
-use serde_json::Value as Json;
+use serde::Serialize;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::Instant;
 
 use super::app::{Crowd, Text};
 use super::auth::access::Access;
 use super::error::ApiError;
+use super::fields::to_json;
 use super::params::{self, Kind, Param, Params};
 use crate::api::App;
 use crate::os::lock;
@@ -68,7 +69,8 @@ impl Framing {
     }
 
     /// A line that is no entry of the log. `id` is the index after which a browser continues.
-    pub(crate) fn event(self, name: &str, id: Option<Index>, data: &Json) -> String {
+    pub(crate) fn event(self, name: &str, id: Option<Index>, data: &impl Serialize) -> String {
+        let data = to_json(data);
         match (self, id) {
             (Self::Ndjson, _) => format!("{data}\n"),
             (Self::Events, None) => format!("event: {name}\ndata: {data}\n\n"),
@@ -77,7 +79,7 @@ impl Framing {
     }
 
     pub(crate) fn error_frame(self, error: StoreError) -> Frame<Bytes> {
-        Frame::data(self.event("error", None, &ApiError::from(error).members().into()).into())
+        Frame::data(self.event("error", None, &ApiError::from(error).inline()).into())
     }
 
     pub(crate) const fn media(self) -> HeaderValue {

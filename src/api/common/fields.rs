@@ -1,42 +1,96 @@
-//! Keys and values as members of a JSON object. If the bytes of `name` are not UTF-8, they are in
+//! Keys and values as fields of a JSON object. If the bytes of `name` are not UTF-8, they are in
 //! base64 in `name_base64`.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use serde_json::{Map, Value as Json, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_with::skip_serializing_none;
 
 use crate::types::{Entry, Key, Numbers, Value};
 
 /// A cursor that begins with this text continues with a key in base64.
 pub(crate) const BASE64_CURSOR: &str = "base64:";
 
-/// Adds bytes to the members.
-pub(crate) fn put_bytes(members: &mut Map<String, Json>, name: &str, bytes: &[u8]) {
+/// A key. It has exactly one of the fields.
+#[skip_serializing_none]
+#[derive(Debug, Clone, Default, Serialize, JsonSchema)]
+pub(crate) struct KeyFields {
+    key: Option<String>,
+    key_base64: Option<String>,
+}
+
+impl KeyFields {
+    pub(crate) fn new(key: &[u8]) -> Self {
+        let (key, key_base64) = text_or_base64(key);
+        Self { key, key_base64 }
+    }
+}
+
+impl From<&Key> for KeyFields {
+    fn from(key: &Key) -> Self {
+        Self::new(key.as_bytes())
+    }
+}
+
+#[skip_serializing_none]
+#[derive(Debug, Clone, Default, Serialize, JsonSchema)]
+pub(crate) struct ValueFields {
+    value: Option<String>,
+    value_base64: Option<String>,
+    content_type: Option<String>,
+}
+
+impl From<&Value> for ValueFields {
+    fn from(stored: &Value) -> Self {
+        let (value, value_base64) = text_or_base64(stored.as_bytes());
+        let content_type = Some(stored.content_type().to_owned()).filter(|it| !it.is_empty());
+        Self { value, value_base64, content_type }
+    }
+}
+
+#[skip_serializing_none]
+#[derive(Debug, Clone, Serialize, JsonSchema)]
+pub(crate) struct EntryFields {
+    #[serde(flatten)]
+    value: Option<ValueFields>,
+    create_index: u64,
+    modify_index: u64,
+    version: u64,
+    lease: Option<String>,
+}
+
+impl EntryFields {
+    pub(crate) fn new(entry: &Entry, keys_only: bool) -> Self {
+        let Numbers { create_index, modify_index, version, lease } = entry.numbers();
+        Self {
+            value: (!keys_only).then(|| entry.value().into()),
+            create_index: create_index.get(),
+            modify_index: modify_index.get(),
+            version,
+            lease: lease.map(|lease| lease.to_string()),
+        }
+    }
+}
+
+/// A key with its value and its metadata.
+#[derive(Debug, Clone, Serialize, JsonSchema)]
+pub(crate) struct Item {
+    #[serde(flatten)]
+    key: KeyFields,
+    #[serde(flatten)]
+    entry: EntryFields,
+}
+
+pub(crate) fn item(key: &Key, entry: &Entry, keys_only: bool) -> Item {
+    Item { key: key.into(), entry: EntryFields::new(entry, keys_only) }
+}
+
+/// The fields `name` and `name_base64`.
+pub(crate) fn text_or_base64(bytes: &[u8]) -> (Option<String>, Option<String>) {
     match std::str::from_utf8(bytes) {
-        Ok(text) => members.insert(name.to_owned(), json!(text)),
-        Err(_) => members.insert(format!("{name}_base64"), json!(BASE64.encode(bytes))),
-    };
-}
-
-/// The members of an object, without those that are null.
-pub(crate) fn given(object: Json) -> Map<String, Json> {
-    let Json::Object(mut members) = object else { return Map::new() };
-    members.retain(|_, value| !value.is_null());
-    members
-}
-
-/// An object with only a key.
-pub(crate) fn only_key(key: &Key) -> Map<String, Json> {
-    let mut members = Map::new();
-    put_bytes(&mut members, "key", key.as_bytes());
-    members
-}
-
-/// Adds a value and its content type.
-pub(crate) fn put_value(members: &mut Map<String, Json>, value: &Value) {
-    put_bytes(members, "value", value.as_bytes());
-    if !value.content_type().is_empty() {
-        members.insert("content_type".to_owned(), json!(value.content_type()));
+        Ok(text) => (Some(text.to_owned()), None),
+        Err(_) => (None, Some(BASE64.encode(bytes))),
     }
 }
 
@@ -48,24 +102,7 @@ pub(crate) fn cursor(key: &Key) -> String {
     }
 }
 
-/// A key as JSON.
-pub(crate) fn item(key: &Key, entry: &Entry, keys_only: bool) -> Json {
-    Json::Object(members(key, entry, keys_only))
-}
-
-/// The members of a key as JSON.
-pub(crate) fn members(key: &Key, entry: &Entry, keys_only: bool) -> Map<String, Json> {
-    let mut item = Map::new();
-    put_bytes(&mut item, "key", key.as_bytes());
-    if !keys_only {
-        put_value(&mut item, entry.value());
-    }
-    let Numbers { create_index, modify_index, version, lease } = entry.numbers();
-    item.insert("create_index".to_owned(), json!(create_index.get()));
-    item.insert("modify_index".to_owned(), json!(modify_index.get()));
-    item.insert("version".to_owned(), json!(version));
-    if let Some(lease) = lease {
-        item.insert("lease".to_owned(), json!(lease.to_string()));
-    }
-    item
+/// Serializes a response. This cannot fail, because all keys of maps are strings.
+pub(crate) fn to_json(response: &impl Serialize) -> String {
+    serde_json::to_string(response).unwrap_or_default()
 }

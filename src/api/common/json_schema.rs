@@ -7,7 +7,7 @@ pub(crate) fn like(name: &str) -> Json {
     json!({"$ref": format!("#/components/schemas/{name}")})
 }
 
-/// An object in an answer. Later releases may add members.
+/// An object that may have other fields too.
 pub(crate) fn object(members: Json) -> Json {
     let Json::Object(members) = members else { return members };
     let required = members.keys().filter(|name| !name.ends_with('?')).cloned().collect::<Vec<_>>();
@@ -58,8 +58,4 @@ pub(crate) fn flag() -> Json {
 
 pub(crate) fn whole() -> Json {
     json!({"type": "integer", "minimum": 0, "maximum": u64::MAX})
-}
-
-pub(crate) fn number() -> Json {
-    json!({"type": "number"})
 }

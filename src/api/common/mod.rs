@@ -12,6 +12,7 @@ pub(crate) mod lock;
 pub(crate) mod names;
 pub(crate) mod on_drop;
 pub(crate) mod params;
+pub(crate) mod plan;
 pub(crate) mod read;
 pub(crate) mod readiness;
 pub(crate) mod receipt;

@@ -8,16 +8,12 @@ use crate::telemetry::traces;
 pub(crate) const KEYS: &str = "/v1/kv/";
 /// Path prefix of the histories of keys.
 pub(crate) const HISTORY: &str = "/v1/history/";
-/// The route of a key in metrics and traces.
-pub(crate) const KEY_ROUTE: &str = "/v1/kv/{key}";
 
 /// The prefixes of all paths that end with a key.
 pub(crate) const BEFORE_KEY: &[&str] = &[KEYS, HISTORY, LOCKS];
 
 /// Path prefix of etcd's API.
 pub(crate) const ETCD: &str = "/v3/";
-/// Its route in metrics and traces.
-pub(crate) const ETCD_ROUTE: &str = "/v3/{call}";
 /// The media type of gRPC. Clients may add the format of the messages.
 pub(crate) const GRPC: &str = "application/grpc";
 

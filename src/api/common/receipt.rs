@@ -5,14 +5,16 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use schemars::JsonSchema;
 use serde::Serialize;
-use serde_json::{Map, Value as Json, json};
+use serde_with::skip_serializing_none;
 
-use super::fields::{self, given, item};
+use super::fields::{self, Item, item, to_json};
 use super::names::{INDEX, TERM};
 use crate::command::Outcome;
 use crate::command::txn::{Done, StepResult};
-use crate::store::{Ack, Member, Receipt};
+use crate::store::{Ack, Member, Receipt, Role};
+use crate::types::NodeName;
 
 /// Size of the buffer. A receipt of five nodes is shorter.
 const USUAL_BYTES: usize = 512;
@@ -22,86 +24,124 @@ const USUAL_HEADERS: usize = 12;
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
 /// The receipt of a write.
-#[derive(Debug, Serialize)]
-pub(crate) struct Document<'a> {
+#[skip_serializing_none]
+#[derive(Debug, Clone, Serialize, JsonSchema)]
+#[schemars(rename = "Receipt")]
+pub(crate) struct ReceiptJson {
     index: u64,
     term: u64,
-    acks: Vec<AckDocument<'a>>,
+    acks: Vec<AckJson>,
     quorum: usize,
     voters: usize,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    created: Option<bool>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    deleted: Option<bool>,
-    /// The new number, if the only operation was to add.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    /// The new number, if the only operation was `add`.
     value: Option<i64>,
-    /// What a transaction did.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    succeeded: Option<bool>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    results: Option<Vec<Json>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(flatten)]
+    effect: Effect,
     trace_id: Option<String>,
-    /// The write was done before, at `index`.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    /// An earlier request with the same `Idempotency-Key` has made the write, at `index`.
     repeated: Option<bool>,
+    /// The lease that the request has granted.
+    lease: Option<String>,
 }
 
-#[derive(Debug, Serialize)]
-pub(crate) struct AckDocument<'a> {
-    node: &'a str,
-    role: &'static str,
-    state: &'static str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    ms: Option<f64>,
+/// What a write did.
+#[skip_serializing_none]
+#[derive(Debug, Clone, Default, Serialize, JsonSchema)]
+pub(crate) struct Effect {
+    created: Option<bool>,
+    deleted: Option<bool>,
+    succeeded: Option<bool>,
+    results: Option<Vec<OperationResult>>,
 }
 
-impl<'a> From<&'a Receipt> for Document<'a> {
-    fn from(receipt: &'a Receipt) -> Self {
-        let (created, deleted) = match receipt.outcome {
-            Outcome::Put { previous } => (Some(previous.is_none()), None),
-            Outcome::Deleted { previous } => (None, Some(previous.is_some())),
-            _ => (None, None),
-        };
-        let txn = match &receipt.outcome {
-            Outcome::Txn(done) => Some(done),
-            _ => None,
-        };
+/// What an operation of a transaction did. The fields depend on its `op`.
+#[derive(Debug, Clone, Serialize, JsonSchema)]
+#[serde(untagged)]
+enum OperationResult {
+    Put { created: bool },
+    Add { value: i64 },
+    Delete { deleted: Option<u64> },
+    Get { item: Option<Box<Item>> },
+    List { items: Vec<Item>, next_cursor: Option<String> },
+    Grant { lease: String },
+    Txn { succeeded: bool, results: Vec<OperationResult> },
+    Compact { compacted: bool },
+    Forgotten { forgotten: bool },
+}
+
+/// Whether a voter has an entry on disk.
+#[skip_serializing_none]
+#[derive(Debug, Clone, Serialize, JsonSchema)]
+#[schemars(rename = "Ack")]
+pub(crate) struct AckJson {
+    pub node: NodeName,
+    pub role: Role,
+    pub state: AckState,
+    /// The time from the proposal until the entry was durable.
+    pub ms: Option<f64>,
+    /// Only in the activity of a node: the time from the proposal until the entry was sent.
+    pub sent_ms: Option<f64>,
+}
+
+#[derive(Debug, Clone, Copy, Serialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum AckState {
+    Durable,
+    Pending,
+}
+
+impl From<&Receipt> for ReceiptJson {
+    fn from(receipt: &Receipt) -> Self {
+        let effect = Effect::from(&receipt.outcome);
         Self {
-            value: txn.and_then(|done| match done.results.as_slice() {
-                [StepResult::Added { value }] => Some(*value),
-                _ => None,
-            }),
-            succeeded: txn.map(|done| done.succeeded),
-            results: txn.map(|done| results(&done.results)),
             index: receipt.position.index.get(),
             term: receipt.position.term.get(),
-            acks: receipt.acks.iter().map(AckDocument::from).collect(),
+            acks: receipt.acks.iter().map(AckJson::from).collect(),
             quorum: receipt.quorum,
             voters: receipt.acks.len(),
-            created,
-            deleted,
+            value: match effect.results.as_deref() {
+                Some([OperationResult::Add { value }]) => Some(*value),
+                _ => None,
+            },
+            effect,
             trace_id: receipt.trace.map(|trace| trace.to_string()),
             repeated: receipt.is_repeated.then_some(true),
+            lease: None,
         }
     }
 }
 
-impl<'a> AckDocument<'a> {
-    /// Whether a member has the entry on disk, without the time that this took.
-    pub(crate) fn new(member: &'a Member, is_leader: bool, is_durable: bool) -> Self {
+impl From<&Outcome> for Effect {
+    fn from(outcome: &Outcome) -> Self {
+        let none = Self::default();
+        match outcome {
+            Outcome::Put { previous } => Self { created: Some(previous.is_none()), ..none },
+            Outcome::Deleted { previous } => Self { deleted: Some(previous.is_some()), ..none },
+            Outcome::Txn(done) => Self {
+                succeeded: Some(done.succeeded),
+                results: Some(results(&done.results)),
+                ..none
+            },
+            _ => none,
+        }
+    }
+}
+
+impl AckJson {
+    /// An acknowledgement without times.
+    pub(crate) fn new(member: &Member, is_leader: bool, is_durable: bool) -> Self {
         Self {
-            node: member.name.as_str(),
-            role: if is_leader { "leader" } else { "follower" },
-            state: if is_durable { "durable" } else { "pending" },
+            node: member.name.clone(),
+            role: if is_leader { Role::Leader } else { Role::Follower },
+            state: if is_durable { AckState::Durable } else { AckState::Pending },
             ms: None,
+            sent_ms: None,
         }
     }
 }
 
-impl<'a> From<&'a Ack> for AckDocument<'a> {
-    fn from(ack: &'a Ack) -> Self {
+impl From<&Ack> for AckJson {
+    fn from(ack: &Ack) -> Self {
         Self {
             ms: ack.after.map(rounded_ms),
             ..Self::new(&ack.member, ack.is_leader, ack.after.is_some())
@@ -112,18 +152,6 @@ impl<'a> From<&'a Ack> for AckDocument<'a> {
 /// Milliseconds with two decimals.
 pub(crate) fn rounded_ms(duration: Duration) -> f64 {
     (duration.as_secs_f64() * 100_000.0).round() / 100.0
-}
-
-/// What a write did, as in its receipt.
-pub(crate) fn outcome(outcome: &Outcome) -> Map<String, Json> {
-    given(match outcome {
-        Outcome::Put { previous } => json!({"created": previous.is_none()}),
-        Outcome::Deleted { previous } => json!({"deleted": previous.is_some()}),
-        Outcome::Txn(done) => {
-            json!({"succeeded": done.succeeded, "results": results(&done.results)})
-        }
-        _ => Json::Null,
-    })
 }
 
 /// A 200 answer. Reserves memory for all its headers, because it is expensive to grow the map
@@ -143,7 +171,7 @@ pub(crate) fn json(document: impl Into<Body>) -> Response {
 /// Like `axum::Json`, but with a buffer that is large enough from the start.
 fn document(receipt: &Receipt) -> Response {
     let mut json = Vec::with_capacity(USUAL_BYTES);
-    match serde_json::to_writer(&mut json, &Document::from(receipt)) {
+    match serde_json::to_writer(&mut json, &ReceiptJson::from(receipt)) {
         Ok(()) => ok(json, JSON),
         // Cannot happen: a receipt has only numbers and names.
         Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
@@ -165,13 +193,10 @@ pub(crate) fn response(receipt: &Receipt, minimal: bool) -> Response {
     response
 }
 
-/// 200 with the receipt and one more member.
-pub(crate) fn with(receipt: &Receipt, name: &str, value: &str) -> Response {
-    let mut document = json!(Document::from(receipt));
-    if let Some(members) = document.as_object_mut() {
-        members.insert(name.to_owned(), json!(value));
-    }
-    let mut response = ok(document.to_string(), JSON);
+/// 200 with the receipt of a request that has granted a lease.
+pub(crate) fn with_lease(receipt: &Receipt, lease: &str) -> Response {
+    let mut response =
+        json(to_json(&ReceiptJson { lease: Some(lease.to_owned()), ..receipt.into() }));
     position(response.headers_mut(), receipt);
     response
 }
@@ -192,28 +217,28 @@ pub(crate) fn etag(headers: &mut HeaderMap, index: u64) {
 }
 
 /// What the operations of a transaction did.
-fn results(results: &[StepResult]) -> Vec<Json> {
+fn results(results: &[StepResult]) -> Vec<OperationResult> {
     results.iter().map(result).collect()
 }
 
-fn result(result: &StepResult) -> Json {
+fn result(result: &StepResult) -> OperationResult {
     match result {
-        StepResult::Put { created } => json!({"created": created}),
-        StepResult::Added { value } => json!({"value": value}),
-        StepResult::Deleted { count } => json!({"deleted": count}),
-        StepResult::Got(found) => {
-            json!({"item": found.as_ref().map(|(key, entry)| item(key, entry, false))})
-        }
-        StepResult::Listed { items, next } => json!({
-            "items": items.iter().map(|(key, entry)| item(key, entry, false)).collect::<Vec<_>>(),
-            "next_cursor": next.as_ref().map(fields::cursor),
-        }),
-        StepResult::Granted { lease } => json!({"lease": lease.to_string()}),
-        StepResult::Revoked { keys } => json!({"deleted": keys}),
+        StepResult::Put { created } => OperationResult::Put { created: *created },
+        StepResult::Added { value } => OperationResult::Add { value: *value },
+        StepResult::Deleted { count } => OperationResult::Delete { deleted: Some(*count) },
+        StepResult::Got(found) => OperationResult::Get {
+            item: found.as_ref().map(|(key, entry)| Box::new(item(key, entry, false))),
+        },
+        StepResult::Listed { items, next } => OperationResult::List {
+            items: items.iter().map(|(key, entry)| item(key, entry, false)).collect(),
+            next_cursor: next.as_ref().map(fields::cursor),
+        },
+        StepResult::Granted { lease } => OperationResult::Grant { lease: lease.to_string() },
+        StepResult::Revoked { keys } => OperationResult::Delete { deleted: *keys },
         StepResult::Txn(Done { succeeded, results: inner }) => {
-            json!({"succeeded": succeeded, "results": results(inner)})
+            OperationResult::Txn { succeeded: *succeeded, results: results(inner) }
         }
-        StepResult::Compacted => json!({"compacted": true}),
-        StepResult::Forgotten => json!({"forgotten": true}),
+        StepResult::Compacted => OperationResult::Compact { compacted: true },
+        StepResult::Forgotten => OperationResult::Forgotten { forgotten: true },
     }
 }

@@ -4,7 +4,8 @@ use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
 use tokio::time::Instant;
 
 use super::budget;
@@ -37,6 +38,18 @@ const VERSION: &str = "3.5.30";
 const CLUSTER_VERSION: &str = "3.5.0";
 /// Maximum body of a request that needs no token.
 const AUTHENTICATE_MAX_BYTES: u64 = 4 << 10;
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct EtcdVersion {
+    etcdserver: &'static str,
+    etcdcluster: &'static str,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct EtcdHealth<'a> {
+    health: &'static str,
+    reason: &'a str,
+}
 
 pub(super) async fn members(call: Call, _: Empty) -> Result<Reply<MemberListResponse>, Status> {
     let app = &call.app;
@@ -134,15 +147,15 @@ pub(super) async fn auth_status(call: Call, _: Empty) -> Result<Reply<AuthStatus
 
 /// `GET /version`.
 pub(crate) async fn version() -> Response {
-    axum::Json(json!({"etcdserver": VERSION, "etcdcluster": CLUSTER_VERSION})).into_response()
+    axum::Json(EtcdVersion { etcdserver: VERSION, etcdcluster: CLUSTER_VERSION }).into_response()
 }
 
 /// `GET /health`.
 pub(crate) async fn health(State(app): State<App>, head: Parts) -> Response {
     match readiness::check(&app, &head) {
-        Ok(()) => axum::Json(json!({"health": "true", "reason": ""})).into_response(),
+        Ok(()) => axum::Json(EtcdHealth { health: "true", reason: "" }).into_response(),
         Err(error) => {
-            let unhealthy = axum::Json(json!({"health": "false", "reason": error.detail()}));
+            let unhealthy = axum::Json(EtcdHealth { health: "false", reason: error.detail() });
             (StatusCode::SERVICE_UNAVAILABLE, unhealthy).into_response()
         }
     }

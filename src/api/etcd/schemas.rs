@@ -1,13 +1,17 @@
 //! What `GET /openapi.json` says about etcd's API. etcd's own documentation has the members of its
 //! messages.
 
+use schemars::SchemaGenerator;
 use serde_json::{Value as Json, json};
 
+use super::cluster::{EtcdHealth, EtcdVersion};
 use super::method::Method;
-use crate::api::common::json_schema::{list, object, one_word, text, whole};
+use super::status::StatusJson;
+use crate::api::common::json_schema::one_word;
 
-/// The schemas by name.
-pub(in crate::api) fn schemas() -> Json {
+/// Adds the typed responses to `generator`, and returns the other schemas by name.
+pub(in crate::api) fn schemas(generator: &mut SchemaGenerator) -> Json {
+    generator.subschema_for::<(StatusJson<'_>, EtcdVersion, EtcdHealth<'_>)>();
     let any = |about: &str| json!({"type": "object", "description": about});
     // This one is an endpoint of its own.
     let calls =
@@ -19,11 +23,5 @@ pub(in crate::api) fn schemas() -> Json {
             "examples": [{"key": "YQ=="}],
         },
         "EtcdAnswer": any("The response of the call, or one for each line."),
-        "EtcdError": object(json!({
-            "error": text(), "code": whole(), "message": text(),
-            "details": list(any("What bitacora says about the error.")),
-        })),
-        "EtcdVersion": object(json!({"etcdserver": text(), "etcdcluster": text()})),
-        "EtcdHealth": object(json!({"health": text(), "reason": text()})),
     })
 }

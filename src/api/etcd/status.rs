@@ -1,5 +1,7 @@
 //! The error of a method, with etcd's code and message. It is encoded once, as JSON or as trailers.
 
+use std::collections::BTreeMap;
+
 use axum::Json;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -9,6 +11,8 @@ use bytes::Bytes;
 use http_body::Frame;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use prost::Message;
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::json;
 
 use super::encoding::Encoding;
@@ -73,14 +77,10 @@ impl Status {
             Encoding::Grpc => self.to_trailers().into_response(),
             Encoding::Json => {
                 let ErrorInfo { reason, domain, metadata } = self.info();
-                let details = [json!({
-                    "@type": ERROR_INFO, "domain": domain, "reason": reason, "metadata": metadata,
-                })];
+                let details =
+                    vec![EtcdErrorDetail { type_url: ERROR_INFO, domain, reason, metadata }];
                 let (code, message) = (self.code as i32, &self.message);
-                Json(
-                    json!({"error": message, "code": code, "message": message, "details": details}),
-                )
-                .into_response()
+                Json(StatusJson { error: message, code, message, details }).into_response()
             }
         };
         *response.status_mut() = self.http_code;
@@ -141,6 +141,27 @@ impl Status {
             metadata: metadata.map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),
         }
     }
+}
+
+/// An error of etcd's API.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "EtcdError")]
+pub(crate) struct StatusJson<'a> {
+    /// The same as `message`, for old clients.
+    error: &'a str,
+    /// The gRPC status code.
+    code: i32,
+    message: &'a str,
+    details: Vec<EtcdErrorDetail>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct EtcdErrorDetail {
+    #[serde(rename = "@type")]
+    type_url: &'static str,
+    domain: String,
+    reason: String,
+    metadata: BTreeMap<String, String>,
 }
 
 /// Converts an error that the server has returned before it reached a handler of etcd's API.

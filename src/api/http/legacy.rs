@@ -7,7 +7,8 @@ use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::data::put::{self, WriteKind};
 use super::peers;
@@ -24,8 +25,18 @@ const NOT_A_LEADER: &str = "Este nodo no es un líder.";
 const NOT_ENOUGH: &str = "No hay suficientes confirmaciones de seguidores.";
 const A_LEADER: &str = "Este nodo es el líder y no puede replicarse.";
 
-fn say(status: StatusCode, name: &str, text: &str) -> Response {
-    (status, axum::Json(json!({ name: text }))).into_response()
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct LegacySuccess {
+    success: &'static str,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct LegacyError<'a> {
+    error: &'a str,
+}
+
+fn failure(status: StatusCode, error: &str) -> Response {
+    (status, axum::Json(LegacyError { error })).into_response()
 }
 
 /// `POST /escribir`: answers as the seed's leader and followers did.
@@ -35,14 +46,14 @@ pub(crate) async fn write(State(app): State<App>, request: Request) -> Response 
     let status = app.store.status();
     if status.role != Role::Leader && status.leader.is_some() {
         app.store.log_event(&Event::NotLeader(status.leader().map(Into::into)));
-        return say(StatusCode::FORBIDDEN, "error", NOT_A_LEADER);
+        return failure(StatusCode::FORBIDDEN, NOT_A_LEADER);
     }
     let confirmations = app.config.seed_confirmations;
     let acks = confirmations.map(|followers| Acks::Followers(u64::from(followers)));
     let kind = WriteKind { acks, may_forward: Some(false), ..WriteKind::default() };
     let build = |_: &Parts, body, _: &mut Params| put::pairs(&body).map(Command::write);
     match put::perform_write(&app, kind, request, build).await {
-        Ok(Served::Here(_)) => say(StatusCode::OK, "success", WRITTEN),
+        Ok(Served::Here(_)) => axum::Json(LegacySuccess { success: WRITTEN }).into_response(),
         Ok(Served::Elsewhere(response)) => response,
         Err(error) => complain(&error.of_write()),
     }
@@ -56,14 +67,14 @@ pub(crate) fn complain(error: &ApiError) -> Response {
         | ErrorCode::NoQuorum
         | ErrorCode::NotReady
         | ErrorCode::BadAcks
-        | ErrorCode::Overloaded => say(StatusCode::INTERNAL_SERVER_ERROR, "error", NOT_ENOUGH),
-        ErrorCode::NotLeader => say(StatusCode::FORBIDDEN, "error", NOT_A_LEADER),
+        | ErrorCode::Overloaded => failure(StatusCode::INTERNAL_SERVER_ERROR, NOT_ENOUGH),
+        ErrorCode::NotLeader => failure(StatusCode::FORBIDDEN, NOT_A_LEADER),
         _ => as_json(error),
     }
 }
 
 fn as_json(error: &ApiError) -> Response {
-    say(error::status(error.code()), "error", error.detail())
+    failure(error::status(error.code()), error.detail())
 }
 
 /// `POST /replicar`: a message between nodes, as on `/replicate`. If the message is not valid, a
@@ -72,7 +83,7 @@ pub(crate) async fn replicate(State(app): State<App>, request: Request) -> Respo
     match peers::answer(app.door(), Rpc::Replicate, request).await {
         Ok(answer) => answer.into_response(),
         Err(_) if app.store.status().role == Role::Leader => {
-            say(StatusCode::FORBIDDEN, "error", A_LEADER)
+            failure(StatusCode::FORBIDDEN, A_LEADER)
         }
         Err(error) => as_json(&error),
     }

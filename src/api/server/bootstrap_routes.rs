@@ -9,7 +9,6 @@ use axum::extract::{Request, State};
 use axum::middleware;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use serde_json::{Value as Json, json};
 use tokio::sync::watch;
 
 use super::authenticate::admit_early;
@@ -19,13 +18,14 @@ use crate::api::common::auth::policy::Guard;
 use crate::api::common::error::ApiError;
 use crate::api::common::names::ETCD;
 use crate::api::common::readiness;
+use crate::api::http::admin::cluster::Heartbeat;
 use crate::api::http::admin::health;
 use crate::api::http::peers::{self, Door};
 use crate::api::http::{legacy, web_ui};
 use crate::api::{Me, etcd};
 use crate::peer::Rpc;
 use crate::peer::inbox::Inbox;
-use crate::store::{ErrorCode, WriteOutcome};
+use crate::store::{ErrorCode, Role, WriteOutcome};
 use crate::telemetry::Metrics;
 
 /// Shared state of these handlers.
@@ -78,22 +78,25 @@ async fn metrics(State(waiting): State<Waiting>, request: Request) -> Result<Str
 async fn heartbeat(
     State(waiting): State<Waiting>,
     request: Request,
-) -> Result<axum::Json<Json>, ApiError> {
+) -> Result<axum::Json<Heartbeat>, ApiError> {
     admit_early(&waiting.guard, Need::Metrics, &request)?;
-    Ok(axum::Json(json!({
-        "cluster_id": null,
-        "node": waiting.me.name.as_str(),
-        "role": "learner",
-        "term": 0,
-        "leader": null,
-        "commit_index": null,
-        "applied_index": null,
-        "state_hash": null,
-        "pid": waiting.me.pid,
-        "uptime_ms": waiting.me.uptime_ms(),
-        "version": env!("CARGO_PKG_VERSION"),
-        "waiting_for": waiting.progress.borrow().as_str(),
-    })))
+    Ok(axum::Json(Heartbeat {
+        cluster_id: None,
+        node: waiting.me.name.clone(),
+        role: Role::Learner,
+        raft_id: None,
+        faults: None,
+        disk: None,
+        term: 0,
+        leader: None,
+        commit_index: None,
+        applied_index: None,
+        state_hash: None,
+        pid: waiting.me.pid,
+        uptime_ms: waiting.me.uptime_ms(),
+        version: env!("CARGO_PKG_VERSION"),
+        waiting_for: Some(waiting.progress.borrow().clone()),
+    }))
 }
 
 async fn escribir(State(waiting): State<Waiting>, request: Request) -> Response {

@@ -156,7 +156,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     .traced(),
     get("/v1/writes/{id}", Token, |m| on(m, write_status::find), "What became of a write")
         .query(write_status::FIND)
-        .answers(&[(200, JSON, "Written")])
+        .answers(&[(200, JSON, "WriteStatus")])
         .errors(&[LEADER, &[WriteNotFound]]),
     post(
         "/v1/writes/{id}/cancel",
@@ -165,7 +165,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         "Cancels a write, if not yet done",
     )
     .query(WRITE)
-    .answers(&[(200, JSON, "Written")])
+    .answers(&[(200, JSON, "WriteStatus")])
     .errors(&[LEADER, WRITES]),
     post(
         "/write",
@@ -192,7 +192,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     )
     .query(write_stream::STREAM)
     .may_take(&[(LINES, "Operation")])
-    .answers(&[(200, LINES, "StreamAnswer")])
+    .answers(&[(200, LINES, "StreamLine")])
     .errors(&[&[BadRequest, BadParameter, NotLeader, NoLeader, NoQuorum, NotReady]])
     .traced(),
     get("/v1/log", AllKeys, |m| on(m, log::log), "The entries of the log in order")
@@ -264,7 +264,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         "The clients that have a lock or wait for it",
     )
     .query(leases::ONE)
-    .answers(&[(200, JSON, "Line")])
+    .answers(&[(200, JSON, "LockQueue")])
     .errors(&[LEADER, KEY, &[TxnFailed]]),
     // The cluster.
     get(
@@ -336,7 +336,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     )
     .query(members::CHANGE)
     .may_take(&[(JSON, "Heir")])
-    .answers(&[(200, JSON, "HandOver")])
+    .answers(&[(200, JSON, "PlanOrHandOver")])
     .errors(&[LEADER, CHANGES, OBJECT]),
     // Tokens.
     get("/v1/token", Token, |m| on(m, tokens::own), "The token of this request, and its rights")
@@ -352,21 +352,21 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         .errors(&[LEADER, WRITES, OBJECT, &[ChangeRefused, TokenExists]]),
     delete("/v1/tokens/{name}", Admin, |m| on(m, tokens::revoke), "Ends a token at once")
         .query(leases::ONE)
-        .answers(&[(200, JSON, "EndedToken")])
+        .answers(&[(200, JSON, "RevokedToken")])
         .errors(&[LEADER, WRITES, &[TokenNotFound]]),
     // The fault lab.
     get("/v1/faults", Admin, |m| on(m, faults::list), "The active faults")
         .query(faults::WHERE)
-        .answers(&[(200, JSON, "Faults")])
+        .answers(&[(200, JSON, "FaultList")])
         .errors(&[LAB]),
     post("/v1/faults", Admin, |m| on(m, faults::begin), "Starts a fault")
         .query(faults::WHERE)
         .takes(&[(JSON, "NewFault")])
-        .answers(&[(200, JSON, "Faults")])
+        .answers(&[(200, JSON, "FaultList")])
         .errors(&[LAB, OBJECT, &[BadFault]]),
     delete("/v1/faults", Admin, |m| on(m, faults::end), "Ends all faults")
         .query(faults::WHERE)
-        .answers(&[(200, JSON, "Faults")])
+        .answers(&[(200, JSON, "FaultList")])
         .errors(&[LAB]),
     // Health.
     get("/heartbeat", Metrics, |m| on(m, cluster::heartbeat), "The status of this node")
@@ -405,14 +405,14 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     .query(WRITE)
     .takes(&[(JSON, "Pairs")])
     .answers(&[
-        (200, JSON, "SeedSuccess"),
-        (400, JSON, "SeedError"),
-        (403, JSON, "SeedError"),
-        (408, JSON, "SeedError"),
-        (413, JSON, "SeedError"),
-        (500, JSON, "SeedError"),
-        (503, JSON, "SeedError"),
-        (507, JSON, "SeedError"),
+        (200, JSON, "LegacySuccess"),
+        (400, JSON, "LegacyError"),
+        (403, JSON, "LegacyError"),
+        (408, JSON, "LegacyError"),
+        (413, JSON, "LegacyError"),
+        (500, JSON, "LegacyError"),
+        (503, JSON, "LegacyError"),
+        (507, JSON, "LegacyError"),
     ])
     .traced(),
 ];

@@ -21,8 +21,8 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::time::{sleep, timeout};
 
-use super::listener::{Connection, HEAD_MAX_BYTES, LINGER, Server, refusal};
-use super::routes::Routes;
+use super::listener::{Connection, HEAD_MAX_BYTES, LINGER, Server};
+use super::routes::{Routes, overloaded};
 use super::timeouts::{LOOKS, Line, WRITE_TIMEOUT};
 use super::write_coalescing::Gathering;
 use crate::api::etcd::grpc;
@@ -127,7 +127,7 @@ impl Server {
         let is_grpc = grpc::rewrite_request(&mut request);
         let answer = match self.streams.clone().try_acquire_owned() {
             Ok(place) => Ok(self.respond(state, request, Some(place))),
-            Err(_) => Err(Box::new(refusal(&request))),
+            Err(_) => Err(Box::new(overloaded(&request))),
         };
         async move {
             let response = match answer {

@@ -26,7 +26,6 @@ use std::time::Duration;
 use axum::Error;
 use axum::body::Body;
 use axum::http::{HeaderValue, Method, Request, Response, header};
-use axum::response::IntoResponse;
 use bytes::Bytes;
 use futures_util::future::{FutureExt, poll_immediate, ready};
 use http_body_util::BodyExt;
@@ -38,14 +37,12 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, MissedTickBehavior, timeout};
 
-use super::routes::Routes;
+use super::routes::{Routes, overloaded};
 use super::threads::{self, Beginning, Threads};
 use super::timeouts::{Guarded, LOOKS, Line, Progress};
 use crate::api::common::auth::policy::Via;
-use crate::api::common::error::ApiError;
-use crate::api::common::names::{ETCD, HOP};
+use crate::api::common::names::HOP;
 use crate::api::common::on_drop::OnDrop;
-use crate::api::etcd;
 use crate::config::LimitsConfig;
 use crate::os::clock::Clock;
 use crate::os::lock;
@@ -53,7 +50,6 @@ use crate::peer::Rpc;
 use crate::security::accept;
 use crate::security::keyring::Keyring;
 use crate::security::secret::KeyId;
-use crate::store::{ErrorCode, WriteOutcome};
 use crate::tasks::{OnError, Stop, Tasks};
 use crate::telemetry::{Held, Metrics};
 use crate::types::whole_ms;
@@ -286,7 +282,7 @@ impl Server {
         let answer = if has_place {
             self.routes.borrow().answer(request)
         } else {
-            Box::pin(ready(refusal(&request)))
+            Box::pin(ready(overloaded(&request)))
         };
         let (state, draining) = (state.clone(), self.draining.clone());
         answer.map(move |mut response| {
@@ -610,21 +606,6 @@ async fn ended(connection: impl Future<Output = io::Result<()>>) -> Result<(), I
         tracing::debug!(event = "connection_ended", %error, "a connection ended early");
     }
     Ok(())
-}
-
-/// The answer if no place is left for the client's request.
-pub(super) fn refusal(request: &Request<Body>) -> Response<Body> {
-    let detail =
-        "all connections of this node are busy (connections_max); try another node, or try later";
-    let error = ApiError::new(ErrorCode::Overloaded, detail).retry_after(Duration::from_secs(1));
-    let mut response = error.outcome(WriteOutcome::NotApplied).into_response();
-    response.headers_mut().insert(header::CONNECTION, CLOSE);
-    let is_of_etcd = request.uri().path().starts_with(ETCD);
-    if is_of_etcd {
-        etcd::to_etcd_error(response, etcd::Encoding::of(request.headers()))
-    } else {
-        response
-    }
 }
 
 fn is_peers(request: &Request<Body>) -> bool {

@@ -3,10 +3,11 @@
 
 use std::convert::Infallible;
 use std::panic::AssertUnwindSafe;
+use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{MatchedPath, Request, State};
-use axum::http::header::Entry;
+use axum::http::header::{self, Entry};
 use axum::http::{HeaderName, HeaderValue, Method, Uri};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
@@ -33,7 +34,7 @@ use crate::api::{App, etcd};
 use crate::faults::PanicSite;
 use crate::os::process;
 use crate::peer::Rpc;
-use crate::store::ErrorCode;
+use crate::store::{ErrorCode, WriteOutcome};
 use crate::telemetry::traces::TraceId;
 
 /// Counted when the client disconnects before its answer. nginx uses the same code.
@@ -101,6 +102,21 @@ fn router(app: App) -> Router {
         .fallback(no_such_route)
         .layer(middleware::from_fn_with_state(app.clone(), handle))
         .with_state(app)
+}
+
+/// The response if the node has reached `connections_max`.
+pub(super) fn overloaded(request: &Request) -> Response {
+    let detail =
+        "all connections of this node are busy (connections_max); try another node, or try later";
+    let error = ApiError::new(ErrorCode::Overloaded, detail).retry_after(Duration::from_secs(1));
+    let mut response = error.outcome(WriteOutcome::NotApplied).into_response();
+    response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    let is_of_etcd = request.uri().path().starts_with(ETCD);
+    if is_of_etcd {
+        etcd::to_etcd_error(response, etcd::Encoding::of(request.headers()))
+    } else {
+        response
+    }
 }
 
 async fn no_such_route(uri: Uri) -> ApiError {
@@ -215,19 +231,19 @@ fn say_who(app: &App, trace: Option<TraceId>, response: &mut Response) {
             .get(CODE)
             .is_some_and(|code| code.as_bytes() == ErrorCode::NoLeader.as_str().as_bytes());
     let leader = app.store.leader_now(&status).filter(|_| !is_leaderless);
-    let leader = leader.map(|leader| leader.name.as_str());
-    if leader == Some(app.me.name.as_str()) {
+    let leader = leader.map(|leader| &leader.name);
+    if leader == Some(&app.me.name) {
         headers.insert(LEADER, app.me.header.clone());
-    } else if let Some(Ok(leader)) = leader.map(HeaderValue::from_str) {
+    } else if let Some(Ok(leader)) = leader.map(|name| HeaderValue::from_str(name.as_str())) {
         headers.insert(LEADER, leader);
     }
     headers.entry(TERM).or_insert_with(|| status.term.get().into());
     if let Some(error) = response.extensions_mut().remove::<ApiError>() {
-        let mut error =
-            error.with("node", app.me.name.as_str().into()).with("leader", leader.into());
-        if let Some(trace) = trace {
-            error = error.with("trace_id", trace.to_string().into());
-        }
+        let error = error.with(|it| {
+            it.node = Some(app.me.name.clone());
+            it.leader = Some(leader.cloned());
+            it.trace_id = trace.map(|trace| trace.to_string());
+        });
         *response.body_mut() = error.document().into();
         response.extensions_mut().insert(error);
     }

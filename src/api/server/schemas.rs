@@ -1,18 +1,23 @@
-//! The JSON schemas of `GET /openapi.json`: what requests and answers look like.
+//! The JSON schemas of `GET /openapi.json`. Those of responses are derived from their types. Those
+//! of requests are written here, because they have rules that the types of the parsers do not show.
 //!
 //! In [`object`] and [`request`], a name that ends with `?` is optional.
 
+use schemars::SchemaGenerator;
+use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value as Json, json};
 
+use crate::api::common::error::{InlineError, Problem};
 use crate::api::common::json_schema::{
-    flag, like, list, number, object, one_of, one_word, or_null, request, text, whole, with,
+    flag, like, list, object, one_of, one_word, or_null, request, text, whole, with,
 };
 use crate::api::etcd;
-use crate::api::http::admin::activity;
-use crate::command::EndReason;
+use crate::api::http::admin::{activity, cluster, doctor, faults, members, tokens};
+use crate::api::http::data::{
+    get, history, leases, locks, log_entry, watch, write_status, write_stream,
+};
+use crate::api::http::legacy;
 use crate::faults::{Direction, FaultKind, PanicSite};
-use crate::store::WriteOutcome;
-use crate::store::doctor::Severity;
 use crate::types::{KEY_MAX_BYTES, NODE_NAME_MAX_BYTES, NODE_URL_MAX_BYTES, WRITE_ID_MAX_BYTES};
 
 /// A request has one of these members.
@@ -39,22 +44,30 @@ const OPERAND: &[&[&str]] = &[
 
 /// All schemas by name.
 pub(super) fn all() -> Map<String, Json> {
-    let parts = [
-        words(),
-        keys(),
-        txns(),
-        leases(),
-        tokens(),
-        writes(),
-        log(),
-        nodes(),
-        cluster(),
-        activity::schemas(),
-        members(),
-        faults(),
-        etcd::schemas(),
-    ];
-    parts.into_iter().filter_map(|part| part.as_object().cloned()).flatten().collect()
+    let settings = SchemaSettings::draft2020_12().for_serialize();
+    let mut generator =
+        settings.with(|it| it.definitions_path = "/components/schemas".into()).into_generator();
+    let (responses, etcd) = (responses(&mut generator), etcd::schemas(&mut generator));
+    let written =
+        [words(), keys(), txns(), leases(), tokens(), members(), faults(), responses, etcd];
+    let written = written.into_iter().filter_map(|part| part.as_object().cloned()).flatten();
+    written.chain(generator.take_definitions(true)).collect()
+}
+
+/// Adds the types of all responses to `generator`. Returns the schemas that combine several.
+fn responses(generator: &mut SchemaGenerator) -> Json {
+    generator.subschema_for::<(Problem, legacy::LegacySuccess, legacy::LegacyError<'_>)>();
+    generator.subschema_for::<(get::Page, history::History, leases::Leases, locks::LockQueue)>();
+    generator.subschema_for::<(write_status::WriteStatus, write_stream::StreamLine<'_>)>();
+    generator.subschema_for::<(cluster::Root, cluster::Heartbeat, activity::Activities<'_>)>();
+    generator.subschema_for::<(tokens::Tokens, tokens::CreatedToken, tokens::RevokedToken)>();
+    generator.subschema_for::<(doctor::Diagnosis, faults::FaultList)>();
+    let error = generator.subschema_for::<InlineError>();
+    json!({
+        "LogLine": {"oneOf": [generator.subschema_for::<log_entry::LogEntryJson>(), error]},
+        "Changes": {"oneOf": [generator.subschema_for::<watch::WatchLine>(), error]},
+        "PlanOrHandOver": {"anyOf": [like("Plan"), generator.subschema_for::<members::HandOver>()]},
+    })
 }
 
 /// Parameters, headers and other small things.
@@ -97,23 +110,8 @@ fn words() -> Json {
     })
 }
 
-/// The members of a key.
-fn item() -> Json {
-    json!({
-        "key?": like("Key"), "key_base64?": like("KeyBase64"), "value?": text(),
-        "value_base64?": like("Base64"), "content_type?": like("ContentType"),
-        "create_index": whole(), "modify_index": whole(), "version": whole(),
-        "lease?": like("LeaseId"),
-    })
-}
-
 fn keys() -> Json {
     json!({
-        "Item": object(item()),
-        "Page": object(json!({
-            "items": list(like("Item")), "count": whole(), "next_cursor": or_null(text()),
-            "index": or_null(whole()),
-        })),
         "Value": {
             "type": ["string", "number", "boolean", "object", "array"],
             "description": "A string is stored as its text, another value as compact JSON.",
@@ -222,16 +220,6 @@ fn txns() -> Json {
             {"allOf": [update(key), one_of(KEY)]},
             request(json!({"op": {"const": "txn"}, "txn": like("Txn")})),
         ]},
-        "Result": {
-            "type": "object",
-            "description": "What an operation did; the members depend on its `op`.",
-            "properties": {
-                "created": flag(), "value": {"type": "integer"}, "deleted": or_null(whole()),
-                "item": or_null(like("Item")), "items": list(like("Item")),
-                "next_cursor": or_null(text()), "succeeded": flag(), "lease": like("LeaseId"),
-                "results": list(like("Result")), "forgotten": flag(), "compacted": flag(),
-            },
-        },
     })
 }
 
@@ -241,27 +229,11 @@ fn leases() -> Json {
             request(json!({"ttl": like("Duration"), "lease?": like("LeaseId")})),
             json!({"examples": [{"ttl": "10s"}]}),
         ),
-        "Lease": object(json!({
-            "lease": like("LeaseId"), "ttl_ms": whole(), "left_ms": whole(),
-            "keys_count": whole(),
-            "keys?": list(object(json!({"key?": like("Key"), "key_base64?": like("KeyBase64")}))),
-        })),
-        "LockClient": object(with(item(), json!({"token": whole()}))),
-        "Line": object(json!({"line": list(like("LockClient"))})),
-        "Leases": object(json!({
-            "leases": list(like("Lease")), "next_cursor": or_null(like("LeaseId")),
-        })),
     })
 }
 
 fn tokens() -> Json {
     let prefix = json!({"anyOf": [text(), object(json!({"base64": like("Base64")}))]});
-    let rights = || {
-        json!({
-            "name": like("Name"), "read": list(like("Prefix")), "write": list(like("Prefix")),
-            "metrics": flag(), "admin": flag(), "expires_ms": whole(),
-        })
-    };
     json!({
         "Prefix": with(prefix, json!({
             "description": "The beginning of keys; an empty text means all keys.",
@@ -270,221 +242,16 @@ fn tokens() -> Json {
             "name": like("Name"), "read?": list(like("Prefix")), "write?": list(like("Prefix")),
             "metrics?": flag(), "admin?": flag(), "ttl?": like("Duration"),
         })), json!({"examples": [{"name": "ci", "write": ["app/"], "read": ["shared/"]}]})),
-        "CreatedToken": object(with(rights(), json!({"token": text(), "index": whole()}))),
-        "Token": object(json!({
-            "name": or_null(like("Name")), "read?": list(like("Prefix")),
-            "write?": list(like("Prefix")), "metrics?": flag(), "admin": flag(),
-            "expires_ms?": whole(), "created_index?": whole(),
-        })),
-        "Tokens": object(json!({"tokens": list(like("Token"))})),
-        "EndedToken": object(json!({"name": like("Name"), "index": whole()})),
-    })
-}
-
-fn writes() -> Json {
-    let outcomes: Vec<_> = WriteOutcome::ALL.iter().map(|one| one.as_str()).collect();
-    json!({
-        "Receipt": object(json!({
-            "index": whole(), "term": whole(), "acks": list(like("Ack")), "quorum": whole(),
-            "voters": whole(), "created?": flag(), "deleted?": flag(),
-            "value?": {"type": "integer"}, "succeeded?": flag(), "results?": list(like("Result")),
-            "trace_id?": text(), "repeated?": flag(), "lease?": like("LeaseId"),
-        })),
-        "Written": object(json!({
-            "state": one_word(&["applied", "rejected", "cancelled", "under_way"]),
-            "index?": whole(), "term?": whole(), "acks?": list(like("Ack")), "quorum?": whole(),
-            "voters?": whole(), "created?": flag(), "deleted?": flag(), "succeeded?": flag(),
-            "results?": list(like("Result")), "error?": text(), "outcome?": one_word(&outcomes),
-            "detail?": text(), "actual?": or_null(whole()),
-        })),
-        "Ack": object(json!({
-            "node": like("Name"), "role": one_word(&["leader", "follower"]),
-            "state": one_word(&["durable", "pending"]), "ms?": number(), "sent_ms?": number(),
-        })),
-        "StreamAnswer": object(json!({
-            "line": whole(), "index?": whole(), "term?": whole(), "error?": text(),
-            "outcome?": one_word(&outcomes), "detail?": text(), "actual?": or_null(whole()),
-        })),
-        "Problem": with(object(json!({
-            "type": text(), "title": text(), "status": whole(), "detail": text(), "code": text(),
-            "outcome?": one_word(&outcomes), "retry_after_ms?": whole(), "node?": like("Name"),
-            "leader?": or_null(like("Name")), "trace_id?": text(), "actual?": or_null(whole()),
-            "operation?": whole(), "first_index?": whole(), "receipt?": like("Receipt"),
-            "short?": list(like("Shortage")), "write?": text(), "plan?": like("Plan"),
-            "problems?": list(text()),
-        })), json!({
-            "description": "RFC 9457. On writes, `outcome` says what became of the write.",
-        })),
-        "Shortage": object(json!({
-            "node": like("Name"), "free_bytes": whole(), "reserve_bytes": whole(),
-            "missing_bytes": whole(),
-        })),
-        "SeedSuccess": object(json!({"success": text()})),
-        "SeedError": object(json!({"error": text()})),
-    })
-}
-
-/// A line that has a type of its own as a server-sent event.
-fn event(name: &str, line: Json) -> Json {
-    with(object(line), json!({"description": format!("The server-sent event `{name}`.")}))
-}
-
-fn log() -> Json {
-    let kinds = [
-        "write",
-        "put",
-        "delete",
-        "batch",
-        "txn",
-        "cancel",
-        "upgrade",
-        "token",
-        "leader",
-        "membership",
-    ];
-    let reasons: Vec<_> = EndReason::ALL.iter().map(|why| why.as_str()).collect();
-    json!({
-        "LogLine": {"oneOf": [
-            like("LogEntry"), event("error", json!({"error": text(), "detail": text()})),
-        ]},
-        "LogEntry": object(json!({
-            "index": whole(), "term": whole(), "time_ms?": whole(), "node?": like("Name"),
-            "kind": one_word(&kinds), "key?": like("Key"), "key_base64?": like("KeyBase64"),
-            "value?": text(), "value_base64?": like("Base64"),
-            "content_type?": like("ContentType"), "lease?": like("LeaseId"), "ttl_ms?": whole(),
-            "if_match?": {"anyOf": [like("Any"), whole()]},
-            "if_none_match?": like("Any"), "pairs?": list(json!({"type": "object"})),
-            "operations?": list(like("Operation")), "if?": list(like("Condition")),
-            "then?": list(like("Step")), "else?": list(like("Step")), "format?": whole(),
-            "voters?": list(like("Name")), "learners?": list(like("Name")),
-            "idempotency_key?": like("WriteId"), "token?": like("Name"), "token_id?": text(),
-            "create?": like("Name"), "id?": text(), "end?": text(),
-            "why?": one_word(&reasons),
-        })),
-        "Change": object(json!({
-            "op": one_word(&["put", "delete"]),
-            "key?": like("Key"), "key_base64?": like("KeyBase64"),
-            "value?": text(), "value_base64?": like("Base64"),
-            "content_type?": like("ContentType"), "create_index?": whole(),
-            "modify_index?": whole(), "version?": whole(), "lease?": like("LeaseId"),
-            "prev?": like("Item"), "index?": whole(), "time_ms?": whole(),
-        })),
-        "Changes": {"oneOf": [
-            object(json!({
-                "index": whole(), "time_ms": whole(), "changes": list(like("Change")),
-            })),
-            event("bookmark", json!({"index": whole(), "staleness_ms": or_null(whole())})),
-            event("state", json!({"state": list(like("Item"))})),
-            event("error", json!({"error": text(), "detail": text(), "first_index?": whole()})),
-        ]},
-        "History": object(json!({
-            "changes": list(like("Change")), "next_before": or_null(whole()),
-            "complete_from": whole(),
-        })),
-    })
-}
-
-fn nodes() -> Json {
-    let role = || one_word(&["leader", "follower", "candidate", "learner"]);
-    let known = || or_null(whole());
-    json!({
-        "Root": object(json!({
-            "name": text(), "version?": text(), "node?": like("Name"), "role?": role(),
-            "leader?": or_null(like("Name")),
-            "links": {"type": "object", "additionalProperties": {"type": "string"}},
-        })),
-        "Heartbeat": object(json!({
-            "cluster_id": or_null(text()), "node": like("Name"), "raft_id?": whole(),
-            "role": role(), "term": whole(), "leader": or_null(like("Name")),
-            "commit_index": known(), "applied_index": known(), "state_hash": or_null(text()),
-            "pid": whole(), "uptime_ms": whole(), "version": text(),
-            "faults?": or_null(list(like("Fault"))), "waiting_for?": text(),
-            "disk?": object(json!({
-                "free_bytes": whole(), "reserve_bytes": whole(), "short": flag(),
-            })),
-        })),
-        "Report": object(json!({
-            "node": like("Name"), "cluster_id": or_null(text()), "waiting_for?": text(),
-            "lost_entries?": text(), "raft_id": known(), "version": text(), "role": role(),
-            "term": whole(), "commit_index": known(), "applied_index": known(), "pid": known(),
-            "uptime_ms": known(), "clock_unix_ms": known(), "disk_size_bytes": known(),
-            "disk_free_bytes": known(), "disk_full": flag(), "state_full": flag(),
-            "set_aside_bytes?": whole(), "snapshot": or_null(like("Transfer")),
-            "sync_usual_ms": or_null(number()), "sync_worst_ms": or_null(number()),
-            "runtime_late_p95_ms": or_null(number()), "runtime_late_worst_ms": or_null(number()),
-            "options": or_null(object(json!({
-                "body_max_bytes": whole(), "heartbeat_interval_ms": whole(),
-                "election_timeout_min_ms": whole(),
-                "of_leader": {"type": "object", "additionalProperties": text()},
-            }))),
-            "faults": or_null(list(text())),
-            "security?": object(json!({
-                "insecure": one_word(&["", "clients", "all"]), "keys": list(text()),
-            })),
-        })),
-        "Transfer": object(json!({
-            "index": whole(), "size_bytes": whole(), "received_bytes": whole(),
-            "decoded_bytes": whole(),
-        })),
-    })
-}
-
-fn cluster() -> Json {
-    let known = || or_null(whole());
-    let role = || one_word(&["voter", "learner"]);
-    let severities: Vec<_> = Severity::ALL.iter().map(|one| one.as_str()).collect();
-    json!({
-        "Cluster": object(json!({
-            "cluster_id": text(), "leader": or_null(like("Name")), "term": whole(),
-            "asked": like("Name"), "view": one_word(&["leader", "own"]), "may_fail": known(),
-            "takes_writes": or_null(flag()), "members": list(like("Member")),
-        })),
-        "Member": object(json!({
-            "name": like("Name"), "raft_id": whole(), "url": like("Url"), "peer_url": like("Url"),
-            "role": role(), "reachable": or_null(flag()), "match_index": known(),
-            "lag_entries": known(), "last_ack_ms": known(), "snapshot": or_null(like("Transfer")),
-            "counts": or_null(flag()), "faults": or_null(list(like("Fault"))),
-        })),
-        "Diagnosis": object(json!({
-            "status": one_word(&severities), "asked": like("Name"), "cluster_id": text(),
-            "leader": or_null(like("Name")), "term": whole(), "takes_writes": flag(),
-            "may_fail": known(), "findings": list(like("Finding")), "nodes": list(like("Patient")),
-        })),
-        "Finding": object(json!({
-            "severity": one_word(&severities), "code": text(), "node": or_null(like("Name")),
-            "what": text(), "next": text(),
-        })),
-        "Patient": object(json!({
-            "name": like("Name"), "url": like("Url"), "role": role(), "answers": flag(),
-            "acknowledges": or_null(flag()), "lag_entries": known(),
-            "last_ack_ms": or_null(number()), "round_trip_ms": number(),
-            "clock_ahead_ms": or_null(json!({"type": "integer"})),
-            "report": or_null(like("Report")), "why_not": or_null(text()),
-        })),
     })
 }
 
 fn members() -> Json {
-    let objection = object(json!({"why": text(), "may_be_forced": flag()}));
     json!({
         "Newcomer": request(json!({
             "url": like("Url"), "learner?": {"type": "boolean", "default": false},
         })),
         "Replacement": request(json!({"with": like("Name")})),
         "Heir": request(json!({"to?": or_null(like("Name"))})),
-        "Plan": object(json!({
-            "change": text(), "dry_run": flag(), "done": flag(), "index": or_null(whole()),
-            "allowed": flag(), "objections": list(objection), "notes": list(text()),
-            "before": like("Shape"), "after": like("Shape"),
-        })),
-        "Shape": object(json!({
-            "voters": list(like("Name")), "learners": list(like("Name")), "quorum": whole(),
-            "answering": whole(), "may_fail": whole(),
-        })),
-        "HandOver": {"anyOf": [like("Plan"), object(json!({
-            "change": text(), "dry_run": flag(), "done": flag(), "from": like("Name"),
-            "leader": like("Name"), "term": whole(),
-        }))]},
     })
 }
 
@@ -502,15 +269,6 @@ fn faults() -> Json {
             "delay?": duration("200ms", "`1ms` to `10s`"), "percent?": percent,
             "peer?": like("Name"), "in?": with(one_word(&sites), json!({"default": "request"})),
             "direction?": with(one_word(&directions), json!({"default": "both"})),
-        })),
-        "Fault": object(json!({
-            "kind": one_word(&kinds), "peer?": or_null(like("Name")),
-            "direction?": one_word(&directions), "delay_ms?": whole(), "percent?": whole(),
-            "in?": one_word(&sites), "left_ms?": whole(),
-        })),
-        "Faults": object(json!({
-            "node": like("Name"), "active": list(like("Fault")), "began?": like("Fault"),
-            "ended?": list(like("Fault")),
         })),
     })
 }

@@ -94,7 +94,9 @@ impl StreamClient<'_> {
                 biased;
                 event = timeout_at(self.deadline(), self.response.next()) => event,
                 due = self.shared.pace.next(), if may_send => {
-                    due.into_iter().for_each(|due| self.ask(due));
+                    if let Some(due) = due {
+                        self.ask(due);
+                    }
                     continue;
                 }
             };

@@ -1,9 +1,10 @@
 //! The progress of a snapshot that a leader sends to a follower.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The progress of one snapshot.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Transfer {
     /// Index of the last entry that the snapshot covers.
     #[serde(rename = "index")]

@@ -1,11 +1,12 @@
 //! Finds nodes that let every client in, and nodes that do not have the same cluster secret.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Case, Finding, Patient, Severity};
 
 /// Who may speak with a node.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Security {
     /// The option `insecure`; empty: everybody needs a proof, or only this machine can reach the

@@ -9,23 +9,23 @@ use axum::http::{HeaderMap, Method};
 use axum::response::Response;
 use bytes::Bytes;
 use futures_util::future::join_all;
+use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
-use serde_json::{Value as Json, json};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::cluster;
+use super::cluster::{self, Cluster, MemberRole};
 use super::doctor::{self, MEMBER_TIMEOUT};
 use crate::api::App;
 use crate::api::common::error::ApiError;
+use crate::api::common::fields::to_json;
 use crate::api::common::forward;
-use crate::api::common::json_schema::{
-    flag, like, list, number, object, one_word, or_null, text, whole,
-};
-use crate::api::common::receipt::{self, AckDocument, rounded_ms};
+use crate::api::common::receipt::{self, AckJson, rounded_ms};
+use crate::store::doctor::Report;
 use crate::store::{Ack, Ballot, Journey, LogSync, Member, StoreError};
 use crate::tasks::OnError;
+use crate::types::NodeName;
 
 /// The path at which each member says what it has done.
 pub(crate) const OF_NODE: &str = "/v1/node/activity";
@@ -34,71 +34,108 @@ const SHARED_FOR: Duration = Duration::from_millis(250);
 /// How long a client waits for the shared answer.
 const PATIENCE: Duration = Duration::from_secs(3);
 
+/// What a node has done recently. `now_ms` and `at_ms` are on the node's monotonic clock.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Activity {
+    now_ms: f64,
+    report: Report,
+    view: Cluster,
+    heartbeats: u64,
+    writes: Vec<RecentWrite>,
+    syncs: Vec<RecentSync>,
+    votes: Vec<RecentVote>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct RecentWrite {
+    index: u64,
+    term: u64,
+    at_ms: f64,
+    acks: Vec<AckJson>,
+    quorum: usize,
+    committed_ms: f64,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct RecentSync {
+    first_index: u64,
+    last_index: u64,
+    ms: f64,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct RecentVote {
+    term: u64,
+    pre_vote: bool,
+    voter: NodeName,
+    at_ms: f64,
+    granted: Option<bool>,
+    ms: Option<f64>,
+}
+
 /// `GET /v1/node/activity`.
 pub(crate) async fn node(State(app): State<App>, headers: HeaderMap) -> Result<Response, ApiError> {
     forward::check_addressee(&app, &headers)?;
-    Ok(receipt::json(own(&app).to_string()))
+    Ok(receipt::json(to_json(&own(&app))))
 }
 
-fn own(app: &App) -> Json {
+fn own(app: &App) -> Activity {
     let activity = app.store.activity();
-    json!({
-        "now_ms": rounded_ms(app.store.monotonic()),
-        "report": doctor::own_report(app),
-        "view": cluster::own_view(app),
-        "heartbeats": activity.heartbeats,
-        "writes": activity.writes.iter().map(write).collect::<Json>(),
-        "syncs": activity.syncs.iter().map(sync).collect::<Json>(),
-        "votes": activity.ballots.iter().map(vote).collect::<Json>(),
-    })
+    Activity {
+        now_ms: rounded_ms(app.store.monotonic()),
+        report: doctor::own_report(app),
+        view: cluster::own_view(app),
+        heartbeats: activity.heartbeats,
+        writes: activity.writes.iter().map(write).collect(),
+        syncs: activity.syncs.iter().map(sync).collect(),
+        votes: activity.ballots.iter().map(vote).collect(),
+    }
 }
 
-fn write(Journey { position, phases, acks, quorum }: &Journey) -> Json {
+fn write(Journey { position, phases, acks, quorum }: &Journey) -> RecentWrite {
     let after = |at: Duration| rounded_ms(at.saturating_sub(phases.proposed_at));
-    let ack = |(ack, sent): &(Ack, Option<Duration>)| {
-        let mut document = json!(AckDocument::from(ack));
-        if let Some((members, sent)) = document.as_object_mut().zip(*sent) {
-            members.insert("sent_ms".to_owned(), json!(rounded_ms(sent)));
-        }
-        document
+    let ack = |(ack, sent): &(Ack, Option<Duration>)| AckJson {
+        sent_ms: sent.map(rounded_ms),
+        ..ack.into()
     };
-    json!({
-        "index": position.index.get(),
-        "term": position.term.get(),
-        "at_ms": rounded_ms(phases.proposed_at),
-        "acks": acks.iter().map(ack).collect::<Json>(),
-        "quorum": quorum,
-        "committed_ms": after(phases.replicated_at),
-    })
+    RecentWrite {
+        index: position.index.get(),
+        term: position.term.get(),
+        at_ms: rounded_ms(phases.proposed_at),
+        acks: acks.iter().map(ack).collect(),
+        quorum: *quorum,
+        committed_ms: after(phases.replicated_at),
+    }
 }
 
-fn sync(LogSync { first, last, took }: &LogSync) -> Json {
-    json!({"first_index": first.get(), "last_index": last.get(), "ms": rounded_ms(*took)})
+fn sync(LogSync { first, last, took }: &LogSync) -> RecentSync {
+    RecentSync { first_index: first.get(), last_index: last.get(), ms: rounded_ms(*took) }
 }
 
-fn vote(ballot: &Ballot) -> Json {
-    json!({
-        "term": ballot.term.get(),
-        "pre_vote": ballot.is_pre_vote,
-        "voter": ballot.voter.as_str(),
-        "at_ms": rounded_ms(ballot.asked_at),
-        "granted": ballot.answer.map(|(is_granted, _)| is_granted),
-        "ms": ballot.answer.map(|(_, took)| rounded_ms(took)),
-    })
+fn vote(ballot: &Ballot) -> RecentVote {
+    RecentVote {
+        term: ballot.term.get(),
+        pre_vote: ballot.is_pre_vote,
+        voter: ballot.voter.clone(),
+        at_ms: rounded_ms(ballot.asked_at),
+        granted: ballot.answer.map(|(is_granted, _)| is_granted),
+        ms: ballot.answer.map(|(_, took)| rounded_ms(took)),
+    }
 }
 
-#[derive(Serialize)]
-struct All<'a> {
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Activities<'a> {
     asked: &'a str,
-    nodes: Vec<One<'a>>,
+    nodes: Vec<MemberActivity<'a>>,
 }
 
-#[derive(Serialize)]
-struct One<'a> {
+#[derive(Serialize, JsonSchema)]
+struct MemberActivity<'a> {
     name: &'a str,
     raft_id: u64,
     url: String,
-    role: &'static str,
+    role: MemberRole,
+    #[schemars(with = "Option<Activity>")]
     activity: Option<Box<RawValue>>,
     why_not: Option<String>,
 }
@@ -116,7 +153,8 @@ pub(crate) async fn cluster(State(app): State<App>) -> Result<Response, ApiError
     tasks.spawn("activity", OnError::Log, async move {
         let members = app.store.status().members;
         let nodes = join_all(members.iter().map(|member| one(&app, member))).await;
-        let text = Bytes::from(serde_json::to_vec(&All { asked: app.me.name.as_str(), nodes })?);
+        let text =
+            Bytes::from(serde_json::to_vec(&Activities { asked: app.me.name.as_str(), nodes })?);
         *shared = Some((Instant::now(), text.clone()));
         let _ = tell.send(text);
         Ok::<(), serde_json::Error>(())
@@ -124,16 +162,16 @@ pub(crate) async fn cluster(State(app): State<App>) -> Result<Response, ApiError
     Ok(receipt::json(told.await.map_err(|_| StoreError::ShuttingDown)?))
 }
 
-async fn one<'a>(app: &App, member: &'a Arc<Member>) -> One<'a> {
+async fn one<'a>(app: &App, member: &'a Arc<Member>) -> MemberActivity<'a> {
     let (activity, why_not) = match ask(app, member).await {
         Ok(activity) => (Some(activity), None),
         Err(why) => (None, Some(why)),
     };
-    One {
+    MemberActivity {
         name: member.name.as_str(),
         raft_id: member.node.get(),
         url: app.guard.for_clients(&member.client_url),
-        role: if member.is_voter { "voter" } else { "learner" },
+        role: MemberRole::of(member),
         activity,
         why_not,
     }
@@ -146,33 +184,4 @@ async fn ask(app: &App, member: &Member) -> Result<Box<RawValue>, String> {
     let request = (Method::GET, OF_NODE, Bytes::new());
     let answer = forward::to_member(app, member, request, MEMBER_TIMEOUT).await;
     doctor::read(&answer.map_err(|error| error.to_string())?)
-}
-
-/// The answers, for `GET /openapi.json`.
-pub(crate) fn schemas() -> Json {
-    json!({
-        "Activity": object(json!({
-            "now_ms": number(), "report": like("Report"), "view": like("Cluster"),
-            "heartbeats": whole(),
-            "writes": list(object(json!({
-                "index": whole(), "term": whole(), "at_ms": number(), "acks": list(like("Ack")),
-                "quorum": whole(), "committed_ms": number(),
-            }))),
-            "syncs": list(object(json!({
-                "first_index": whole(), "last_index": whole(), "ms": number(),
-            }))),
-            "votes": list(object(json!({
-                "term": whole(), "pre_vote": flag(), "voter": like("Name"), "at_ms": number(),
-                "granted": or_null(flag()), "ms": or_null(number()),
-            }))),
-        })),
-        "Activities": object(json!({
-            "asked": like("Name"),
-            "nodes": list(object(json!({
-                "name": like("Name"), "raft_id": whole(), "url": text(),
-                "role": one_word(&["voter", "learner"]), "activity": or_null(like("Activity")),
-                "why_not": or_null(text()),
-            }))),
-        })),
-    })
 }

@@ -5,36 +5,137 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
-use serde_json::{Map, Value as Json, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::{Map, Value as Json};
 use tokio::time::Instant;
 
+use super::faults::Fault;
 use crate::api::common::error::ApiError;
 use crate::api::common::forward;
 use crate::api::common::params::{self, Param, Params};
 use crate::api::{App, Lab};
-use crate::store::{Member, Room, Seen, Shape, Status};
-use crate::types::{Index, whole_ms};
+use crate::store::{Member, Role, Room, Seen, Shape, Status, Transfer};
+use crate::types::{Index, NodeName, whole_ms};
 
 /// Default time that a follower waits for the leader's view before it answers with its own.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Parameters of `GET /v1/cluster`.
 pub(crate) const VIEW: &[Param] = &[params::timeout("500ms"), params::FORWARD];
 
+/// The name of the program, and the paths of the API.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Root {
+    name: &'static str,
+    #[serde(flatten)]
+    node: Option<RootNode>,
+    #[schemars(extend("additionalProperties" = {"type": "string"}))]
+    links: Map<String, Json>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct RootNode {
+    version: &'static str,
+    node: NodeName,
+    role: Role,
+    leader: Option<NodeName>,
+}
+
+/// The status of one node.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Heartbeat {
+    pub cluster_id: Option<String>,
+    pub node: NodeName,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub raft_id: Option<u64>,
+    pub role: Role,
+    pub term: u64,
+    pub leader: Option<NodeName>,
+    pub commit_index: Option<u64>,
+    pub applied_index: Option<u64>,
+    pub state_hash: Option<String>,
+    pub pid: u32,
+    pub uptime_ms: u64,
+    pub faults: Option<Vec<Fault>>,
+    pub version: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disk: Option<DiskStatus>,
+    /// Only while the node belongs to no cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub waiting_for: Option<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct DiskStatus {
+    free_bytes: u64,
+    reserve_bytes: u64,
+    short: bool,
+}
+
+/// The members, as the leader or the responding node sees them.
+#[derive(Serialize, JsonSchema)]
+#[expect(clippy::struct_field_names, reason = "the names in JSON")]
+pub(crate) struct Cluster {
+    cluster_id: String,
+    leader: Option<NodeName>,
+    term: u64,
+    asked: NodeName,
+    view: View,
+    takes_writes: Option<bool>,
+    /// How many more voters can fail before writes stop.
+    may_fail: Option<usize>,
+    members: Vec<ClusterMember>,
+}
+
+#[derive(Debug, Clone, Copy, Serialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum View {
+    Leader,
+    Own,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct ClusterMember {
+    name: NodeName,
+    raft_id: u64,
+    url: String,
+    peer_url: String,
+    role: MemberRole,
+    reachable: Option<bool>,
+    counts: Option<bool>,
+    match_index: Option<u64>,
+    lag_entries: Option<u64>,
+    last_ack_ms: Option<u64>,
+    snapshot: Option<Transfer>,
+    faults: Option<Vec<Fault>>,
+}
+
+#[derive(Debug, Clone, Copy, Serialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum MemberRole {
+    Voter,
+    Learner,
+}
+
+impl MemberRole {
+    pub(super) fn of(member: &Member) -> Self {
+        if member.is_voter { Self::Voter } else { Self::Learner }
+    }
+}
+
 /// `GET /`: this node's role, and links to the other routes. `None`: a client without a token gets
 /// only the links.
-pub(crate) fn root(app: Option<&App>, paths: &[&'static str]) -> axum::Json<Json> {
-    let Some(app) = app else {
-        return axum::Json(json!({"name": "bitacora", "links": links(paths)}));
-    };
-    let status = app.store.status();
-    axum::Json(json!({
-        "name": "bitacora",
-        "version": env!("CARGO_PKG_VERSION"),
-        "node": app.me.name.as_str(),
-        "role": status.role.as_str(),
-        "leader": leader(app, &status),
-        "links": links(paths),
-    }))
+pub(crate) fn root(app: Option<&App>, paths: &[&'static str]) -> axum::Json<Root> {
+    let node = app.map(|app| {
+        let status = app.store.status();
+        RootNode {
+            version: env!("CARGO_PKG_VERSION"),
+            node: app.me.name.clone(),
+            role: status.role,
+            leader: leader(app, &status),
+        }
+    });
+    axum::Json(Root { name: "bitacora", node, links: links(paths) })
 }
 
 /// The other paths by their last part before a parameter, those without parameters first.
@@ -45,39 +146,41 @@ fn links(paths: &[&'static str]) -> Map<String, Json> {
     for path in without.into_iter().chain(with) {
         let before = path.split("/{").next().unwrap_or(path);
         let name = before.rsplit('/').next().unwrap_or(before);
-        links.entry(name).or_insert_with(|| json!(path));
+        links.entry(name).or_insert_with(|| path.into());
     }
     links
 }
 
-fn leader<'a>(app: &App, status: &'a Status) -> Option<&'a str> {
-    app.store.leader_now(status).map(|leader| leader.name.as_str())
+fn leader(app: &App, status: &Status) -> Option<NodeName> {
+    app.store.leader_now(status).map(|leader| leader.name.clone())
 }
 
 /// `GET /heartbeat`: the status of this node.
-pub(crate) async fn heartbeat(State(app): State<App>) -> axum::Json<Json> {
+pub(crate) async fn heartbeat(State(app): State<App>) -> axum::Json<Heartbeat> {
     let status = app.store.status();
     let (applied, state_hash) = app.store.fingerprint();
     let disk = app.store.disk_space();
-    axum::Json(json!({
-        "cluster_id": app.store.identity().cluster.to_string(),
-        "node": app.me.name.as_str(),
-        "raft_id": app.store.identity().node.get(),
-        "role": status.role.as_str(),
-        "term": status.term.get(),
-        "leader": leader(&app, &status),
-        "commit_index": status.committed.map(Index::get),
-        "applied_index": applied.map(Index::get),
-        "state_hash": state_hash,
-        "pid": app.me.pid,
-        "uptime_ms": app.me.uptime_ms(),
-        "faults": app.lab.as_ref().map(Lab::document),
-        "version": env!("CARGO_PKG_VERSION"),
-        "disk": {
-            "free_bytes": disk.free, "reserve_bytes": disk.reserve,
-            "short": disk.room != Room::Enough,
-        },
-    }))
+    axum::Json(Heartbeat {
+        cluster_id: Some(app.store.identity().cluster.to_string()),
+        node: app.me.name.clone(),
+        raft_id: Some(app.store.identity().node.get()),
+        role: status.role,
+        term: status.term.get(),
+        leader: leader(&app, &status),
+        commit_index: status.committed.map(Index::get),
+        applied_index: applied.map(Index::get),
+        state_hash: Some(state_hash),
+        pid: app.me.pid,
+        uptime_ms: app.me.uptime_ms(),
+        faults: app.lab.as_ref().map(Lab::document),
+        version: env!("CARGO_PKG_VERSION"),
+        disk: Some(DiskStatus {
+            free_bytes: disk.free,
+            reserve_bytes: disk.reserve,
+            short: disk.room != Room::Enough,
+        }),
+        waiting_for: None,
+    })
 }
 
 /// `GET /v1/cluster` and `GET /v1/cluster/members`: all members as the leader sees them, or as this
@@ -95,7 +198,7 @@ pub(crate) async fn cluster(State(app): State<App>, head: Parts) -> Result<Respo
 }
 
 /// The members as this node sees them.
-pub(super) fn own_view(app: &App) -> Json {
+pub(super) fn own_view(app: &App) -> Cluster {
     let status = app.store.status();
     let seen = app.store.seen(&status, app.store.lease());
     // Only a leader with a majority has current data. The data of another node may be old.
@@ -104,33 +207,33 @@ pub(super) fn own_view(app: &App) -> Json {
     let shape = seen.as_ref().filter(|_| takes_writes).map(|seen| Shape::of(seen));
     let of = |member: &Member| seen.iter().flatten().find(|seen| seen.node == member.node);
     let members: Vec<_> = status.members.iter().map(|one| member(app, one, of(one))).collect();
-    json!({
-        "cluster_id": app.store.identity().cluster.to_string(),
-        "leader": leader(app, &status),
-        "term": status.term.get(),
-        "asked": app.me.name.as_str(),
-        "view": if is_confirmed { "leader" } else { "own" },
-        "takes_writes": shape.as_ref().map(Shape::takes_writes).or(is_confirmed.then_some(false)),
-        "may_fail": shape.map(|shape| shape.may_fail()),
-        "members": members,
-    })
+    Cluster {
+        cluster_id: app.store.identity().cluster.to_string(),
+        leader: leader(app, &status),
+        term: status.term.get(),
+        asked: app.me.name.clone(),
+        view: if is_confirmed { View::Leader } else { View::Own },
+        takes_writes: shape.as_ref().map(Shape::takes_writes).or(is_confirmed.then_some(false)),
+        may_fail: shape.map(|shape| shape.may_fail()),
+        members,
+    }
 }
 
-fn member(app: &App, member: &Member, seen: Option<&Seen>) -> Json {
+fn member(app: &App, member: &Member, seen: Option<&Seen>) -> ClusterMember {
     // A node knows only its own faults. Other members show theirs in `GET /heartbeat`.
     let lab = app.lab.as_ref().filter(|_| member.name == app.me.name);
-    json!({
-        "name": member.name.as_str(),
-        "raft_id": member.node.get(),
-        "url": member.client_url.as_str(),
-        "peer_url": member.url.as_str(),
-        "role": if member.is_voter { "voter" } else { "learner" },
-        "reachable": seen.map(Seen::answers),
-        "counts": seen.map(Seen::is_well),
-        "match_index": seen.and_then(|seen| seen.matched).map(Index::get),
-        "lag_entries": seen.and_then(Seen::lacks),
-        "last_ack_ms": seen.and_then(|seen| seen.silence).map(whole_ms),
-        "snapshot": app.store.snapshot_to(member),
-        "faults": lab.map(Lab::document),
-    })
+    ClusterMember {
+        name: member.name.clone(),
+        raft_id: member.node.get(),
+        url: member.client_url.to_string(),
+        peer_url: member.url.to_string(),
+        role: MemberRole::of(member),
+        reachable: seen.map(Seen::answers),
+        counts: seen.map(Seen::is_well),
+        match_index: seen.and_then(|seen| seen.matched).map(Index::get),
+        lag_entries: seen.and_then(Seen::lacks),
+        last_ack_ms: seen.and_then(|seen| seen.silence).map(whole_ms),
+        snapshot: app.store.snapshot_to(member),
+        faults: lab.map(Lab::document),
+    }
 }

@@ -10,19 +10,22 @@ use axum::http::{HeaderMap, Method, request::Parts};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::future::join_all;
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::{Value as Json, json};
+use serde_json::Value as Json;
 use tokio::time::Instant;
 
+use super::cluster::MemberRole;
 use crate::api::common::error::ApiError;
 use crate::api::common::forward;
 use crate::api::common::params::{self, Param, Params};
 use crate::api::{App, Lab};
 use crate::peer::{self, HttpRequest, HttpResponse};
 use crate::security::keyring::Keyring;
-use crate::store::doctor::{self, Finding, Options, Patient, Report, Security};
+use crate::store::doctor::{self, Finding, Options, Patient, Report, Security, Severity};
 use crate::store::{Member, Room, Seen};
-use crate::types::{Index, NodeUrl, RaftId, whole_ms};
+use crate::types::{Index, NodeName, NodeUrl, RaftId, whole_ms};
 
 /// Maximum time for the report of one member.
 pub(super) const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -37,6 +40,36 @@ const RECENT: Duration = Duration::from_secs(10);
 const HEARD_WITHIN: Duration = Duration::from_millis(1_500);
 /// How often the leader checks for these acknowledgements.
 const LOOK_AGAIN: Duration = Duration::from_millis(10);
+
+/// The findings about the cluster, and the report of each member.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Diagnosis {
+    status: Severity,
+    asked: NodeName,
+    cluster_id: String,
+    leader: Option<NodeName>,
+    term: u64,
+    takes_writes: bool,
+    may_fail: Option<usize>,
+    findings: Vec<Finding>,
+    nodes: Vec<DiagnosedMember>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct DiagnosedMember {
+    name: NodeName,
+    url: String,
+    role: MemberRole,
+    answers: bool,
+    acknowledges: Option<bool>,
+    lag_entries: Option<u64>,
+    last_ack_ms: Option<f64>,
+    round_trip_ms: f64,
+    clock_ahead_ms: Option<i64>,
+    report: Option<Report>,
+    /// Why there is no report.
+    why_not: Option<String>,
+}
 
 fn ms(duration: Duration) -> f64 {
     // Three decimals of a millisecond.
@@ -116,7 +149,7 @@ pub(crate) async fn doctor(State(app): State<App>, head: Parts) -> Result<Respon
 
 /// Asks all members. A silent one takes at most three quarters of the time, so that the answer
 /// still arrives.
-async fn examine(app: &App, left: Duration) -> Json {
+async fn examine(app: &App, left: Duration) -> Diagnosis {
     let (began, patience) = (Instant::now(), left / 4 * 3);
     let within = MEMBER_TIMEOUT.min(patience);
     let members = app.store.status().members;
@@ -136,17 +169,17 @@ async fn examine(app: &App, left: Duration) -> Json {
         [] => doctor::not_founded(&app.store.waits_for()),
         patients => doctor::diagnose(&cluster, leader.map(|leader| &leader.name), patients),
     };
-    json!({
-        "status": found.status.as_str(),
-        "asked": app.me.name.as_str(),
-        "cluster_id": cluster,
-        "leader": leader.map(|leader| leader.name.as_str()),
-        "term": status.term.get(),
-        "takes_writes": found.takes_writes,
-        "may_fail": found.may_fail,
-        "findings": found.findings.iter().map(finding).collect::<Vec<_>>(),
-        "nodes": patients.iter().map(|one| patient_document(one, &cluster)).collect::<Vec<_>>(),
-    })
+    Diagnosis {
+        status: found.status,
+        asked: app.me.name.clone(),
+        cluster_id: cluster.clone(),
+        leader: leader.map(|leader| leader.name.clone()),
+        term: status.term.get(),
+        takes_writes: found.takes_writes,
+        may_fail: found.may_fail,
+        findings: found.findings,
+        nodes: patients.iter().map(|one| patient_document(one, &cluster)).collect(),
+    }
 }
 
 /// The members as this node sees them; `None` if it does not lead a majority. Waits until each of
@@ -227,33 +260,23 @@ pub(crate) fn read<T: DeserializeOwned>(answer: &HttpResponse) -> Result<T, Stri
     Err(format!("status {}: {detail}", answer.status))
 }
 
-fn finding(finding: &Finding) -> Json {
-    json!({
-        "severity": finding.severity.as_str(),
-        "code": finding.code,
-        "node": finding.node.as_ref().map(ToString::to_string),
-        "what": finding.what,
-        "next": finding.next,
-    })
-}
-
-fn patient_document(patient: &Patient, cluster: &str) -> Json {
+fn patient_document(patient: &Patient, cluster: &str) -> DiagnosedMember {
     let (member, seen) = (&patient.member, patient.seen.as_ref());
     let is_present = patient.said(cluster).is_some();
     // If another node, or a node that lost its disk, answers at this address, the leader's data is
     // not about that node.
     let lag = seen.filter(|_| is_present || patient.report.is_err()).and_then(Seen::lacks);
-    json!({
-        "name": member.name.as_str(),
-        "url": member.url.as_str(),
-        "role": if member.is_voter { "voter" } else { "learner" },
-        "answers": is_present,
-        "acknowledges": seen.map(Seen::answers),
-        "lag_entries": lag,
-        "last_ack_ms": seen.and_then(|seen| seen.silence).map(ms),
-        "round_trip_ms": ms(patient.round_trip),
-        "clock_ahead_ms": patient.clock_ahead_ms,
-        "report": patient.report.as_ref().ok(),
-        "why_not": patient.report.as_ref().err(),
-    })
+    DiagnosedMember {
+        name: member.name.clone(),
+        url: member.url.to_string(),
+        role: MemberRole::of(member),
+        answers: is_present,
+        acknowledges: seen.map(Seen::answers),
+        lag_entries: lag,
+        last_ack_ms: seen.and_then(|seen| seen.silence).map(ms),
+        round_trip_ms: ms(patient.round_trip),
+        clock_ahead_ms: patient.clock_ahead_ms,
+        report: patient.report.as_ref().ok().cloned(),
+        why_not: patient.report.as_ref().err().cloned(),
+    }
 }

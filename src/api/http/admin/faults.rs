@@ -8,11 +8,15 @@ use std::time::Duration;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use serde_json::{Map, Value as Json, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::{Map, Value as Json};
+use serde_with::skip_serializing_none;
 use tokio::time::Instant;
 
 use crate::api::common::body;
 use crate::api::common::error::ApiError;
+use crate::api::common::fields::to_json;
 use crate::api::common::forward::{self, Served};
 use crate::api::common::names::HOP;
 use crate::api::common::params::{self, Kind, Param, Params};
@@ -60,7 +64,7 @@ impl Lab {
     }
 
     /// The active faults, as JSON.
-    pub(crate) fn document(&self) -> Json {
+    pub(crate) fn document(&self) -> Vec<Fault> {
         self.faults.active().iter().map(document).collect()
     }
 
@@ -81,6 +85,30 @@ impl Lab {
             self.metrics.active.set(*kind, u64::from(is_on));
         }
     }
+}
+
+/// An injected fault.
+#[skip_serializing_none]
+#[expect(clippy::option_option, reason = "a null field differs from a missing one")]
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Fault {
+    kind: FaultKind,
+    /// For a network fault. Null means all peers.
+    peer: Option<Option<NodeName>>,
+    direction: Option<Direction>,
+    delay_ms: Option<u64>,
+    percent: Option<u8>,
+    r#in: Option<PanicSite>,
+    left_ms: Option<u64>,
+}
+
+#[skip_serializing_none]
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct FaultList {
+    node: NodeName,
+    began: Option<Fault>,
+    ended: Option<Vec<Fault>>,
+    active: Vec<Fault>,
 }
 
 fn lab(app: &App) -> Result<&Lab, ApiError> {
@@ -126,8 +154,8 @@ pub(crate) async fn list(State(app): State<App>, request: Request) -> Result<Res
     if let Served::Elsewhere(response) = route(&app, request).await? {
         return Ok(response);
     }
-    let (name, active) = (app.me.name.as_str(), lab.document());
-    Ok(axum::Json(json!({ "node": name, "active": active })).into_response())
+    let (name, active) = (app.me.name.clone(), lab.document());
+    Ok(axum::Json(FaultList { node: name, began: None, ended: None, active }).into_response())
 }
 
 /// `DELETE /v1/faults`: ends all faults.
@@ -136,10 +164,11 @@ pub(crate) async fn end(State(app): State<App>, request: Request) -> Result<Resp
     if let Served::Elsewhere(response) = route(&app, request).await? {
         return Ok(response);
     }
-    let ended: Json = lab.faults.end().iter().map(document).collect();
-    tracing::warn!(event = "faults_ended", %ended, "the faults of the fault lab were ended");
-    let name = app.me.name.as_str();
-    Ok(axum::Json(json!({ "node": name, "ended": ended, "active": [] })).into_response())
+    let ended: Vec<_> = lab.faults.end().iter().map(document).collect();
+    tracing::warn!(event = "faults_ended", ended = %to_json(&ended), "the faults of the fault lab were ended");
+    let name = app.me.name.clone();
+    Ok(axum::Json(FaultList { node: name, began: None, ended: Some(ended), active: Vec::new() })
+        .into_response())
 }
 
 /// `POST /v1/faults`: starts a fault.
@@ -153,11 +182,12 @@ pub(crate) async fn begin(State(app): State<App>, request: Request) -> Result<Re
     let members = app.store.status().members;
     let (effect, lasts) = Reading { body, members: &members, me: &app.me.name }.fault()?;
     let began = document(&Active { effect: effect.clone(), left: lasts });
-    tracing::warn!(event = "fault_begins", fault = %began, "the fault lab starts a fault");
+    tracing::warn!(event = "fault_begins", fault = %to_json(&began), "the fault lab starts a fault");
     lab.metrics.start.set_unix_ms(lab.clock.wall_unix_ms());
     play(&app, lab, effect, lasts);
-    let (name, active) = (app.me.name.as_str(), lab.document());
-    Ok(axum::Json(json!({ "node": name, "began": began, "active": active })).into_response())
+    let (name, active) = (app.me.name.clone(), lab.document());
+    Ok(axum::Json(FaultList { node: name, began: Some(began), ended: None, active })
+        .into_response())
 }
 
 /// Starts a fault. A task pauses or crashes the process if the fault is one of these.
@@ -213,20 +243,16 @@ pub(crate) async fn over_the_wire<F: Future<Output = Response>>(
     arrived.unwrap_or_else(|_| lost().into_response())
 }
 
-fn document(active: &Active) -> Json {
-    let (effect, link) = (&active.effect, active.effect.link());
-    let peer = link.map(|link| json!(link.peer.as_ref().map(|peer| peer.name.as_str())));
-    let lasts = effect.kind() != FaultKind::Crash;
-    let members = [
-        ("kind", Some(json!(effect.kind().as_str()))),
-        ("peer", peer),
-        ("direction", link.map(|link| json!(link.direction.as_str()))),
-        ("delay_ms", effect.delay().map(|delay| json!(whole_ms(delay)))),
-        ("percent", effect.percent().map(Json::from)),
-        ("in", effect.site().map(|site| json!(site.as_str()))),
-        ("left_ms", lasts.then(|| json!(whole_ms(active.left)))),
-    ];
-    members.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
+fn document(Active { effect, left }: &Active) -> Fault {
+    Fault {
+        kind: effect.kind(),
+        peer: effect.link().map(|link| link.peer.as_ref().map(|peer| peer.name.clone())),
+        direction: effect.link().map(|link| link.direction),
+        delay_ms: effect.delay().map(whole_ms),
+        percent: effect.percent(),
+        r#in: effect.site(),
+        left_ms: (effect.kind() != FaultKind::Crash).then(|| whole_ms(*left)),
+    }
 }
 
 /// Parses the body of a request and reports all its problems at once.
@@ -261,7 +287,7 @@ impl Reading<'_> {
         }
         let Some(kind) = kind.filter(|_| problems.is_empty()) else {
             let error = ApiError::new(ErrorCode::BadFault, problems.join("; "));
-            return Err(error.with("problems", json!(problems)));
+            return Err(error.with(|it| it.problems = Some(problems)));
         };
         let link = Link { peer, direction: direction.unwrap_or(Direction::Both) };
         let delay = delay.unwrap_or(DELAY_DEFAULT);
@@ -339,6 +365,8 @@ fn percent(found: &Json) -> Result<u8, String> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
     use crate::types::{NodeUrl, RaftId};
 

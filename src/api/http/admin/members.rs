@@ -6,8 +6,8 @@ use axum::extract::{Path, Request, State};
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use serde::Deserialize;
-use serde_json::{Value as Json, json};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::api::App;
@@ -16,9 +16,9 @@ use crate::api::common::body;
 use crate::api::common::error::ApiError;
 use crate::api::common::forward::{self, Served};
 use crate::api::common::params::{self, Kind, Param, Params};
+use crate::api::common::plan::{self, PlanJson};
 use crate::store::{
-    Change, ChangeError, ErrorCode, HandOverError, InviteError, Plan, Shape, StoreError,
-    WriteOutcome,
+    Change, ChangeError, ErrorCode, HandOverError, InviteError, Plan, StoreError, WriteOutcome,
 };
 use crate::types::{Index, NodeName, NodeUrl};
 
@@ -42,6 +42,17 @@ struct Asked {
     is_forced: bool,
     may_forward: bool,
     until: Instant,
+}
+
+/// A completed transfer of leadership.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct HandOver {
+    change: String,
+    dry_run: bool,
+    done: bool,
+    from: NodeName,
+    leader: NodeName,
+    term: u64,
 }
 
 /// `DELETE /v1/cluster/members/{name}`.
@@ -181,12 +192,16 @@ async fn perform_transfer(app: &App, request: Request) -> Result<Response, ApiEr
     }
 }
 
-fn handed_over(from: &NodeName, to: &NodeName, term: u64) -> axum::Json<Json> {
+fn handed_over(from: &NodeName, to: &NodeName, term: u64) -> axum::Json<HandOver> {
     let change = format!("{to} leads");
-    axum::Json(json!({
-        "change": change, "dry_run": false, "done": true,
-        "from": from.as_str(), "leader": to.as_str(), "term": term,
-    }))
+    axum::Json(HandOver {
+        change,
+        dry_run: false,
+        done: true,
+        from: from.clone(),
+        leader: to.clone(),
+        term,
+    })
 }
 
 async fn change(
@@ -260,37 +275,8 @@ async fn route(
     forward::route(app, &routed).await
 }
 
-fn document(plan: &Plan, asked: Asked, done: Option<Index>) -> axum::Json<Json> {
-    axum::Json(described(plan, asked.is_dry, asked.is_forced, done))
-}
-
-fn described(plan: &Plan, is_dry: bool, is_forced: bool, done: Option<Index>) -> Json {
-    let objections = plan
-        .objections
-        .iter()
-        .map(|objection| json!({"why": objection.why, "may_be_forced": objection.may_be_forced}));
-    json!({
-        "change": plan.change,
-        "dry_run": is_dry,
-        "done": done.is_some(),
-        "index": done.map(Index::get),
-        "allowed": plan.is_allowed(is_forced),
-        "objections": objections.collect::<Vec<_>>(),
-        "notes": plan.notes,
-        "before": shape(&plan.before),
-        "after": shape(&plan.after),
-    })
-}
-
-fn shape(shape: &Shape) -> Json {
-    let names = |names: &[NodeName]| names.iter().map(NodeName::to_string).collect::<Vec<_>>();
-    json!({
-        "voters": names(&shape.voters),
-        "learners": names(&shape.learners),
-        "quorum": shape.quorum,
-        "answering": shape.answering,
-        "may_fail": shape.may_fail(),
-    })
+fn document(plan: &Plan, asked: Asked, done: Option<Index>) -> axum::Json<PlanJson> {
+    axum::Json(plan::to_json(plan, asked.is_dry, asked.is_forced, done))
 }
 
 impl From<ChangeError> for ApiError {
@@ -313,7 +299,7 @@ impl From<ChangeError> for ApiError {
                 let may_be_forced = plan.is_allowed(true);
                 let hint = if may_be_forced { "; to do it anyway, add force=true" } else { "" };
                 Self::new(ErrorCode::ChangeRefused, format!("{text}{hint}"))
-                    .with("plan", described(&plan, false, false, None))
+                    .with(|it| it.plan = Some(plan::to_json(&plan, false, false, None)))
             }
             ChangeError::Unknown(_) | ChangeError::Deposed => {
                 Self::new(ErrorCode::Timeout, text).outcome(WriteOutcome::Unknown)

@@ -8,14 +8,15 @@ use axum::response::Response;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use serde::Deserialize;
-use serde_json::{Map, Value as Json, json};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 use tokio::time::Instant;
 
 use crate::api::App;
 use crate::api::common::auth::access::Access;
 use crate::api::common::error::ApiError;
-use crate::api::common::fields::given;
+use crate::api::common::fields::to_json;
 use crate::api::common::forward::{self, Served};
 use crate::api::common::params::{self, Params};
 use crate::api::common::{body, receipt};
@@ -37,9 +38,9 @@ const TOKENS: &str = "/v1/tokens/";
 struct Wanted {
     name: String,
     #[serde(default)]
-    read: Vec<Written>,
+    read: Vec<TokenPrefix>,
     #[serde(default)]
-    write: Vec<Written>,
+    write: Vec<TokenPrefix>,
     #[serde(default)]
     metrics: bool,
     #[serde(default)]
@@ -48,14 +49,14 @@ struct Wanted {
 }
 
 /// A prefix of keys. Only text can be written as text.
-#[derive(Deserialize)]
+#[derive(Deserialize, Serialize, JsonSchema)]
 #[serde(untagged)]
-enum Written {
+enum TokenPrefix {
     Text(String),
     Bytes { base64: String },
 }
 
-impl Written {
+impl TokenPrefix {
     fn read(self) -> Result<Prefix, ApiError> {
         match self {
             Self::Text(text) => Ok(text.into_bytes().into()),
@@ -66,12 +67,48 @@ impl Written {
         }
     }
 
-    fn write(prefix: &Prefix) -> Json {
+    fn write(prefix: &Prefix) -> Self {
         match std::str::from_utf8(prefix) {
-            Ok(text) => json!(text),
-            Err(_) => json!({"base64": STANDARD.encode(prefix)}),
+            Ok(text) => Self::Text(text.to_owned()),
+            Err(_) => Self::Bytes { base64: STANDARD.encode(prefix) },
         }
     }
+}
+
+/// A token and its rights, without its secret.
+#[skip_serializing_none]
+#[derive(Default, Serialize, JsonSchema)]
+#[schemars(rename = "Token")]
+pub(crate) struct TokenJson {
+    /// Null if the client needs no token.
+    #[serialize_always]
+    name: Option<TokenName>,
+    read: Option<Vec<TokenPrefix>>,
+    write: Option<Vec<TokenPrefix>>,
+    metrics: Option<bool>,
+    admin: bool,
+    expires_ms: Option<u64>,
+    created_index: Option<u64>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct CreatedToken {
+    #[serde(flatten)]
+    details: TokenJson,
+    /// The secret. No other response contains it.
+    token: String,
+    index: u64,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Tokens {
+    tokens: Vec<TokenJson>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct RevokedToken {
+    name: TokenName,
+    index: u64,
 }
 
 /// `POST /v1/tokens`.
@@ -95,10 +132,9 @@ pub(crate) async fn create(State(app): State<App>, request: Request) -> Result<R
         |code, detail: &str| Err(ApiError::new(code, detail).outcome(WriteOutcome::NotApplied));
     match (&done.outcome, created) {
         (Outcome::Token(TokenOutcome::Done), Some((new, text))) => {
-            let mut document = describe(&new.name, &new.rights, new.expires_unix_ms);
-            document.insert("token".to_owned(), json!(text.as_str()));
-            document.insert("index".to_owned(), json!(done.position.index.get()));
-            Ok(receipt::json(Json::Object(document).to_string()))
+            let (token, index) = (text.as_str().to_owned(), done.position.index.get());
+            let details = describe(&new.name, &new.rights, new.expires_unix_ms);
+            Ok(receipt::json(to_json(&CreatedToken { details, token, index })))
         }
         (Outcome::Token(TokenOutcome::TooMany), _) => refused(
             ErrorCode::ChangeRefused,
@@ -114,8 +150,8 @@ pub(crate) async fn create(State(app): State<App>, request: Request) -> Result<R
 fn build(app: &App, body: &Bytes) -> Result<(NewToken, TokenText), ApiError> {
     let example = "{\"name\":\"ci\",\"write\":[\"app/\"]}";
     let Wanted { name, read, write, metrics, admin, ttl } = body::object(body, example)?;
-    let prefixes = |written: Vec<Written>| -> Result<Vec<Prefix>, ApiError> {
-        written.into_iter().map(Written::read).collect()
+    let prefixes = |written: Vec<TokenPrefix>| -> Result<Vec<Prefix>, ApiError> {
+        written.into_iter().map(TokenPrefix::read).collect()
     };
     let rights = Rights { read: prefixes(read)?, write: prefixes(write)?, metrics, admin };
     if rights == Rights::default() {
@@ -140,41 +176,44 @@ fn build(app: &App, body: &Bytes) -> Result<(NewToken, TokenText), ApiError> {
     Ok((new, text))
 }
 
-fn describe(name: &TokenName, rights: &Rights, expires_unix_ms: u64) -> Map<String, Json> {
-    let prefixes = |prefixes: &[Prefix]| prefixes.iter().map(Written::write).collect::<Json>();
-    given(json!({
-        "name": name.as_str(),
-        "read": prefixes(&rights.read),
-        "write": prefixes(&rights.write),
-        "metrics": rights.metrics,
-        "admin": rights.admin,
-        "expires_ms": expires_unix_ms,
-    }))
+fn describe(name: &TokenName, rights: &Rights, expires_unix_ms: u64) -> TokenJson {
+    let prefixes = |prefixes: &[Prefix]| Some(prefixes.iter().map(TokenPrefix::write).collect());
+    TokenJson {
+        name: Some(name.clone()),
+        read: prefixes(&rights.read),
+        write: prefixes(&rights.write),
+        metrics: Some(rights.metrics),
+        admin: rights.admin,
+        expires_ms: Some(expires_unix_ms),
+        created_index: None,
+    }
 }
 
-fn show(token: &Token) -> Json {
-    let mut document = describe(&token.name, &token.rights, token.expires_unix_ms);
-    document.insert("created_index".to_owned(), json!(token.created.get()));
-    Json::Object(document)
+fn show(token: &Token) -> TokenJson {
+    TokenJson {
+        created_index: Some(token.created.get()),
+        ..describe(&token.name, &token.rights, token.expires_unix_ms)
+    }
 }
 
 /// `GET /v1/tokens`.
 pub(crate) async fn list(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
     let find = |()| {
         let tokens = app.store.tokens();
-        Ok(json!({"tokens": tokens.iter().map(|token| show(token)).collect::<Json>()}))
+        Ok(Tokens { tokens: tokens.iter().map(|token| show(token)).collect() })
     };
     leases::lead(&app, &head, leases::ONE, |_| Ok(()), find).await
 }
 
 /// `GET /v1/token`.
 pub(crate) async fn own(State(app): State<App>, head: Parts) -> Response {
+    let admin = TokenJson { admin: true, ..TokenJson::default() };
     let document = match Access::of(&app, &head.extensions) {
         Access::Of(_, token) => show(&token),
-        Access::Admin(_) => json!({"name": TokenName::admin().as_str(), "admin": true}),
-        Access::Free | Access::None | Access::Node(_) => json!({"name": null, "admin": true}),
+        Access::Admin(_) => TokenJson { name: Some(TokenName::admin()), ..admin },
+        Access::Free | Access::None | Access::Node(_) => admin,
     };
-    receipt::json(document.to_string())
+    receipt::json(to_json(&document))
 }
 
 /// `DELETE /v1/tokens/{name}`.
@@ -196,8 +235,8 @@ pub(crate) async fn revoke(State(app): State<App>, head: Parts) -> Result<Respon
     match forward::on_leader(&app, &routed, revoke).await.map_err(ApiError::of_write)? {
         Served::Elsewhere(response) => Ok(response),
         Served::Here(index) => {
-            let document = json!({"name": name.as_str(), "index": index.get()});
-            Ok(receipt::json(document.to_string()))
+            let document = RevokedToken { name: name.clone(), index: index.get() };
+            Ok(receipt::json(to_json(&document)))
         }
     }
 }

@@ -9,7 +9,8 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header}
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
@@ -17,7 +18,7 @@ use super::parse;
 use crate::api::App;
 use crate::api::common::auth::access::Access;
 use crate::api::common::error::ApiError;
-use crate::api::common::fields::{self, item};
+use crate::api::common::fields::{self, Item, item, to_json};
 use crate::api::common::forward::{self, Served};
 use crate::api::common::names::{HOP, KEYS};
 use crate::api::common::on_drop::OnDrop;
@@ -123,6 +124,15 @@ impl Wanted {
         let may_forward = params.flag("forward", true)?;
         Ok((params, Self { consistency, max_staleness, min_index, at, until, may_forward }))
     }
+}
+
+/// Some keys of a range, in order.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Page {
+    items: Vec<Item>,
+    count: usize,
+    next_cursor: Option<String>,
+    index: Option<u64>,
 }
 
 /// `GET /v1/kv/{key}`. The headers keep a browser from running a page that somebody has stored, and
@@ -300,19 +310,18 @@ async fn encoded(
 
 fn document(read: &Read<ListPage>, keys_only: bool) -> String {
     let items = read.value.items.iter().map(|(key, entry)| item(key, entry, keys_only));
-    json!({
-        "items": items.collect::<Vec<_>>(),
-        "count": read.value.items.len(),
-        "next_cursor": read.value.next.as_ref().map(fields::cursor),
-        "index": read.index.map(Index::get),
+    to_json(&Page {
+        items: items.collect(),
+        count: read.value.items.len(),
+        next_cursor: read.value.next.as_ref().map(fields::cursor),
+        index: read.index.map(Index::get),
     })
-    .to_string()
 }
 
 fn lines(read: &Read<ListPage>, keys_only: bool) -> String {
     let mut lines = String::new();
     for (key, entry) in &read.value.items {
-        lines.push_str(&item(key, entry, keys_only).to_string());
+        lines.push_str(&to_json(&item(key, entry, keys_only)));
         lines.push('\n');
     }
     lines

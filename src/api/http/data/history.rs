@@ -3,13 +3,15 @@
 use axum::extract::State;
 use axum::http::request::Parts;
 use axum::response::Response;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::get;
-use super::watch::document;
+use super::watch::Change;
 use crate::api::App;
 use crate::api::common::auth::access::Access;
 use crate::api::common::error::ApiError;
+use crate::api::common::fields::to_json;
 use crate::api::common::forward::Served;
 use crate::api::common::names::HISTORY;
 use crate::api::common::params::{self, Kind, Param};
@@ -28,6 +30,23 @@ pub(crate) const CHANGES: &[Param] = &[
     params::FORWARD,
 ];
 
+/// The recent changes of a key, the newest first.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct History {
+    changes: Vec<HistoryEntry>,
+    next_before: Option<u64>,
+    /// No change is missing from this index on.
+    complete_from: u64,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct HistoryEntry {
+    #[serde(flatten)]
+    change: Change,
+    index: u64,
+    time_ms: u64,
+}
+
 /// `GET /v1/history/{key}`: the newest changes first.
 pub(crate) async fn history(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
     let key = params::key(&head.uri, HISTORY)?.for_reader(&Access::of(&app, &head.extensions))?;
@@ -43,19 +62,19 @@ pub(crate) async fn history(State(app): State<App>, head: Parts) -> Result<Respo
     }
     let read = move |store: &Store| {
         let history = store.history(&key, before, limit);
-        json!({
-            "changes": history.changes.iter().map(entry).collect::<Value>(),
-            "next_before": history.next_before.map(Index::get),
-            "complete_from": history.complete_from.get(),
+        to_json(&History {
+            changes: history.changes.iter().map(entry).collect(),
+            next_before: history.next_before.map(Index::get),
+            complete_from: history.complete_from.get(),
         })
-        .to_string()
     };
     Ok(receipt::json(read::blocking(&app, wanted.until, read).await?))
 }
 
-fn entry(change: &KeyChange) -> Value {
-    let mut entry = document(change, true);
-    entry.insert("index".to_owned(), json!(change.index.get()));
-    entry.insert("time_ms".to_owned(), json!(change.wall_unix_ms));
-    Value::Object(entry)
+fn entry(change: &KeyChange) -> HistoryEntry {
+    HistoryEntry {
+        change: Change::new(change, true),
+        index: change.index.get(),
+        time_ms: change.wall_unix_ms,
+    }
 }

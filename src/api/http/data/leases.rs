@@ -5,15 +5,15 @@ use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use serde::Deserialize;
-use serde_json::{Value as Json, json};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::put::{self, WriteKind};
 use crate::api::App;
 use crate::api::common::auth::access::Access;
 use crate::api::common::error::ApiError;
-use crate::api::common::fields::{given, only_key};
+use crate::api::common::fields::{KeyFields, to_json};
 use crate::api::common::forward::{self, Served};
 use crate::api::common::names::LEASES;
 use crate::api::common::params::{self, Kind, Param, Params};
@@ -40,6 +40,24 @@ pub(crate) const ONE: &[Param] = &[params::TIMEOUT, params::FORWARD];
 struct Wanted {
     ttl: String,
     lease: Option<String>,
+}
+
+/// A lease and its remaining time.
+#[derive(Serialize, JsonSchema)]
+#[expect(clippy::struct_field_names, reason = "the names in JSON")]
+pub(crate) struct Lease {
+    lease: String,
+    ttl_ms: u64,
+    left_ms: u64,
+    keys_count: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    keys: Option<Vec<KeyFields>>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Leases {
+    leases: Vec<Lease>,
+    next_cursor: Option<String>,
 }
 
 /// `POST /v1/leases`.
@@ -85,7 +103,7 @@ async fn write(
             *lease
         }
         (Some(StepResult::Granted { lease }), _) => {
-            return receipt::with(&done, "lease", &lease.to_string());
+            return receipt::with_lease(&done, &lease.to_string());
         }
         (Some(StepResult::Revoked { keys: None }), Some(id)) => id,
         _ => return receipt::response(&done, false),
@@ -132,18 +150,18 @@ pub(crate) async fn list(State(app): State<App>, head: Parts) -> Result<Response
         let mut found = app.store.leases(cursor, limit.saturating_add(1), 0)?;
         let next = if found.len() > limit { found.pop().map(|it| it.id.to_string()) } else { None };
         let leases: Vec<_> = found.iter().map(report).collect();
-        Ok(json!({"leases": leases, "next_cursor": next}))
+        Ok(Leases { leases, next_cursor: next })
     };
     lead(&app, &head, LIST, take, find).await
 }
 
 /// Answers on the leader, after a majority has confirmed that it still leads.
-pub(crate) async fn lead<T: Clone>(
+pub(crate) async fn lead<T: Clone, R: Serialize>(
     app: &App,
     head: &Parts,
     known: &[Param],
     take: impl FnOnce(&mut Params) -> Result<T, ApiError>,
-    find: impl Fn(T) -> Result<Json, StoreError>,
+    find: impl Fn(T) -> Result<R, StoreError>,
 ) -> Result<Response, ApiError> {
     let mut params = Params::parse(&head.uri)?;
     let until = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
@@ -156,17 +174,17 @@ pub(crate) async fn lead<T: Clone>(
     let access = Access::of(app, &head.extensions);
     match read::on_leader(app, &routed, &access, || find(taken.clone())).await? {
         Served::Elsewhere(response) => Ok(response),
-        Served::Here(found) => Ok(receipt::json(found.to_string())),
+        Served::Here(found) => Ok(receipt::json(to_json(&found))),
     }
 }
 
-fn report(lease: &LeaseReport) -> Json {
-    let keys = (!lease.keys.is_empty()).then(|| lease.keys.iter().map(only_key).collect::<Json>());
-    Json::Object(given(json!({
-        "lease": lease.id.to_string(),
-        "ttl_ms": whole_ms(lease.ttl),
-        "left_ms": whole_ms(lease.left),
-        "keys_count": lease.keys_len,
-        "keys": keys,
-    })))
+fn report(lease: &LeaseReport) -> Lease {
+    let keys = (!lease.keys.is_empty()).then(|| lease.keys.iter().map(KeyFields::from).collect());
+    Lease {
+        lease: lease.id.to_string(),
+        ttl_ms: whole_ms(lease.ttl),
+        left_ms: whole_ms(lease.left),
+        keys_count: lease.keys_len,
+        keys,
+    }
 }

@@ -7,7 +7,8 @@ use axum::http::{Method, Uri, request::Parts};
 use axum::response::Response;
 use bytes::Bytes;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
-use serde_json::{Value as Json, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::Instant;
 use tracing::Instrument as _;
@@ -17,7 +18,7 @@ use super::put::content_type;
 use crate::api::App;
 use crate::api::common::auth::access::Access;
 use crate::api::common::error::ApiError;
-use crate::api::common::fields::members;
+use crate::api::common::fields::{Item, item, to_json};
 use crate::api::common::forward::{self, Served};
 use crate::api::common::lock::{SHUTDOWN_GRACE, acquire_waiter_permit};
 use crate::api::common::names::{HOP, LEASES, LOCKS};
@@ -58,6 +59,21 @@ pub(crate) const LOCK: &[Param] = &[
     params::TIMEOUT,
     params::FORWARD,
 ];
+
+/// A client that holds a lock or waits for it.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct LockClient {
+    #[serde(flatten)]
+    item: Item,
+    /// The fencing token.
+    token: u64,
+}
+
+/// The holder of a lock, and then the clients that wait for it.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct LockQueue {
+    line: Vec<LockClient>,
+}
 
 /// `POST /v1/locks/{name}`.
 pub(crate) async fn take(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
@@ -119,7 +135,7 @@ pub(crate) async fn take(State(app): State<App>, request: Request) -> Result<Res
     let response = tokio::select! {
         served = forward::on_leader(&app, &routed, stand_and_wait) => match served? {
             Served::Elsewhere(response) => response,
-            Served::Here(client) => receipt::json(client_in_line(&client).to_string()),
+            Served::Here(client) => receipt::json(to_json(&lock_client(&client))),
         },
         () = must_end(app.tasks.stop()) => return Err(StoreError::ShuttingDown.into()),
     };
@@ -191,8 +207,8 @@ pub(crate) async fn line(State(app): State<App>, head: Parts) -> Result<Response
             bytes <= SHOWN_MAX_BYTES
         };
         let line = app.store.line(name.as_bytes())?;
-        let line: Vec<_> = line.iter().take_while(fits).map(client_in_line).collect();
-        Ok(json!({"line": line}))
+        let line: Vec<_> = line.iter().take_while(fits).map(lock_client).collect();
+        Ok(LockQueue { line })
     };
     leases::lead(&app, &head, leases::ONE, |_| Ok(()), find).await
 }
@@ -206,8 +222,6 @@ fn name_of(uri: &Uri) -> Result<(Key, KeyRange), ApiError> {
     Ok((name, below))
 }
 
-fn client_in_line((key, entry): &(Key, Entry)) -> Json {
-    let mut client = members(key, entry, false);
-    client.insert("token".to_owned(), json!(entry.numbers().create_index.get()));
-    Json::Object(client)
+fn lock_client((key, entry): &(Key, Entry)) -> LockClient {
+    LockClient { item: item(key, entry, false), token: entry.numbers().create_index.get() }
 }

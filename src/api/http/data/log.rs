@@ -9,20 +9,18 @@ use axum::http::HeaderValue;
 use axum::response::Response;
 use bytes::Bytes;
 use http_body::Frame;
-use serde_json::{Map, Value as Json, json};
 
-use super::txn;
+use super::log_entry::LogEntryJson;
 use crate::api::App;
 use crate::api::common::auth::access::Access;
 use crate::api::common::error::ApiError;
 use crate::api::common::feed::{self, Chunks, Feed, Framing};
-use crate::api::common::fields::{given, only_key, put_value};
+use crate::api::common::fields::to_json;
 use crate::api::common::params::{self, Kind, Param, Params};
 use crate::api::common::read;
-use crate::command::txn::{KeyRange, TxnKind};
-use crate::command::{Command, Ends, NewToken, Operation, Precondition, TokenChange};
+use crate::command::txn::KeyRange;
 use crate::store::{EntryKind, LogEntry, LogPage, Store, StoreError};
-use crate::types::{Index, Key, NodeName, Value};
+use crate::types::Index;
 
 /// Entries in one page of a stream.
 const FOLLOW_PAGE: usize = 256;
@@ -157,7 +155,7 @@ impl Feed for Entries {
 fn frame(entries: &[LogEntry], framing: Framing) -> String {
     let mut text = String::new();
     for entry in entries {
-        let document = document(entry);
+        let document = to_json(&LogEntryJson::from(entry));
         // Writing to a String cannot fail.
         let _ = match framing {
             Framing::Ndjson => writeln!(text, "{document}"),
@@ -169,108 +167,12 @@ fn frame(entries: &[LogEntry], framing: Framing) -> String {
     text
 }
 
-fn document(entry: &LogEntry) -> Json {
-    let (index, term) = (entry.position.index.get(), entry.position.term.get());
-    let mut line = given(json!({"index": index, "term": term}));
-    line.extend(match &entry.kind {
-        EntryKind::Leader => given(json!({"kind": "leader"})),
-        EntryKind::Membership { voters, learners } => {
-            let names = |names: &[NodeName]| names.iter().map(NodeName::as_str).collect::<Json>();
-            let (voters, learners) = (names(voters), names(learners));
-            given(json!({"kind": "membership", "voters": voters, "learners": learners}))
-        }
-        EntryKind::Proposal(proposal) => {
-            let (time_ms, node) = (proposal.wall_unix_ms, proposal.origin.as_str());
-            let by = proposal.by.as_ref();
-            let mut members = given(json!({
-                "time_ms": time_ms, "node": node, "token": by.map(|by| by.name.as_str()),
-                "token_id": by.map(|by| by.token.to_string()),
-            }));
-            members.extend(describe(&proposal.command));
-            members
-        }
-    });
-    Json::Object(line)
-}
-
-fn describe(command: &Command) -> Map<String, Json> {
-    match command {
-        Command::Txn(txn) if txn.kind == TxnKind::Write => {
-            let pair = |Operation { key, value, .. }| {
-                let mut pair = only_key(&key);
-                put_value(&mut pair, &value.unwrap_or_default());
-                pair
-            };
-            let pairs: Vec<_> = txn.batch_operations().map(pair).collect();
-            given(json!({"kind": "write", "pairs": pairs}))
-        }
-        Command::Put { key, value, precondition, ends } => {
-            change("kind", key, Some(value), *ends, *precondition)
-        }
-        Command::Delete { key, precondition } => {
-            change("kind", key, None, Ends::Never, *precondition)
-        }
-        Command::Txn(txn) if txn.kind == TxnKind::Batch => {
-            let operation = |Operation { key, value, precondition }| {
-                change("op", &key, value.as_ref(), Ends::Never, precondition)
-            };
-            let operations: Vec<_> = txn.batch_operations().map(operation).collect();
-            given(json!({"kind": "batch", "operations": operations}))
-        }
-        Command::Txn(txn) => {
-            let mut line = given(json!({"kind": "txn"}));
-            line.extend(txn::describe(txn));
-            line
-        }
-        Command::Once { id, command } => {
-            let mut line = describe(command);
-            line.insert("idempotency_key".to_owned(), json!(id.as_str()));
-            line
-        }
-        Command::Cancel { id } => given(json!({"kind": "cancel", "idempotency_key": id.as_str()})),
-        Command::Upgrade { format } => given(json!({"kind": "upgrade", "format": format.get()})),
-        Command::Token(TokenChange::Create(NewToken { id, name, .. })) => {
-            given(json!({"kind": "token", "create": name.as_str(), "id": id.to_string()}))
-        }
-        Command::Token(TokenChange::End { id, why }) => {
-            given(json!({"kind": "token", "end": id.to_string(), "why": why.as_str()}))
-        }
-    }
-}
-
-/// A put or a delete, as the member `name` says. `POST /v1/batch` accepts the same form.
-fn change(
-    name: &str,
-    key: &Key,
-    value: Option<&Value>,
-    ends: Ends,
-    precondition: Precondition,
-) -> Map<String, Json> {
-    let mut line = given(json!({name: if value.is_some() { "put" } else { "delete" }}));
-    line.extend(only_key(key));
-    if let Some(value) = value {
-        put_value(&mut line, value);
-    }
-    let ends = match ends {
-        Ends::Never => None,
-        Ends::With(lease) => Some(("lease", json!(lease.to_string()))),
-        Ends::After { ttl_ms } => Some(("ttl_ms", json!(ttl_ms))),
-    };
-    // It was checked when the entry was applied, so the entry may have changed nothing.
-    let condition = match precondition {
-        Precondition::None => None,
-        Precondition::Absent => Some(("if_none_match", json!("*"))),
-        Precondition::Present => Some(("if_match", json!("*"))),
-        Precondition::ModifiedAt(index) => Some(("if_match", json!(index.get()))),
-    };
-    line.extend(ends.into_iter().chain(condition).map(|(name, value)| (name.to_owned(), value)));
-    line
-}
-
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value as Json, json};
+
     use super::*;
-    use crate::command::{By, EndReason, Proposal};
+    use crate::command::{By, Command, EndReason, NewToken, Proposal, TokenChange};
     use crate::types::{Position, Rights, Term, TokenId, TokenName};
 
     #[test]
@@ -280,15 +182,15 @@ mod tests {
             let (origin, command) = ("node1".parse().unwrap(), Command::Token(change));
             let proposal = Proposal { wall_unix_ms: 1, origin, by, command };
             let position = Position { term: Term::new(1), index: Index::new(2) };
-            document(&LogEntry { position, kind: EntryKind::Proposal(proposal) })
+            json!(LogEntryJson::from(&LogEntry { position, kind: EntryKind::Proposal(proposal) }))
         };
         let head = |more: Json| {
-            let mut line = given(json!({
+            let mut line = json!({
                 "index": 2, "term": 1, "time_ms": 1, "node": "node1", "token": "admin",
                 "token_id": "0000000000000000", "kind": "token",
-            }));
-            line.extend(given(more));
-            Json::Object(line)
+            });
+            line.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+            line
         };
         let id = TokenId::new(0xab);
         let (name, rights) = ("ci".parse().unwrap(), Rights::default());

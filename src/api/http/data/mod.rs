@@ -6,6 +6,7 @@ pub(crate) mod history;
 pub(crate) mod leases;
 pub(crate) mod locks;
 pub(crate) mod log;
+pub(crate) mod log_entry;
 mod parse;
 pub(crate) mod put;
 pub(crate) mod txn;

@@ -11,13 +11,11 @@ use bytes::Bytes;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
-use serde_json::{Map, Value as Json, json};
 
 use super::parse;
 use super::put::{self, WriteKind};
 use crate::api::App;
 use crate::api::common::error::ApiError;
-use crate::api::common::fields::{put_bytes, put_value};
 use crate::api::common::names::KEYS;
 use crate::api::common::params::{self, Kind, Param, Params};
 use crate::command::Command;
@@ -408,114 +406,4 @@ fn step(document: StepDocument<'_>, depth: u32, parts_left: &mut usize) -> Resul
             None => return Err(bad("this op needs a \"txn\" with then, and perhaps if and else")),
         },
     })
-}
-
-/// A transaction in the form in which it is sent.
-pub(crate) fn describe(Txn { conditions, then, otherwise, .. }: &Txn) -> Map<String, Json> {
-    let conditions: Vec<_> = conditions.iter().map(describe_condition).collect();
-    let steps = |steps: &[Step]| steps.iter().map(describe_step).collect::<Vec<_>>();
-    let lists = [("if", conditions), ("then", steps(then)), ("else", steps(otherwise))];
-    let lists = lists.into_iter().filter(|(_, list)| !list.is_empty());
-    lists.map(|(name, list)| (name.to_owned(), json!(list))).collect()
-}
-
-fn describe_keys(keys: &KeyRange) -> Map<String, Json> {
-    let mut members = Map::new();
-    if let Some(key) = keys.key() {
-        put_bytes(&mut members, "key", key);
-        return members;
-    }
-    if *keys == KeyRange::prefix(keys.start.clone()) {
-        put_bytes(&mut members, "prefix", &keys.start);
-        return members;
-    }
-    put_bytes(&mut members, "start", &keys.start);
-    if let Some(end) = &keys.end {
-        put_bytes(&mut members, "end", end);
-    }
-    members
-}
-
-fn describe_condition(Condition { keys, relation, operand }: &Condition) -> Map<String, Json> {
-    let mut members = describe_keys(keys);
-    if *relation != Relation::Equal {
-        members.insert("op".to_owned(), json!(relation.as_str()));
-    }
-    match operand {
-        Operand::Value(value) => put_value(&mut members, value),
-        Operand::Integer(number) => {
-            members.insert("number".to_owned(), json!(number));
-        }
-        Operand::Number(Field::Lease, number) => {
-            let lease = LeaseId::new(*number).map_or("0".to_owned(), |lease| lease.to_string());
-            members.insert(Field::Lease.as_str().to_owned(), json!(lease));
-        }
-        Operand::Number(field, number) => {
-            members.insert(field.as_str().to_owned(), json!(number));
-        }
-    }
-    members
-}
-
-fn describe_step(step: &Step) -> Map<String, Json> {
-    let mut members = Map::new();
-    let mut add = |name: &str, value: Json| members.insert(name.to_owned(), value);
-    match step {
-        Step::Put { key, value, lease } => {
-            add("op", json!("put"));
-            if let Some(lease) = lease {
-                add("lease", json!(lease.to_string()));
-            }
-            put_bytes(&mut members, "key", key.as_bytes());
-            put_value(&mut members, value);
-        }
-        Step::Update { key, value, lease } => {
-            add("op", json!("update"));
-            if let Some(lease) = lease {
-                add("lease", json!(lease.map_or("0".to_owned(), |lease| lease.to_string())));
-            }
-            put_bytes(&mut members, "key", key.as_bytes());
-            if let Some(value) = value {
-                put_value(&mut members, value);
-            }
-        }
-        Step::Compact { before } => {
-            add("op", json!("compact"));
-            add("index", json!(before.get()));
-        }
-        Step::Add { key, amount } => {
-            add("op", json!("add"));
-            add("amount", json!(amount));
-            put_bytes(&mut members, "key", key.as_bytes());
-        }
-        Step::Delete { keys } => {
-            add("op", json!("delete"));
-            members.extend(describe_keys(keys));
-        }
-        Step::Get { key } => {
-            add("op", json!("get"));
-            put_bytes(&mut members, "key", key.as_bytes());
-        }
-        Step::List { keys, limit } => {
-            add("op", json!("list"));
-            add("limit", json!(limit));
-            members.extend(describe_keys(keys));
-        }
-        Step::Grant { lease, ttl_ms } => {
-            add("op", json!("grant"));
-            if let Some(lease) = lease {
-                add("lease", json!(lease.to_string()));
-            }
-            add("ttl", json!(format!("{ttl_ms}ms")));
-        }
-        Step::Revoke { lease, .. } => {
-            add("op", json!("revoke"));
-            add("lease", json!(lease.to_string()));
-        }
-        Step::Txn(txn) | Step::Branch(txn) => {
-            add("op", json!(if matches!(step, Step::Txn(_)) { "txn" } else { "branch" }));
-            add("txn", Json::Object(describe(txn)));
-        }
-    }
-    members
 }

@@ -10,14 +10,16 @@ use axum::http::HeaderValue;
 use axum::response::Response;
 use bytes::Bytes;
 use http_body::Frame;
-use serde_json::{Map, Value as Json, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_with::skip_serializing_none;
 use tokio::time::Instant;
 
 use crate::api::App;
 use crate::api::common::auth::access::Access;
 use crate::api::common::error::ApiError;
 use crate::api::common::feed::{self, Chunks, Feed, Framing};
-use crate::api::common::fields::{item, members, only_key};
+use crate::api::common::fields::{EntryFields, Item, KeyFields, item, to_json};
 use crate::api::common::params::{self, Kind, Param, Params};
 use crate::api::common::read;
 use crate::command::txn::KeyRange;
@@ -42,6 +44,49 @@ pub(crate) const WATCH: &[Param] = &[
     Param::new("prev", Kind::Flag(false), "Adds what the key was before each change."),
     feed::MAX_STALENESS,
 ];
+
+/// A line of a watch.
+#[derive(Serialize, JsonSchema)]
+#[serde(untagged)]
+pub(crate) enum WatchLine {
+    /// All changes of one entry.
+    #[expect(dead_code, reason = "`Lines` writes this variant in pieces, because it can be large")]
+    Changes { index: u64, time_ms: u64, changes: Vec<Change> },
+    /// The server-sent event `bookmark`.
+    Bookmark { index: u64, staleness_ms: Option<u64> },
+    /// The server-sent event `state`.
+    State { state: Vec<Item> },
+}
+
+/// A change of one key.
+#[skip_serializing_none]
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Change {
+    #[serde(flatten)]
+    key: KeyFields,
+    #[serde(flatten)]
+    after: Option<EntryFields>,
+    op: ChangeOp,
+    prev: Option<Item>,
+}
+
+#[derive(Debug, Clone, Copy, Serialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum ChangeOp {
+    Put,
+    Delete,
+}
+
+impl Change {
+    pub(super) fn new(KeyChange { key, before, after, .. }: &KeyChange, with_prev: bool) -> Self {
+        Self {
+            key: key.into(),
+            after: after.as_ref().map(|entry| EntryFields::new(entry, false)),
+            op: if after.is_some() { ChangeOp::Put } else { ChangeOp::Delete },
+            prev: before.as_ref().filter(|_| with_prev).map(|entry| item(key, entry, false)),
+        }
+    }
+}
 
 /// `GET /v1/watch`.
 pub(crate) async fn watch(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
@@ -118,7 +163,7 @@ impl Feed for Watch {
                 return Ok((feed::none(), next));
             };
             let items = page.items.iter().map(|(key, entry)| item(key, entry, false));
-            let state = json!({"state": items.collect::<Json>()});
+            let state = WatchLine::State { state: items.collect() };
             return Ok((feed::one(self.framing.event("state", None, &state)), next));
         }
         let (mut changes, next) = self.app.store.changes(next, &self.keys)?;
@@ -135,7 +180,7 @@ impl Feed for Watch {
             return None;
         }
         let upto = upto?;
-        let mark = json!({"index": upto.get(), "staleness_ms": age.map(whole_ms)});
+        let mark = WatchLine::Bookmark { index: upto.get(), staleness_ms: age.map(whole_ms) };
         Some(self.framing.event("bookmark", Some(upto), &mark).into())
     }
 }
@@ -162,7 +207,7 @@ impl Lines {
             let time = change.wall_unix_ms;
             let _ = write!(text, "{{\"index\":{index},\"time_ms\":{time},\"changes\":[");
         }
-        text.push_str(&Json::Object(document(change, self.with_prev)).to_string());
+        text.push_str(&to_json(&Change::new(change, self.with_prev)));
         self.is_open = self.changes.peek().is_some_and(|next| next.index == index);
         if !self.is_open {
             text.push_str(match self.framing {
@@ -185,18 +230,4 @@ impl Iterator for Lines {
         }
         (!text.is_empty()).then(|| text.into())
     }
-}
-
-/// A change as JSON, similar to an operation of `POST /v1/batch`.
-pub(crate) fn document(change: &KeyChange, with_prev: bool) -> Map<String, Json> {
-    let mut document = match &change.after {
-        Some(entry) => members(&change.key, entry, false),
-        None => only_key(&change.key),
-    };
-    let op = if change.after.is_some() { "put" } else { "delete" };
-    document.insert("op".to_owned(), json!(op));
-    if let Some(before) = change.before.as_ref().filter(|_| with_prev) {
-        document.insert("prev".to_owned(), item(&change.key, before, false));
-    }
-    document
 }

@@ -5,18 +5,20 @@ use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use serde_json::{Map, Value as Json, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_with::skip_serializing_none;
 
 use super::get;
 use super::put::{self, WriteKind};
 use crate::api::App;
 use crate::api::common::auth::access::{Access, Need};
-use crate::api::common::error::ApiError;
-use crate::api::common::fields::given;
+use crate::api::common::error::{ApiError, InlineError};
+use crate::api::common::fields::to_json;
 use crate::api::common::forward::Served;
 use crate::api::common::names::WRITES;
 use crate::api::common::params::{self, Param, Params};
-use crate::api::common::receipt::{self, AckDocument};
+use crate::api::common::receipt::{self, AckJson, Effect};
 use crate::command::txn::StepResult;
 use crate::command::{Command, Outcome};
 use crate::store::{ErrorCode, Role, rejection};
@@ -25,6 +27,38 @@ use crate::types::{Index, Position, WriteId};
 /// Parameters of `GET /v1/writes/{id}`.
 pub(crate) const FIND: &[Param] =
     &[params::CONSISTENCY, get::MAX_STALENESS, get::MIN_INDEX, params::TIMEOUT, params::FORWARD];
+
+/// The state of a write that has an `Idempotency-Key`.
+#[skip_serializing_none]
+#[derive(Default, Serialize, JsonSchema)]
+pub(crate) struct WriteStatus {
+    #[serde(flatten)]
+    effect: Effect,
+    #[serde(flatten)]
+    acks: Option<Durability>,
+    #[serde(flatten)]
+    error: Option<InlineError>,
+    state: WriteState,
+    index: Option<u64>,
+    term: Option<u64>,
+}
+
+#[derive(Debug, Clone, Copy, Default, Serialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum WriteState {
+    #[default]
+    UnderWay,
+    Applied,
+    Rejected,
+    Cancelled,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Durability {
+    acks: Vec<AckJson>,
+    quorum: usize,
+    voters: usize,
+}
 
 /// `GET /v1/writes/{id}`.
 pub(crate) async fn find(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
@@ -45,7 +79,7 @@ pub(crate) async fn find(State(app): State<App>, head: Parts) -> Result<Response
     match app.store.find_write(&id) {
         // The write was done while this node looked for it in the log.
         Some((position, outcome)) => Ok(respond(&app, &access, position, outcome)),
-        None if is_under_way => Ok(receipt::json(json!({"state": "under_way"}).to_string())),
+        None if is_under_way => Ok(receipt::json(to_json(&WriteStatus::default()))),
         None => {
             let detail = format!(
                 "no write with this Idempotency-Key was done; it may still reach the leader. POST \
@@ -76,38 +110,33 @@ fn respond(app: &App, access: &Access, position: Position, mut outcome: Outcome)
     if let (Outcome::Txn(done), Err(_)) = (&mut outcome, access.check(Need::AllKeys)) {
         done.results = vec![StepResult::Forgotten];
     }
-    let outcome = &outcome;
-    let mut document = receipt::outcome(outcome);
-    let state = match rejection(outcome, true) {
-        _ if *outcome == Outcome::Cancelled => "cancelled",
-        None => {
-            document.extend(acks(app, position.index));
-            "applied"
-        }
-        Some(error) => {
-            document.extend(ApiError::from(error).members());
-            "rejected"
-        }
+    let (state, acks, error) = match rejection(&outcome, true) {
+        _ if outcome == Outcome::Cancelled => (WriteState::Cancelled, None, None),
+        None => (WriteState::Applied, acks(app, position.index), None),
+        Some(error) => (WriteState::Rejected, None, Some(ApiError::from(error).inline())),
     };
-    document.insert("state".to_owned(), json!(state));
-    document.insert("index".to_owned(), json!(position.index.get()));
-    document.insert("term".to_owned(), json!(position.term.get()));
-    receipt::json(Json::Object(document).to_string())
+    let (index, term) = (Some(position.index.get()), Some(position.term.get()));
+    receipt::json(to_json(&WriteStatus {
+        effect: Effect::from(&outcome),
+        acks,
+        error,
+        state,
+        index,
+        term,
+    }))
 }
 
-/// Which voters have an applied write on disk, as in its receipt. Empty if this node does not lead:
+/// Which voters have an applied write on disk, as in its receipt. `None` if this node does not lead:
 /// only the leader knows this.
-fn acks(app: &App, index: Index) -> Map<String, Json> {
+fn acks(app: &App, index: Index) -> Option<Durability> {
     let status = app.store.status();
     if status.role != Role::Leader {
-        return Map::new();
+        return None;
     }
     let voters = status.members.iter().filter(|member| member.is_voter);
     let acks = voters.map(|member| {
         let is_durable = app.store.is_durable_on(member, index, status.term);
-        AckDocument::new(member, status.leader == Some(member.node), is_durable)
+        AckJson::new(member, status.leader == Some(member.node), is_durable)
     });
-    given(json!({
-        "acks": acks.collect::<Vec<_>>(), "quorum": status.quorum, "voters": status.voters(),
-    }))
+    Some(Durability { acks: acks.collect(), quorum: status.quorum, voters: status.voters() })
 }

@@ -23,7 +23,9 @@ use axum::response::{IntoResponse, Response};
 use bytes::{Bytes, BytesMut};
 use futures_util::stream;
 use http_body_util::{BodyExt, Collected};
-use serde_json::{Map, Value as Json, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value as Json;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
@@ -32,7 +34,8 @@ use crate::api::App;
 use crate::api::common::app::STREAMS_MAX;
 use crate::api::common::auth::access::Access;
 use crate::api::common::body;
-use crate::api::common::error::ApiError;
+use crate::api::common::error::{ApiError, Extensions, InlineError};
+use crate::api::common::fields::to_json;
 use crate::api::common::forward::{self, Served};
 use crate::api::common::names::HOP;
 use crate::api::common::params::{self, Kind, Param, Params};
@@ -56,6 +59,22 @@ pub(crate) const STREAM: &[Param] = &[
     params::FORWARD,
     Param::new("first_line", Kind::Number(1, u64::MAX, Some(1)), "The number of the first line."),
 ];
+
+/// The result of one line of the request.
+#[derive(Serialize, JsonSchema)]
+#[serde(untagged)]
+pub(crate) enum StreamLine<'a> {
+    Applied {
+        line: u64,
+        index: u64,
+        term: u64,
+    },
+    Failed {
+        line: u64,
+        #[serde(flatten)]
+        error: &'a InlineError,
+    },
+}
 
 /// `POST /v1/stream`.
 pub(crate) async fn stream(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
@@ -205,7 +224,7 @@ impl Talk {
             Err(Some(why)) => {
                 // This line and all after it were not accepted.
                 let mut answers = Answers::default();
-                answers.refused(self.next, &why.of_write().members());
+                answers.refused(self.next, &why.of_write().inline());
                 return Some((answers.text.into(), None));
             }
         };
@@ -284,10 +303,10 @@ impl Group<'_> {
             Err(refused) => refused,
         };
         let result = refused.result();
-        let members = refused.members().await;
+        let error = refused.inline().await;
         let mut answers = Answers { is_last: true, ..Answers::default() };
         for (number, _) in self.numbered() {
-            answers.refused(number, &members);
+            answers.refused(number, &error);
             // The leader has counted what it refused.
             if let Some(result) = result {
                 self.app.metrics.api.writes.increment(WriteOp::Put, result);
@@ -359,7 +378,7 @@ impl Group<'_> {
                 Ok(op) => (op, decided.next().unwrap_or_else(|| Err(forgotten()))),
                 Err(error) => {
                     metrics.api.writes.increment(WriteOp::Put, WriteResult::Invalid);
-                    answers.refused(number, &error.of_write().members());
+                    answers.refused(number, &error.of_write().inline());
                     continue;
                 }
             };
@@ -371,7 +390,7 @@ impl Group<'_> {
                 Err(error) => {
                     let error = ApiError::from(error).of_write();
                     answers.is_last |= error.write_outcome() == Some(WriteOutcome::Unknown);
-                    answers.refused(number, &error.members());
+                    answers.refused(number, &error.clone().inline());
                     write_result(&error)
                 }
             };
@@ -417,10 +436,10 @@ impl Refused {
         }
     }
 
-    /// The members of the answer to each line.
-    async fn members(self) -> Map<String, Json> {
+    /// The error of the answer to each line.
+    async fn inline(self) -> InlineError {
         let response = match self {
-            Self::Here(error) => return error.of_write().members(),
+            Self::Here(error) => return error.of_write().inline(),
             Self::There(response) => response,
         };
         let body = response.into_body().collect().await.map(Collected::to_bytes);
@@ -429,12 +448,13 @@ impl Refused {
         let of = |name: &str, otherwise: &str| {
             problem.get(name).and_then(Json::as_str).unwrap_or(otherwise).to_owned()
         };
-        let said = [
-            ("error", of("code", ErrorCode::Internal.as_str())),
-            ("outcome", of("outcome", WriteOutcome::Unknown.as_str())),
-            ("detail", of("detail", "the leader's answer has no explanation")),
-        ];
-        said.into_iter().map(|(name, text)| (name.to_owned(), json!(text))).collect()
+        let outcome = WriteOutcome::ALL.iter().find(|it| it.as_str() == of("outcome", ""));
+        InlineError {
+            error: of("code", ErrorCode::Internal.as_str()),
+            outcome: Some(*outcome.unwrap_or(&WriteOutcome::Unknown)),
+            detail: of("detail", "the leader's answer has no explanation"),
+            more: Extensions::default(),
+        }
     }
 }
 
@@ -453,13 +473,15 @@ impl Answers {
 
     fn done(&mut self, line: u64, Position { index, term }: Position) {
         // Writing to a String cannot fail.
-        let _ = writeln!(self.text, "{{\"line\":{line},\"index\":{index},\"term\":{term}}}");
+        let _ = writeln!(
+            self.text,
+            "{}",
+            to_json(&StreamLine::Applied { line, index: index.get(), term: term.get() })
+        );
     }
 
-    fn refused(&mut self, line: u64, why: &Map<String, Json>) {
-        let mut answer = Map::from_iter([("line".to_owned(), json!(line))]);
-        answer.extend(why.clone());
-        let _ = writeln!(self.text, "{}", Json::Object(answer));
+    fn refused(&mut self, line: u64, why: &InlineError) {
+        let _ = writeln!(self.text, "{}", to_json(&StreamLine::Failed { line, error: why }));
     }
 
     /// Takes the leader's answers to the same lines.
