@@ -17,9 +17,9 @@ pub use self::codec::{
 };
 pub use self::format::{Format, UnsupportedFormat};
 pub use self::rights::Denied;
-pub use self::token::{By, EndReason, NewToken, TokenChange, TokenOutcome};
+pub use self::token::{EndReason, NewToken, Principal, TokenChange, TokenOutcome};
 
-use self::txn::{Done, KeyRange, Txn, Undone};
+use self::txn::{KeyRange, Txn, TxnError, TxnResult};
 use crate::types::{Index, Key, LeaseId, NodeName, Position, Value, WriteId};
 
 /// A command with the data that the leader adds.
@@ -32,7 +32,7 @@ pub struct Proposal {
     pub origin: NodeName,
     /// The token of the client's request. `None`: a node has proposed the command by itself, or the
     /// request had no token. Then everything is allowed.
-    pub by: Option<By>,
+    pub by: Option<Principal>,
     /// The command.
     pub command: Command,
 }
@@ -50,7 +50,7 @@ pub enum Command {
         /// The command changes nothing if this does not hold.
         precondition: Precondition,
         /// When the key is removed by itself.
-        ends: Ends,
+        ends: Expiry,
     },
     /// Removes one key.
     Delete {
@@ -146,7 +146,7 @@ impl Command {
     /// How much space it may need.
     pub fn growth(&self) -> Growth {
         match self.inner() {
-            Self::Put { ends: Ends::Never, .. }
+            Self::Put { ends: Expiry::Never, .. }
             | Self::Once { .. }
             | Self::Token(TokenChange::Create(_)) => Growth::Lasting,
             Self::Put { value, .. } => Growth::leased(value),
@@ -169,7 +169,7 @@ impl Command {
 
 /// When a key is removed by itself.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Ends {
+pub enum Expiry {
     /// Only a client removes it.
     #[default]
     Never,
@@ -212,9 +212,9 @@ pub enum Outcome {
     /// A write or a batch was applied.
     Applied,
     /// `Txn` was done.
-    Txn(Done),
+    Txn(TxnResult),
     /// `Txn` could not be done. Nothing changed.
-    Undone(Undone),
+    TxnFailed(TxnError),
     /// A precondition did not hold. Nothing changed.
     Rejected {
         /// Position of the operation in the batch, from 0. It is the first one whose precondition

@@ -1,12 +1,12 @@
 //! Builds one node from its parts, and starts and stops them in order.
 
 mod data_dir;
+pub mod environment;
 mod error;
-mod keys;
 mod observer;
-pub mod outside;
 mod sampler;
 pub mod set_aside;
+mod tls_keys;
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -16,23 +16,23 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::api::server::bootstrap_routes::Waiting;
+use crate::api::server::bootstrap_routes::BootstrapState;
 use crate::api::server::listener::Server;
 use crate::api::server::threads::Threads;
-use crate::api::{self, App, Guard, Lab, Me, Routes};
-use crate::config::{Config, Founding};
+use crate::api::{self, App, AuthPolicy, FaultInjector, NodeInfo, Routes};
+use crate::config::{Bootstrap, Config};
 use crate::consensus::identity::Identity;
 use crate::consensus::leadership::hand_over::HandOverError;
-use crate::consensus::members::bootstrap::new_cluster::{Founder, FoundingError};
-use crate::consensus::members::home::{Dismissal, Home, Return};
+use crate::consensus::members::addresses::{AdvertisedAddresses, RejoinPlan, RemovalReason};
+use crate::consensus::members::bootstrap::new_cluster::{BootstrapError, Bootstrapper};
 use crate::consensus::spans::Spans;
-use crate::consensus::{Consensus, Parts, Role};
+use crate::consensus::{Consensus, ConsensusParts, Role};
 use crate::faults::Faults;
 use crate::faults::disk::FaultyDisk;
 use crate::os::disk::{Disk, DiskHealth, Failure};
 use crate::os::{Os, process};
 use crate::peer::envelope::Address;
-use crate::peer::faulty::{FaultyTransport, Wire};
+use crate::peer::faulty::{FaultyTransport, LinkFaults};
 use crate::peer::inbox::Inbox;
 use crate::peer::proxy::Proxy;
 use crate::peer::{Handler, NotReadyYet, Transport};
@@ -43,8 +43,8 @@ use crate::telemetry::{Metrics, Telemetry, Traces};
 use crate::types::Instance;
 use crate::wal;
 
+use self::environment::{Environment, Listener, SystemEnvironment};
 pub use self::error::NodeError;
-use self::outside::{Listener, Machine, Outside};
 
 /// The log's folder inside the data directory.
 pub const LOG_FOLDER: &str = "log";
@@ -66,7 +66,7 @@ pub async fn run(
     telemetry: Telemetry,
     stop: impl Future<Output = ()> + Send,
 ) -> Result<(), NodeError> {
-    run_in(config, os, Arc::new(Machine), telemetry, stop).await
+    run_in(config, os, Arc::new(SystemEnvironment), telemetry, stop).await
 }
 
 /// Adapts limits to the memory of this machine. With larger ones, the system would end the node
@@ -84,7 +84,7 @@ fn fit_into(memory: u64, config: &mut Config) {
 pub async fn run_in(
     mut config: Config,
     os: Os,
-    outside: Arc<dyn Outside>,
+    outside: Arc<dyn Environment>,
     telemetry: Telemetry,
     stop: impl Future<Output = ()> + Send,
 ) -> Result<(), NodeError> {
@@ -94,14 +94,14 @@ pub async fn run_in(
     loop {
         let node = Node::new(config.clone(), os.clone(), outside.clone(), telemetry.clone());
         match live(node, stop.as_mut()).await? {
-            End::Asked => return Ok(()),
-            End::ToBeginAnew => {}
+            ExitReason::Asked => return Ok(()),
+            ExitReason::ToBeginAnew => {}
         }
     }
 }
 
 /// How a node ended without an error.
-enum End {
+enum ExitReason {
     /// It was asked to stop.
     Asked,
     /// The node must start again: its state in memory, or all of its data, must not be used any
@@ -110,9 +110,9 @@ enum End {
 }
 
 /// Completes when the node must stop.
-type Asked<'a> = Pin<&'a mut (dyn Future<Output = ()> + Send)>;
+type ShutdownSignal<'a> = Pin<&'a mut (dyn Future<Output = ()> + Send)>;
 
-async fn live(node: Node, mut stop: Asked<'_>) -> Result<End, NodeError> {
+async fn live(node: Node, mut stop: ShutdownSignal<'_>) -> Result<ExitReason, NodeError> {
     let tasks = node.tasks.clone();
     // `start` is safe to cancel: the node has not promised anything yet.
     let running = tokio::select! {
@@ -120,7 +120,7 @@ async fn live(node: Node, mut stop: Asked<'_>) -> Result<End, NodeError> {
             Ok(Some(running)) => running,
             Ok(None) => {
                 tasks.shutdown(HAND_OVER).await;
-                return Ok(End::ToBeginAnew);
+                return Ok(ExitReason::ToBeginAnew);
             }
             Err(error) => {
                 tasks.shutdown(HAND_OVER).await;
@@ -129,11 +129,11 @@ async fn live(node: Node, mut stop: Asked<'_>) -> Result<End, NodeError> {
         },
         () = &mut stop => {
             tasks.shutdown(HAND_OVER).await;
-            return Ok(End::Asked);
+            return Ok(ExitReason::Asked);
         }
     };
     let ended = tokio::select! {
-        () = stop => Ok(End::Asked),
+        () = stop => Ok(ExitReason::Asked),
         why = running.consensus.raft.failed() => Err(NodeError::Consensus(why)),
         why = running.consensus.cluster.dismissed() => node.dismissed(why),
         failure = tasks.failed() => Err(NodeError::Task(failure)),
@@ -144,18 +144,18 @@ async fn live(node: Node, mut stop: Asked<'_>) -> Result<End, NodeError> {
         NodeError::Consensus(_) | NodeError::Task(_) => node.cause(error),
         error => error,
     });
-    running.stop(&node, matches!(ended, Ok(End::Asked))).await;
+    running.stop(&node, matches!(ended, Ok(ExitReason::Asked))).await;
     ended
 }
 
 struct Node {
     config: Config,
     os: Os,
-    outside: Arc<dyn Outside>,
+    outside: Arc<dyn Environment>,
     metrics: Arc<Metrics>,
     traces: Traces,
     tasks: Tasks,
-    me: Me,
+    me: NodeInfo,
     instance: Instance,
     health: DiskHealth,
     /// `None` if the fault lab is off.
@@ -171,7 +171,7 @@ struct Running {
 }
 
 impl Node {
-    fn new(config: Config, os: Os, outside: Arc<dyn Outside>, telemetry: Telemetry) -> Self {
+    fn new(config: Config, os: Os, outside: Arc<dyn Environment>, telemetry: Telemetry) -> Self {
         if config.enable_faults {
             tracing::warn!(
                 event = "fault_lab",
@@ -184,7 +184,7 @@ impl Node {
         Self {
             faults: config.enable_faults.then(faults),
             tasks: Tasks::new(),
-            me: Me::new(config.node.name.clone()),
+            me: NodeInfo::new(config.node.name.clone()),
             instance: Instance::new(os.random.next_u64()),
             health: DiskHealth::default(),
             config,
@@ -204,13 +204,13 @@ impl Node {
         }
     }
 
-    fn dismissed(&self, why: Dismissal) -> Result<End, NodeError> {
+    fn dismissed(&self, why: RemovalReason) -> Result<ExitReason, NodeError> {
         let dir = self.config.node.data_dir.display().to_string();
         match why {
-            Dismissal::Removed { cluster } => Err(NodeError::Removed { cluster, dir }),
-            Dismissal::Copied { at } => Err(NodeError::Copied { at, dir }),
-            Dismissal::Anew(how) => self.set_aside(&how).map(|()| End::ToBeginAnew),
-            Dismissal::Elected => Ok(End::ToBeginAnew),
+            RemovalReason::Removed { cluster } => Err(NodeError::Removed { cluster, dir }),
+            RemovalReason::Copied { at } => Err(NodeError::Copied { at, dir }),
+            RemovalReason::Anew(how) => self.set_aside(&how).map(|()| ExitReason::ToBeginAnew),
+            RemovalReason::Elected => Ok(ExitReason::ToBeginAnew),
         }
     }
 
@@ -222,9 +222,9 @@ impl Node {
         }
     }
 
-    fn lab(&self) -> Option<Lab> {
+    fn lab(&self) -> Option<FaultInjector> {
         let faults = self.faults.clone()?;
-        Some(Lab::new(faults, self.metrics.fault_lab(), self.os.clock.clone()))
+        Some(FaultInjector::new(faults, self.metrics.fault_lab(), self.os.clock.clone()))
     }
 
     /// The disk for the log. The fault lab can make it slow.
@@ -240,7 +240,7 @@ impl Node {
     async fn start(&self) -> Result<Option<Running>, NodeError> {
         let lock = self.take_data_dir()?;
         let (disk, mut place) = (&*self.os.disk, self.config.node.clone());
-        let cluster = set_aside::go_on(disk, &mut place).map_err(FoundingError::from)?;
+        let cluster = set_aside::go_on(disk, &mut place).map_err(BootstrapError::from)?;
         let guard = self.guard()?;
         let listen = self.config.node.listen;
         let (listener, second) = self.listen().await?;
@@ -255,7 +255,7 @@ impl Node {
         // without.
         let known = self.known_identity()?;
         let (os, instance) = (self.os.clone(), self.instance);
-        let founder = Founder::new(place, cluster, os, transport.clone(), instance);
+        let founder = Bootstrapper::new(place, cluster, os, transport.clone(), instance);
         let waiting = self.waiting(&founder, known.is_some(), guard.clone());
         let (routes, serving) = watch::channel(waiting);
         let lost = self.serve((listener, second), serving, threads, guard.keyring().cloned());
@@ -264,7 +264,7 @@ impl Node {
             Some(known) => known,
             None => founder.identity().await?,
         };
-        set_aside::has_joined(disk, &self.config.node.data_dir).map_err(FoundingError::from)?;
+        set_aside::has_joined(disk, &self.config.node.data_dir).map_err(BootstrapError::from)?;
         let (consensus, driver) = match self.read_data(&identity, &founder, transport).await {
             Err(error) if error.has_lost_data() => {
                 return self.come_back(&founder, &identity, error).await;
@@ -276,7 +276,7 @@ impl Node {
         let store = self.start_store(&consensus);
         let address = Address { cluster: identity.cluster, node: identity.node };
         let inbox = Inbox::new(Some(address), Arc::new(consensus.clone()));
-        let inbox = inbox.over(Wire::new(self.faults.clone()));
+        let inbox = inbox.over(LinkFaults::new(self.faults.clone()));
         drop(routes.send_replace(self.routes(store.clone(), inbox, guard)));
         tracing::info!(
             event = "started",
@@ -285,7 +285,7 @@ impl Node {
             listen = %listen,
             "the node is ready"
         );
-        if let (true, Founding::Join(urls) | Founding::Static { ask: urls, .. }) =
+        if let (true, Bootstrap::Join(urls) | Bootstrap::Static { ask: urls, .. }) =
             (is_known, &self.config.node.founding)
             && !urls.is_empty()
         {
@@ -327,18 +327,18 @@ impl Node {
     }
 
     /// Opens the keys, and reads them again while the node runs.
-    fn guard(&self) -> Result<Guard, NodeError> {
-        let keyring = keys::open(&self.config, &self.os, &self.metrics)?;
+    fn guard(&self) -> Result<AuthPolicy, NodeError> {
+        let keyring = tls_keys::open(&self.config, &self.os, &self.metrics)?;
         if let Some(keyring) = &keyring {
-            keys::follow(keyring.clone(), &self.tasks, self.metrics.clone());
+            tls_keys::follow(keyring.clone(), &self.tasks, self.metrics.clone());
         }
-        Ok(Guard::new(&self.config, keyring))
+        Ok(AuthPolicy::new(&self.config, keyring))
     }
 
     async fn read_data(
         &self,
         identity: &Identity,
-        founder: &Founder,
+        founder: &Bootstrapper,
         transport: Arc<dyn Transport>,
     ) -> Result<(Consensus, Box<dyn wal::Driver>), NodeError> {
         founder.say("starting: reading the log");
@@ -351,7 +351,7 @@ impl Node {
     /// Waits until the cluster works without this node, and decides to set its data aside.
     async fn come_back(
         &self,
-        founder: &Founder,
+        founder: &Bootstrapper,
         identity: &Identity,
         damage: NodeError,
     ) -> Result<Option<Running>, NodeError> {
@@ -363,7 +363,7 @@ impl Node {
     }
 
     /// Records that this node's data must be set aside. The next start does that.
-    fn set_aside(&self, how: &Return) -> Result<(), NodeError> {
+    fn set_aside(&self, how: &RejoinPlan) -> Result<(), NodeError> {
         let (disk, dir) = (&*self.os.disk, &self.config.node.data_dir);
         let Some(identity) = self.known_identity()? else { return Ok(()) };
         let times = set_aside::names(disk, dir).len();
@@ -371,7 +371,7 @@ impl Node {
             let dir = dir.join(set_aside::FOLDER).display().to_string();
             return Err(NodeError::BadDisk { times, dir });
         }
-        set_aside::decide(disk, dir, &identity, how).map_err(FoundingError::from)?;
+        set_aside::decide(disk, dir, &identity, how).map_err(BootstrapError::from)?;
         tracing::warn!(
             event = "set_aside",
             folder = %dir.join(set_aside::FOLDER).display(),
@@ -381,10 +381,10 @@ impl Node {
         Ok(())
     }
 
-    fn waiting(&self, founder: &Arc<Founder>, is_known: bool, guard: Guard) -> Routes {
+    fn waiting(&self, founder: &Arc<Bootstrapper>, is_known: bool, guard: AuthPolicy) -> Routes {
         let handler: Arc<dyn Handler> =
             if is_known { Arc::new(NotReadyYet) } else { Arc::new(founder.clone()) };
-        Routes::from(api::server::bootstrap_routes::router(Waiting {
+        Routes::from(api::server::bootstrap_routes::router(BootstrapState {
             inbox: Inbox::new(None, handler),
             progress: founder.progress(),
             me: self.me.clone(),
@@ -431,9 +431,9 @@ impl Node {
         transport: Arc<dyn Transport>,
         spans: Spans,
     ) -> Result<Consensus, NodeError> {
-        let parts = Parts {
+        let parts = ConsensusParts {
             config: self.config.clone(),
-            home: Home::new(&self.config.node, self.instance),
+            home: AdvertisedAddresses::new(&self.config.node, self.instance),
             os: self.os.clone(),
             identity,
             wal,
@@ -446,13 +446,13 @@ impl Node {
         Ok(Consensus::start(parts).await?)
     }
 
-    fn routes(&self, store: Store, inbox: Inbox, guard: Guard) -> Routes {
+    fn routes(&self, store: Store, inbox: Inbox, guard: AuthPolicy) -> Routes {
         let passage = self.outside.passage(guard.keyring());
-        Routes::new(App::new(api::Parts {
+        Routes::new(App::new(api::AppParts {
             store,
             inbox,
             guard,
-            proxy: Proxy::new(passage, Wire::new(self.faults.clone())),
+            proxy: Proxy::new(passage, LinkFaults::new(self.faults.clone())),
             config: self.config.clone(),
             me: self.me.clone(),
             metrics: self.metrics.clone(),
@@ -517,7 +517,7 @@ mod tests {
                 is_advertised: false,
                 advertise_client: None,
                 data_dir: "/data".into(),
-                founding: Founding::Alone,
+                founding: Bootstrap::Alone,
                 join_as: JoinAs::Voter,
             });
             config.limits.state_max_bytes = state_max_bytes;

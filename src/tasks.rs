@@ -246,7 +246,7 @@ impl Tasks {
         self.shared.home.get_or_init(Handle::current)
     }
 
-    fn enter(&self, name: &'static str) -> Entered {
+    fn enter(&self, name: &'static str) -> TaskGuard {
         let mut running = lock(&self.shared.running);
         let id = running.next_id;
         running.next_id = id.wrapping_add(1);
@@ -255,7 +255,7 @@ impl Tasks {
         }
         running.tasks.insert(id, (name, None));
         drop(running);
-        Entered { id, shared: Arc::clone(&self.shared) }
+        TaskGuard { id, shared: Arc::clone(&self.shared) }
     }
 
     fn report(&self, failure: TaskFailure, on_error: OnError) {
@@ -283,12 +283,12 @@ impl Default for Tasks {
 }
 
 /// A task counts as running while this exists.
-struct Entered {
+struct TaskGuard {
     id: u64,
     shared: Arc<Shared>,
 }
 
-impl Drop for Entered {
+impl Drop for TaskGuard {
     fn drop(&mut self) {
         let mut running = lock(&self.shared.running);
         running.tasks.remove(&self.id);

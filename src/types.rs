@@ -16,7 +16,7 @@ use std::time::Duration;
 
 pub use self::key::Key;
 pub use self::token::{PREFIXES_MAX, Prefix, Right, Rights, TokenId, TokenName};
-pub use self::value::{Entry, Numbers, Value};
+pub use self::value::{KeyEntry, KeyMetadata, Value};
 
 /// Maximum length of a key in bytes.
 pub const KEY_MAX_BYTES: usize = 4096;
@@ -451,7 +451,7 @@ mod tests {
 
     #[test]
     fn a_key_with_its_entry_is_small_because_a_state_has_millions_of_them() {
-        assert_eq!((size_of::<(Key, Entry)>(), size_of::<Option<Entry>>()), (32, 8));
+        assert_eq!((size_of::<(Key, KeyEntry)>(), size_of::<Option<KeyEntry>>()), (32, 8));
     }
 
     #[test]

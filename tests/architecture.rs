@@ -92,14 +92,14 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
 ];
 
 /// The submodules of `consensus`, in order. Each may import only those before it.
-const ROOMS: &[&str] = &[
+const CONSENSUS_LAYERS: &[&str] = &[
     "identity",
     "status",
     "spans",
     "transcript",
     "context",
     "followers",
-    "questions",
+    "control",
     "raft",
     "disk_space",
     "leadership",
@@ -549,17 +549,17 @@ fn a_function_fits_on_a_screen() {
 }
 
 #[test]
-fn the_rooms_of_consensus_import_downward_only() {
-    let place = |name: &str| ROOMS.iter().position(|room| *room == name);
+fn the_layers_of_consensus_import_downward_only() {
+    let place = |name: &str| CONSENSUS_LAYERS.iter().position(|layer| *layer == name);
     let mut problems = Vec::new();
     for source in sources() {
         let Some(path) = source.path.strip_prefix("consensus/") else { continue };
-        let room = path.split('/').next().unwrap_or_default().trim_end_matches(".rs");
-        let Some(mine) = place(room).filter(|_| !path.ends_with("fuzzing.rs")) else { continue };
+        let layer = path.split('/').next().unwrap_or_default().trim_end_matches(".rs");
+        let Some(mine) = place(layer).filter(|_| !path.ends_with("fuzzing.rs")) else { continue };
         for (line, name) in imports(&source.code, "crate::consensus::") {
             if place(&name).is_none_or(|other| other > mine) {
                 let path = &source.path;
-                problems.push(format!("src/{path}:{line}: {room} must not know {name}"));
+                problems.push(format!("src/{path}:{line}: {layer} must not know {name}"));
             }
         }
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bitacora::config::load::{ServeArgs, load};
 use bitacora::config::options::OPTIONS;
 use bitacora::config::{
-    Config, Founding, Insecure, LimitsConfig, LogConfig, LogFormat, TelemetryConfig, TimingConfig,
+    Bootstrap, Config, Insecure, LimitsConfig, LogConfig, LogFormat, TelemetryConfig, TimingConfig,
     pages,
 };
 use clap::{ArgMatches, Args, FromArgMatches};
@@ -81,7 +81,7 @@ fn of_every_option_the_page_says_once_whether_it_may_differ_between_nodes() {
 #[test]
 fn the_example_uncommented_is_the_default_and_has_every_option() {
     let defaults = load(&ServeArgs::default(), []).unwrap();
-    assert_eq!(defaults.node.founding, Founding::Alone);
+    assert_eq!(defaults.node.founding, Bootstrap::Alone);
     assert_eq!(defaults.timing, TimingConfig::default());
     assert_eq!(defaults.log, LogConfig::default());
     assert_eq!(defaults.limits, LimitsConfig::default());
@@ -227,7 +227,7 @@ fn with_peers_a_node_finds_its_own_url_among_them() {
         ("BITACORA_INSECURE", "all"),
     ]);
     assert_eq!(config.node.advertise.as_str(), "http://a:5000");
-    let Founding::Static { members, .. } = config.node.founding else {
+    let Bootstrap::Static { members, .. } = config.node.founding else {
         panic!("peers make it static")
     };
     let names: Vec<_> = members.iter().map(|member| member.name.as_str()).collect();
@@ -317,7 +317,7 @@ fn the_seeds_three_commands_make_a_leader_and_two_followers() {
     ]);
     let followers =
         ["http://localhost:5001", "http://localhost:5002"].map(|url| url.parse().unwrap());
-    assert_eq!(leader.node.founding, Founding::Leader(followers.to_vec()));
+    assert_eq!(leader.node.founding, Bootstrap::Leader(followers.to_vec()));
     assert_eq!(leader.node.name.as_str(), "node_1");
     assert_eq!(leader.node.listen.to_string(), "127.0.0.1:5000");
     assert_eq!(leader.node.advertise.as_str(), "http://127.0.0.1:5000");
@@ -332,7 +332,7 @@ fn the_seeds_three_commands_make_a_leader_and_two_followers() {
         ("PUERTO", "5001"),
     ]);
     let url = "http://localhost:5000".parse().unwrap();
-    assert_eq!(follower.node.founding, Founding::Follower(url));
+    assert_eq!(follower.node.founding, Bootstrap::Follower(url));
     assert_eq!(follower.node.advertise.as_str(), "http://127.0.0.1:5001");
 }
 
@@ -375,7 +375,7 @@ fn the_new_names_win_over_the_seeds_and_the_seeds_count_only_when_asked_for() {
     ]);
     assert_eq!(config.node.listen.to_string(), "127.0.0.2:6000");
     assert_eq!(config.node.data_dir, PathBuf::from("/var/lib/bitacora"));
-    assert_eq!(config.node.founding, Founding::Alone);
+    assert_eq!(config.node.founding, Bootstrap::Alone);
     let two_ports = refused(&[("PUERTO", "5001"), ("BITACORA_LISTEN", "0.0.0.0:5000")]);
     assert!(two_ports.contains("expected the port of BITACORA_LISTEN"), "{two_ports}");
     let ignored = from_environment(&[("HEARTBEAT_INTERVAL", "many"), ("URL_LIDER", "?")]);

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use bitacora::config::load::{ServeArgs, from_text, load};
 use bitacora::config::options::{Kind, OPTIONS};
 use bitacora::config::pages::example;
-use bitacora::config::{Config, Founding, JoinAs, LogFormat};
+use bitacora::config::{Bootstrap, Config, JoinAs, LogFormat};
 use clap::{Args as _, FromArgMatches as _};
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
@@ -35,16 +35,18 @@ fn printed(config: &Config) -> String {
         urls.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
     };
     match &node.founding {
-        Founding::Alone => {}
-        Founding::Static { members, ask } => {
+        Bootstrap::Alone => {}
+        Bootstrap::Static { members, ask } => {
             let member =
                 |member: &bitacora::config::Peer| format!("{}={}", member.name, member.url);
             text("peers", &members.iter().map(member).collect::<Vec<_>>().join(","));
             text("join", &listed(ask));
         }
-        Founding::Join(urls) if urls.is_empty() => text("join", "wait"),
-        Founding::Join(urls) => text("join", &listed(urls)),
-        Founding::Leader(_) | Founding::Follower(_) => panic!("the seed's, which no file can say"),
+        Bootstrap::Join(urls) if urls.is_empty() => text("join", "wait"),
+        Bootstrap::Join(urls) => text("join", &listed(urls)),
+        Bootstrap::Leader(_) | Bootstrap::Follower(_) => {
+            panic!("the seed's, which no file can say")
+        }
     }
     let path = |path: Option<&PathBuf>| path.map_or("", |path| path.to_str().unwrap()).to_owned();
     let security = &config.security;

@@ -8,10 +8,10 @@
 
 use std::path::PathBuf;
 
-use bitacora::command::txn::{Condition, Field, KeyRange, Operand, Relation, Step, Txn};
+use bitacora::command::txn::{Condition, Field, KeyRange, Operand, Relation, Txn, TxnOp};
 use bitacora::command::{
-    By, Command, DecodeError, EndReason, Ends, Format, NewToken, Operation, Precondition, Proposal,
-    TokenChange, UnsupportedFormat, decode_proposal, encode_proposal,
+    Command, DecodeError, EndReason, Expiry, Format, NewToken, Operation, Precondition, Principal,
+    Proposal, TokenChange, UnsupportedFormat, decode_proposal, encode_proposal,
 };
 use bitacora::state::{State, snapshot};
 use bitacora::types::{Index, Key, LeaseId, NodeName, Position, Rights, Term, TokenId, Value};
@@ -45,7 +45,7 @@ fn put(precondition: Precondition) -> Proposal {
         key: key("ruta/día"),
         value: value(b"\x00\xff text"),
         precondition,
-        ends: Ends::Never,
+        ends: Expiry::Never,
     })
 }
 
@@ -81,7 +81,7 @@ fn golden_batches() -> Vec<(&'static str, Proposal)> {
 fn golden_txns() -> Vec<(&'static str, Proposal)> {
     let one = || KeyRange::from(&key("clave"));
     let condition = |keys, relation, operand| Condition { keys, relation, operand };
-    let inner = Txn { then: vec![Step::Get { key: key("clave") }], ..Txn::default() };
+    let inner = Txn { then: vec![TxnOp::Get { key: key("clave") }], ..Txn::default() };
     let txn = Txn {
         conditions: vec![
             condition(one(), Relation::Equal, Operand::Value(value(b"valor"))),
@@ -99,15 +99,15 @@ fn golden_txns() -> Vec<(&'static str, Proposal)> {
             condition(one(), Relation::Greater, Operand::Integer(-5)),
         ],
         then: vec![
-            Step::Put { key: key("clave"), value: value(b"nuevo"), lease: LeaseId::new(7) },
-            Step::Put { key: key("otra"), value: value(b""), lease: None },
-            Step::Grant { lease: LeaseId::new(7), ttl_ms: 10_000 },
-            Step::Revoke { lease: LeaseId::new(7).unwrap(), granted: Some(Index::new(42)) },
-            Step::Add { key: key("cuenta"), amount: -5 },
-            Step::Delete { keys: KeyRange::prefix(b"viejo/".to_vec()) },
-            Step::List { keys: one(), limit: 10 },
+            TxnOp::Put { key: key("clave"), value: value(b"nuevo"), lease: LeaseId::new(7) },
+            TxnOp::Put { key: key("otra"), value: value(b""), lease: None },
+            TxnOp::Grant { lease: LeaseId::new(7), ttl_ms: 10_000 },
+            TxnOp::Revoke { lease: LeaseId::new(7).unwrap(), granted: Some(Index::new(42)) },
+            TxnOp::Add { key: key("cuenta"), amount: -5 },
+            TxnOp::Delete { keys: KeyRange::prefix(b"viejo/".to_vec()) },
+            TxnOp::List { keys: one(), limit: 10 },
         ],
-        otherwise: vec![Step::Txn(inner)],
+        otherwise: vec![TxnOp::Txn(inner)],
         ..Txn::default()
     };
     let command = Box::new(put(Precondition::Absent).command);
@@ -115,14 +115,14 @@ fn golden_txns() -> Vec<(&'static str, Proposal)> {
         key: key("sesión"),
         value: value(b"abierta"),
         precondition: Precondition::Absent,
-        ends: Ends::After { ttl_ms: 30_000 },
+        ends: Expiry::After { ttl_ms: 30_000 },
     };
     let page = Value::typed(b"<p>hola", "text/html").unwrap();
     let put_page = Command::Put {
         key: Key::new(b"\xff\x00").unwrap(),
         value: page,
         precondition: Precondition::None,
-        ends: Ends::Never,
+        ends: Expiry::Never,
     };
     let once = Command::Once { id: "pago-1".parse().unwrap(), command };
     vec![
@@ -139,7 +139,7 @@ fn golden_txns() -> Vec<(&'static str, Proposal)> {
 fn golden_tokens() -> Vec<(&'static str, Proposal)> {
     let prefix = |text: &str| text.as_bytes().into();
     let (id, name) = (TokenId::new(0x0123_4567_89ab_cdef), "ci".parse().unwrap());
-    let by = By { token: id, name };
+    let by = Principal { token: id, name };
     let rights = Rights {
         read: vec![prefix("")],
         write: vec![prefix("ruta/"), prefix("otra")],
@@ -158,18 +158,18 @@ fn golden_tokens() -> Vec<(&'static str, Proposal)> {
 
 fn golden_compaction() -> Vec<(&'static str, Proposal)> {
     let then = vec![
-        Step::Put { key: key("clave"), value: value(b"vieja"), lease: None },
-        Step::Update { key: key("clave"), value: Some(value(b"nueva")), lease: None },
-        Step::Update { key: key("clave"), value: None, lease: Some(None) },
-        Step::Compact { before: Index::new(5) },
+        TxnOp::Put { key: key("clave"), value: value(b"vieja"), lease: None },
+        TxnOp::Update { key: key("clave"), value: Some(value(b"nueva")), lease: None },
+        TxnOp::Update { key: key("clave"), value: None, lease: Some(None) },
+        TxnOp::Compact { before: Index::new(5) },
     ];
     vec![("proposal-compact.bin", proposal(Command::Txn(then.into())))]
 }
 
 /// The changes are not in the order of their keys.
 fn golden_branches() -> Vec<(&'static str, Proposal)> {
-    let put = |name| Step::Put { key: key(name), value: value(b"valor"), lease: None };
-    let then = vec![put("z"), Step::Branch(vec![put("a")].into())];
+    let put = |name| TxnOp::Put { key: key(name), value: value(b"valor"), lease: None };
+    let then = vec![put("z"), TxnOp::Branch(vec![put("a")].into())];
     vec![("proposal-branch.bin", proposal(Command::Txn(then.into())))]
 }
 
@@ -310,7 +310,7 @@ fn any_command() -> impl Strategy<Value = Command> {
     prop_oneof![
         vec((any_key(), any_value()), 0..8).prop_map(Command::write),
         (any_key(), any_value(), any_precondition()).prop_map(|(key, value, precondition)| {
-            Command::Put { key, value, precondition, ends: Ends::Never }
+            Command::Put { key, value, precondition, ends: Expiry::Never }
         }),
         (any_key(), any_precondition())
             .prop_map(|(key, precondition)| Command::Delete { key, precondition }),
@@ -333,7 +333,7 @@ proptest! {
     ) {
         let origin: NodeName = origin.parse().unwrap();
         let by = |(id, name): (u64, String)| {
-            By { token: TokenId::new(id), name: name.parse().unwrap() }
+            Principal { token: TokenId::new(id), name: name.parse().unwrap() }
         };
         let by = token.map(by);
         let proposal = Proposal { wall_unix_ms, origin, by, command };

@@ -16,7 +16,7 @@ use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 
 use super::common::names::KEYS;
 use super::common::params::{self, Params};
-use super::http::admin::faults::Reading;
+use super::http::admin::faults::FaultParser;
 use super::http::data::log_entry::LoggedTxn;
 use super::http::data::{put, txn};
 use super::server::authority;
@@ -100,7 +100,8 @@ fn path(bytes: &[u8]) {
     let encoded = format!("{KEYS}{}", percent_encode(bytes, NON_ALPHANUMERIC));
     let Ok(uri) = encoded.parse::<Uri>() else { return };
     let is_folded = matches!(bytes, b"." | b"..");
-    let read = params::key(&uri, KEYS).ok().map(super::common::auth::access::Asked::for_command);
+    let read =
+        params::key(&uri, KEYS).ok().map(super::common::auth::access::RequestedKeys::for_command);
     assert_eq!(read, Some(key).filter(|_| !is_folded), "U1: a key in a path");
 }
 
@@ -135,7 +136,7 @@ fn body(bytes: &Bytes) {
 fn fault(bytes: &[u8]) {
     let Ok(serde_json::Value::Object(body)) = serde_json::from_slice(bytes) else { return };
     let Ok(me) = "node1".parse::<NodeName>() else { return };
-    if let Ok((_, lasts)) = (Reading { body, members: &[], me: &me }).fault() {
+    if let Ok((_, lasts)) = (FaultParser { body, members: &[], me: &me }).fault() {
         assert!(lasts > Duration::ZERO, "a fault must have a duration");
     }
 }

@@ -8,7 +8,7 @@ pub(crate) mod fuzzing;
 mod http;
 pub mod server;
 
-pub use self::common::app::{App, Lab, Me, Parts};
-pub use self::common::auth::policy::{Guard, Via};
+pub use self::common::app::{App, AppParts, FaultInjector, NodeInfo};
+pub use self::common::auth::policy::{AuthPolicy, ConnectionTrust};
 pub use self::server::endpoints::{description, observed};
 pub use self::server::routes::Routes;

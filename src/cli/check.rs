@@ -251,7 +251,7 @@ fn row(segment: &SegmentReport) -> String {
 mod tests {
     use super::*;
     use crate::config::JoinAs;
-    use crate::consensus::identity::{FoundingMember, Joined};
+    use crate::consensus::identity::{InitialMember, Joined};
     use crate::types::{ClusterId, RaftId};
 
     #[test]
@@ -265,7 +265,7 @@ mod tests {
             founder: false,
             has_log: true,
             joined: None,
-            members: vec![FoundingMember { node, name, url }],
+            members: vec![InitialMember { node, name, url }],
         };
         assert!(told(&identity).ends_with(", founded by node4"), "{}", told(&identity));
         identity.joined = Some(Joined { at: Index::new(42), join_as: JoinAs::Voter });

@@ -251,8 +251,8 @@ struct Plan {
     allowed: bool,
     objections: Vec<Objection>,
     notes: Vec<String>,
-    before: Shape,
-    after: Shape,
+    before: ClusterHealth,
+    after: ClusterHealth,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -264,7 +264,7 @@ struct Objection {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Shape {
+struct ClusterHealth {
     voters: Vec<String>,
     learners: Vec<String>,
     quorum: u64,
@@ -272,7 +272,7 @@ struct Shape {
     may_fail: u64,
 }
 
-impl Shape {
+impl ClusterHealth {
     fn told(&self) -> String {
         let learners = match self.learners.as_slice() {
             [] => String::new(),

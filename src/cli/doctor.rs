@@ -89,13 +89,13 @@ async fn ask_all(client: &Client, request: &Request) -> Result<Views, Error> {
         client.urls().iter().map(|url| (url.clone(), "no response yet".to_owned())).collect();
     let (mut views, mut denied) = (Vec::new(), None);
     // Each request has its own, shorter deadline.
-    let mut until = Instant::now() + Duration::from_mins(1);
-    while let Ok(Some((url, answer))) = timeout_at(until, asked.next()).await {
+    let mut deadline = Instant::now() + Duration::from_mins(1);
+    while let Ok(Some((url, answer))) = timeout_at(deadline, asked.next()).await {
         match answer.and_then(|answer| Ok((answer.json::<Diagnosis>()?, answer.text()))) {
             Ok((view, text)) => {
                 silent.remove(&url);
                 if view.leader.is_some() {
-                    until = until.min(Instant::now() + OTHERS);
+                    deadline = deadline.min(Instant::now() + OTHERS);
                 }
                 views.push((view, text.trim_end().to_owned()));
             }

@@ -40,7 +40,7 @@ Examples:
 pub struct FaultArgs {
     /// The fault to inject. `list` shows the active faults, `heal` ends them
     #[arg(value_enum)]
-    what: What,
+    what: FaultCommand,
     /// The name of a node, or `leader`. Only `list` works without it and then asks all nodes
     node: Option<String>,
     /// How long the fault lasts, from 100ms to 10m [default: 10s]
@@ -68,7 +68,7 @@ pub struct FaultArgs {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
-enum What {
+enum FaultCommand {
     /// Cut the node off from the other nodes. Clients can still reach it
     Disconnect,
     /// Freeze the whole process
@@ -97,7 +97,7 @@ pub async fn fault(args: FaultArgs) -> Result<Exit, Failure> {
             let done = at_node(&args, &client, node).await;
             done.map_err(|failure| unhealed(args.what, node, failure))
         }
-        None if args.what == What::List => list_all(&args.client, &client).await,
+        None if args.what == FaultCommand::List => list_all(&args.client, &client).await,
         None => Err(Failure::Usage("name a node, for example node1 or leader".to_owned())),
     }
 }
@@ -115,7 +115,7 @@ async fn at_node(args: &FaultArgs, client: &Client, node: &str) -> Result<Exit, 
 }
 
 /// A paused process receives nothing, so it cannot be told to end the pause.
-fn unhealed(what: What, node: &str, failure: Failure) -> Failure {
+fn unhealed(what: FaultCommand, node: &str, failure: Failure) -> Failure {
     let is_silent = match &failure {
         Failure::Request(Error::Lost { .. }) => true,
         Failure::Request(Error::Unreachable { tries, .. }) => {
@@ -123,7 +123,7 @@ fn unhealed(what: What, node: &str, failure: Failure) -> Failure {
         }
         _ => false,
     };
-    if what != What::Heal || !is_silent {
+    if what != FaultCommand::Heal || !is_silent {
         return failure;
     }
     Failure::Failed(format!(
@@ -134,8 +134,8 @@ fn unhealed(what: What, node: &str, failure: Failure) -> Failure {
 
 fn request(args: &FaultArgs) -> Request {
     match args.what {
-        What::List => Request::new(Method::GET, PATH),
-        What::Heal => heal(),
+        FaultCommand::List => Request::new(Method::GET, PATH),
+        FaultCommand::Heal => heal(),
         kind => begin(json!({
             "kind": kind, "for": args.lasts, "delay": args.delay, "peer": args.peer,
             "direction": args.direction, "percent": args.percent, "in": args.site,
@@ -279,9 +279,9 @@ mod tests {
             let (url, why) = ("http://a:5000".into(), "no response in time".into());
             Failure::from(Error::Lost { url, why, asked: Asked::Read })
         };
-        let healed = unhealed(What::Heal, "a", lost()).to_string();
+        let healed = unhealed(FaultCommand::Heal, "a", lost()).to_string();
         assert!(healed.ends_with("the node continues by itself"), "{healed}");
-        assert!(!unhealed(What::Drop, "a", lost()).to_string().contains("paused"));
+        assert!(!unhealed(FaultCommand::Drop, "a", lost()).to_string().contains("paused"));
     }
 
     #[test]

@@ -8,7 +8,7 @@ use tokio::process::{Child, Command};
 use super::exit::{Exit, unless_stopped};
 use super::failure::Failure;
 use super::options::{ClientArgs, parse_within};
-use crate::os::process::{Ask, has_terminal, host_name, send_to_family, send_to_group};
+use crate::os::process::{Termination, has_terminal, host_name, send_to_family, send_to_group};
 use crate::os::signal::{StopSignal, stop_requested};
 use crate::types::{Key, parse_duration};
 
@@ -107,7 +107,7 @@ async fn run(command: &[String], lock: &Lock, token: u64) -> Result<Exit, Failur
         tokio::select! {
             ended = child.wait() => return Ok(Exit::of(ended.map_err(failed)?)),
             why = &mut lost => {
-                ask(&child, has_group, Ask::Kill);
+                ask(&child, has_group, Termination::Kill);
                 let _ = child.wait().await;
                 let why = format!("the lock is lost, so the command was killed: {why}");
                 return Err(Failure::NotRun(why));
@@ -115,14 +115,14 @@ async fn run(command: &[String], lock: &Lock, token: u64) -> Result<Exit, Failur
             // Ctrl-C in a terminal reaches the command too.
             Ok(signal) = stop_requested() => {
                 if has_group || signal == StopSignal::Terminate {
-                    ask(&child, has_group, Ask::Terminate);
+                    ask(&child, has_group, Termination::Terminate);
                 }
             }
         }
     }
 }
 
-fn ask(child: &Child, has_group: bool, what: Ask) {
+fn ask(child: &Child, has_group: bool, what: Termination) {
     let Some(pid) = child.id() else { return };
     // Fails if the command has just ended, which is fine.
     let _ = if has_group { send_to_group(pid, what) } else { send_to_family(pid, what) };

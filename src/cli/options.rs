@@ -158,12 +158,12 @@ mod tests {
     use bitacora_client::tools::LOCAL_NODES;
 
     use super::*;
-    use crate::cli::up::plan::{Asked, Plan};
+    use crate::cli::up::plan::{Plan, TopologyOptions};
 
     #[test]
     fn by_default_the_nodes_of_up_are_asked() {
         let dir = tempfile::tempdir().unwrap();
-        let plan = Plan::make(dir.path(), Asked::default(), Vec::new()).unwrap();
+        let plan = Plan::make(dir.path(), TopologyOptions::default(), Vec::new()).unwrap();
         assert_eq!(LOCAL_NODES, plan.addresses());
     }
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 use super::check::DAMAGED;
 use super::exit::Exit;
 use super::failure::Failure;
+use crate::config::legacy_env;
 use crate::config::load::{self, ServeArgs};
-use crate::config::seed;
 use crate::node::{self, NodeError};
 use crate::os::{Os, process, signal};
 use crate::telemetry::traces::{Exporter, Settings};
@@ -32,7 +32,8 @@ pub struct ServeCommand {
 }
 
 fn variables_help() -> String {
-    let lines = seed::VARIABLES.map(|(name, text)| format!("  {name:<18}  {text}")).join("\n");
+    let lines =
+        legacy_env::VARIABLES.map(|(name, text)| format!("  {name:<18}  {text}")).join("\n");
     format!(
         "Variables of the original Python program (guía en español: docs/es/README.md):\n{lines}"
     )

@@ -169,8 +169,8 @@ impl Token {
         if self.admin {
             rights = vec!["do everything".to_owned()];
         }
-        let until = self.expires_ms.map(|ms| format!(" until {}", output::utc(ms)));
-        format!("{name} may {}{}", rights.join(", "), until.unwrap_or_default())
+        let deadline = self.expires_ms.map(|ms| format!(" until {}", output::utc(ms)));
+        format!("{name} may {}{}", rights.join(", "), deadline.unwrap_or_default())
     }
 
     fn row(&self) -> Vec<String> {

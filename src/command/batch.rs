@@ -1,7 +1,7 @@
 //! Translates `POST /write` and `POST /v1/batch` to transactions, and back for `GET /v1/log`.
 
-use super::txn::{Condition, Field, KeyRange, Operand, Relation, Step, Txn, TxnKind};
-use super::{Command, Ends, Precondition};
+use super::txn::{Condition, Field, KeyRange, Operand, Relation, Txn, TxnKind, TxnOp};
+use super::{Command, Expiry, Precondition};
 use crate::types::{Index, Key, Value};
 
 /// One change in a batch, or in a line of `POST /v1/stream`.
@@ -18,7 +18,7 @@ pub struct Operation {
 impl From<Operation> for Command {
     fn from(Operation { key, value, precondition }: Operation) -> Self {
         match value {
-            Some(value) => Self::Put { key, value, precondition, ends: Ends::Never },
+            Some(value) => Self::Put { key, value, precondition, ends: Expiry::Never },
             None => Self::Delete { key, precondition },
         }
     }
@@ -27,7 +27,7 @@ impl From<Operation> for Command {
 impl Command {
     /// Sets all keys atomically. If a key is repeated, its last value wins.
     pub fn write(pairs: Vec<(Key, Value)>) -> Self {
-        let then = pairs.into_iter().map(|(key, value)| Step::Put { key, value, lease: None });
+        let then = pairs.into_iter().map(|(key, value)| TxnOp::Put { key, value, lease: None });
         Self::Txn(Txn { kind: TxnKind::Write, then: then.collect(), ..Txn::default() })
     }
 
@@ -41,8 +41,8 @@ impl Command {
             }
             txn.conditions.extend(to_condition(&key, precondition));
             txn.then.push(match value {
-                Some(value) => Step::Put { key, value, lease: None },
-                None => Step::Delete { keys: KeyRange::from(&key) },
+                Some(value) => TxnOp::Put { key, value, lease: None },
+                None => TxnOp::Delete { keys: KeyRange::from(&key) },
             });
         }
         Self::Txn(txn)
@@ -55,8 +55,8 @@ impl Txn {
         let mut conditions = self.conditions.iter().peekable();
         self.then.iter().filter_map(move |step| {
             let (key, value) = match step {
-                Step::Put { key, value, .. } => (key.clone(), Some(value.clone())),
-                Step::Delete { keys } => (Key::new(keys.key()?).ok()?, None),
+                TxnOp::Put { key, value, .. } => (key.clone(), Some(value.clone())),
+                TxnOp::Delete { keys } => (Key::new(keys.key()?).ok()?, None),
                 _ => return None,
             };
             let condition =

@@ -23,7 +23,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::txn::{Txn, TxnKind};
-use super::{By, Command, Ends, Format, Precondition, Proposal, TokenChange, UnsupportedFormat};
+use super::{
+    Command, Expiry, Format, Precondition, Principal, Proposal, TokenChange, UnsupportedFormat,
+};
 use crate::types::{Index, Invalid, Key, TokenId, Value};
 
 /// Set in the length of a value that has a content type.
@@ -81,7 +83,7 @@ pub fn encode_proposal(proposal: &Proposal) -> Bytes {
     out.put_u8(if by.is_some() { KIND_BY_TOKEN } else { kind_of(command) });
     out.put_u64_le(*wall_unix_ms);
     put_text(&mut out, origin.as_str());
-    if let Some(By { token, name }) = by {
+    if let Some(Principal { token, name }) = by {
         out.put_u64_le(token.get());
         put_text(&mut out, name.as_str());
         out.put_u8(kind_of(command));
@@ -100,7 +102,7 @@ pub fn command_hash(command: &Command) -> u128 {
 
 const fn kind_of(command: &Command) -> u8 {
     match command {
-        Command::Put { ends: Ends::Never, .. } => KIND_PUT,
+        Command::Put { ends: Expiry::Never, .. } => KIND_PUT,
         Command::Put { .. } => KIND_PUT_THAT_ENDS,
         Command::Delete { .. } => KIND_DELETE,
         Command::Txn(txn) => match txn.kind {
@@ -124,9 +126,9 @@ fn put_body(out: &mut BytesMut, command: &Command) {
                 out.put_u64_le(ttl_ms);
             };
             match ends {
-                Ends::Never => {}
-                Ends::With(lease) => put_end(Some(*lease), 0),
-                Ends::After { ttl_ms } => put_end(None, *ttl_ms),
+                Expiry::Never => {}
+                Expiry::With(lease) => put_end(Some(*lease), 0),
+                Expiry::After { ttl_ms } => put_end(None, *ttl_ms),
             }
             put_precondition(out, *precondition);
             put_key(out, key);
@@ -158,7 +160,7 @@ pub fn decode_proposal(bytes: &[u8]) -> Result<Proposal, DecodeError> {
     let (by, command) = match kind {
         KIND_BY_TOKEN => {
             let token = TokenId::new(input.u64("token id")?);
-            let by = By { token, name: input.text("token name")? };
+            let by = Principal { token, name: input.text("token name")? };
             let kind = input.u8("kind")?;
             (Some(by), input.command(kind)?)
         }
@@ -286,11 +288,11 @@ impl<'a> Input<'a> {
         Ok(match kind {
             KIND_WRITE => Command::Txn(Txn { kind: TxnKind::Write, ..self.txn(0)? }),
             KIND_DELETE => Command::Delete { precondition: self.precondition()?, key: self.key()? },
-            KIND_PUT => self.put(Ends::Never)?,
+            KIND_PUT => self.put(Expiry::Never)?,
             KIND_PUT_THAT_ENDS => {
                 let ends = match (self.lease_or_none()?, self.u64("ttl")?) {
-                    (Some(lease), 0) => Ends::With(lease),
-                    (None, ttl_ms) if ttl_ms > 0 => Ends::After { ttl_ms },
+                    (Some(lease), 0) => Expiry::With(lease),
+                    (None, ttl_ms) if ttl_ms > 0 => Expiry::After { ttl_ms },
                     _ => return Err(DecodeError::NoLease),
                 };
                 self.put(ends)?
@@ -301,7 +303,7 @@ impl<'a> Input<'a> {
         })
     }
 
-    fn put(&mut self, ends: Ends) -> Result<Command, DecodeError> {
+    fn put(&mut self, ends: Expiry) -> Result<Command, DecodeError> {
         let (precondition, key) = (self.precondition()?, self.key()?);
         Ok(Command::Put { key, value: self.value()?, precondition, ends })
     }

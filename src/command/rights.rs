@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use super::txn::{KeyRange, Step, Txn, TxnKind};
+use super::txn::{KeyRange, Txn, TxnKind, TxnOp};
 use super::{Command, Precondition};
 use crate::types::{Key, LeaseId, Right, Rights};
 
@@ -68,10 +68,10 @@ impl Command {
 fn collect_revoked(txn: &Txn, leases: &mut BTreeSet<LeaseId>) {
     for step in txn.then.iter().chain(&txn.otherwise) {
         match step {
-            Step::Revoke { lease, .. } => {
+            TxnOp::Revoke { lease, .. } => {
                 leases.insert(*lease);
             }
-            Step::Txn(txn) | Step::Branch(txn) => collect_revoked(txn, leases),
+            TxnOp::Txn(txn) | TxnOp::Branch(txn) => collect_revoked(txn, leases),
             _ => {}
         }
     }
@@ -126,27 +126,27 @@ impl Rights {
     fn check_txn(&self, txn: &Txn) -> Result<(), Denied> {
         txn.conditions.iter().try_for_each(|condition| self.check(Right::Read, &condition.keys))?;
         txn.then.iter().chain(&txn.otherwise).try_for_each(|step| match (txn.kind, step) {
-            (TxnKind::Write | TxnKind::Batch, Step::Put { key, .. }) => {
+            (TxnKind::Write | TxnKind::Batch, TxnOp::Put { key, .. }) => {
                 self.check(Right::Write, &key.into())
             }
-            (TxnKind::Batch, Step::Delete { keys }) => self.check(Right::Write, keys),
+            (TxnKind::Batch, TxnOp::Delete { keys }) => self.check(Right::Write, keys),
             _ => self.check_step(step),
         })
     }
 
-    fn check_step(&self, step: &Step) -> Result<(), Denied> {
+    fn check_step(&self, step: &TxnOp) -> Result<(), Denied> {
         match step {
-            Step::Get { key } => self.check(Right::Read, &key.into()),
-            Step::List { keys, .. } => self.check(Right::Read, keys),
+            TxnOp::Get { key } => self.check(Right::Read, &key.into()),
+            TxnOp::List { keys, .. } => self.check(Right::Read, keys),
             // The results say whether the keys existed.
-            Step::Put { key, .. } | Step::Update { key, .. } | Step::Add { key, .. } => {
+            TxnOp::Put { key, .. } | TxnOp::Update { key, .. } | TxnOp::Add { key, .. } => {
                 self.check_both(&key.into())
             }
-            Step::Delete { keys } => self.check_both(keys),
-            Step::Grant { .. } | Step::Revoke { .. } => self.check_any_write(),
+            TxnOp::Delete { keys } => self.check_both(keys),
+            TxnOp::Grant { .. } | TxnOp::Revoke { .. } => self.check_any_write(),
             // A compaction removes the history of all keys.
-            Step::Compact { .. } => self.check(Right::Write, &KeyRange::all()),
-            Step::Txn(txn) | Step::Branch(txn) => self.check_txn(txn),
+            TxnOp::Compact { .. } => self.check(Right::Write, &KeyRange::all()),
+            TxnOp::Txn(txn) | TxnOp::Branch(txn) => self.check_txn(txn),
         }
     }
 }
@@ -155,7 +155,7 @@ impl Rights {
 mod tests {
     use super::*;
     use crate::command::txn::{Condition, Field, Operand, Relation};
-    use crate::command::{EndReason, Ends, Operation, TokenChange};
+    use crate::command::{EndReason, Expiry, Operation, TokenChange};
     use crate::types::{Index, Prefix, TokenId, Value};
 
     fn key(text: &str) -> Key {
@@ -169,10 +169,10 @@ mod tests {
     }
 
     fn put(precondition: Precondition) -> Command {
-        Command::Put { key: key("a/1"), value: Value::default(), precondition, ends: Ends::Never }
+        Command::Put { key: key("a/1"), value: Value::default(), precondition, ends: Expiry::Never }
     }
 
-    fn then(step: Step) -> Command {
+    fn then(step: TxnOp) -> Command {
         Command::Txn(vec![step].into())
     }
 
@@ -187,8 +187,8 @@ mod tests {
         };
         let operation =
             Operation { key: one.clone(), value: None, precondition: Precondition::None };
-        let get = Txn { otherwise: vec![Step::Get { key: one.clone() }], ..Txn::default() };
-        let update = Step::Update { key: one.clone(), value: None, lease: None };
+        let get = Txn { otherwise: vec![TxnOp::Get { key: one.clone() }], ..Txn::default() };
+        let update = TxnOp::Update { key: one.clone(), value: None, lease: None };
         // Each command, and whether it needs the right to read and to write.
         let table = [
             (Command::write(vec![(one.clone(), value.clone())]), false, true),
@@ -199,18 +199,18 @@ mod tests {
             (Command::Delete { key: one.clone(), precondition: Precondition::Present }, true, true),
             (Command::batch(vec![operation]), false, true),
             (Command::Txn(Txn { conditions: vec![exists], ..Txn::default() }), true, false),
-            (then(Step::Get { key: one.clone() }), true, false),
-            (then(Step::List { keys: all.clone(), limit: 1 }), true, false),
-            (then(Step::Put { key: one.clone(), value, lease: None }), true, true),
-            (then(Step::Add { key: one, amount: 1 }), true, true),
-            (then(Step::Delete { keys: all }), true, true),
-            (then(Step::Grant { lease: None, ttl_ms: 1 }), false, true),
-            (then(Step::Revoke { lease, granted: None }), false, true),
-            (then(Step::Txn(get.clone())), true, false),
-            (then(Step::Branch(get)), true, false),
+            (then(TxnOp::Get { key: one.clone() }), true, false),
+            (then(TxnOp::List { keys: all.clone(), limit: 1 }), true, false),
+            (then(TxnOp::Put { key: one.clone(), value, lease: None }), true, true),
+            (then(TxnOp::Add { key: one, amount: 1 }), true, true),
+            (then(TxnOp::Delete { keys: all }), true, true),
+            (then(TxnOp::Grant { lease: None, ttl_ms: 1 }), false, true),
+            (then(TxnOp::Revoke { lease, granted: None }), false, true),
+            (then(TxnOp::Txn(get.clone())), true, false),
+            (then(TxnOp::Branch(get)), true, false),
             (then(update), true, true),
         ];
-        let compact = then(Step::Compact { before: Index::new(1) });
+        let compact = then(TxnOp::Compact { before: Index::new(1) });
         assert!(compact.denied(&rights(&["a/"], &["a/"])).is_some());
         assert_eq!(compact.denied(&rights(&[], &[""])), None);
         for (command, reads, writes) in table {
@@ -241,7 +241,7 @@ mod tests {
         };
         let list = |start: &str, end: Option<&str>| {
             let keys = KeyRange { start: start.into(), end: end.map(Vec::from) };
-            said(then(Step::List { keys, limit: 1 })).unwrap()
+            said(then(TxnOp::List { keys, limit: 1 })).unwrap()
         };
         let write = said(put(Precondition::None)).unwrap();
         assert_eq!(write, r#"the token has no right to write the key "a/1"; use one that has it"#);
@@ -253,7 +253,10 @@ mod tests {
         ] {
             assert!(list(start, end).contains(&format!("no right to read {keys};")), "{start}");
         }
-        assert_eq!(said(then(Step::List { keys: KeyRange::prefix("a/b".into()), limit: 1 })), None);
+        assert_eq!(
+            said(then(TxnOp::List { keys: KeyRange::prefix("a/b".into()), limit: 1 })),
+            None
+        );
     }
 
     #[test]

@@ -4,7 +4,7 @@ use crate::types::{Rights, TokenId, TokenName, names};
 
 /// The token of a client's request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct By {
+pub struct Principal {
     /// Its id.
     pub token: TokenId,
     /// Its name, for readers of the log. The token itself may have ended.

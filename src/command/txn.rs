@@ -6,7 +6,7 @@
 use std::ops::RangeBounds;
 
 use super::Growth;
-use crate::types::{Entry, Index, Invalid, KEY_MAX_BYTES, Key, LeaseId, Value, names};
+use crate::types::{Index, Invalid, KEY_MAX_BYTES, Key, KeyEntry, LeaseId, Value, names};
 
 /// Maximum depth of transactions inside each other.
 pub const NESTING_MAX: u32 = 8;
@@ -32,27 +32,27 @@ pub struct Txn {
     /// What must hold for `then`; otherwise `otherwise` is done. Nothing: `then` is done.
     pub conditions: Vec<Condition>,
     /// The operations if all conditions hold. Each one sees what the ones before it have done.
-    pub then: Vec<Step>,
+    pub then: Vec<TxnOp>,
     /// The operations if a condition does not hold.
-    pub otherwise: Vec<Step>,
+    pub otherwise: Vec<TxnOp>,
 }
 
 impl Txn {
     /// How much space it may need.
     pub(super) fn growth(&self) -> Growth {
-        let growth = |step: &Step| match step {
-            Step::Put { lease: None, .. }
-            | Step::Add { .. }
-            | Step::Update { value: Some(_), .. } => Growth::Lasting,
-            Step::Put { value, .. } => Growth::leased(value),
-            Step::Grant { .. } => Growth::Leased,
-            Step::Update { value: None, .. }
-            | Step::Delete { .. }
-            | Step::Get { .. }
-            | Step::List { .. }
-            | Step::Revoke { .. }
-            | Step::Compact { .. } => Growth::None,
-            Step::Txn(txn) | Step::Branch(txn) => txn.growth(),
+        let growth = |step: &TxnOp| match step {
+            TxnOp::Put { lease: None, .. }
+            | TxnOp::Add { .. }
+            | TxnOp::Update { value: Some(_), .. } => Growth::Lasting,
+            TxnOp::Put { value, .. } => Growth::leased(value),
+            TxnOp::Grant { .. } => Growth::Leased,
+            TxnOp::Update { value: None, .. }
+            | TxnOp::Delete { .. }
+            | TxnOp::Get { .. }
+            | TxnOp::List { .. }
+            | TxnOp::Revoke { .. }
+            | TxnOp::Compact { .. } => Growth::None,
+            TxnOp::Txn(txn) | TxnOp::Branch(txn) => txn.growth(),
         };
         self.then.iter().chain(&self.otherwise).map(growth).max().unwrap_or_default()
     }
@@ -60,23 +60,23 @@ impl Txn {
     /// Whether the transaction may set or remove one of these keys.
     pub(super) fn writes(&self, keys: &KeyRange) -> bool {
         self.then.iter().chain(&self.otherwise).any(|step| match step {
-            Step::Put { key, .. } | Step::Update { key, .. } | Step::Add { key, .. } => {
+            TxnOp::Put { key, .. } | TxnOp::Update { key, .. } | TxnOp::Add { key, .. } => {
                 keys.contains(key)
             }
-            Step::Delete { keys: deleted } => keys.meets(deleted),
-            Step::Get { .. }
-            | Step::List { .. }
-            | Step::Grant { .. }
-            | Step::Revoke { .. }
-            | Step::Compact { .. } => false,
-            Step::Txn(txn) | Step::Branch(txn) => txn.writes(keys),
+            TxnOp::Delete { keys: deleted } => keys.meets(deleted),
+            TxnOp::Get { .. }
+            | TxnOp::List { .. }
+            | TxnOp::Grant { .. }
+            | TxnOp::Revoke { .. }
+            | TxnOp::Compact { .. } => false,
+            TxnOp::Txn(txn) | TxnOp::Branch(txn) => txn.writes(keys),
         })
     }
 }
 
 /// These steps, without a condition.
-impl From<Vec<Step>> for Txn {
-    fn from(then: Vec<Step>) -> Self {
+impl From<Vec<TxnOp>> for Txn {
+    fn from(then: Vec<TxnOp>) -> Self {
         Self { then, ..Self::default() }
     }
 }
@@ -113,7 +113,7 @@ pub enum Operand {
     Value(Value),
     /// A number. For a missing key, each number is 0.
     Number(Field, u64),
-    /// The value as a whole number, as [`Step::Add`] reads it: 0 for a missing key. For any other
+    /// The value as a whole number, as [`TxnOp::Add`] reads it: 0 for a missing key. For any other
     /// value, no relation holds.
     Integer(i64),
 }
@@ -134,7 +134,7 @@ names! {
 
 /// An operation of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Step {
+pub enum TxnOp {
     /// Sets a key.
     Put {
         /// The key.
@@ -296,16 +296,16 @@ impl From<&Key> for KeyRange {
 
 /// What a transaction did.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Done {
+pub struct TxnResult {
     /// Whether all conditions held.
     pub succeeded: bool,
     /// One result for each operation that was done.
-    pub results: Vec<StepResult>,
+    pub results: Vec<TxnOpResult>,
 }
 
 /// What an operation of a transaction did.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum StepResult {
+pub enum TxnOpResult {
     /// A `Put` or an `Update`.
     Put {
         /// Whether the key is new.
@@ -322,11 +322,11 @@ pub enum StepResult {
         count: u64,
     },
     /// A `Get`: the key with its entry, if it exists.
-    Got(Option<(Key, Entry)>),
+    Got(Option<(Key, KeyEntry)>),
     /// A `List`.
     Listed {
         /// The keys with their entries.
-        items: Vec<(Key, Entry)>,
+        items: Vec<(Key, KeyEntry)>,
         /// The next key, if there are more than the limit.
         next: Option<Key>,
     },
@@ -343,14 +343,14 @@ pub enum StepResult {
     /// A `Compact`.
     Compacted,
     /// A transaction inside this one.
-    Txn(Done),
+    Txn(TxnResult),
     /// Stands for all results of a transaction that was done long ago.
     Forgotten,
 }
 
 /// Why a transaction changed nothing, although it was committed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Undone {
+pub enum TxnError {
     /// An `Add` to something else.
     #[error("the value of {:?} is not a whole number from -2^63 to 2^63-1", .0.text())]
     NotANumber(Key),

@@ -12,10 +12,9 @@ use std::path::{Path, PathBuf};
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 use toml::de::{DeTable, DeValue};
 
-use super::Config;
 use super::options::{Kind, OPTIONS, OptionRow};
-use super::seed;
-use super::validate::{self, ConfigError, Found};
+use super::validate::{self, ConfigError, RawSettings};
+use super::{Config, legacy_env};
 
 const PREFIX: &str = "BITACORA_";
 const CONFIG: &str = "config";
@@ -96,7 +95,7 @@ pub fn load(
     environment: impl IntoIterator<Item = (String, String)>,
 ) -> Result<Config, ConfigError> {
     let environment: Variables = environment.into_iter().collect();
-    let mut found = Found::default();
+    let mut found = RawSettings::default();
     let named = environment.get(CONFIG_VARIABLE).map(PathBuf::from);
     if let Some(path) = args.config.clone().or(named) {
         let text = std::fs::read_to_string(&path)
@@ -116,18 +115,18 @@ pub fn from_text(
     text: &str,
     environment: impl IntoIterator<Item = (String, String)>,
 ) -> Result<Config, ConfigError> {
-    let mut found = Found::default();
+    let mut found = RawSettings::default();
     gather_file(Path::new("bitacora.toml"), text, &mut found);
     build(found, &environment.into_iter().collect(), &ServeArgs::default())
 }
 
 /// Adds the environment and the flags to what the file says.
 fn build(
-    mut found: Found,
+    mut found: RawSettings,
     environment: &Variables,
     args: &ServeArgs,
 ) -> Result<Config, ConfigError> {
-    seed::gather(environment, &mut found);
+    legacy_env::gather(environment, &mut found);
     gather_environment(environment, &mut found);
     for row in OPTIONS {
         if let Some(value) = args.values.get(row.name) {
@@ -137,7 +136,7 @@ fn build(
     validate::build(found)
 }
 
-fn gather_file(path: &Path, text: &str, found: &mut Found) {
+fn gather_file(path: &Path, text: &str, found: &mut RawSettings) {
     let file = path.display();
     let line_of =
         |offset: usize| text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1;
@@ -182,7 +181,7 @@ fn file_value(row: &OptionRow, value: &DeValue<'_>) -> Result<String, String> {
     Err(format!("expected {expected}, found {}", value.type_str()))
 }
 
-fn gather_environment(environment: &Variables, found: &mut Found) {
+fn gather_environment(environment: &Variables, found: &mut RawSettings) {
     for (variable, value) in environment {
         let other = OTHER_VARIABLES.contains(&variable.as_str()) || of_a_service(variable, value);
         if !variable.starts_with(PREFIX) || other {

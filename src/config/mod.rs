@@ -6,10 +6,10 @@
 //! [`validate`] reports all errors together. The names, limits and help texts are in one table
 //! ([`options`]).
 
+pub mod legacy_env;
 pub mod load;
 pub mod options;
 pub mod pages;
-pub mod seed;
 pub mod validate;
 
 use std::collections::BTreeMap;
@@ -107,7 +107,7 @@ pub struct NodeConfig {
     /// `data_dir`: the directory for all data of this node.
     pub data_dir: PathBuf,
     /// `peers`, `join`: how a node with an empty disk gets into a cluster.
-    pub founding: Founding,
+    pub founding: Bootstrap,
     /// `join_as`: its role in a cluster that it joins.
     pub join_as: JoinAs,
 }
@@ -133,7 +133,7 @@ pub enum JoinAs {
 
 /// How a node with an empty disk gets into a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Founding {
+pub enum Bootstrap {
     /// `peers` is empty: this node is a cluster of one.
     Alone,
     /// `peers`: the founding members by name, including this node. The same on every node.

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::options::{Draft, OPTIONS};
 use super::{
-    Config, DEFAULT_DATA_DIR, DEFAULT_LISTEN, DEFAULT_NODE_NAME, Founding, Insecure, Language,
+    Bootstrap, Config, DEFAULT_DATA_DIR, DEFAULT_LISTEN, DEFAULT_NODE_NAME, Insecure, Language,
     NodeConfig, SecurityConfig, TelemetryConfig,
 };
 use crate::types::{NodeName, NodeUrl};
@@ -25,13 +25,13 @@ pub struct ConfigError(pub Vec<String>);
 
 /// The collected values. Later sources replace earlier ones.
 #[derive(Debug, Default)]
-pub(super) struct Found {
+pub(super) struct RawSettings {
     /// For each option: the source of its value, and the value.
     pub(super) settings: BTreeMap<&'static str, (String, String)>,
     /// Errors found so far.
     pub(super) errors: Vec<String>,
     /// How the seed's variables found a cluster. `peers` overrides it.
-    pub(super) seed_founding: Option<Founding>,
+    pub(super) seed_founding: Option<Bootstrap>,
     /// `MIN_CONFIRMACIONES_REQUERIDAS` of the seed.
     pub(super) seed_confirmations: Option<u32>,
     /// `ES_LIDER`.
@@ -40,7 +40,7 @@ pub(super) struct Found {
     pub(super) journal: Option<PathBuf>,
 }
 
-impl Found {
+impl RawSettings {
     pub(super) fn set(&mut self, name: &'static str, place: &str, text: impl Into<String>) {
         self.settings.insert(name, (place.to_owned(), text.into()));
     }
@@ -62,14 +62,14 @@ impl Found {
 }
 
 /// Checks every value, and the values against each other.
-pub(super) fn build(found: Found) -> Result<Config, ConfigError> {
-    let mut check = Check { draft: Draft::default(), found, broken: BTreeSet::new() };
+pub(super) fn build(found: RawSettings) -> Result<Config, ConfigError> {
+    let mut check = Validator { draft: Draft::default(), found, broken: BTreeSet::new() };
     check.values();
     check.timing();
     check.sizes();
     let node = check.node();
     let security = check.security();
-    let Check { draft, found, .. } = check;
+    let Validator { draft, found, .. } = check;
     let language = found.seed_leads.map_or(Language::English, |_| Language::Spanish);
     match node {
         Some(node) if found.errors.is_empty() => Ok(Config {
@@ -94,14 +94,14 @@ pub(super) fn build(found: Found) -> Result<Config, ConfigError> {
     }
 }
 
-struct Check {
+struct Validator {
     draft: Draft,
-    found: Found,
+    found: RawSettings,
     /// Options with an invalid value. They are not compared with others.
     broken: BTreeSet<&'static str>,
 }
 
-impl Check {
+impl Validator {
     fn values(&mut self) {
         for row in OPTIONS {
             let Some((place, text)) = self.found.settings.get(row.name).cloned() else { continue };
@@ -219,11 +219,11 @@ impl Check {
         let advertise = given.or_else(|| self.advertise_from(listen))?;
         let founding = match (join, self.found.seed_founding.take()) {
             (join, _) if founds => {
-                Founding::Static { members: peers, ask: join.unwrap_or_default() }
+                Bootstrap::Static { members: peers, ask: join.unwrap_or_default() }
             }
-            (Some(urls), _) => Founding::Join(urls),
+            (Some(urls), _) => Bootstrap::Join(urls),
             (None, Some(founding)) if peers.is_empty() => founding,
-            (None, _) => Founding::Alone,
+            (None, _) => Bootstrap::Alone,
         };
         Some(NodeConfig {
             name,

@@ -17,7 +17,7 @@ use bytes::{Buf, Bytes};
 use super::archive::backup;
 use super::raft::fuzzing::{self as raft, around, piece};
 use super::raft::{SnapshotMeta, StoredMembership, encode_snapshot_meta, log_id};
-use super::{identity, questions};
+use super::{control, identity};
 use crate::command::{
     Command, NewToken, Operation, Precondition, Proposal, TokenChange, decode_proposal,
     encode_proposal,
@@ -42,12 +42,12 @@ pub(crate) fn messages(bytes: &[u8]) {
     match kind % 16 {
         kind @ 0..11 => raft::message(kind, &body),
         11 => {
-            let json = |question: &questions::Question| serde_json::to_vec(question);
-            around(&body, false, |b| questions::parse(&b), |q| json(q).unwrap_or_default().into());
+            let json = |question: &control::ControlRequest| serde_json::to_vec(question);
+            around(&body, false, |b| control::parse(&b), |q| json(q).unwrap_or_default().into());
         }
         12 => {
-            let parse = |body: Bytes| serde_json::from_slice::<questions::PeerAnswer>(&body);
-            around(&body, false, parse, |answer| questions::encode(answer).unwrap_or_default());
+            let parse = |body: Bytes| serde_json::from_slice::<control::ControlResponse>(&body);
+            around(&body, false, parse, |answer| control::encode(answer).unwrap_or_default());
         }
         13 => raft::incoming(input),
         _ => envelope(&body),
@@ -236,7 +236,7 @@ fn proposal(input: &mut &[u8]) -> Option<Proposal> {
             rights: Rights { read: vec![value.as_bytes().into()], ..Rights::default() },
             expires_unix_ms: 0,
         })),
-        _ => Command::Put { key, value, precondition, ends: crate::command::Ends::Never },
+        _ => Command::Put { key, value, precondition, ends: crate::command::Expiry::Never },
     };
     Some(Proposal { wall_unix_ms: 0, origin: "fuzz".parse().ok()?, by: None, command })
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::{Format, UnsupportedFormat};
 use crate::config::JoinAs;
-use crate::os::disk::{self, Disk, Open};
+use crate::os::disk::{self, Disk, OpenMode};
 use crate::os::random::Random;
 use crate::types::{ClusterId, Index, NodeName, NodeUrl, RaftId};
 
@@ -53,7 +53,7 @@ pub struct Identity {
     pub joined: Option<Joined>,
     /// The founding members, with this node. For a node that joined later: the members at that
     /// time.
-    pub members: Vec<FoundingMember>,
+    pub members: Vec<InitialMember>,
 }
 
 /// How a node joined an existing cluster.
@@ -67,7 +67,7 @@ pub struct Joined {
 
 /// A founding member and its id.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FoundingMember {
+pub struct InitialMember {
     /// Its id.
     pub node: RaftId,
     /// Its name.
@@ -131,8 +131,8 @@ pub(crate) struct MemberRecord {
     pub(crate) url: String,
 }
 
-impl From<&FoundingMember> for MemberRecord {
-    fn from(member: &FoundingMember) -> Self {
+impl From<&InitialMember> for MemberRecord {
+    fn from(member: &InitialMember) -> Self {
         Self {
             raft_id: member.node.get(),
             name: member.name.to_string(),
@@ -141,7 +141,7 @@ impl From<&FoundingMember> for MemberRecord {
     }
 }
 
-impl TryFrom<MemberRecord> for FoundingMember {
+impl TryFrom<MemberRecord> for InitialMember {
     type Error = crate::types::Invalid;
 
     fn try_from(member: MemberRecord) -> Result<Self, Self::Error> {
@@ -160,7 +160,7 @@ pub fn load(disk: &dyn Disk, dir: &Path) -> Result<Option<Identity>, IdentityErr
 
 /// Reads a file of one line and its checksum. `None` if there is no such file.
 pub fn load_line(disk: &dyn Disk, dir: &Path, name: &str) -> Result<Option<String>, IdentityError> {
-    let file = match disk.open(&dir.join(name), Open::Read) {
+    let file = match disk.open(&dir.join(name), OpenMode::Read) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error.into()),
@@ -248,7 +248,7 @@ fn decode(line: &str) -> Result<Identity, IdentityError> {
         (Some(at), Some(join_as)) => Some(Joined { at: Index::new(at), join_as }),
         _ => return Err(corrupt(&"it has only one of joined_at and join_as")),
     };
-    let members = file.members.into_iter().map(FoundingMember::try_from);
+    let members = file.members.into_iter().map(InitialMember::try_from);
     Ok(Identity {
         cluster: file.cluster_id.parse().map_err(|error| corrupt(&error))?,
         name: file.node.parse().map_err(|error| corrupt(&error))?,
@@ -267,7 +267,7 @@ mod tests {
     use crate::os::fake::{MemDisk, Tear};
 
     fn identity() -> Identity {
-        let member = |node, name: &str, port: u16| FoundingMember {
+        let member = |node, name: &str, port: u16| InitialMember {
             node: RaftId::new(node),
             name: name.parse().unwrap(),
             url: format!("http://localhost:{port}").parse().unwrap(),

@@ -26,12 +26,12 @@
 
 pub mod archive;
 mod context;
+mod control;
 pub mod disk_space;
 pub mod followers;
 pub mod identity;
 pub mod leadership;
 pub mod members;
-mod questions;
 pub mod raft;
 pub mod spans;
 mod status;
@@ -56,7 +56,7 @@ use self::error::{ProposeError, StartError};
 use self::identity::Identity;
 use self::leadership::Leadership;
 use self::members::Cluster;
-use self::members::home::Home;
+use self::members::addresses::AdvertisedAddresses;
 use self::raft::{Committed, Raft};
 use self::spans::Spans;
 use self::transcript::{Event, Transcript};
@@ -93,11 +93,11 @@ pub struct Consensus {
 }
 
 /// What [`Consensus::start`] needs.
-pub struct Parts {
+pub struct ConsensusParts {
     /// All options.
     pub config: Config,
     /// The addresses of this node.
-    pub home: Home,
+    pub home: AdvertisedAddresses,
     /// Clock, disk and random numbers.
     pub os: Os,
     /// The identity of this node.
@@ -118,8 +118,8 @@ pub struct Parts {
 
 impl Consensus {
     /// Reads the newest snapshot and the log, and starts consensus.
-    pub async fn start(parts: Parts) -> Result<Self, StartError> {
-        let Parts { config, identity, home, wal, .. } = parts;
+    pub async fn start(parts: ConsensusParts) -> Result<Self, StartError> {
+        let ConsensusParts { config, identity, home, wal, .. } = parts;
         let context = Context {
             me: Address { cluster: identity.cluster, node: identity.node },
             name: identity.name.clone(),
@@ -174,7 +174,7 @@ impl Consensus {
     }
 
     /// Puts proposals into the log, one after the other with nothing between them, each as an entry
-    /// of its own. Waits until they are applied on this node, at most until `until`.
+    /// of its own. Waits until they are applied on this node, at most until `deadline`.
     ///
     /// # Errors
     /// An error of the whole call means the same as in [`Consensus::propose`], and no proposal is
@@ -182,10 +182,10 @@ impl Consensus {
     pub async fn propose_all(
         &self,
         proposals: impl IntoIterator<Item = Proposal>,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<Vec<Result<(Position, Outcome), ProposeError>>, ProposeError> {
         let encoded = proposals.into_iter().map(|proposal| self.encode(&proposal));
-        self.raft.propose_all(encoded.collect::<Result<_, _>>()?, until).await
+        self.raft.propose_all(encoded.collect::<Result<_, _>>()?, deadline).await
     }
 
     fn encode(&self, proposal: &Proposal) -> Result<Bytes, ProposeError> {

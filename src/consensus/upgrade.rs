@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use super::Consensus;
 use super::error::ProposeError;
-use super::raft::LOOK_AGAIN;
+use super::raft::POLL_INTERVAL;
 use super::status::Role;
 use crate::command::{Command, Format, Proposal};
 use crate::state::StateView;
@@ -33,21 +33,22 @@ impl Consensus {
     /// # Errors
     /// [`ProposeError::NotUpgraded`] names the members that may not know the format. After
     /// [`ProposeError::NotProposed`] the caller must route again.
-    pub async fn upgrade(&self, format: Format, until: Instant) -> Result<(), ProposeError> {
-        let until = until.min(Instant::now() + TOLD_WITHIN);
+    pub async fn upgrade(&self, format: Format, deadline: Instant) -> Result<(), ProposeError> {
+        let deadline = deadline.min(Instant::now() + TOLD_WITHIN);
         while !self.is_upgraded(format) {
             if self.raft.status().role != Role::Leader {
                 return Err(ProposeError::NotProposed("this node does not lead".to_owned()));
             }
             let (old, silent) = self.cannot_read(format);
-            if !old.is_empty() || (!silent.is_empty() && Instant::now() + LOOK_AGAIN >= until) {
+            if !old.is_empty() || (!silent.is_empty() && Instant::now() + POLL_INTERVAL >= deadline)
+            {
                 return Err(ProposeError::NotUpgraded { old, silent });
             }
             if !silent.is_empty() {
-                tokio::time::sleep(LOOK_AGAIN).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             }
-            match tokio::time::timeout_at(until, self.propose_upgrade(format, until)).await {
+            match tokio::time::timeout_at(deadline, self.propose_upgrade(format, deadline)).await {
                 Ok(Ok(())) => {}
                 Ok(Err(full @ ProposeError::DiskFull(..))) => return Err(full),
                 // The upgrade may still happen, but the caller's command was not proposed.
@@ -62,7 +63,7 @@ impl Consensus {
 
     /// Whether commands of `format` can be proposed now (UP1).
     fn is_upgraded(&self, format: Format) -> bool {
-        self.raft.look(StateView::format) >= format
+        self.raft.with_state(StateView::format) >= format
     }
 
     /// Whether all members have said that they know `format`.
@@ -71,9 +72,9 @@ impl Consensus {
         old.is_empty() && silent.is_empty()
     }
 
-    async fn propose_upgrade(&self, format: Format, until: Instant) -> Result<(), ProposeError> {
+    async fn propose_upgrade(&self, format: Format, deadline: Instant) -> Result<(), ProposeError> {
         // No node is admitted meanwhile (UP2).
-        let alone = self.cluster.alone(until).await;
+        let alone = self.cluster.alone(deadline).await;
         let _alone = alone.map_err(|why| ProposeError::NotProposed(why.to_string()))?;
         if self.is_upgraded(format) || !self.all_know(format) {
             return Ok(());

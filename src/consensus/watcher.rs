@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::Consensus;
 use super::error::StartError;
-use super::followers::Shape;
+use super::followers::ClusterHealth;
 use super::status::{Role, Status};
 use super::transcript::{Event, REMINDER_INTERVAL};
 use crate::config::LogConfig;
@@ -95,7 +95,7 @@ impl Consensus {
             return;
         }
         let seen = self.leadership.seen(status, self.raft.lease());
-        metrics.raft.voters_well.set(Shape::of(&seen).well as u64);
+        metrics.raft.voters_well.set(ClusterHealth::of(&seen).well as u64);
         let others = seen.iter().filter(|member| !member.is_leader);
         let index = |index: Option<Index>| index.map_or(0, Index::get);
         for member in others.clone() {

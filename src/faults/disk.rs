@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::{Faults, PanicSite};
-use crate::os::disk::{About, Disk, DiskFile, Open, Space};
+use crate::os::disk::{Disk, DiskFile, FileMetadata, OpenMode, Space};
 use crate::os::process::stand_still;
 
 /// A disk with the faults of the fault lab.
@@ -34,7 +34,7 @@ impl Disk for FaultyDisk {
         self.inner.list(dir)
     }
 
-    fn open(&self, path: &Path, how: Open) -> io::Result<Arc<dyn DiskFile>> {
+    fn open(&self, path: &Path, how: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let inner = self.inner.open(path, how)?;
         Ok(Arc::new(FaultyFile { inner, faults: self.faults.clone() }))
     }
@@ -55,7 +55,7 @@ impl Disk for FaultyDisk {
         self.inner.space(dir)
     }
 
-    fn about(&self, path: &Path) -> io::Result<About> {
+    fn about(&self, path: &Path) -> io::Result<FileMetadata> {
         self.inner.about(path)
     }
 
@@ -111,7 +111,7 @@ mod tests {
         let memory = Arc::new(MemDisk::new());
         memory.create_dir_all(Path::new("/log")).unwrap();
         let disk = FaultyDisk::new(memory.clone(), faults.clone());
-        let file = disk.open(Path::new("/log/one"), Open::CreateNew).unwrap();
+        let file = disk.open(Path::new("/log/one"), OpenMode::CreateNew).unwrap();
         file.write_all_at(b"bytes", 0).unwrap();
         let took = || {
             let began = clock.monotonic();

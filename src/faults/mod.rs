@@ -59,7 +59,7 @@ names! {
 
 /// The direction of a message or an answer, as this node sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Way {
+pub enum MessageDirection {
     /// From another node to this one.
     In,
     /// From this node to another.
@@ -79,8 +79,11 @@ names! {
 }
 
 impl Direction {
-    const fn covers(self, way: Way) -> bool {
-        matches!((self, way), (Self::Both, _) | (Self::In, Way::In) | (Self::Out, Way::Out))
+    const fn covers(self, way: MessageDirection) -> bool {
+        matches!(
+            (self, way),
+            (Self::Both, _) | (Self::In, MessageDirection::In) | (Self::Out, MessageDirection::Out)
+        )
     }
 }
 
@@ -97,7 +100,7 @@ pub struct Peer {
 
 /// Another node, identified by what the caller knows of it.
 #[derive(Debug, Clone, Copy)]
-pub enum Other<'a> {
+pub enum PeerRef<'a> {
     /// The node sent a message.
     Id(RaftId),
     /// The node is going to receive a message.
@@ -118,12 +121,12 @@ pub struct Link {
 }
 
 impl Link {
-    fn covers(&self, way: Way, other: Other<'_>) -> bool {
+    fn covers(&self, way: MessageDirection, other: PeerRef<'_>) -> bool {
         let is_meant = self.peer.as_ref().is_none_or(|peer| match other {
-            Other::Id(id) => peer.node == id,
-            Other::Url(url) => peer.url == *url,
-            Other::Name(name) => peer.name.as_str() == name,
-            Other::Unknown => false,
+            PeerRef::Id(id) => peer.node == id,
+            PeerRef::Url(url) => peer.url == *url,
+            PeerRef::Name(name) => peer.name.as_str() == name,
+            PeerRef::Unknown => false,
         });
         is_meant && self.direction.covers(way)
     }
@@ -202,7 +205,7 @@ pub struct Active {
 
 /// What happens to a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fate {
+pub enum Delivery {
     /// It never arrives, and the sender gets no error.
     Lost,
     /// It arrives after this time.
@@ -211,35 +214,35 @@ pub enum Fate {
 
 /// The faults of one node. Clones share the same faults.
 #[derive(Clone)]
-pub struct Faults(Arc<Switchboard>);
+pub struct Faults(Arc<FaultTable>);
 
-struct Switchboard {
+struct FaultTable {
     clock: Arc<dyn Clock>,
     random: Random,
-    on: Mutex<BTreeMap<FaultKind, Switched>>,
+    on: Mutex<BTreeMap<FaultKind, ScheduledFault>>,
     begun: AtomicU64,
 }
 
-struct Switched {
+struct ScheduledFault {
     number: u64,
     effect: Effect,
     /// On the monotonic clock.
-    until: Duration,
+    deadline: Duration,
 }
 
 impl Faults {
     /// Starts without any fault.
     pub fn new(clock: Arc<dyn Clock>, random: Random) -> Self {
         let begun = AtomicU64::new(0);
-        Self(Arc::new(Switchboard { clock, random, on: Mutex::default(), begun }))
+        Self(Arc::new(FaultTable { clock, random, on: Mutex::default(), begun }))
     }
 
     /// Starts a fault and replaces an active one of the same kind (FL2). Returns its number, for
     /// [`Faults::left`].
     pub fn begin(&self, effect: Effect, lasts: Duration) -> u64 {
-        let until = self.0.clock.monotonic().saturating_add(lasts);
+        let deadline = self.0.clock.monotonic().saturating_add(lasts);
         let number = self.0.begun.fetch_add(1, Ordering::Relaxed);
-        lock(&self.0.on).insert(effect.kind(), Switched { number, effect, until });
+        lock(&self.0.on).insert(effect.kind(), ScheduledFault { number, effect, deadline });
         number
     }
 
@@ -248,7 +251,7 @@ impl Faults {
         let now = self.0.clock.monotonic();
         let on = lock(&self.0.on);
         let switched = on.values().find(|switched| switched.number == number)?;
-        switched.until.checked_sub(now).filter(|left| !left.is_zero())
+        switched.deadline.checked_sub(now).filter(|left| !left.is_zero())
     }
 
     /// Ends all faults and returns those that were active.
@@ -262,24 +265,24 @@ impl Faults {
     pub fn active(&self) -> Vec<Active> {
         let now = self.0.clock.monotonic();
         let mut on = lock(&self.0.on);
-        on.retain(|_, switched| switched.until > now);
-        let active = |switched: &Switched| Active {
+        on.retain(|_, switched| switched.deadline > now);
+        let active = |switched: &ScheduledFault| Active {
             effect: switched.effect.clone(),
-            left: switched.until.saturating_sub(now),
+            left: switched.deadline.saturating_sub(now),
         };
         on.values().map(active).collect()
     }
 
     /// What happens to a message or an answer.
-    pub fn fate(&self, way: Way, other: Other<'_>) -> Fate {
+    pub fn fate(&self, way: MessageDirection, other: PeerRef<'_>) -> Delivery {
         let mut delay = Duration::ZERO;
         for Active { effect, .. } in self.active() {
             if !effect.link().is_some_and(|link| link.covers(way, other)) {
                 continue;
             }
             match effect {
-                Effect::Disconnect(_) => return Fate::Lost,
-                Effect::Drop(_, percent) if self.is_lost(percent) => return Fate::Lost,
+                Effect::Disconnect(_) => return Delivery::Lost,
+                Effect::Drop(_, percent) if self.is_lost(percent) => return Delivery::Lost,
                 Effect::SlowPeer(_, by) => delay = delay.saturating_add(by),
                 Effect::Drop(..)
                 | Effect::Pause
@@ -288,7 +291,7 @@ impl Faults {
                 | Effect::Panic(_) => {}
             }
         }
-        Fate::After(delay)
+        Delivery::After(delay)
     }
 
     fn is_lost(&self, percent: u8) -> bool {
@@ -335,7 +338,7 @@ mod tests {
     use crate::os::fake::ManualClock;
 
     const SECOND: Duration = Duration::from_secs(1);
-    const NOW: Fate = Fate::After(Duration::ZERO);
+    const NOW: Delivery = Delivery::After(Duration::ZERO);
 
     fn lab() -> (Arc<ManualClock>, Faults) {
         let clock = Arc::new(ManualClock::default());
@@ -362,7 +365,7 @@ mod tests {
     fn nothing_is_on_at_first_and_then_all_arrives_at_once_fl3() {
         let (_, faults) = lab();
         assert_eq!(faults.active(), []);
-        assert_eq!(faults.fate(Way::In, Other::Unknown), NOW);
+        assert_eq!(faults.fate(MessageDirection::In, PeerRef::Unknown), NOW);
         assert_eq!((faults.disk_delay(), faults.pause_left()), (Duration::ZERO, Duration::ZERO));
     }
 
@@ -371,11 +374,11 @@ mod tests {
         let (clock, faults) = lab();
         faults.begin(Effect::Disconnect(everybody()), SECOND * 10);
         clock.advance(SECOND * 9);
-        assert_eq!(faults.fate(Way::Out, Other::Id(RaftId::new(2))), Fate::Lost);
+        assert_eq!(faults.fate(MessageDirection::Out, PeerRef::Id(RaftId::new(2))), Delivery::Lost);
         let left: Vec<_> = faults.active().into_iter().map(|active| active.left).collect();
         assert_eq!(left, [SECOND]);
         clock.advance(SECOND);
-        assert_eq!(faults.fate(Way::Out, Other::Id(RaftId::new(2))), NOW);
+        assert_eq!(faults.fate(MessageDirection::Out, PeerRef::Id(RaftId::new(2))), NOW);
         assert_eq!(faults.active(), []);
     }
 
@@ -387,8 +390,8 @@ mod tests {
         faults.begin(Effect::Disconnect(link(Some(peer(2)), Direction::Both)), SECOND);
         assert_eq!(faults.active().len(), 2);
         assert_eq!((faults.left(former), faults.left(slow)), (None, Some(SECOND * 60)));
-        assert_eq!(faults.fate(Way::Out, Other::Name("node3")), NOW);
-        assert_eq!(faults.fate(Way::Out, Other::Name("node2")), Fate::Lost);
+        assert_eq!(faults.fate(MessageDirection::Out, PeerRef::Name("node3")), NOW);
+        assert_eq!(faults.fate(MessageDirection::Out, PeerRef::Name("node2")), Delivery::Lost);
         clock.advance(SECOND);
         let kinds: Vec<_> = faults.active().iter().map(|active| active.effect.kind()).collect();
         assert_eq!(kinds, [FaultKind::SlowDisk]);
@@ -409,11 +412,13 @@ mod tests {
         let (_, faults) = lab();
         faults.begin(Effect::Disconnect(link(Some(peer(2)), Direction::Both)), SECOND);
         let (two, three) = (peer(2), peer(3));
-        for other in [Other::Id(two.node), Other::Url(&two.url), Other::Name(two.name.as_str())] {
-            assert_eq!(faults.fate(Way::In, other), Fate::Lost, "{other:?}");
+        for other in
+            [PeerRef::Id(two.node), PeerRef::Url(&two.url), PeerRef::Name(two.name.as_str())]
+        {
+            assert_eq!(faults.fate(MessageDirection::In, other), Delivery::Lost, "{other:?}");
         }
-        for other in [Other::Id(three.node), Other::Url(&three.url), Other::Unknown] {
-            assert_eq!(faults.fate(Way::In, other), NOW, "{other:?}");
+        for other in [PeerRef::Id(three.node), PeerRef::Url(&three.url), PeerRef::Unknown] {
+            assert_eq!(faults.fate(MessageDirection::In, other), NOW, "{other:?}");
         }
     }
 
@@ -421,11 +426,11 @@ mod tests {
     fn one_way_leaves_the_other_way_open() {
         let (_, faults) = lab();
         faults.begin(Effect::Disconnect(link(None, Direction::Out)), SECOND);
-        assert_eq!(faults.fate(Way::Out, Other::Unknown), Fate::Lost);
-        assert_eq!(faults.fate(Way::In, Other::Unknown), NOW);
+        assert_eq!(faults.fate(MessageDirection::Out, PeerRef::Unknown), Delivery::Lost);
+        assert_eq!(faults.fate(MessageDirection::In, PeerRef::Unknown), NOW);
         faults.begin(Effect::Disconnect(link(None, Direction::In)), SECOND);
-        assert_eq!(faults.fate(Way::Out, Other::Unknown), NOW);
-        assert_eq!(faults.fate(Way::In, Other::Unknown), Fate::Lost);
+        assert_eq!(faults.fate(MessageDirection::Out, PeerRef::Unknown), NOW);
+        assert_eq!(faults.fate(MessageDirection::In, PeerRef::Unknown), Delivery::Lost);
     }
 
     #[test]
@@ -433,8 +438,8 @@ mod tests {
         let (_, faults) = lab();
         let lost = |percent| {
             faults.begin(Effect::Drop(everybody(), percent), SECOND);
-            let fates = (0..10_000).map(|_| faults.fate(Way::In, Other::Unknown));
-            fates.filter(|fate| *fate == Fate::Lost).count()
+            let fates = (0..10_000).map(|_| faults.fate(MessageDirection::In, PeerRef::Unknown));
+            fates.filter(|fate| *fate == Delivery::Lost).count()
         };
         assert!((2_700..3_300).contains(&lost(30)), "{}", lost(30));
         assert_eq!((lost(0), lost(100)), (0, 10_000));
@@ -444,9 +449,9 @@ mod tests {
     fn a_slow_peer_is_late_and_a_lost_message_is_lost_however_late() {
         let (_, faults) = lab();
         faults.begin(Effect::SlowPeer(everybody(), SECOND), SECOND * 9);
-        assert_eq!(faults.fate(Way::In, Other::Unknown), Fate::After(SECOND));
+        assert_eq!(faults.fate(MessageDirection::In, PeerRef::Unknown), Delivery::After(SECOND));
         faults.begin(Effect::Drop(everybody(), 100), SECOND * 9);
-        assert_eq!(faults.fate(Way::In, Other::Unknown), Fate::Lost);
+        assert_eq!(faults.fate(MessageDirection::In, PeerRef::Unknown), Delivery::Lost);
     }
 
     #[test]

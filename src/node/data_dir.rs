@@ -7,7 +7,7 @@ use super::observer::LogObserver;
 use super::{LOCK_FILE, LOG_FOLDER, Node, NodeError};
 use crate::consensus::error::StartError;
 use crate::consensus::identity::{self, Identity};
-use crate::consensus::members::bootstrap::new_cluster::FoundingError;
+use crate::consensus::members::bootstrap::new_cluster::BootstrapError;
 use crate::consensus::spans::Spans;
 use crate::types::whole_ms;
 use crate::wal::{self, Presence};
@@ -29,10 +29,10 @@ impl Node {
     /// The identity in the data directory; `None` if the directory is empty.
     pub(super) fn known_identity(&self) -> Result<Option<Identity>, NodeError> {
         let dir = &self.config.node.data_dir;
-        let known = identity::load(&*self.os.disk, dir).map_err(FoundingError::from)?;
+        let known = identity::load(&*self.os.disk, dir).map_err(BootstrapError::from)?;
         let Some(known) = known else {
             let unused = identity::refuse_leftovers(&*self.os.disk, dir, &dir.join(LOG_FOLDER));
-            unused.map_err(FoundingError::from)?;
+            unused.map_err(BootstrapError::from)?;
             return Ok(None);
         };
         if known.name != self.config.node.name {
@@ -87,7 +87,7 @@ impl Node {
             // `identity`.
             let identity = Identity { has_log: true, ..identity.clone() };
             let saved = identity::save(&*self.os.disk, &self.config.node.data_dir, &identity);
-            saved.map_err(FoundingError::from)?;
+            saved.map_err(BootstrapError::from)?;
         }
         let driven = self.outside.drive_log(opened).map_err(StartError::from)?;
         Ok(driven)

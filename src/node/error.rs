@@ -4,7 +4,7 @@ use std::io;
 
 use crate::consensus::error::StartError;
 use crate::consensus::identity::IdentityError;
-use crate::consensus::members::bootstrap::new_cluster::FoundingError;
+use crate::consensus::members::bootstrap::new_cluster::BootstrapError;
 use crate::os::disk;
 use crate::security::keyring::KeyringError;
 use crate::tasks::TaskFailure;
@@ -31,7 +31,7 @@ pub enum NodeError {
     #[error("the data directory {dir} belongs to node {owner}, not to {name}")]
     OtherNode { dir: String, owner: String, name: String },
     #[error(transparent)]
-    Founding(#[from] FoundingError),
+    Founding(#[from] BootstrapError),
     #[error(transparent)]
     Start(#[from] StartError),
     #[error(transparent)]
@@ -92,7 +92,7 @@ impl NodeError {
             Self::Disk(_) => true,
             Self::Start(StartError::Wal(WalError::Io { source, .. })) => !is_mistake(source),
             Self::Start(StartError::Io(error) | StartError::Identity(IdentityError::Io(error)))
-            | Self::Founding(FoundingError::Identity(IdentityError::Io(error))) => {
+            | Self::Founding(BootstrapError::Identity(IdentityError::Io(error))) => {
                 !is_mistake(error)
             }
             Self::DataDir { source, .. } => disk::has_failed(source),
@@ -117,7 +117,7 @@ impl NodeError {
         matches!(
             self,
             Self::BadDisk { .. }
-                | Self::Founding(FoundingError::Identity(IdentityError::Leftover(_)))
+                | Self::Founding(BootstrapError::Identity(IdentityError::Leftover(_)))
                 | Self::Start(
                     StartError::Identity(IdentityError::Leftover(_))
                         | StartError::Wal(
@@ -148,7 +148,7 @@ impl NodeError {
                 self,
                 Self::Damaged(_)
                     | Self::BadDisk { .. }
-                    | Self::Founding(FoundingError::Identity(
+                    | Self::Founding(BootstrapError::Identity(
                         IdentityError::Corrupt(_) | IdentityError::Leftover(_)
                     ))
             );

@@ -14,7 +14,7 @@ use super::{LOG_FOLDER, set_aside};
 use crate::consensus::identity::{SNAPSHOT_SUFFIX, SNAPSHOTS_FOLDER};
 use crate::os::Os;
 use crate::os::clock::Clock;
-use crate::os::disk::{About, Disk};
+use crate::os::disk::{Disk, FileMetadata};
 use crate::os::process;
 use crate::tasks::{OnError, TaskFailure, Tasks, Worker};
 use crate::telemetry::Metrics;
@@ -34,7 +34,7 @@ pub(super) fn start(
     clients: &[Worker],
 ) {
     let (disk, clock) = (os.disk.clone(), os.clock.clone());
-    let look = Look { disk, data_dir: data_dir.to_owned(), metrics: metrics.clone() };
+    let look = ResourceSampler { disk, data_dir: data_dir.to_owned(), metrics: metrics.clone() };
     let lag = |tick| measure_lag(tick, tasks.clone(), clock.clone(), metrics.clone());
     tasks.spawn("metrics-lag", OnError::Log, lag(TICK));
     // All threads for clients together give as many samples as the main thread.
@@ -78,7 +78,7 @@ async fn measure_lag(
     }
 }
 
-async fn sample(tasks: Tasks, look: Look) -> Result<(), Infallible> {
+async fn sample(tasks: Tasks, look: ResourceSampler) -> Result<(), Infallible> {
     let stop = tasks.stop();
     let look = Arc::new(look);
     loop {
@@ -95,13 +95,13 @@ async fn sample(tasks: Tasks, look: Look) -> Result<(), Infallible> {
 }
 
 /// Measures the disk and the process.
-struct Look {
+struct ResourceSampler {
     disk: Arc<dyn Disk>,
     data_dir: PathBuf,
     metrics: Arc<Metrics>,
 }
 
-impl Look {
+impl ResourceSampler {
     /// If a value cannot be read, its gauge keeps the last value.
     fn take(&self) {
         let (machine, state) = (&self.metrics.machine, &self.metrics.state);
@@ -140,7 +140,7 @@ impl Look {
     }
 
     /// The files of a folder, by name. Leaves out files that disappear meanwhile.
-    fn files(&self, folder: impl AsRef<Path>) -> io::Result<Vec<(String, About)>> {
+    fn files(&self, folder: impl AsRef<Path>) -> io::Result<Vec<(String, FileMetadata)>> {
         let dir = self.data_dir.join(folder);
         let names = self.disk.list(&dir)?;
         let about = |name: String| {
@@ -151,25 +151,25 @@ impl Look {
     }
 }
 
-fn total(files: &[(String, About)]) -> u64 {
+fn total(files: &[(String, FileMetadata)]) -> u64 {
     files.iter().map(|(_, about)| about.length).sum()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::os::disk::{Open, SystemDisk};
+    use crate::os::disk::{OpenMode, SystemDisk};
 
-    fn look(dir: &Path) -> Look {
+    fn look(dir: &Path) -> ResourceSampler {
         let metrics = Arc::new(Metrics::new());
-        Look { disk: Arc::new(SystemDisk), data_dir: dir.to_owned(), metrics }
+        ResourceSampler { disk: Arc::new(SystemDisk), data_dir: dir.to_owned(), metrics }
     }
 
-    fn value(look: &Look, series: &str) -> f64 {
+    fn value(look: &ResourceSampler, series: &str) -> f64 {
         text(look, series).parse().unwrap()
     }
 
-    fn text(look: &Look, series: &str) -> String {
+    fn text(look: &ResourceSampler, series: &str) -> String {
         let text = look.metrics.render();
         let line = text.lines().find_map(|line| line.strip_prefix(series));
         line.unwrap_or_else(|| panic!("no {series} in {text}")).trim().to_owned()
@@ -184,7 +184,7 @@ mod tests {
         let put = |folder: &str, name: &str, bytes: usize| {
             let dir = dir.path().join(folder);
             SystemDisk.create_dir_all(&dir).unwrap();
-            let file = SystemDisk.open(&dir.join(name), Open::CreateNew).unwrap();
+            let file = SystemDisk.open(&dir.join(name), OpenMode::CreateNew).unwrap();
             file.write_all_at(&vec![1; bytes], 0).unwrap();
         };
         put("log", "one", 100);

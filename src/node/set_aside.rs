@@ -20,9 +20,9 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::LOG_FOLDER;
-use crate::config::{Founding, JoinAs, NodeConfig};
+use crate::config::{Bootstrap, JoinAs, NodeConfig};
 use crate::consensus::identity::{self, Identity, IdentityError, SNAPSHOTS_FOLDER};
-use crate::consensus::members::home::{Return, others_of};
+use crate::consensus::members::addresses::{RejoinPlan, others_of};
 use crate::os::disk::{self, Disk};
 use crate::types::{ClusterId, NodeUrl};
 
@@ -54,7 +54,7 @@ pub(super) fn decide(
     disk: &dyn Disk,
     data_dir: &Path,
     identity: &Identity,
-    how: &Return,
+    how: &RejoinPlan,
 ) -> Result<(), IdentityError> {
     let aside = data_dir.join(FOLDER);
     disk.create_dir_all(&aside)?;
@@ -150,7 +150,7 @@ pub(super) fn go_on(
     let mut urls: Vec<_> = urls.collect::<Result<_, _>>().map_err(|why| corrupt(&why))?;
     // The members may have moved since, so the configured addresses are added.
     urls.extend(others_of(config).into_iter().filter(|url| !file.urls.contains(&url.to_string())));
-    config.founding = Founding::Join(urls);
+    config.founding = Bootstrap::Join(urls);
     config.join_as = if file.learner { JoinAs::Learner } else { JoinAs::Voter };
     Ok(Some(file.cluster_id.parse().map_err(|why| corrupt(&why))?))
 }
@@ -183,7 +183,7 @@ fn move_all(disk: &dyn Disk, names: &[String], from: &Path, to: &Path) -> io::Re
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::os::disk::Open;
+    use crate::os::disk::OpenMode;
     use crate::os::fake::{MemDisk, Tear};
     use crate::types::RaftId;
 
@@ -209,14 +209,14 @@ mod tests {
             is_advertised: false,
             advertise_client: None,
             data_dir: DIR.into(),
-            founding: Founding::Alone,
+            founding: Bootstrap::Alone,
             join_as: JoinAs::Learner,
         }
     }
 
-    fn how() -> Return {
+    fn how() -> RejoinPlan {
         let urls = vec!["http://host1:5000".parse().unwrap()];
-        Return { why: "it lost something".to_owned(), urls, join_as: JoinAs::Voter }
+        RejoinPlan { why: "it lost something".to_owned(), urls, join_as: JoinAs::Voter }
     }
 
     /// The disk of a node: two files of a log, and a snapshot.
@@ -256,14 +256,14 @@ mod tests {
                 let left = broken.after_crash(tear, call);
                 let mut config = config();
                 go_on(&left, &mut config).unwrap();
-                if config.founding == Founding::Alone {
-                    let all = ALL.map(|file| left.open(&Path::new(DIR).join(file), Open::Read));
+                if config.founding == Bootstrap::Alone {
+                    let all = ALL.map(|file| left.open(&Path::new(DIR).join(file), OpenMode::Read));
                     assert!(all.iter().all(Result::is_ok), "nothing was recorded yet: call {call}");
                     continue;
                 }
                 decided += 1;
                 assert_eq!(kept(&left, "raft-id-3"), ALL, "call {call}, {tear:?}");
-                assert_eq!(config.founding, Founding::Join(how().urls));
+                assert_eq!(config.founding, Bootstrap::Join(how().urls));
                 assert_eq!(config.join_as, JoinAs::Voter);
             }
         }

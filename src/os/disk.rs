@@ -18,7 +18,7 @@ use crate::types::whole_ms;
 
 /// How to open a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Open {
+pub enum OpenMode {
     /// The file must exist. Read only.
     Read,
     /// The file must exist. Read and write.
@@ -38,7 +38,7 @@ pub struct Space {
 
 /// Metadata of a file.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct About {
+pub struct FileMetadata {
     /// Length in bytes.
     pub length: u64,
     /// Time of the last write in milliseconds since 1970; 0 if unknown.
@@ -55,7 +55,7 @@ pub trait Disk: Send + Sync + 'static {
     /// The names of the regular files in a directory, sorted.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
     /// Opens a file.
-    fn open(&self, path: &Path, how: Open) -> io::Result<Arc<dyn DiskFile>>;
+    fn open(&self, path: &Path, how: OpenMode) -> io::Result<Arc<dyn DiskFile>>;
     /// Renames a file and replaces an existing one. Durable after [`Disk::sync_dir`].
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Removes a file. Durable after [`Disk::sync_dir`].
@@ -65,7 +65,7 @@ pub trait Disk: Send + Sync + 'static {
     /// Free space and size of the file system of a directory.
     fn space(&self, dir: &Path) -> io::Result<Space>;
     /// Metadata of a file.
-    fn about(&self, path: &Path) -> io::Result<About>;
+    fn about(&self, path: &Path) -> io::Result<FileMetadata>;
     /// Locks a file for this process until the guard is dropped, and creates it if necessary.
     /// Returns `WouldBlock` if another process holds the lock.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>>;
@@ -146,7 +146,7 @@ pub fn write_new(
 ) -> io::Result<Arc<dyn DiskFile>> {
     remove_if_there(disk, path)?;
     look_for_room(disk, path.parent().unwrap_or(path), length)?;
-    let file = disk.open(path, Open::CreateNew)?;
+    let file = disk.open(path, OpenMode::CreateNew)?;
     let write = || {
         let end = chunks.into_iter().try_fold(0, |end, part| write_in_steps(&*file, &part, end))?;
         debug_assert_eq!(end, length);
@@ -260,7 +260,7 @@ pub fn replace_file(disk: &dyn Disk, dir: &Path, name: &str, bytes: &[u8]) -> io
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    let file = disk.open(&temporary, Open::CreateNew)?;
+    let file = disk.open(&temporary, OpenMode::CreateNew)?;
     file.write_all_at(bytes, 0)?;
     file.sync_data()?;
     disk.rename(&temporary, &dir.join(name))?;
@@ -298,9 +298,13 @@ impl Disk for SystemDisk {
         Ok(names)
     }
 
-    fn open(&self, path: &Path, how: Open) -> io::Result<Arc<dyn DiskFile>> {
+    fn open(&self, path: &Path, how: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let mut options = OpenOptions::new();
-        options.read(true).write(how != Open::Read).create_new(how == Open::CreateNew).mode(0o600);
+        options
+            .read(true)
+            .write(how != OpenMode::Read)
+            .create_new(how == OpenMode::CreateNew)
+            .mode(0o600);
         Ok(Arc::new(SystemFile(options.open(path)?)))
     }
 
@@ -323,11 +327,11 @@ impl Disk for SystemDisk {
         Ok(Space { free: bytes(found.f_bavail), size: bytes(found.f_blocks) })
     }
 
-    fn about(&self, path: &Path) -> io::Result<About> {
+    fn about(&self, path: &Path) -> io::Result<FileMetadata> {
         let found = std::fs::symlink_metadata(path)?;
         let written = found.modified().ok();
         let since = written.and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok());
-        Ok(About {
+        Ok(FileMetadata {
             length: found.len(),
             written_unix_ms: since.map_or(0, whole_ms),
             is_file: found.is_file(),
@@ -391,7 +395,7 @@ mod tests {
         replace_file(&SystemDisk, dir.path(), "identity", b"old and longer").unwrap();
         replace_file(&SystemDisk, dir.path(), "identity", b"new").unwrap();
         assert_eq!(SystemDisk.list(dir.path()).unwrap(), ["identity"]);
-        let file = SystemDisk.open(&dir.path().join("identity"), Open::Read).unwrap();
+        let file = SystemDisk.open(&dir.path().join("identity"), OpenMode::Read).unwrap();
         assert_eq!(read_exact_at(&*file, 0, 3).unwrap(), b"new");
         assert_eq!(file.len().unwrap(), 3);
     }

@@ -29,7 +29,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::clock::Clock;
-use super::disk::{About, Disk, DiskFile, EIO, Open, Space};
+use super::disk::{Disk, DiskFile, EIO, FileMetadata, OpenMode, Space};
 use super::{LockGuard, lock};
 
 mod file;
@@ -383,12 +383,12 @@ impl Disk for MemDisk {
         Ok(machine.names.iter().filter(is_here).filter_map(name).collect())
     }
 
-    fn open(&self, path: &Path, how: Open) -> io::Result<Arc<dyn DiskFile>> {
+    fn open(&self, path: &Path, how: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let mut machine = self.machine();
         if machine.has_crashed() {
             return Err(failed());
         }
-        if how == Open::CreateNew {
+        if how == OpenMode::CreateNew {
             if machine.names.contains_key(path) {
                 return Err(io::ErrorKind::AlreadyExists.into());
             }
@@ -398,7 +398,7 @@ impl Disk for MemDisk {
             machine.change_name(NameChange::Link(path.to_owned(), id))?;
         }
         let inode = machine.inode_of(path)?;
-        let is_writable = how != Open::Read;
+        let is_writable = how != OpenMode::Read;
         let open = machine.inodes.get(&inode).ok_or_else(failed)?.open.clone();
         Ok(Arc::new(MemFile { disk: self.clone(), inode, is_writable, _open: open }))
     }
@@ -440,11 +440,11 @@ impl Disk for MemDisk {
     }
 
     /// The time of the last write is unknown, because the disk has no clock.
-    fn about(&self, path: &Path) -> io::Result<About> {
+    fn about(&self, path: &Path) -> io::Result<FileMetadata> {
         let machine = self.machine();
         let inode = machine.inode_of(path)?;
         let length = machine.inodes.get(&inode).map_or(0, |inode| inode.bytes.len() as u64);
-        Ok(About { length, written_unix_ms: 0, is_file: inode != DIRECTORY })
+        Ok(FileMetadata { length, written_unix_ms: 0, is_file: inode != DIRECTORY })
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
@@ -474,7 +474,7 @@ mod tests {
     use super::*;
 
     fn write(disk: &MemDisk, name: &str, bytes: &[u8]) -> Arc<dyn DiskFile> {
-        let file = disk.open(Path::new(name), Open::CreateNew).unwrap();
+        let file = disk.open(Path::new(name), OpenMode::CreateNew).unwrap();
         file.write_all_at(bytes, 0).unwrap();
         file
     }

@@ -23,14 +23,14 @@ const PARENT_LOOK: Duration = Duration::from_millis(200);
 
 /// How to end a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ask {
+pub enum Termination {
     /// SIGTERM: the node hands leadership over, completes its requests and exits.
     Terminate,
     /// SIGKILL: the process ends at once.
     Kill,
 }
 
-impl Ask {
+impl Termination {
     const fn signal(self) -> Signal {
         match self {
             Self::Terminate => Signal::TERM,
@@ -40,18 +40,18 @@ impl Ask {
 }
 
 /// Sends a signal to one process.
-pub fn send(pid: u32, ask: Ask) -> io::Result<()> {
+pub fn send(pid: u32, ask: Termination) -> io::Result<()> {
     Ok(rustix::process::kill_process(pid_of(pid)?, ask.signal())?)
 }
 
 /// Sends a signal to all processes of the group that this process has begun.
-pub fn send_to_group(pid: u32, ask: Ask) -> io::Result<()> {
+pub fn send_to_group(pid: u32, ask: Termination) -> io::Result<()> {
     Ok(rustix::process::kill_process_group(pid_of(pid)?, ask.signal())?)
 }
 
 /// Sends a signal to a process and to all processes that it has started, as far as the system tells
 /// which these are.
-pub fn send_to_family(pid: u32, ask: Ask) -> io::Result<()> {
+pub fn send_to_family(pid: u32, ask: Termination) -> io::Result<()> {
     // Linux only. Read first: the children of a process that has ended get another parent.
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
     let of_thread = |thread: std::fs::DirEntry| {
@@ -83,7 +83,7 @@ pub fn end_with_parent(parent: u32) -> io::Result<()> {
             stand_still(PARENT_LOOK);
         }
         // This cannot fail: a process with a parent is not the first process of a container.
-        let _ = send(std::process::id(), Ask::Terminate);
+        let _ = send(std::process::id(), Termination::Terminate);
     };
     std::thread::Builder::new().name("parent".to_owned()).spawn(watch).map(drop)
 }
@@ -245,7 +245,7 @@ pub fn wake_in_time() {
 /// Ends this process at once, like `kill -9`, without hand-over and without flushing.
 pub fn crash() -> ! {
     // The first process of a container cannot kill itself with a signal. Then `abort` ends it.
-    let _ = send(std::process::id(), Ask::Kill);
+    let _ = send(std::process::id(), Termination::Kill);
     std::process::abort()
 }
 
@@ -286,7 +286,7 @@ mod tests {
         let mut pid = String::new();
         let mut output = BufReader::new(family.stdout.take().unwrap());
         output.read_line(&mut pid).unwrap();
-        send_to_family(family.id(), Ask::Kill).unwrap();
+        send_to_family(family.id(), Termination::Kill).unwrap();
         family.wait().unwrap();
         // The last process that has this output has ended.
         assert_eq!(output.read_line(&mut pid).unwrap(), 0);
@@ -315,7 +315,7 @@ mod tests {
     #[test]
     fn a_signal_is_never_sent_to_a_group_or_to_init() {
         for pid in [0, 1, u32::MAX] {
-            let refused = send(pid, Ask::Terminate).unwrap_err();
+            let refused = send(pid, Termination::Terminate).unwrap_err();
             assert_eq!(refused.kind(), io::ErrorKind::InvalidInput);
         }
     }

@@ -12,14 +12,14 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{BoxFuture, Message, PeerError, Transport, within};
-use crate::faults::{Fate, Faults, Other, PanicSite, Way};
+use crate::faults::{Delivery, Faults, MessageDirection, PanicSite, PeerRef};
 use crate::types::NodeUrl;
 
 /// The faults between this node and other nodes, if the fault lab is on.
 #[derive(Clone, Default)]
-pub struct Wire(Option<Faults>);
+pub struct LinkFaults(Option<Faults>);
 
-impl Wire {
+impl LinkFaults {
     /// Without `faults`, messages are neither delayed nor lost.
     pub fn new(faults: Option<Faults>) -> Self {
         Self(faults)
@@ -41,23 +41,27 @@ impl Wire {
     /// goes in the direction `way`, and `work` handles it.
     pub async fn exchange<T>(
         &self,
-        way: Way,
-        other: Other<'_>,
+        way: MessageDirection,
+        other: PeerRef<'_>,
         work: impl Future<Output = T>,
     ) -> T {
         self.travel(way, other).await;
         let answer = work.await;
-        self.travel(if way == Way::In { Way::Out } else { Way::In }, other).await;
+        self.travel(
+            if way == MessageDirection::In { MessageDirection::Out } else { MessageDirection::In },
+            other,
+        )
+        .await;
         answer
     }
 
     /// Waits as long as the fault lab delays a message; without end if the message is lost.
-    async fn travel(&self, way: Way, other: Other<'_>) {
+    async fn travel(&self, way: MessageDirection, other: PeerRef<'_>) {
         let Some(faults) = &self.0 else { return };
         match faults.fate(way, other) {
-            Fate::Lost => std::future::pending().await,
-            Fate::After(Duration::ZERO) => {}
-            Fate::After(delay) => tokio::time::sleep(delay).await,
+            Delivery::Lost => std::future::pending().await,
+            Delivery::After(Duration::ZERO) => {}
+            Delivery::After(delay) => tokio::time::sleep(delay).await,
         }
     }
 }
@@ -65,13 +69,13 @@ impl Wire {
 /// A transport with the faults of the fault lab.
 pub struct FaultyTransport {
     inner: Arc<dyn Transport>,
-    wire: Wire,
+    wire: LinkFaults,
 }
 
 impl FaultyTransport {
     /// Adds the faults to `inner`.
     pub fn new(inner: Arc<dyn Transport>, faults: Faults) -> Self {
-        Self { inner, wire: Wire::new(Some(faults)) }
+        Self { inner, wire: LinkFaults::new(Some(faults)) }
     }
 }
 
@@ -86,7 +90,7 @@ impl Transport for FaultyTransport {
         Box::pin(async move {
             wire.inject_panic();
             let call = async { inner.call(&to, message, timeout).await };
-            within(timeout, wire.exchange(Way::Out, Other::Url(&to), call)).await
+            within(timeout, wire.exchange(MessageDirection::Out, PeerRef::Url(&to), call)).await
         })
     }
 
@@ -94,7 +98,7 @@ impl Transport for FaultyTransport {
         let (inner, wire, to) = (self.inner.clone(), self.wire.clone(), to.clone());
         Box::pin(async move {
             let look = async { inner.is_refused(&to, timeout).await };
-            let look = wire.exchange(Way::Out, Other::Url(&to), look);
+            let look = wire.exchange(MessageDirection::Out, PeerRef::Url(&to), look);
             tokio::time::timeout(timeout, look).await.unwrap_or(false)
         })
     }

@@ -7,9 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::envelope::{self, Address};
-use super::faulty::Wire;
+use super::faulty::LinkFaults;
 use super::{BoxFuture, Handler, Message, Refusal, RefusalReason, Rpc};
-use crate::faults::{Other, Way};
+use crate::faults::{MessageDirection, PeerRef};
 use crate::os::panic::OnPanic;
 
 /// How long the sender of a lost message gets no answer. The sender gives up earlier.
@@ -21,18 +21,18 @@ pub struct Inbox {
     /// `None` until this node belongs to a cluster.
     me: Option<Address>,
     handler: Arc<dyn Handler>,
-    wire: Wire,
+    wire: LinkFaults,
 }
 
 impl Inbox {
     /// Creates an inbox for the node with the address `me`.
     pub fn new(me: Option<Address>, handler: Arc<dyn Handler>) -> Self {
-        Self { me, handler, wire: Wire::default() }
+        Self { me, handler, wire: LinkFaults::default() }
     }
 
     /// Adds the faults of the fault lab.
     #[must_use]
-    pub fn over(mut self, wire: Wire) -> Self {
+    pub fn over(mut self, wire: LinkFaults) -> Self {
         self.wire = wire;
         self
     }
@@ -40,7 +40,7 @@ impl Inbox {
     /// Answers a message. A refused message changes nothing.
     pub async fn receive(&self, sealed: Message) -> Result<Bytes, Refusal> {
         if sealed.rpc == Rpc::Found {
-            return self.answered(Other::Unknown, || self.handler.found(sealed.body)).await;
+            return self.answered(PeerRef::Unknown, || self.handler.found(sealed.body)).await;
         }
         let Some(me) = self.me else {
             let why = "this node belongs to no cluster yet";
@@ -48,14 +48,14 @@ impl Inbox {
         };
         let (from, body) = envelope::open(me, &sealed.body)?;
         let message = Message { body, ..sealed };
-        self.answered(Other::Id(from), || self.handler.handle(from, message)).await
+        self.answered(PeerRef::Id(from), || self.handler.handle(from, message)).await
     }
 
     /// Handles a message. The fault lab may delay or lose the message or its answer. A lost message
     /// is not handled.
     async fn answered(
         &self,
-        from: Other<'_>,
+        from: PeerRef<'_>,
         handle: impl FnOnce() -> BoxFuture<Result<Bytes, Refusal>>,
     ) -> Result<Bytes, Refusal> {
         let handling = pin!(async {
@@ -64,7 +64,7 @@ impl Inbox {
         });
         // The message comes as a request, but its handler is a part of consensus.
         let handling = OnPanic::Abort.scope(handling);
-        let exchange = self.wire.exchange(Way::In, from, handling);
+        let exchange = self.wire.exchange(MessageDirection::In, from, handling);
         if !self.wire.is_under_the_lab() {
             return exchange.await;
         }

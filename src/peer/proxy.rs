@@ -1,15 +1,15 @@
 //! Forwards a client's request to the leader and returns the answer.
 //!
-//! [`Passage`] can be replaced: real nodes use HTTP ([`HttpPassage`]), a simulation uses its own
-//! network.
+//! [`Forwarder`] can be replaced: real nodes use HTTP ([`HttpForwarder`]), a simulation uses its
+//! own network.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::faulty::Wire;
+use super::faulty::LinkFaults;
 use super::pool::{Limits, Pool};
 use super::{BoxFuture, HttpRequest, HttpResponse, PeerError, within};
-use crate::faults::{Other, Way};
+use crate::faults::{MessageDirection, PeerRef};
 use crate::security::keyring::Keyring;
 use crate::types::NodeUrl;
 
@@ -23,7 +23,7 @@ const LIMITS: Limits = Limits {
 };
 
 /// Sends a request to the leader and returns the whole answer.
-pub trait Passage: Send + Sync + 'static {
+pub trait Forwarder: Send + Sync + 'static {
     /// Sends the request and waits for the answer without a time limit.
     ///
     /// Only [`PeerError::Unreachable`] proves that the leader has not received the request.
@@ -35,16 +35,16 @@ pub trait Passage: Send + Sync + 'static {
 }
 
 /// Forwards over HTTP. Uses other connections than the messages between nodes.
-pub struct HttpPassage(Arc<Pool>);
+pub struct HttpForwarder(Arc<Pool>);
 
-impl HttpPassage {
+impl HttpForwarder {
     /// Uses TLS if there is a `keyring`.
     pub fn new(keyring: Option<&Keyring>) -> Self {
         Self(Arc::new(Pool::new(keyring, LIMITS)))
     }
 }
 
-impl Passage for HttpPassage {
+impl Forwarder for HttpForwarder {
     fn pass(
         &self,
         leader: &NodeUrl,
@@ -58,13 +58,13 @@ impl Passage for HttpPassage {
 /// Forwards requests to the leader, with a timeout.
 #[derive(Clone)]
 pub struct Proxy {
-    passage: Arc<dyn Passage>,
-    wire: Wire,
+    passage: Arc<dyn Forwarder>,
+    wire: LinkFaults,
 }
 
 impl Proxy {
     /// Creates a proxy. `wire` adds the faults of the fault lab.
-    pub fn new(passage: Arc<dyn Passage>, wire: Wire) -> Self {
+    pub fn new(passage: Arc<dyn Forwarder>, wire: LinkFaults) -> Self {
         Self { passage, wire }
     }
 
@@ -79,7 +79,8 @@ impl Proxy {
         timeout: Duration,
     ) -> Result<HttpResponse, PeerError> {
         let passing = self.passage.pass(leader, request);
-        within(timeout, self.wire.exchange(Way::Out, Other::Url(leader), passing)).await
+        within(timeout, self.wire.exchange(MessageDirection::Out, PeerRef::Url(leader), passing))
+            .await
     }
 
     /// Like [`Proxy::send`], but the fault lab does not disturb the request.

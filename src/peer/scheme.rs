@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::{NO_SECRET, OTHER_SECRET, PeerError};
 use crate::os::lock;
 use crate::security::keyring::Keyring;
-use crate::security::tls::Trouble;
+use crate::security::tls::TlsFailure;
 use crate::types::NodeUrl;
 
 /// After this time, this node asks again whether a node speaks TLS.
@@ -88,18 +88,18 @@ fn is_plain<T>(result: &Result<T, PeerError>) -> bool {
 
 /// Why no connection was made. Nothing was sent.
 pub(super) fn unconnected(error: &(dyn Error + 'static)) -> PeerError {
-    PeerError::Unreachable(match Trouble::of(error) {
-        Some(Trouble::Untrusted) => OTHER_SECRET.to_owned(),
-        Some(Trouble::Plain) => NO_SECRET.to_owned(),
+    PeerError::Unreachable(match TlsFailure::of(error) {
+        Some(TlsFailure::Untrusted) => OTHER_SECRET.to_owned(),
+        Some(TlsFailure::Plain) => NO_SECRET.to_owned(),
         None => innermost(error),
     })
 }
 
 /// Why a request has no answer.
 pub(super) fn unanswered(error: &(dyn Error + 'static)) -> PeerError {
-    match Trouble::of(error) {
+    match TlsFailure::of(error) {
         // In TLS 1.3 a client learns only at its first read that its certificate was refused.
-        Some(Trouble::Untrusted) => unconnected(error),
+        Some(TlsFailure::Untrusted) => unconnected(error),
         _ => PeerError::Broken(innermost(error)),
     }
 }

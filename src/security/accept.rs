@@ -24,17 +24,19 @@ pub fn speaks_http2<S>(connection: &Encrypted<S>) -> bool {
 }
 
 /// A connection on which the first message of the handshake has arrived.
-pub struct Greeted<S>(StartHandshake<S>);
+pub struct PendingHandshake<S>(StartHandshake<S>);
 
 /// Reads the first message. That takes little time, in contrast to the rest of the handshake.
 ///
 /// # Errors
 /// The other side does not speak TLS, or has disconnected.
-pub async fn greet<S: AsyncRead + AsyncWrite + Unpin>(stream: S) -> io::Result<Greeted<S>> {
-    LazyConfigAcceptor::new(Acceptor::default(), stream).await.map(Greeted)
+pub async fn greet<S: AsyncRead + AsyncWrite + Unpin>(
+    stream: S,
+) -> io::Result<PendingHandshake<S>> {
+    LazyConfigAcceptor::new(Acceptor::default(), stream).await.map(PendingHandshake)
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Greeted<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> PendingHandshake<S> {
     /// Whether the other side says that it is a node. It must prove that in the handshake.
     pub fn is_node(&self) -> bool {
         let hello = self.0.client_hello();

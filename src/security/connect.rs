@@ -10,9 +10,9 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 /// The bytes of a connection, encrypted or not.
-pub trait Wire: AsyncRead + AsyncWrite + Send + Unpin {}
+pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> Wire for S {}
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for S {}
 
 /// Opens connections.
 #[derive(Clone)]
@@ -28,7 +28,7 @@ impl Connector {
     ///
     /// # Errors
     /// The node cannot be reached, or its certificate is not trusted.
-    pub async fn open(&self, url: &str) -> io::Result<Box<dyn Wire>> {
+    pub async fn open(&self, url: &str) -> io::Result<Box<dyn ByteStream>> {
         let (scheme, authority) = url.split_once("://").unwrap_or(("http", url));
         let speaks_tls = scheme == "https";
         let (host, port) = match authority.rsplit_once(':') {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::own::{OwnCertificate, OwnError};
 use super::secret::{Secret, SecretError};
 use super::tls::{Tls, TlsError};
-use crate::os::disk::{Open, read_exact_at};
+use crate::os::disk::{OpenMode, read_exact_at};
 use crate::os::{Os, lock};
 
 /// How often the files are read.
@@ -127,7 +127,7 @@ fn read(files: &Files, os: &Os) -> Result<Vec<Vec<u8>>, KeyringError> {
 }
 
 fn read_file(os: &Os, path: &Path) -> io::Result<Vec<u8>> {
-    let file = os.disk.open(path, Open::Read)?;
+    let file = os.disk.open(path, OpenMode::Read)?;
     let length = usize::try_from(file.len()?.min(FILE_MAX_BYTES)).unwrap_or_default();
     read_exact_at(&*file, 0, length)
 }

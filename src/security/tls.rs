@@ -91,7 +91,7 @@ impl Tls {
         let roots = Arc::new(roots);
         let chain = secret.keys().first().map(|first| first.for_nodes(&key)).transpose()?;
         let chain: Vec<_> = chain.into_iter().collect();
-        let build = || ServerConfig::builder_with_details(provider(), Arc::new(Always));
+        let build = || ServerConfig::builder_with_details(provider(), Arc::new(FixedTime));
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider());
         let mut from_nodes = build()
             .with_protocol_versions(&[&TLS13])?
@@ -106,7 +106,7 @@ impl Tls {
             .with_single_cert(chain.clone(), private(&key))?;
         from_clients.alpn_protocols = vec![HTTP.to_vec(), HTTP2.to_vec()];
         let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider()).build()?;
-        let mut to_nodes = ClientConfig::builder_with_details(provider(), Arc::new(Always))
+        let mut to_nodes = ClientConfig::builder_with_details(provider(), Arc::new(FixedTime))
             .with_protocol_versions(&[&TLS13])?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(AnyNode(verifier)))
@@ -204,7 +204,7 @@ impl Tls {
     /// The key that has signed the certificate of another node.
     pub(super) fn key_of(&self, certificate: &CertificateDer<'_>) -> Option<KeyId> {
         let is_signer = |verifier: &Arc<dyn ClientCertVerifier>| {
-            verifier.verify_client_cert(certificate, &[], Always::now()).is_ok()
+            verifier.verify_client_cert(certificate, &[], FixedTime::now()).is_ok()
         };
         self.verifiers.iter().find(|(_, verifier)| is_signer(verifier)).map(|(id, _)| *id)
     }
@@ -262,16 +262,16 @@ impl ServerCertVerifier for AnyNode {
 
 /// A moment at which all certificates between nodes are valid, so that no clock matters.
 #[derive(Debug)]
-struct Always;
+struct FixedTime;
 
-impl Always {
+impl FixedTime {
     fn now() -> UnixTime {
         const YEAR: Duration = Duration::from_hours(24 * 365);
         UnixTime::since_unix_epoch(YEAR * 60)
     }
 }
 
-impl TimeProvider for Always {
+impl TimeProvider for FixedTime {
     fn current_time(&self) -> Option<UnixTime> {
         Some(Self::now())
     }
@@ -279,7 +279,7 @@ impl TimeProvider for Always {
 
 /// How a failed connection to another node has to do with TLS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Trouble {
+pub enum TlsFailure {
     /// The other side does not speak TLS.
     Plain,
     /// One side does not trust the other one. In TLS 1.3, the side that connects learns this only
@@ -287,7 +287,7 @@ pub enum Trouble {
     Untrusted,
 }
 
-impl Trouble {
+impl TlsFailure {
     /// Looks for the reason among the causes of an error.
     pub fn of(error: &(dyn StdError + 'static)) -> Option<Self> {
         let mut next = Some(error);

@@ -13,7 +13,7 @@ use std::ops::Range;
 
 use imbl::Vector;
 
-use crate::types::{Entry, Index, Key};
+use crate::types::{Index, Key, KeyEntry};
 
 /// Memory of a change, besides its key and its former value: 56 bytes in the list, 64 before the
 /// former value in its buffer, and what the allocator adds. The state, or the next change, shares
@@ -39,9 +39,9 @@ pub struct KeyChange {
     /// The key.
     pub key: Key,
     /// The key before the entry; `None` if it did not exist.
-    pub before: Option<Entry>,
+    pub before: Option<KeyEntry>,
     /// The key after the entry; `None` if the entry removed it.
-    pub after: Option<Entry>,
+    pub after: Option<KeyEntry>,
 }
 
 impl KeyChange {
@@ -98,7 +98,7 @@ impl Changes {
     /// The changes of a snapshot. `None` if they cannot be those of a state before `next`.
     pub(super) fn restored(from: Index, changes: Vec<KeyChange>, next: Index) -> Option<Self> {
         let fits = |change: &KeyChange| {
-            let numbers = |entry: &Option<Entry>| entry.as_ref().map(Entry::numbers);
+            let numbers = |entry: &Option<KeyEntry>| entry.as_ref().map(KeyEntry::numbers);
             let [before, after] = [&change.before, &change.after].map(numbers);
             let is_new = after.is_none_or(|new| new.modify_index == change.index);
             let was_old = before.is_none_or(|old| {

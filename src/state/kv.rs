@@ -15,7 +15,7 @@ use super::tokens::Tokens;
 use super::writes::Writes;
 use crate::command::Format;
 use crate::command::txn::KeyRange;
-use crate::types::{Entry, Index, Key, LeaseId, Numbers, Position, Value};
+use crate::types::{Index, Key, KeyEntry, KeyMetadata, LeaseId, Position, Value};
 
 /// Memory of a key, besides its bytes and its value: 32 bytes in tree nodes that are about 60 %
 /// full, 64 before the value in its buffer, and what the allocator adds to buffers of usual
@@ -26,11 +26,11 @@ const SHORT_BYTES: usize = 512;
 
 /// The part of the state hash that belongs to an entry: 128 bits over the lengths, the numbers, the
 /// key and the value.
-fn digest_of(key: &Key, entry: &Entry) -> u128 {
+fn digest_of(key: &Key, entry: &KeyEntry) -> u128 {
     let value_len = entry.value().as_bytes().len() as u64;
     let content_type_len = entry.value().content_type().len() as u64;
     let (key, value) = (key.as_bytes(), entry.value().stored());
-    let Numbers { create_index, modify_index, version, lease } = entry.numbers();
+    let KeyMetadata { create_index, modify_index, version, lease } = entry.numbers();
     let (create, modify) = (create_index.get(), modify_index.get());
     let lease = lease.map_or(0, LeaseId::get);
     let key_len = key.len() as u64;
@@ -86,7 +86,7 @@ impl fmt::Debug for StateHash {
 /// The state at one position of the log. It never changes (S7).
 #[derive(Debug, Clone, Default)]
 pub struct StateView {
-    map: OrdMap<Key, Entry>,
+    map: OrdMap<Key, KeyEntry>,
     applied: Option<Position>,
     /// See [`StateView::format`].
     format: Format,
@@ -113,17 +113,17 @@ pub(super) struct Source {
 
 impl StateView {
     /// The value and the numbers of a key.
-    pub fn get(&self, key: &Key) -> Option<&Entry> {
+    pub fn get(&self, key: &Key) -> Option<&KeyEntry> {
         self.map.get(key)
     }
 
     /// The keys of a range, in order. They are looked up while the iterator runs.
-    pub fn range(&self, keys: &KeyRange) -> impl Iterator<Item = (&Key, &Entry)> {
+    pub fn range(&self, keys: &KeyRange) -> impl Iterator<Item = (&Key, &KeyEntry)> {
         self.map.range::<_, [u8]>(keys.bounds())
     }
 
     /// All keys in order.
-    pub fn iter(&self) -> impl Iterator<Item = (&Key, &Entry)> + Send {
+    pub fn iter(&self) -> impl Iterator<Item = (&Key, &KeyEntry)> + Send {
         self.map.iter()
     }
 
@@ -208,16 +208,16 @@ impl StateView {
     ) -> Option<Index> {
         let at = by.index;
         let Some(place) = self.map.get_mut(key) else {
-            let numbers = Numbers { create_index: at, modify_index: at, version: 1, lease };
-            let entry = with_digest(key, Entry::new(value, numbers));
+            let numbers = KeyMetadata { create_index: at, modify_index: at, version: 1, lease };
+            let entry = with_digest(key, KeyEntry::new(value, numbers));
             self.insert_new(key.clone(), entry.clone());
             self.changed(by, key, None, Some(entry));
             return None;
         };
         let old = place.numbers();
         let version = old.version.saturating_add(u64::from(old.modify_index != at));
-        let numbers = Numbers { modify_index: at, version, lease, ..old };
-        let entry = with_digest(key, Entry::new(value, numbers));
+        let numbers = KeyMetadata { modify_index: at, version, lease, ..old };
+        let entry = with_digest(key, KeyEntry::new(value, numbers));
         let before = std::mem::replace(place, entry.clone());
         self.leases.move_key(key, old.lease, lease);
         self.value_bytes = self.value_bytes.saturating_sub(value_len(&before));
@@ -227,13 +227,19 @@ impl StateView {
         Some(old.modify_index)
     }
 
-    fn changed(&mut self, by: Source, key: &Key, before: Option<Entry>, after: Option<Entry>) {
+    fn changed(
+        &mut self,
+        by: Source,
+        key: &Key,
+        before: Option<KeyEntry>,
+        after: Option<KeyEntry>,
+    ) {
         let Source { index, wall_unix_ms } = by;
         self.changes.push(KeyChange { index, wall_unix_ms, key: key.clone(), before, after });
     }
 
     /// Adds a key that does not exist yet. `entry` has its digest. Also used to load a snapshot.
-    pub(super) fn insert_new(&mut self, key: Key, entry: Entry) {
+    pub(super) fn insert_new(&mut self, key: Key, entry: KeyEntry) {
         self.key_bytes = self.key_bytes.saturating_add(key.as_bytes().len() as u64);
         self.value_bytes = self.value_bytes.saturating_add(value_len(&entry));
         self.digests = self.digests.wrapping_add(entry.digest());
@@ -256,12 +262,12 @@ impl StateView {
 }
 
 /// Adds the digest to a new entry.
-pub(super) fn with_digest(key: &Key, mut entry: Entry) -> Entry {
+pub(super) fn with_digest(key: &Key, mut entry: KeyEntry) -> KeyEntry {
     entry.keep_digest(digest_of(key, &entry));
     entry
 }
 
-fn value_len(entry: &Entry) -> u64 {
+fn value_len(entry: &KeyEntry) -> u64 {
     entry.value().stored().len() as u64
 }
 

@@ -11,7 +11,7 @@ use imbl::{OrdMap, OrdSet};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::kv::StateView;
-use crate::command::txn::Undone;
+use crate::command::txn::TxnError;
 use crate::types::{Index, Key, LeaseId};
 
 /// Maximum keys of a lease. They are removed in one entry, and other requests wait meanwhile.
@@ -75,14 +75,14 @@ impl Leases {
     }
 
     /// Whether a key can get this lease.
-    pub(super) fn takes(&self, id: LeaseId, key: &Key) -> Result<(), Undone> {
+    pub(super) fn takes(&self, id: LeaseId, key: &Key) -> Result<(), TxnError> {
         match self.by_id.get(&id) {
             Some(Lease { is_of_key: false, .. }) if self.keys.contains(&(id, key.clone())) => {
                 Ok(())
             }
             Some(Lease { is_of_key: false, keys: ..KEYS_MAX, .. }) => Ok(()),
-            Some(Lease { is_of_key: false, .. }) => Err(Undone::LeaseFull(id)),
-            Some(_) | None => Err(Undone::NoSuchLease(id)),
+            Some(Lease { is_of_key: false, .. }) => Err(TxnError::LeaseFull(id)),
+            Some(_) | None => Err(TxnError::NoSuchLease(id)),
         }
     }
 

@@ -35,8 +35,8 @@ pub use self::writes::{KnownWrite, WRITES_MAX};
 use self::kv::Source;
 use self::tokens::Tokens;
 
-use crate::command::txn::{Txn, TxnKind, Undone};
-use crate::command::{Command, Ends, Outcome, Precondition, Proposal, command_hash};
+use crate::command::txn::{Txn, TxnError, TxnKind};
+use crate::command::{Command, Expiry, Outcome, Precondition, Proposal, command_hash};
 use crate::types::{Key, Position, Value};
 
 /// The state after all entries up to `applied`.
@@ -132,16 +132,16 @@ impl State {
         }
     }
 
-    fn put(&mut self, by: Source, (key, value): (&Key, Value), ends: Ends) -> Outcome {
+    fn put(&mut self, by: Source, (key, value): (&Key, Value), ends: Expiry) -> Outcome {
         let lease = match ends {
-            Ends::Never => None,
-            Ends::With(lease) => match self.now.leases.takes(lease, key) {
-                Err(undone) => return Outcome::Undone(undone),
+            Expiry::Never => None,
+            Expiry::With(lease) => match self.now.leases.takes(lease, key) {
+                Err(undone) => return Outcome::TxnFailed(undone),
                 Ok(()) => Some(lease),
             },
-            Ends::After { ttl_ms } => {
+            Expiry::After { ttl_ms } => {
                 let Some(own) = self.now.leases.free_id(by.index) else {
-                    return Outcome::Undone(Undone::NoLeaseFree);
+                    return Outcome::TxnFailed(TxnError::NoLeaseFree);
                 };
                 let lease = Lease { ttl_ms, granted: by.index, is_of_key: true, keys: 0 };
                 self.now.leases.grant(own, lease);
@@ -159,7 +159,7 @@ impl State {
             Ok(_) => self.rejection(txn),
             Err(undone) => {
                 self.now = before;
-                Outcome::Undone(undone)
+                Outcome::TxnFailed(undone)
             }
         }
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::changes::{Changes, KeyChange};
 use super::kv::StateView;
 use crate::command::txn::KeyRange;
-use crate::types::{Entry, Index, Key};
+use crate::types::{Index, Key, KeyEntry};
 
 /// The changes that are needed were forgotten.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -70,12 +70,12 @@ impl StateView {
         &self,
         index: Index,
         keys: &KeyRange,
-    ) -> Result<impl Iterator<Item = (&Key, &Entry)>, Forgotten> {
+    ) -> Result<impl Iterator<Item = (&Key, &KeyEntry)>, Forgotten> {
         if index < self.compacted && index < self.revision() {
             return Err(Forgotten { complete_from: self.compacted });
         }
         self.check_known(index.next())?;
-        let mut then: BTreeMap<&Key, Option<&Entry>> = BTreeMap::new();
+        let mut then: BTreeMap<&Key, Option<&KeyEntry>> = BTreeMap::new();
         let since = self.changes.within(index.next()..self.next_index());
         for change in since.filter(|change| keys.contains(&change.key)) {
             then.entry(&change.key).or_insert(change.before.as_ref());

@@ -26,7 +26,9 @@ use super::leases::Lease;
 use super::tokens::Token;
 use super::writes::KnownWrite;
 use crate::command::UnsupportedFormat;
-use crate::types::{Entry, Invalid, Key, LeaseId, Numbers, Position, TokenId, Value, WriteId};
+use crate::types::{
+    Invalid, Key, KeyEntry, KeyMetadata, LeaseId, Position, TokenId, Value, WriteId,
+};
 
 /// Size of the chunks that [`encode`] returns. The last one may be smaller.
 pub const CHUNK_BYTES: usize = 1 << 20;
@@ -126,7 +128,7 @@ pub fn encoded_len(view: &StateView, extra: &[u8]) -> u64 {
 
 /// What follows the head of a snapshot.
 enum Part<'a> {
-    Entry(&'a Key, &'a Entry),
+    Entry(&'a Key, &'a KeyEntry),
     Write(&'a WriteId, &'a KnownWrite),
     Lease(LeaseId, Lease),
     Token(TokenId, &'a Token),
@@ -184,13 +186,13 @@ impl<I> Chunks<I> {
         }
     }
 
-    fn put_entry(&mut self, key: &Key, entry: Option<&Entry>) {
+    fn put_entry(&mut self, key: &Key, entry: Option<&KeyEntry>) {
         let key = key.as_bytes();
-        let value = entry.map(Entry::value);
+        let value = entry.map(KeyEntry::value);
         let stored = value.map_or(&[][..], Value::stored);
         let value_len = value.map_or(0, |value| value.as_bytes().len());
-        let Numbers { create_index, modify_index, version, lease } =
-            entry.map(Entry::numbers).unwrap_or_default();
+        let KeyMetadata { create_index, modify_index, version, lease } =
+            entry.map(KeyEntry::numbers).unwrap_or_default();
         let numbers = [create_index.get(), modify_index.get(), version];
         // The limits of keys and values are smaller than the maximum of these fields.
         self.put(&u16::try_from(key.len()).unwrap_or(u16::MAX).to_le_bytes());

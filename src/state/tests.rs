@@ -13,14 +13,14 @@ use proptest::sample::{Index as Any, select};
 
 use super::*;
 use crate::command::txn::{
-    Condition, Done, Field, KeyRange, Operand, Relation, Step, StepResult, Undone,
+    Condition, Field, KeyRange, Operand, Relation, TxnError, TxnOp, TxnOpResult, TxnResult,
 };
 use crate::command::{
-    By, Denied, EndReason, Format, NewToken, Operation, TokenChange, TokenOutcome,
+    Denied, EndReason, Format, NewToken, Operation, Principal, TokenChange, TokenOutcome,
     UnsupportedFormat, decode_proposal, encode_proposal,
 };
 use crate::types::{
-    Entry, Index, LeaseId, Numbers, Prefix, Right, Rights, Term, TokenId, TokenName, WriteId,
+    Index, KeyEntry, KeyMetadata, LeaseId, Prefix, Right, Rights, Term, TokenId, TokenName, WriteId,
 };
 
 fn key(text: &str) -> Key {
@@ -44,7 +44,7 @@ fn put(name: &str, text: &str, precondition: Precondition) -> Option<Proposal> {
         key: key(name),
         value: value(text),
         precondition,
-        ends: Ends::Never,
+        ends: Expiry::Never,
     }))
 }
 
@@ -89,8 +89,8 @@ fn a_write_with_a_key_given_twice_keeps_the_last_value_and_counts_one_change() {
     assert_eq!(outcomes, [Outcome::Applied, Outcome::Applied]);
     let entry = state.current().get(&key("a")).unwrap();
     let (create_index, modify_index) = (Index::new(0), Index::new(1));
-    let numbers = Numbers { create_index, modify_index, version: 2, lease: None };
-    assert_eq!(*entry, Entry::new(value("4"), numbers));
+    let numbers = KeyMetadata { create_index, modify_index, version: 2, lease: None };
+    assert_eq!(*entry, KeyEntry::new(value("4"), numbers));
 }
 
 #[test]
@@ -196,7 +196,7 @@ fn a_value_that_is_read_and_written_again_changes_no_older_view_s7() {
     state.apply(at(1), Some(proposal(Command::write(pairs))));
     let numbers = |view: &StateView, name| {
         let entry = view.get(&key(name)).unwrap();
-        let Numbers { create_index, modify_index, version, .. } = entry.numbers();
+        let KeyMetadata { create_index, modify_index, version, .. } = entry.numbers();
         (create_index.get(), modify_index.get(), version)
     };
     assert_eq!((numbers(&view, "a"), read), ((0, 0, 1), value("1")));
@@ -300,61 +300,61 @@ fn a_branch_checks_the_state_before_its_entry() {
     let operand = Operand::Number(Field::Version, 0);
     let conditions = vec![Condition { keys, relation: Relation::Equal, operand }];
     let if_missing = Txn { conditions, ..Txn::default() };
-    let put = Step::Put { key: key("a"), value: value("1"), lease: None };
-    let steps = vec![put, Step::Branch(if_missing.clone()), Step::Txn(if_missing)];
+    let put = TxnOp::Put { key: key("a"), value: value("1"), lease: None };
+    let steps = vec![put, TxnOp::Branch(if_missing.clone()), TxnOp::Txn(if_missing)];
     let (_, outcomes) = run(&[Some(proposal(Command::Txn(steps.into())))]);
-    let did = |succeeded| StepResult::Txn(Done { succeeded, results: Vec::new() });
-    let results = vec![StepResult::Put { created: true }, did(true), did(false)];
-    assert_eq!(outcomes, [Outcome::Txn(Done { succeeded: true, results })]);
+    let did = |succeeded| TxnOpResult::Txn(TxnResult { succeeded, results: Vec::new() });
+    let results = vec![TxnOpResult::Put { created: true }, did(true), did(false)];
+    assert_eq!(outcomes, [Outcome::Txn(TxnResult { succeeded: true, results })]);
 }
 
 #[test]
 fn a_transaction_looks_at_a_limited_number_of_keys_and_bytes() {
     let keys: Vec<_> = (0..10_001).map(|number| format!("k{number:05}")).collect();
     let pairs: Vec<_> = keys.iter().map(|key| (&**key, "v")).collect();
-    let delete = |start: &str| Step::Delete { keys: KeyRange { start: start.into(), end: None } };
+    let delete = |start: &str| TxnOp::Delete { keys: KeyRange { start: start.into(), end: None } };
     let then = |step| Some(proposal(Command::Txn(Txn { then: vec![step], ..Txn::default() })));
-    let list = |start: &str| Step::List {
+    let list = |start: &str| TxnOp::List {
         keys: KeyRange { start: start.into(), end: None },
         limit: u32::MAX,
     };
     let (state, outcomes) =
         run(&[write(&pairs), then(list("k")), then(list("k00001")), then(delete("k"))]);
-    assert_eq!(outcomes[1], Outcome::Undone(Undone::TooManyKeys(10_000)));
+    assert_eq!(outcomes[1], Outcome::TxnFailed(TxnError::TooManyKeys(10_000)));
     assert!(matches!(&outcomes[2], Outcome::Txn(_)));
     assert!(matches!(&outcomes[3], Outcome::Txn(done)
-        if done.results == [StepResult::Deleted { count: 10_001 }]));
+        if done.results == [TxnOpResult::Deleted { count: 10_001 }]));
     assert!(state.current().is_empty());
 
     let long = "x".repeat(800_000);
-    let list = |limit| then(Step::List { keys: KeyRange::prefix(Vec::new()), limit });
+    let list = |limit| then(TxnOp::List { keys: KeyRange::prefix(Vec::new()), limit });
     let (_, outcomes) =
         run(&[write(&[("a", &long), ("b", &long), ("c", &long)]), list(2), list(3)]);
     assert!(matches!(&outcomes[1], Outcome::Txn(_)));
-    assert_eq!(outcomes[2], Outcome::Undone(Undone::TooManyBytes(2 << 20)));
+    assert_eq!(outcomes[2], Outcome::TxnFailed(TxnError::TooManyBytes(2 << 20)));
 
-    let update = |key: &str| Step::Update { key: key.parse().unwrap(), value: None, lease: None };
+    let update = |key: &str| TxnOp::Update { key: key.parse().unwrap(), value: None, lease: None };
     let all = |keys: &[&str]| {
         let then: Vec<_> = keys.iter().map(|key| update(key)).collect();
         Some(proposal(Command::Txn(then.into())))
     };
     let (_, outcomes) = run(&[write(&[("a", &long)]), all(&["a", "a"]), all(&["a", "a", "a"])]);
     assert!(matches!(&outcomes[1], Outcome::Txn(_)));
-    assert_eq!(outcomes[2], Outcome::Undone(Undone::TooManyBytes(2 << 20)));
+    assert_eq!(outcomes[2], Outcome::TxnFailed(TxnError::TooManyBytes(2 << 20)));
 }
 
 #[test]
 fn after_a_compaction_nobody_reads_what_was_before_it_and_the_rest_stays() {
     let compact = |before| {
-        let step = Step::Compact { before: Index::new(before) };
+        let step = TxnOp::Compact { before: Index::new(before) };
         Some(proposal(Command::Txn(vec![step].into())))
     };
     let put = |value| write(&[("a", value)]);
     let history = [put("0"), put("1"), put("2"), put("3"), compact(2), compact(2), compact(9)];
     let (mut state, outcomes) = run(&history);
-    let refused = |index| Outcome::Undone(Undone::NotCompacted(Index::new(index)));
+    let refused = |index| Outcome::TxnFailed(TxnError::NotCompacted(Index::new(index)));
     let mut digests = Vec::new();
-    assert!(matches!(&outcomes[4], Outcome::Txn(done) if done.results == [StepResult::Compacted]));
+    assert!(matches!(&outcomes[4], Outcome::Txn(done) if done.results == [TxnOpResult::Compacted]));
     assert_eq!(outcomes[5..], [refused(2), refused(9)]);
     for again in [false, true] {
         let (now, all) = (state.current(), KeyRange::all());
@@ -377,7 +377,7 @@ fn after_a_compaction_nobody_reads_what_was_before_it_and_the_rest_stays() {
 /// A simple model of the state.
 #[derive(Debug, Clone, Default, PartialEq)]
 struct Model {
-    keys: BTreeMap<Key, Entry>,
+    keys: BTreeMap<Key, KeyEntry>,
     /// Whether each belongs to a single key.
     leases: BTreeMap<LeaseId, bool>,
 }
@@ -393,12 +393,12 @@ impl Model {
             (old.create_index, Some(old.modify_index), old.version)
         });
         let version = version + u64::from(changed != Some(index));
-        let numbers = Numbers { create_index, modify_index: index, version, lease };
-        self.keys.insert(key.clone(), Entry::new(value.clone(), numbers));
+        let numbers = KeyMetadata { create_index, modify_index: index, version, lease };
+        self.keys.insert(key.clone(), KeyEntry::new(value.clone(), numbers));
     }
 
     /// A lease of a single key ends with the key.
-    fn remove(&mut self, key: &Key) -> Option<Entry> {
+    fn remove(&mut self, key: &Key) -> Option<KeyEntry> {
         let entry = self.keys.remove(key)?;
         self.end_own(entry.numbers().lease);
         Some(entry)
@@ -410,12 +410,12 @@ impl Model {
         }
     }
 
-    fn lease_of(&mut self, index: Index, ends: Ends) -> Result<Option<LeaseId>, Undone> {
+    fn lease_of(&mut self, index: Index, ends: Expiry) -> Result<Option<LeaseId>, TxnError> {
         match ends {
-            Ends::Never => Ok(None),
-            Ends::With(lease) if self.leases.get(&lease) == Some(&false) => Ok(Some(lease)),
-            Ends::With(lease) => Err(Undone::NoSuchLease(lease)),
-            Ends::After { .. } => {
+            Expiry::Never => Ok(None),
+            Expiry::With(lease) if self.leases.get(&lease) == Some(&false) => Ok(Some(lease)),
+            Expiry::With(lease) => Err(TxnError::NoSuchLease(lease)),
+            Expiry::After { .. } => {
                 let own = self.free_id(index);
                 self.leases.insert(own, true);
                 Ok(Some(own))
@@ -430,7 +430,7 @@ impl Model {
         LeaseId::new(used.map_or(first, |id| id.get() + 1)).unwrap()
     }
 
-    fn remove_all(&mut self, is_it: impl Fn(&Key, &Entry) -> bool) -> u64 {
+    fn remove_all(&mut self, is_it: impl Fn(&Key, &KeyEntry) -> bool) -> u64 {
         let found = self.keys.iter().filter(|(key, entry)| is_it(key, entry));
         let found: Vec<_> = found.map(|(key, _)| key.clone()).collect();
         for key in &found {
@@ -444,11 +444,11 @@ fn model_holds(model: &Model, condition: &Condition) -> bool {
     let in_range = |key: &[u8]| {
         key >= &*condition.keys.start && condition.keys.end.as_ref().is_none_or(|end| key < &**end)
     };
-    let holds = |entry: Option<&Entry>| {
+    let holds = |entry: Option<&KeyEntry>| {
         let order = match &condition.operand {
             Operand::Integer(wanted) => {
                 let number =
-                    |it: &Entry| std::str::from_utf8(it.value().as_bytes()).ok()?.parse().ok();
+                    |it: &KeyEntry| std::str::from_utf8(it.value().as_bytes()).ok()?.parse().ok();
                 let found: Option<i64> = entry.map_or(Some(0), number);
                 let Some(found) = found else { return false };
                 found.cmp(wanted)
@@ -458,7 +458,7 @@ fn model_holds(model: &Model, condition: &Condition) -> bool {
                 Some(entry) => entry.value().as_bytes().cmp(wanted.as_bytes()),
             },
             Operand::Number(field, wanted) => entry
-                .map(Entry::numbers)
+                .map(KeyEntry::numbers)
                 .map_or(0, |numbers| match field {
                     Field::Version => numbers.version,
                     Field::CreateIndex => numbers.create_index.get(),
@@ -478,20 +478,20 @@ fn model_holds(model: &Model, condition: &Condition) -> bool {
     if found.is_empty() { holds(None) } else { found.iter().all(|(_, entry)| holds(Some(entry))) }
 }
 
-fn model_lease(model: &mut Model, index: Index, step: &Step) -> Result<StepResult, Undone> {
+fn model_lease(model: &mut Model, index: Index, step: &TxnOp) -> Result<TxnOpResult, TxnError> {
     match step {
-        Step::Grant { lease, .. } => {
+        TxnOp::Grant { lease, .. } => {
             let lease = lease.unwrap_or_else(|| model.free_id(index));
             if model.leases.insert(lease, false).is_some() {
-                return Err(Undone::LeaseExists(lease));
+                return Err(TxnError::LeaseExists(lease));
             }
-            Ok(StepResult::Granted { lease })
+            Ok(TxnOpResult::Granted { lease })
         }
-        Step::Revoke { lease, granted: None } => {
+        TxnOp::Revoke { lease, granted: None } => {
             let exists = model.leases.contains_key(lease);
             let count = model.remove_all(|_, entry| entry.numbers().lease == Some(*lease));
             model.leases.remove(lease);
-            Ok(StepResult::Revoked { keys: exists.then_some(count) })
+            Ok(TxnOpResult::Revoked { keys: exists.then_some(count) })
         }
         _ => unreachable!("only leaders know by which entry a lease was granted"),
     }
@@ -502,19 +502,19 @@ fn in_range(keys: &KeyRange, key: &Key) -> bool {
     bytes >= &*keys.start && keys.end.as_ref().is_none_or(|end| bytes < &**end)
 }
 
-fn model_read(model: &Model, step: &Step) -> StepResult {
+fn model_read(model: &Model, step: &TxnOp) -> TxnOpResult {
     match step {
-        Step::Get { key } => {
-            StepResult::Got(model.keys.get(key).map(|found| (key.clone(), found.clone())))
+        TxnOp::Get { key } => {
+            TxnOpResult::Got(model.keys.get(key).map(|found| (key.clone(), found.clone())))
         }
-        Step::List { keys, limit } => {
+        TxnOp::List { keys, limit } => {
             let found = model.keys.iter().filter(|(key, _)| in_range(keys, key));
             let mut items: Vec<_> =
                 found.map(|(key, found)| (key.clone(), found.clone())).collect();
             let limit = usize::try_from(*limit).unwrap();
             let next = items.get(limit).map(|(key, _)| key.clone());
             items.truncate(limit);
-            StepResult::Listed { items, next }
+            TxnOpResult::Listed { items, next }
         }
         _ => unreachable!("the others change something"),
     }
@@ -526,58 +526,60 @@ fn model_txn(
     [first, seen]: [&Model; 2],
     index: Index,
     txn: &Txn,
-) -> Result<Done, Undone> {
+) -> Result<TxnResult, TxnError> {
     let succeeded = txn.conditions.iter().all(|condition| model_holds(seen, condition));
     let steps = if succeeded { &txn.then } else { &txn.otherwise };
     let mut results = Vec::new();
     for step in steps {
         results.push(match step {
-            Step::Put { key, value, lease } => {
+            TxnOp::Put { key, value, lease } => {
                 if let Some(lease) = lease.filter(|lease| model.leases.get(lease) != Some(&false)) {
-                    return Err(Undone::NoSuchLease(lease));
+                    return Err(TxnError::NoSuchLease(lease));
                 }
                 let created = !model.keys.contains_key(key);
                 model.set(index, key, value, *lease);
-                StepResult::Put { created }
+                TxnOpResult::Put { created }
             }
-            Step::Grant { .. } | Step::Revoke { .. } => model_lease(model, index, step)?,
-            Step::Add { key, amount } => {
+            TxnOp::Grant { .. } | TxnOp::Revoke { .. } => model_lease(model, index, step)?,
+            TxnOp::Add { key, amount } => {
                 let found = model.keys.get(key);
                 let lease = found.and_then(|found| found.numbers().lease);
                 let text = found.map_or("0".into(), |found| {
                     String::from_utf8_lossy(found.value().as_bytes()).into_owned()
                 });
                 let before: i64 =
-                    text.trim_ascii().parse().map_err(|_| Undone::NotANumber(key.clone()))?;
-                let sum = before.checked_add(*amount).ok_or(Undone::Overflow(key.clone()))?;
+                    text.trim_ascii().parse().map_err(|_| TxnError::NotANumber(key.clone()))?;
+                let sum = before.checked_add(*amount).ok_or(TxnError::Overflow(key.clone()))?;
                 model.set(index, key, &value(&sum.to_string()), lease);
-                StepResult::Added { value: sum }
+                TxnOpResult::Added { value: sum }
             }
-            Step::Delete { keys } => {
-                StepResult::Deleted { count: model.remove_all(|key, _| in_range(keys, key)) }
+            TxnOp::Delete { keys } => {
+                TxnOpResult::Deleted { count: model.remove_all(|key, _| in_range(keys, key)) }
             }
-            Step::Get { .. } | Step::List { .. } => model_read(model, step),
-            Step::Update { key, value, lease } => {
+            TxnOp::Get { .. } | TxnOp::List { .. } => model_read(model, step),
+            TxnOp::Update { key, value, lease } => {
                 let Some(found) = model.keys.get(key).cloned() else {
-                    return Err(Undone::NoSuchKey(key.clone()));
+                    return Err(TxnError::NoSuchKey(key.clone()));
                 };
                 let is_free = |lease: &LeaseId| model.leases.get(lease) != Some(&false);
                 let lease = match lease {
                     None => found.numbers().lease,
-                    Some(Some(lease)) if is_free(lease) => return Err(Undone::NoSuchLease(*lease)),
+                    Some(Some(lease)) if is_free(lease) => {
+                        return Err(TxnError::NoSuchLease(*lease));
+                    }
                     Some(lease) => *lease,
                 };
                 model.set(index, key, value.as_ref().unwrap_or(found.value()), lease);
-                StepResult::Put { created: false }
+                TxnOpResult::Put { created: false }
             }
-            Step::Compact { .. } => unreachable!("the model has no history"),
-            Step::Txn(txn) => {
-                StepResult::Txn(model_txn(model, [first, &model.clone()], index, txn)?)
+            TxnOp::Compact { .. } => unreachable!("the model has no history"),
+            TxnOp::Txn(txn) => {
+                TxnOpResult::Txn(model_txn(model, [first, &model.clone()], index, txn)?)
             }
-            Step::Branch(txn) => StepResult::Txn(model_txn(model, [first; 2], index, txn)?),
+            TxnOp::Branch(txn) => TxnOpResult::Txn(model_txn(model, [first; 2], index, txn)?),
         });
     }
-    Ok(Done { succeeded, results })
+    Ok(TxnResult { succeeded, results })
 }
 
 fn model_apply(model: &mut Model, index: Index, command: &Command) -> Outcome {
@@ -597,7 +599,7 @@ fn model_apply(model: &mut Model, index: Index, command: &Command) -> Outcome {
             (previous, true) => {
                 let lease = match model.lease_of(index, *ends) {
                     Ok(lease) => lease,
-                    Err(undone) => return Outcome::Undone(undone),
+                    Err(undone) => return Outcome::TxnFailed(undone),
                 };
                 model.set(index, key, value, lease);
                 Outcome::Put { previous }
@@ -630,7 +632,7 @@ fn model_apply(model: &mut Model, index: Index, command: &Command) -> Outcome {
                 Ok(done) => Outcome::Txn(done),
                 Err(undone) => {
                     *model = before;
-                    Outcome::Undone(undone)
+                    Outcome::TxnFailed(undone)
                 }
             }
         }
@@ -677,25 +679,25 @@ fn what_transactions_return_is_forgotten_before_their_ids_wr2() {
     let mut state = State::new();
     let mut apply = |index, entry: &Proposal| state.apply(at(index), Some(entry.clone()));
     apply(1, &put("large", &value, Precondition::None).unwrap());
-    apply(2, &once("first", txn(Step::Add { key: key("n"), amount: 1 })));
+    apply(2, &once("first", txn(TxnOp::Add { key: key("n"), amount: 1 })));
     // Fails with a long outcome, and changes nothing.
-    apply(3, &once("failed", txn(Step::Add { key: key("large"), amount: 1 })));
-    let get = || txn(Step::Get { key: key("large") });
+    apply(3, &once("failed", txn(TxnOp::Add { key: key("large"), amount: 1 })));
+    let get = || txn(TxnOp::Get { key: key("large") });
     for index in 4..104 {
         apply(index, &once(&format!("get{index}"), get()));
     }
     let repeated = |outcome| match outcome {
         Outcome::Repeated { outcome, .. } => match *outcome {
-            Outcome::Txn(Done { succeeded: true, results }) => results,
+            Outcome::Txn(TxnResult { succeeded: true, results }) => results,
             other => panic!("{other:?}"),
         },
         other => panic!("{other:?}"),
     };
-    let add = txn(Step::Add { key: key("n"), amount: 1 });
-    assert_eq!(repeated(apply(104, &once("first", add))), [StepResult::Added { value: 1 }]);
-    assert_eq!(repeated(apply(105, &once("get4", get()))), [StepResult::Forgotten]);
+    let add = txn(TxnOp::Add { key: key("n"), amount: 1 });
+    assert_eq!(repeated(apply(104, &once("first", add))), [TxnOpResult::Added { value: 1 }]);
+    assert_eq!(repeated(apply(105, &once("get4", get()))), [TxnOpResult::Forgotten]);
     let newest = repeated(apply(106, &once("get103", get())));
-    assert!(matches!(&newest[..], [StepResult::Got(Some(_))]));
+    assert!(matches!(&newest[..], [TxnOpResult::Got(Some(_))]));
     assert!(state.current().writes.bytes() <= 64 << 20);
 }
 
@@ -733,7 +735,7 @@ fn end(id: u64) -> Option<Proposal> {
 
 /// The same entry, as a client with this token asks for it.
 fn by(token: u64, entry: Option<Proposal>) -> Option<Proposal> {
-    let by = Some(By { token: TokenId::new(token), name: "ci".parse().unwrap() });
+    let by = Some(Principal { token: TokenId::new(token), name: "ci".parse().unwrap() });
     entry.map(|entry| Proposal { by, ..entry })
 }
 
@@ -787,11 +789,11 @@ fn a_command_changes_nothing_if_its_token_lacks_a_right_or_has_ended_tn3() {
     let lease = LeaseId::new(7).unwrap();
     let then = |step| Some(proposal(Command::Txn(Txn { then: vec![step], ..Txn::default() })));
     let with_lease = |name: &str| {
-        let (key, ends) = (key(name), Ends::With(lease));
+        let (key, ends) = (key(name), Expiry::With(lease));
         let (value, precondition) = (value("1"), Precondition::None);
         Some(proposal(Command::Put { key, value, precondition, ends }))
     };
-    let revoke = || then(Step::Revoke { lease, granted: None });
+    let revoke = || then(TxnOp::Revoke { lease, granted: None });
     let once = || {
         let command = put("a/2").unwrap().command.once("id".parse().ok());
         Some(proposal(command))
@@ -803,7 +805,7 @@ fn a_command_changes_nothing_if_its_token_lacks_a_right_or_has_ended_tn3() {
         by(1, put("a/1")),
         by(1, put("b")),
         by(1, end(1)),
-        then(Step::Grant { lease: Some(lease), ttl_ms: 1 }),
+        then(TxnOp::Grant { lease: Some(lease), ttl_ms: 1 }),
         by(1, with_lease("a/1")),
         with_lease("b"),
         by(1, revoke()),
@@ -816,14 +818,14 @@ fn a_command_changes_nothing_if_its_token_lacks_a_right_or_has_ended_tn3() {
     ]);
     let denied = Outcome::Denied;
     let keys = KeyRange::from(&key("b"));
-    let done = |result| Outcome::Txn(Done { succeeded: true, results: vec![result] });
+    let done = |result| Outcome::Txn(TxnResult { succeeded: true, results: vec![result] });
     let expected = [
         denied(Denied::Ended),
         Outcome::Token(TokenOutcome::Done),
         Outcome::Put { previous: None },
         denied(Denied::Keys { right: Right::Write, keys }),
         denied(Denied::NotAdmin),
-        done(StepResult::Granted { lease }),
+        done(TxnOpResult::Granted { lease }),
         Outcome::Put { previous: Some(Index::new(2)) },
         Outcome::Put { previous: None },
         denied(Denied::KeysOfLease(lease)),
@@ -832,7 +834,7 @@ fn a_command_changes_nothing_if_its_token_lacks_a_right_or_has_ended_tn3() {
         denied(Denied::Ended),
         denied(Denied::Ended),
         Outcome::Put { previous: Some(Index::new(6)) },
-        done(StepResult::Revoked { keys: Some(1) }),
+        done(TxnOpResult::Revoked { keys: Some(1) }),
     ];
     assert_eq!(outcomes, expected);
     assert_eq!(state.current().revision(), Index::new(14));
@@ -912,7 +914,7 @@ fn any_condition() -> impl Strategy<Value = Condition> {
     })
 }
 
-/// Mostly numbers, which `Step::Add` needs.
+/// Mostly numbers, which `TxnOp::Add` needs.
 fn any_number() -> impl Strategy<Value = Value> {
     "[0-9]|-[1-9]|x|9223372036854775807".prop_map(|text| value(&text))
 }
@@ -923,34 +925,34 @@ fn any_lease() -> impl Strategy<Value = LeaseId> {
         .prop_map(|number| LeaseId::new(number).unwrap())
 }
 
-fn any_end() -> impl Strategy<Value = Ends> {
+fn any_end() -> impl Strategy<Value = Expiry> {
     prop_oneof![
-        2 => Just(Ends::Never),
-        1 => any_lease().prop_map(Ends::With),
-        1 => Just(Ends::After { ttl_ms: 1000 }),
+        2 => Just(Expiry::Never),
+        1 => any_lease().prop_map(Expiry::With),
+        1 => Just(Expiry::After { ttl_ms: 1000 }),
     ]
 }
 
 fn any_txn() -> impl Strategy<Value = Txn> {
     let step = prop_oneof![
         (any_key(), any_number(), option::of(any_lease()))
-            .prop_map(|(key, value, lease)| Step::Put { key, value, lease }),
+            .prop_map(|(key, value, lease)| TxnOp::Put { key, value, lease }),
         (any_key(), option::of(any_number()), option::of(option::of(any_lease())))
-            .prop_map(|(key, value, lease)| Step::Update { key, value, lease }),
-        option::of(any_lease()).prop_map(|lease| Step::Grant { lease, ttl_ms: 1000 }),
-        any_lease().prop_map(|lease| Step::Revoke { lease, granted: None }),
-        (any_key(), -2..3_i64).prop_map(|(key, amount)| Step::Add { key, amount }),
-        any_range().prop_map(|keys| Step::Delete { keys }),
-        any_key().prop_map(|key| Step::Get { key }),
-        (any_range(), 1..4_u32).prop_map(|(keys, limit)| Step::List { keys, limit }),
+            .prop_map(|(key, value, lease)| TxnOp::Update { key, value, lease }),
+        option::of(any_lease()).prop_map(|lease| TxnOp::Grant { lease, ttl_ms: 1000 }),
+        any_lease().prop_map(|lease| TxnOp::Revoke { lease, granted: None }),
+        (any_key(), -2..3_i64).prop_map(|(key, amount)| TxnOp::Add { key, amount }),
+        any_range().prop_map(|keys| TxnOp::Delete { keys }),
+        any_key().prop_map(|key| TxnOp::Get { key }),
+        (any_range(), 1..4_u32).prop_map(|(keys, limit)| TxnOp::List { keys, limit }),
     ];
-    let txn = |step: BoxedStrategy<Step>| {
+    let txn = |step: BoxedStrategy<TxnOp>| {
         (vec(any_condition(), 0..3), vec(step.clone(), 0..4), vec(step, 0..4)).prop_map(
             |(conditions, then, otherwise)| Txn { conditions, then, otherwise, ..Txn::default() },
         )
     };
-    let inner = txn(step.clone().boxed()).prop_map(Step::Txn);
-    let branch = txn(step.clone().boxed()).prop_map(Step::Branch);
+    let inner = txn(step.clone().boxed()).prop_map(TxnOp::Txn);
+    let branch = txn(step.clone().boxed()).prop_map(TxnOp::Branch);
     txn(prop_oneof![8 => step, 1 => inner, 1 => branch].boxed())
 }
 
@@ -1000,7 +1002,7 @@ fn any_history() -> impl Strategy<Value = Vec<Option<Proposal>>> {
     });
     let cancel = id().prop_map(|id| Some(proposal(Command::Cancel { id })));
     let change = any_token_change().prop_map(|change| Some(proposal(Command::Token(change))));
-    let compact = (0..40_u64).prop_map(|before| Step::Compact { before: Index::new(before) });
+    let compact = (0..40_u64).prop_map(|before| TxnOp::Compact { before: Index::new(before) });
     let compact = compact.prop_map(|step| Some(proposal(Command::Txn(vec![step].into()))));
     let entry = prop_oneof![9 => once, 1 => cancel, 1 => change, 1 => compact];
     let by = |(entry, token): (Option<Proposal>, Option<TokenId>)| match token {

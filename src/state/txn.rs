@@ -6,9 +6,9 @@
 use super::kv::{Source, StateView};
 use super::leases::Lease;
 use crate::command::txn::{
-    Condition, Done, Field, KeyRange, Operand, Relation, Step, StepResult, Txn, Undone,
+    Condition, Field, KeyRange, Operand, Relation, Txn, TxnError, TxnOp, TxnOpResult, TxnResult,
 };
-use crate::types::{Entry, Index, Key, LeaseId, Value};
+use crate::types::{Index, Key, KeyEntry, LeaseId, Value};
 
 /// Maximum number of keys in all ranges of a transaction.
 const KEYS_MAX: usize = 10_000;
@@ -28,7 +28,7 @@ pub(super) fn run(
     before: &StateView,
     by: Source,
     txn: &Txn,
-) -> Result<Done, Undone> {
+) -> Result<TxnResult, TxnError> {
     let (keys_left, deleted_left, bytes_left) = (KEYS_MAX, DELETED_MAX, READ_MAX_BYTES);
     Run { state, before, by, keys_left, deleted_left, bytes_left }.txn(txn, None)
 }
@@ -38,7 +38,7 @@ impl StateView {
     ///
     /// # Errors
     /// Why it would change nothing.
-    pub fn try_txn(&self, txn: &Txn) -> Result<Done, Undone> {
+    pub fn try_txn(&self, txn: &Txn) -> Result<TxnResult, TxnError> {
         run(&mut self.clone(), self, Source { index: self.next_index(), wall_unix_ms: 0 }, txn)
     }
 }
@@ -54,17 +54,21 @@ struct Run<'a> {
 
 impl Run<'_> {
     /// The conditions look at `seen`, or else at the current state.
-    fn txn(&mut self, txn: &Txn, seen: Option<&StateView>) -> Result<Done, Undone> {
+    fn txn(&mut self, txn: &Txn, seen: Option<&StateView>) -> Result<TxnResult, TxnError> {
         let mut succeeded = true;
         for condition in &txn.conditions {
             succeeded = succeeded && self.holds(condition, seen)?;
         }
         let steps = if succeeded { &txn.then } else { &txn.otherwise };
         let results = steps.iter().map(|step| self.step(step)).collect::<Result<_, _>>()?;
-        Ok(Done { succeeded, results })
+        Ok(TxnResult { succeeded, results })
     }
 
-    fn holds(&mut self, condition: &Condition, state: Option<&StateView>) -> Result<bool, Undone> {
+    fn holds(
+        &mut self,
+        condition: &Condition,
+        state: Option<&StateView>,
+    ) -> Result<bool, TxnError> {
         let compared = match &condition.operand {
             Operand::Value(value) => value.as_bytes().len(),
             Operand::Number(..) | Operand::Integer(_) => 0,
@@ -80,16 +84,16 @@ impl Run<'_> {
         Ok(if seen == 0 { compare(condition, None) } else { holds })
     }
 
-    fn step(&mut self, step: &Step) -> Result<StepResult, Undone> {
+    fn step(&mut self, step: &TxnOp) -> Result<TxnOpResult, TxnError> {
         match step {
-            Step::Put { key, value, lease } => {
+            TxnOp::Put { key, value, lease } => {
                 lease.map_or(Ok(()), |lease| self.state.leases.takes(lease, key))?;
                 let created = self.state.set(self.by, key, value.clone(), *lease).is_none();
-                Ok(StepResult::Put { created })
+                Ok(TxnOpResult::Put { created })
             }
-            Step::Update { key, value, lease } => {
+            TxnOp::Update { key, value, lease } => {
                 let Some(entry) = self.state.get(key).cloned() else {
-                    return Err(Undone::NoSuchKey(key.clone()));
+                    return Err(TxnError::NoSuchKey(key.clone()));
                 };
                 if let Some(Some(lease)) = lease {
                     self.state.leases.takes(*lease, key)?;
@@ -101,79 +105,79 @@ impl Run<'_> {
                 let lease = lease.unwrap_or(entry.numbers().lease);
                 let value = value.clone().unwrap_or_else(|| entry.value().clone());
                 self.state.set(self.by, key, value, lease);
-                Ok(StepResult::Put { created: false })
+                Ok(TxnOpResult::Put { created: false })
             }
-            Step::Compact { before } => {
+            TxnOp::Compact { before } => {
                 let is_new = *before > self.state.compacted && *before <= self.by.index;
                 if !is_new {
-                    return Err(Undone::NotCompacted(*before));
+                    return Err(TxnError::NotCompacted(*before));
                 }
                 self.state.compacted = *before;
-                Ok(StepResult::Compacted)
+                Ok(TxnOpResult::Compacted)
             }
-            Step::Grant { lease, ttl_ms } => {
+            TxnOp::Grant { lease, ttl_ms } => {
                 let (ttl_ms, granted) = (*ttl_ms, self.by.index);
                 let id = lease.or_else(|| self.state.leases.free_id(granted));
-                let lease = id.ok_or(Undone::NoLeaseFree)?;
+                let lease = id.ok_or(TxnError::NoLeaseFree)?;
                 let new = Lease { ttl_ms, granted, is_of_key: false, keys: 0 };
                 let is_new = self.state.leases.grant(lease, new);
-                is_new.then_some(StepResult::Granted { lease }).ok_or(Undone::LeaseExists(lease))
+                is_new.then_some(TxnOpResult::Granted { lease }).ok_or(TxnError::LeaseExists(lease))
             }
-            Step::Revoke { lease, granted } => Ok(self.revoke(*lease, *granted)),
-            Step::Add { key, amount } => self.add(key, *amount),
-            Step::Delete { keys } => self.delete(keys),
-            Step::Get { key } => {
+            TxnOp::Revoke { lease, granted } => Ok(self.revoke(*lease, *granted)),
+            TxnOp::Add { key, amount } => self.add(key, *amount),
+            TxnOp::Delete { keys } => self.delete(keys),
+            TxnOp::Get { key } => {
                 let Some(entry) = self.state.get(key).cloned() else {
-                    return Ok(StepResult::Got(None));
+                    return Ok(TxnOpResult::Got(None));
                 };
                 self.read(size_of(key, &entry))?;
-                Ok(StepResult::Got(Some((key.clone(), entry))))
+                Ok(TxnOpResult::Got(Some((key.clone(), entry))))
             }
-            Step::List { keys, limit } => self.list(keys, *limit),
-            Step::Txn(txn) => self.txn(txn, None).map(StepResult::Txn),
-            Step::Branch(txn) => self.txn(txn, Some(self.before)).map(StepResult::Txn),
+            TxnOp::List { keys, limit } => self.list(keys, *limit),
+            TxnOp::Txn(txn) => self.txn(txn, None).map(TxnOpResult::Txn),
+            TxnOp::Branch(txn) => self.txn(txn, Some(self.before)).map(TxnOpResult::Txn),
         }
     }
 
-    fn add(&mut self, key: &Key, amount: i64) -> Result<StepResult, Undone> {
+    fn add(&mut self, key: &Key, amount: i64) -> Result<TxnOpResult, TxnError> {
         let (before, lease) = match self.state.get(key) {
             None => (0, None),
             Some(entry) => {
                 let found = number(entry.value());
-                (found.ok_or_else(|| Undone::NotANumber(key.clone()))?, entry.numbers().lease)
+                (found.ok_or_else(|| TxnError::NotANumber(key.clone()))?, entry.numbers().lease)
             }
         };
-        let value = before.checked_add(amount).ok_or_else(|| Undone::Overflow(key.clone()))?;
+        let value = before.checked_add(amount).ok_or_else(|| TxnError::Overflow(key.clone()))?;
         self.state.set(self.by, key, Value::from(value), lease);
-        Ok(StepResult::Added { value })
+        Ok(TxnOpResult::Added { value })
     }
 
     /// Removes all keys of the lease, however many there are: they go in one entry.
-    fn revoke(&mut self, lease: LeaseId, granted: Option<Index>) -> StepResult {
+    fn revoke(&mut self, lease: LeaseId, granted: Option<Index>) -> TxnOpResult {
         let found = self.state.lease(lease);
         if found.is_none_or(|found| granted.is_some_and(|granted| granted != found.granted)) {
-            return StepResult::Revoked { keys: None };
+            return TxnOpResult::Revoked { keys: None };
         }
         let keys: Vec<Key> = self.state.keys_of(lease).cloned().collect();
         for key in &keys {
             self.state.remove(self.by, key);
         }
         self.state.leases.forget(lease);
-        StepResult::Revoked { keys: Some(keys.len() as u64) }
+        TxnOpResult::Revoked { keys: Some(keys.len() as u64) }
     }
 
-    fn delete(&mut self, keys: &KeyRange) -> Result<StepResult, Undone> {
+    fn delete(&mut self, keys: &KeyRange) -> Result<TxnOpResult, TxnError> {
         let left = &mut self.deleted_left;
         let found = self.state.range(keys).map(|(key, _)| key.clone());
         let found: Vec<Key> = found.take(left.saturating_add(1)).collect();
-        *left = left.checked_sub(found.len()).ok_or(Undone::TooManyKeys(DELETED_MAX))?;
+        *left = left.checked_sub(found.len()).ok_or(TxnError::TooManyKeys(DELETED_MAX))?;
         for key in &found {
             self.state.remove(self.by, key);
         }
-        Ok(StepResult::Deleted { count: found.len() as u64 })
+        Ok(TxnOpResult::Deleted { count: found.len() as u64 })
     }
 
-    fn list(&mut self, keys: &KeyRange, limit: u32) -> Result<StepResult, Undone> {
+    fn list(&mut self, keys: &KeyRange, limit: u32) -> Result<TxnOpResult, TxnError> {
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);
         let needed = limit.saturating_add(1).min(self.one_too_many());
         let found = self.state.range(keys).take(needed);
@@ -181,7 +185,7 @@ impl Run<'_> {
         let next = if items.len() > limit { items.pop().map(|(key, _)| key) } else { None };
         self.look_at(items.len())?;
         self.read(items.iter().map(|(key, entry)| size_of(key, entry)).sum())?;
-        Ok(StepResult::Listed { items, next })
+        Ok(TxnOpResult::Listed { items, next })
     }
 
     /// With this many keys, `look_at` fails.
@@ -189,24 +193,24 @@ impl Run<'_> {
         self.keys_left.saturating_add(1)
     }
 
-    fn look_at(&mut self, keys: usize) -> Result<(), Undone> {
-        self.keys_left = self.keys_left.checked_sub(keys).ok_or(Undone::TooManyKeys(KEYS_MAX))?;
+    fn look_at(&mut self, keys: usize) -> Result<(), TxnError> {
+        self.keys_left = self.keys_left.checked_sub(keys).ok_or(TxnError::TooManyKeys(KEYS_MAX))?;
         Ok(())
     }
 
-    fn read(&mut self, bytes: usize) -> Result<(), Undone> {
+    fn read(&mut self, bytes: usize) -> Result<(), TxnError> {
         let left = self.bytes_left.checked_sub(bytes);
-        self.bytes_left = left.ok_or(Undone::TooManyBytes(READ_MAX_BYTES))?;
+        self.bytes_left = left.ok_or(TxnError::TooManyBytes(READ_MAX_BYTES))?;
         Ok(())
     }
 }
 
-fn size_of(key: &Key, entry: &Entry) -> usize {
+fn size_of(key: &Key, entry: &KeyEntry) -> usize {
     let bytes = key.as_bytes().len().saturating_add(entry.value().stored().len());
     bytes.saturating_add(ITEM_BYTES)
 }
 
-fn compare(condition: &Condition, entry: Option<&Entry>) -> bool {
+fn compare(condition: &Condition, entry: Option<&KeyEntry>) -> bool {
     let found = match (&condition.operand, entry) {
         (Operand::Value(_), None) => return false,
         (Operand::Value(wanted), Some(entry)) => entry.value().as_bytes().cmp(wanted.as_bytes()),

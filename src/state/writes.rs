@@ -13,7 +13,7 @@ use imbl::{OrdMap, OrdSet};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::kv::StateView;
-use crate::command::txn::{Done, StepResult};
+use crate::command::txn::{TxnOpResult, TxnResult};
 use crate::command::{Outcome, decode_outcome, encode_outcome};
 use crate::types::{Index, Position, WriteId};
 
@@ -116,8 +116,8 @@ impl Writes {
     /// Forgets what a transaction returned. If it changed nothing, forgets all of it.
     fn shorten(&mut self, index: Index) {
         let Some((id, known)) = self.remove(index) else { return };
-        if let Outcome::Txn(Done { succeeded, .. }) = known.outcome() {
-            let done = Done { succeeded, results: vec![StepResult::Forgotten] };
+        if let Outcome::Txn(TxnResult { succeeded, .. }) = known.outcome() {
+            let done = TxnResult { succeeded, results: vec![TxnOpResult::Forgotten] };
             let outcome = encode_outcome(&Outcome::Txn(done)).into();
             self.insert(id, KnownWrite { outcome, ..known });
         }

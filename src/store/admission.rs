@@ -10,7 +10,7 @@ use super::error::StoreError;
 use crate::config::LimitsConfig;
 
 /// Permits for writes in flight.
-struct Places {
+struct Permits {
     writes: Semaphore,
     bytes: Semaphore,
     writes_max: usize,
@@ -18,12 +18,12 @@ struct Places {
 }
 
 /// The permits of admitted writes. They are given back when this is dropped.
-pub struct Admitted<'a> {
+pub struct AdmissionPermit<'a> {
     _writes: SemaphorePermit<'a>,
     _bytes: SemaphorePermit<'a>,
 }
 
-impl Places {
+impl Permits {
     fn new(writes_max: usize, bytes_max: usize) -> Self {
         let (writes_max, bytes_max) = (writes_max.max(1), bytes_max.max(1));
         let (writes, bytes) = (Semaphore::new(writes_max), Semaphore::new(bytes_max));
@@ -38,20 +38,20 @@ impl Places {
 
     /// Does not wait: a queue here would only hide that clients send faster than the node can
     /// write.
-    fn take(&self, writes: usize, bytes: usize) -> Result<Admitted<'_>, StoreError> {
+    fn take(&self, writes: usize, bytes: usize) -> Result<AdmissionPermit<'_>, StoreError> {
         let full = |what| move |_| StoreError::Overloaded { what };
         let (writes, bytes) = self.wanted(writes, bytes);
         let writes = self.writes.try_acquire_many(writes).map_err(full("proposals_max"))?;
         let bytes = self.bytes.try_acquire_many(bytes).map_err(full("proposals_max_bytes"))?;
-        Ok(Admitted { _writes: writes, _bytes: bytes })
+        Ok(AdmissionPermit { _writes: writes, _bytes: bytes })
     }
 
     /// Waits for permits, first come, first served. `None` after [`Admission::close`].
-    async fn take_in_turn(&self, writes: usize, bytes: usize) -> Option<Admitted<'_>> {
+    async fn take_in_turn(&self, writes: usize, bytes: usize) -> Option<AdmissionPermit<'_>> {
         let (writes, bytes) = self.wanted(writes, bytes);
         let writes = self.writes.acquire_many(writes).await.ok()?;
         let bytes = self.bytes.acquire_many(bytes).await.ok()?;
-        Some(Admitted { _writes: writes, _bytes: bytes })
+        Some(AdmissionPermit { _writes: writes, _bytes: bytes })
     }
 
     fn taken(&self) -> usize {
@@ -65,10 +65,10 @@ impl Places {
 
 /// Admits writes up to a limit.
 pub(super) struct Admission {
-    requests: Places,
+    requests: Permits,
     /// Half as many permits again, for streams. A stream uses all permits that it can get, so it
     /// must not share those of requests, which are refused when there are none left.
-    streams: Places,
+    streams: Permits,
     closed: AtomicBool,
 }
 
@@ -78,26 +78,31 @@ impl Admission {
             |limit: u64| usize::try_from(limit).unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS);
         let (writes, bytes) = (places(limits.proposals_max), places(limits.proposals_max_bytes));
         Self {
-            requests: Places::new(writes, bytes),
-            streams: Places::new(writes / 2, bytes / 2),
+            requests: Permits::new(writes, bytes),
+            streams: Permits::new(writes / 2, bytes / 2),
             closed: AtomicBool::new(false),
         }
     }
 
     /// Admits writes with about `bytes` bytes in total, or refuses them.
-    pub(super) fn admit(&self, writes: usize, bytes: usize) -> Result<Admitted<'_>, StoreError> {
+    pub(super) fn admit(
+        &self,
+        writes: usize,
+        bytes: usize,
+    ) -> Result<AdmissionPermit<'_>, StoreError> {
         self.is_open()?;
         self.requests.take(writes, bytes)
     }
 
-    /// Like [`Self::admit`], but for a stream: waits until `until` for permits.
+    /// Like [`Self::admit`], but for a stream: waits until `deadline` for permits.
     pub(super) async fn admit_in_turn(
         &self,
         writes: usize,
         bytes: usize,
-        until: Instant,
-    ) -> Result<Admitted<'_>, StoreError> {
-        let turn = tokio::time::timeout_at(until, self.streams.take_in_turn(writes, bytes)).await;
+        deadline: Instant,
+    ) -> Result<AdmissionPermit<'_>, StoreError> {
+        let turn =
+            tokio::time::timeout_at(deadline, self.streams.take_in_turn(writes, bytes)).await;
         // `close` may have been called meanwhile.
         self.is_open()?;
         turn.ok().flatten().ok_or(StoreError::Overloaded { what: "the limit for streams" })

@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::options::Options;
 pub use self::security::Security;
-use super::{Heard, Member, Room, Seen, Shape, Transfer};
+use super::{ClusterHealth, Liveness, Member, MemberStatus, SpaceLevel, Transfer};
 use crate::types::{NodeName, names};
 
 /// The report of a node about itself. Older versions leave out some fields.
@@ -88,11 +88,11 @@ pub struct Report {
 
 /// A member: as the membership has it, as the leader sees it, and as it reports itself.
 #[derive(Debug, Clone)]
-pub struct Patient {
+pub struct MemberReport {
     /// The member, from the membership.
     pub member: Arc<Member>,
     /// What the leader knows of it; `None` if the node that asks does not lead.
-    pub seen: Option<Seen>,
+    pub seen: Option<MemberStatus>,
     /// Its report, or why there is none.
     pub report: Result<Report, String>,
     /// How long its answer took.
@@ -103,7 +103,7 @@ pub struct Patient {
     pub has_other_secret: bool,
 }
 
-impl Patient {
+impl MemberReport {
     /// Its report, if the right node has answered.
     pub fn said(&self, cluster: &str) -> Option<&Report> {
         let report = self.report.as_ref().ok()?;
@@ -114,11 +114,11 @@ impl Patient {
     }
 
     /// What the leader knows of it, corrected by its own report (DX2).
-    fn seen(&self, cluster: &str) -> Option<Seen> {
+    fn seen(&self, cluster: &str) -> Option<MemberStatus> {
         let mut seen = self.seen.clone()?;
         match self.said(cluster) {
-            None => seen.heard = Heard::NoMore,
-            Some(report) if report.disk_full => seen.room = seen.room.min(Room::Deletes),
+            None => seen.heard = Liveness::Dead,
+            Some(report) if report.disk_full => seen.room = seen.room.min(SpaceLevel::Deletes),
             Some(_) => {}
         }
         Some(seen)
@@ -179,15 +179,15 @@ pub struct Diagnosis {
 }
 
 /// What findings are derived from.
-struct Case<'a> {
+struct DiagnosisInput<'a> {
     cluster: &'a str,
-    patients: &'a [Patient],
+    patients: &'a [MemberReport],
     /// Whether a majority answers and has a leader.
     takes_writes: bool,
 }
 
 /// Findings about all members together.
-const OF_ALL: &[fn(&Case<'_>) -> Option<Finding>] = &[
+const OF_ALL: &[fn(&DiagnosisInput<'_>) -> Option<Finding>] = &[
     even_voters,
     versions,
     options::bodies,
@@ -199,12 +199,13 @@ const OF_ALL: &[fn(&Case<'_>) -> Option<Finding>] = &[
 
 /// Derives the findings about the cluster with this id. `leader` is `None` if no leader has a
 /// majority.
-pub fn diagnose(cluster: &str, leader: Option<&NodeName>, patients: &[Patient]) -> Diagnosis {
-    let seen: Option<Vec<Seen>> = patients.iter().map(|patient| patient.seen(cluster)).collect();
-    let shape = seen.filter(|_| leader.is_some()).map(|seen| Shape::of(&seen));
+pub fn diagnose(cluster: &str, leader: Option<&NodeName>, patients: &[MemberReport]) -> Diagnosis {
+    let seen: Option<Vec<MemberStatus>> =
+        patients.iter().map(|patient| patient.seen(cluster)).collect();
+    let shape = seen.filter(|_| leader.is_some()).map(|seen| ClusterHealth::of(&seen));
     let standing = standing(cluster, leader, shape.as_ref(), patients);
     let takes_writes = standing.severity != Severity::Critical;
-    let case = Case { cluster, patients, takes_writes };
+    let case = DiagnosisInput { cluster, patients, takes_writes };
     let mut findings = vec![standing];
     findings.extend(OF_ALL.iter().filter_map(|find| find(&case)));
     findings.extend(patients.iter().flat_map(|patient| of_member::findings(&case, patient)));
@@ -239,8 +240,8 @@ pub fn not_founded(waits_for: &str) -> Diagnosis {
 fn standing(
     cluster: &str,
     leader: Option<&NodeName>,
-    shape: Option<&Shape>,
-    patients: &[Patient],
+    shape: Option<&ClusterHealth>,
+    patients: &[MemberReport],
 ) -> Finding {
     let voters = || patients.iter().filter(|patient| patient.member.is_voter);
     let (all, quorum) = (voters().count(), voters().count() / 2 + 1);
@@ -285,10 +286,15 @@ fn standing(
 }
 
 /// A majority answers, but no node leads. There are `all` voters.
-fn no_leader(cluster: &str, patients: &[Patient], [all, answer, quorum]: [usize; 3]) -> Finding {
+fn no_leader(
+    cluster: &str,
+    patients: &[MemberReport],
+    [all, answer, quorum]: [usize; 3],
+) -> Finding {
     let voters = patients.iter().filter(|patient| patient.member.is_voter);
-    let has_lost =
-        |voter: &&Patient| voter.said(cluster).is_some_and(|report| report.lost_entries.is_some());
+    let has_lost = |voter: &&MemberReport| {
+        voter.said(cluster).is_some_and(|report| report.lost_entries.is_some())
+    };
     let lost = voters.filter(has_lost).count();
     if answer.saturating_sub(lost) < quorum {
         // A node that does not answer may be the only one with the last writes.
@@ -321,10 +327,10 @@ fn no_leader(cluster: &str, patients: &[Patient], [all, answer, quorum]: [usize;
 }
 
 /// How to begin a new cluster with the newest data that is left.
-fn rescue(cluster: &str, patients: &[Patient]) -> String {
+fn rescue(cluster: &str, patients: &[MemberReport]) -> String {
     let left = patients.iter().filter_map(|patient| Some((patient, patient.said(cluster)?)));
     let newest = left.max_by_key(|(_, said)| (said.lost_entries.is_none(), said.applied_index));
-    let Some((Patient { member, .. }, _)) = newest else {
+    let Some((MemberReport { member, .. }, _)) = newest else {
         return "restore your last backup: `bitacora restore FILE --data-dir NEW-DIRECTORY/node1`"
             .into();
     };
@@ -337,8 +343,8 @@ fn rescue(cluster: &str, patients: &[Patient]) -> String {
 }
 
 /// A majority answers, but the cluster accepts no writes.
-fn no_writes(leader: &NodeName, shape: &Shape) -> Finding {
-    let Shape { well, quorum, .. } = shape;
+fn no_writes(leader: &NodeName, shape: &ClusterHealth) -> Finding {
+    let ClusterHealth { well, quorum, .. } = shape;
     let what = if shape.well < shape.quorum {
         let all = shape.voters.len();
         format!(
@@ -357,7 +363,7 @@ fn no_writes(leader: &NodeName, shape: &Shape) -> Finding {
 }
 
 /// Whether a node of a working cluster may fail now.
-fn spare(shape: &Shape) -> Finding {
+fn spare(shape: &ClusterHealth) -> Finding {
     let (all, well, quorum) = (shape.voters.len(), shape.well, shape.quorum);
     match shape.may_fail() {
         0 if all == 1 => Severity::Warning.finding(
@@ -387,7 +393,7 @@ fn spare(shape: &Shape) -> Finding {
     }
 }
 
-fn even_voters(case: &Case<'_>) -> Option<Finding> {
+fn even_voters(case: &DiagnosisInput<'_>) -> Option<Finding> {
     let all = case.patients.iter().filter(|patient| patient.member.is_voter).count();
     if !case.takes_writes || all < 2 || !all.is_multiple_of(2) {
         return None;
@@ -403,7 +409,7 @@ fn even_voters(case: &Case<'_>) -> Option<Finding> {
     ))
 }
 
-fn versions(case: &Case<'_>) -> Option<Finding> {
+fn versions(case: &DiagnosisInput<'_>) -> Option<Finding> {
     let reports = case.patients.iter().filter_map(|patient| patient.said(case.cluster));
     let mut versions: Vec<_> = reports.map(|report| report.version.as_str()).collect();
     versions.sort_unstable();
@@ -429,7 +435,7 @@ mod tests {
         text.parse().unwrap()
     }
 
-    fn patient(name: &str) -> Patient {
+    fn patient(name: &str) -> MemberReport {
         let node = RaftId::new(name.trim_start_matches('n').parse().unwrap());
         let url: crate::types::NodeUrl = format!("http://{name}:5000").parse().unwrap();
         let report = Report {
@@ -446,19 +452,19 @@ mod tests {
             ..Report::default()
         };
         let name: NodeName = name.parse().unwrap();
-        let seen = Seen {
+        let seen = MemberStatus {
             node,
             name: name.clone(),
             is_voter: true,
             is_leader: node.get() == 1,
-            heard: Heard::Now,
+            heard: Liveness::Alive,
             silence: Some(Duration::ZERO),
-            room: Room::Enough,
+            room: SpaceLevel::Enough,
             matched: None,
             lag_entries: 0,
             lag: Duration::ZERO,
         };
-        Patient {
+        MemberReport {
             member: Arc::new(Member { node, name, client_url: url.clone(), url, is_voter: true }),
             seen: Some(seen),
             report: Ok(report),
@@ -468,7 +474,7 @@ mod tests {
         }
     }
 
-    fn three() -> Vec<Patient> {
+    fn three() -> Vec<MemberReport> {
         ["n1", "n2", "n3"].map(patient).to_vec()
     }
 
@@ -476,7 +482,7 @@ mod tests {
         Err("cannot connect".to_owned())
     }
 
-    fn examined(patients: &[Patient]) -> Diagnosis {
+    fn examined(patients: &[MemberReport]) -> Diagnosis {
         let found = diagnose(CLUSTER, Some(&name("n1")), patients);
         assert!(found.findings.iter().all(|finding| !finding.next.is_empty()), "DX1: {found:?}");
         found
@@ -486,12 +492,12 @@ mod tests {
         found.iter().map(|finding| (finding.code, finding.severity)).collect()
     }
 
-    fn codes(patients: &[Patient]) -> Vec<(&'static str, Severity)> {
+    fn codes(patients: &[MemberReport]) -> Vec<(&'static str, Severity)> {
         told(&examined(patients).findings)
     }
 
     /// Three nodes, the third of which is changed.
-    fn with(change: impl FnOnce(&mut Patient)) -> Vec<(&'static str, Severity)> {
+    fn with(change: impl FnOnce(&mut MemberReport)) -> Vec<(&'static str, Severity)> {
         let mut patients = three();
         change(&mut patients[2]);
         codes(&patients)
@@ -565,7 +571,7 @@ mod tests {
     #[test]
     fn disks_that_lost_entries_are_named_and_not_the_network() {
         let mut patients = three();
-        let lose = |patient: &mut Patient| {
+        let lose = |patient: &mut MemberReport| {
             patient.report.as_mut().unwrap().lost_entries = Some("it has lost entries".to_owned());
         };
         lose(&mut patients[1]);
@@ -601,7 +607,7 @@ mod tests {
         let mut patients = three();
         for silence in [None, Some(Duration::from_secs(9))] {
             let seen = patients[2].seen.as_mut().unwrap();
-            (seen.heard, seen.silence) = (Heard::NotYet, silence);
+            (seen.heard, seen.silence) = (Liveness::Suspect, silence);
             assert_eq!(codes(&patients), [UNSAFE_NOW, ("unheard", Severity::Warning)]);
         }
         let unheard = examined(&patients).findings.pop().unwrap();
@@ -711,7 +717,7 @@ mod tests {
 
     #[test]
     fn a_node_that_is_behind_is_no_spare_and_its_cause_is_named() {
-        let cause = |change: &dyn Fn(&mut Patient)| {
+        let cause = |change: &dyn Fn(&mut MemberReport)| {
             let mut patients = three();
             patients[2].seen.as_mut().unwrap().lag_entries = VOTER_LAG_MAX_ENTRIES + 1;
             change(&mut patients[2]);

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::{DiskSpace, Receipt};
 use crate::command::Denied;
-use crate::command::txn::Undone;
+use crate::command::txn::TxnError;
 use crate::consensus::error::ProposeError;
 use crate::state::Forgotten;
 use crate::types::{Index, Key, LeaseId, NodeName, TokenName, names};
@@ -161,7 +161,7 @@ pub enum StoreError {
     )]
     NotUpgraded { old: Vec<NodeName>, silent: Vec<NodeName> },
     #[error("{0}. Nothing was written")]
-    TxnFailed(Undone),
+    TxnFailed(TxnError),
     #[error("{0}")]
     NotAllowed(Denied),
     #[error("there is no token {0}; `bitacora token list` shows all")]
@@ -315,10 +315,10 @@ impl StoreError {
             Self::StateFull { .. } => (ErrorCode::StateFull, NotApplied, Some(5000)),
             Self::DiskFull { .. } => (ErrorCode::DiskFull, NotApplied, Some(5000)),
             Self::NotUpgraded { .. } => (ErrorCode::NotUpgraded, NotApplied, Some(5000)),
-            Self::TxnFailed(Undone::NoSuchLease(_)) | Self::NoSuchLease(_) => {
+            Self::TxnFailed(TxnError::NoSuchLease(_)) | Self::NoSuchLease(_) => {
                 (ErrorCode::LeaseNotFound, NotApplied, None)
             }
-            Self::TxnFailed(Undone::NoSuchKey(_)) | Self::KeyNotFound => {
+            Self::TxnFailed(TxnError::NoSuchKey(_)) | Self::KeyNotFound => {
                 (ErrorCode::KeyNotFound, NotApplied, None)
             }
             Self::TxnFailed(_) => (ErrorCode::TxnFailed, NotApplied, None),

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use super::{Role, Store, StoreError};
 use crate::command::Command;
-use crate::command::txn::Step;
+use crate::command::txn::TxnOp;
 use crate::consensus::error::ProposeError;
 use crate::os::{LockGuard, lock};
 use crate::state::{Lease, StateView};
@@ -207,9 +207,9 @@ impl Store {
     async fn revoke(&self, leases: &[(LeaseId, Index)]) -> Result<(), ProposeError> {
         let revoke = |(lease, granted): &(LeaseId, Index)| {
             let granted = Some(*granted);
-            Step::Revoke { lease: *lease, granted }
+            TxnOp::Revoke { lease: *lease, granted }
         };
-        let steps: Vec<Step> = leases.iter().map(revoke).collect();
+        let steps: Vec<TxnOp> = leases.iter().map(revoke).collect();
         let proposal = self.proposal(None, Command::Txn(steps.into()));
         self.inner.consensus.propose(&proposal, None).await.map(drop)
     }
@@ -227,14 +227,14 @@ impl Store {
         let view = raft.view();
         let now = self.monotonic();
         let silence = raft.followers().quorum_age(status.term, now);
-        let silence = silence.filter(|silence| *silence < self.lease())?;
+        let silence = silence.filter(|silence| *silence < self.leader_lease())?;
         let heartbeat = self.timing().heartbeat_interval;
         deadlines.look(&view, status.term, now.saturating_sub(silence), heartbeat);
         Some((deadlines, view))
     }
 
-    /// Gives a lease its full time again. Call this on the leader, after [`Store::prepare`] has
-    /// confirmed that it still leads.
+    /// Gives a lease its full time again. Call this on the leader, after [`Store::read_barrier`]
+    /// has confirmed that it still leads.
     ///
     /// # Errors
     /// [`StoreError::NoSuchLease`] if it has ended, [`StoreError::NotLeader`].
@@ -288,7 +288,7 @@ mod tests {
     /// A state with one lease, which lasts 500 ms.
     fn one_lease() -> (StateView, (LeaseId, Index)) {
         let (id, term, index) = (LeaseId::new(7).unwrap(), TERM, Index::new(1));
-        let grant = Step::Grant { lease: Some(id), ttl_ms: 500 };
+        let grant = TxnOp::Grant { lease: Some(id), ttl_ms: 500 };
         let command = Command::Txn(vec![grant].into());
         let origin = "node1".parse().unwrap();
         let mut state = State::new();

@@ -13,12 +13,12 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Consistency, How, Store, StoreError};
+use super::{Consistency, Store, StoreError, WriteOptions};
 use crate::command::Command;
 use crate::command::txn::{
-    Condition, Field, KeyRange, Operand, Relation, Step, Txn, TxnKind, Undone,
+    Condition, Field, KeyRange, Operand, Relation, Txn, TxnError, TxnKind, TxnOp,
 };
-use crate::types::{Entry, Index, Key, LeaseId, Value};
+use crate::types::{Index, Key, KeyEntry, LeaseId, Value};
 
 /// Time that is left at the end for the answer.
 const TO_ANSWER: Duration = Duration::from_millis(100);
@@ -26,7 +26,7 @@ const TO_ANSWER: Duration = Duration::from_millis(100);
 const FORGOTTEN_PAUSE: Duration = Duration::from_secs(1);
 /// The line is read again after this time. The owner may have taken its key out of its lease, and
 /// then the end of the lease changes no key.
-const LOOK_AGAIN: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// How many of all waiting clients may look at the changes in a millisecond. This leaves time for
 /// other requests.
 const LOOKS_PER_MS: usize = 10;
@@ -37,7 +37,7 @@ const KEYS_MAX: usize = 10_000;
 
 /// What a client wants.
 #[derive(Debug, Clone)]
-pub struct Wish {
+pub struct LockRequest {
     /// The name of the lock.
     pub name: Key,
     /// What others see of the client.
@@ -50,7 +50,7 @@ pub struct Wish {
     pub slots: usize,
 }
 
-impl Wish {
+impl LockRequest {
     fn key(&self) -> Result<Key, StoreError> {
         let key = [self.name.as_bytes(), b"/", self.lease.to_string().as_bytes()].concat();
         Key::new(key).map_err(|why| StoreError::Internal { why: why.to_string() })
@@ -69,12 +69,12 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError::TxnFailed`] if there are too many keys.
-    pub fn line(&self, name: &[u8]) -> Result<Vec<(Key, Entry)>, StoreError> {
+    pub fn line(&self, name: &[u8]) -> Result<Vec<(Key, KeyEntry)>, StoreError> {
         let (below, view) = (below(name), self.inner.consensus.raft.view());
         let mut line = Vec::new();
         for (place, (key, entry)) in view.range(&below).enumerate() {
             if place >= KEYS_MAX {
-                return Err(StoreError::TxnFailed(Undone::TooManyKeys(KEYS_MAX)));
+                return Err(StoreError::TxnFailed(TxnError::TooManyKeys(KEYS_MAX)));
             }
             // A key that was taken out of its lease by mistake counts until the lease ends.
             let lease = lease_of(&below, key).and_then(|lease| view.lease(lease));
@@ -88,10 +88,14 @@ impl Store {
 
     /// Puts a client at the end of the line, unless it is there already. Call this on the leader,
     /// in a task of its own: if the request is cancelled, the lease must still get its short time.
-    pub async fn stand_in_line(&self, wish: &Wish, how: How) -> Result<(), StoreError> {
+    pub async fn stand_in_line(
+        &self,
+        wish: &LockRequest,
+        how: WriteOptions,
+    ) -> Result<(), StoreError> {
         let (key, lease) = (wish.key()?, Some(wish.lease));
         if wish.ttl_ms.is_none() {
-            self.prepare(Consistency::Linearizable, how.until).await?;
+            self.read_barrier(Consistency::Linearizable, how.deadline).await?;
             if self.get(&key, Consistency::Linearizable).value.is_some() {
                 return Ok(());
             }
@@ -101,8 +105,8 @@ impl Store {
             relation: Relation::Equal,
             operand: Operand::Number(Field::Version, 0),
         };
-        let grant = wish.ttl_ms.map(|ttl_ms| Step::Grant { lease, ttl_ms });
-        let put = Step::Put { key: key.clone(), value: wish.value.clone(), lease };
+        let grant = wish.ttl_ms.map(|ttl_ms| TxnOp::Grant { lease, ttl_ms });
+        let put = TxnOp::Put { key: key.clone(), value: wish.value.clone(), lease };
         let then = grant.into_iter().chain([put]).collect();
         self.do_txn(
             Txn { kind: TxnKind::General, conditions: vec![is_new], then, otherwise: Vec::new() },
@@ -125,16 +129,16 @@ impl Store {
     /// [`StoreError::LockTaken`] if others had the lock when the line was last read.
     pub async fn wait_in_line(
         &self,
-        wish: &Wish,
-        until: Instant,
-    ) -> Result<(Key, Entry), StoreError> {
+        wish: &LockRequest,
+        deadline: Instant,
+    ) -> Result<(Key, KeyEntry), StoreError> {
         let (own, lease) = (wish.key()?, wish.lease);
         loop {
             let leadership = self.leadership();
-            if let Err(error) = self.prepare(Consistency::Linearizable, until).await {
+            if let Err(error) = self.read_barrier(Consistency::Linearizable, deadline).await {
                 // A busy leader still knows what the client waits for.
                 let is_busy = matches!(error, StoreError::ReadTimeout { .. })
-                    && self.is_fresh(Some(self.lease()));
+                    && self.is_fresh(Some(self.leader_lease()));
                 let mut line = if is_busy { self.line(wish.name.as_bytes())? } else { Vec::new() };
                 return Err(match place(&line, &own) {
                     Some(place) if place >= wish.slots => {
@@ -156,10 +160,10 @@ impl Store {
             let own = line.swap_remove(place).1.numbers().create_index;
             let by = line.swap_remove(0).0;
             let now = Instant::now();
-            if now + TO_ANSWER >= until {
+            if now + TO_ANSWER >= deadline {
                 return Err(StoreError::LockTaken { by });
             }
-            let look_again = (until - TO_ANSWER).min(now + LOOK_AGAIN);
+            let look_again = (deadline - TO_ANSWER).min(now + POLL_INTERVAL);
             // All branches are cancel-safe. A new leader must learn that this client still waits.
             tokio::select! {
                 () = self.move_up(wish.name.as_bytes(), own, to_leave, next) => {}
@@ -181,15 +185,15 @@ impl Store {
                 Some(0) => return Ok(true),
                 None => return Ok(false),
                 Some(place) => {
-                    let _ = timeout(LOOK_AGAIN, self.move_up(name, own, place, next)).await;
+                    let _ = timeout(POLL_INTERVAL, self.move_up(name, own, place, next)).await;
                 }
             }
         }
     }
 
     /// Ends the lease of a client that does not wait any more.
-    pub async fn leave_line(&self, lease: LeaseId, how: How) -> Result<(), StoreError> {
-        let revoke = Step::Revoke { lease, granted: None };
+    pub async fn leave_line(&self, lease: LeaseId, how: WriteOptions) -> Result<(), StoreError> {
+        let revoke = TxnOp::Revoke { lease, granted: None };
         self.do_txn(vec![revoke].into(), how).await
     }
 
@@ -209,7 +213,7 @@ impl Store {
         let (below, mut applied, place) = (below(name), self.applied(), self.inner.waiting.clone());
         // A write wakes all clients that wait. The more there are, the less often each one looks.
         let pause = Duration::from_millis((Arc::strong_count(&place) / LOOKS_PER_MS) as u64);
-        let created = |entry: &Option<Entry>| Some(entry.as_ref()?.numbers().create_index);
+        let created = |entry: &Option<KeyEntry>| Some(entry.as_ref()?.numbers().create_index);
         while to_leave > 0 && applied.wait_for(|applied| *applied >= Some(next)).await.is_ok() {
             sleep(pause).await;
             let Ok((changes, then)) = self.changes(next, &below) else {
@@ -227,14 +231,14 @@ impl Store {
         }
     }
 
-    async fn do_txn(&self, txn: Txn, how: How) -> Result<(), StoreError> {
+    async fn do_txn(&self, txn: Txn, how: WriteOptions) -> Result<(), StoreError> {
         let admitted = self.admit(1, 0)?;
         self.write(&admitted, &Command::Txn(txn), &how).await.map(drop)
     }
 }
 
 /// How many clients stand in line before this key.
-fn place(line: &[(Key, Entry)], own: &Key) -> Option<usize> {
+fn place(line: &[(Key, KeyEntry)], own: &Key) -> Option<usize> {
     line.iter().position(|(key, _)| key == own)
 }
 

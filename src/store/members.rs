@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{Role, Status, Store};
-pub use crate::consensus::followers::{Heard, Seen, Shape};
+pub use crate::consensus::followers::{ClusterHealth, Liveness, MemberStatus};
 pub use crate::consensus::leadership::hand_over::HandOverError;
 use crate::consensus::members::Cluster;
 pub use crate::consensus::members::change::ChangeError;
@@ -42,17 +42,17 @@ impl Store {
                 format!("{} hands leadership to {to}", name(me))
             }
         };
-        let seen = self.inner.consensus.leadership.seen(&status, self.lease());
+        let seen = self.inner.consensus.leadership.seen(&status, self.leader_lease());
         let others = seen.iter().filter(|one| one.is_voter && !one.is_leader);
         let notes = others.map(fitness).collect();
-        let shape = Shape::of(&seen);
+        let shape = ClusterHealth::of(&seen);
         let (before, after) = (shape.clone(), shape);
         Ok(Plan { change, before, after, objections, notes, ..Plan::default() })
     }
 
     /// The members as this leader sees them; `None` if this node does not lead. A member counts as
     /// answering if it has answered a message that was sent less than `recent` ago.
-    pub fn seen(&self, status: &Status, recent: Duration) -> Option<Vec<Seen>> {
+    pub fn seen(&self, status: &Status, recent: Duration) -> Option<Vec<MemberStatus>> {
         (status.role == Role::Leader).then(|| self.inner.consensus.leadership.seen(status, recent))
     }
 
@@ -64,14 +64,14 @@ impl Store {
     pub async fn hand_over(
         &self,
         to: Option<RaftId>,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<RaftId, HandOverError> {
-        self.inner.consensus.leadership.hand_over(to, until).await
+        self.inner.consensus.leadership.hand_over(to, deadline).await
     }
 }
 
 /// Says when a voter last answered the leader, and how many entries it lacks.
-fn fitness(Seen { name, silence, lag_entries, .. }: &Seen) -> String {
+fn fitness(MemberStatus { name, silence, lag_entries, .. }: &MemberStatus) -> String {
     match silence {
         None => format!("{name} has not answered since this leader was elected"),
         Some(silence) => {

@@ -27,21 +27,21 @@ use tokio::time::Instant;
 
 pub use self::error::{ErrorCode, READ_FIRST, Shortage, StoreError, WriteOutcome, is_decided};
 pub use self::leases::LeaseReport;
-pub use self::locks::{Wish, below};
+pub use self::locks::{LockRequest, below};
 pub use self::members::{
-    Change, ChangeError, HandOverError, Heard, InviteError, Plan, Seen, Shape,
+    Change, ChangeError, ClusterHealth, HandOverError, InviteError, Liveness, MemberStatus, Plan,
 };
 pub use self::read::{Consistency, ListPage, LogPage, Read};
-pub use self::write::{Acks, How, Receipt, rejection};
+pub use self::write::{Acks, Receipt, WriteOptions, rejection};
 pub use crate::consensus::archive::backup::Backup;
-pub use crate::consensus::followers::{Ballot, DiskSpace, LogSync, Room, Transfer};
-pub use crate::consensus::raft::{Ack, Activity, EntryKind, Journey, LogEntry};
+pub use crate::consensus::followers::{DiskSpace, LogSync, SpaceLevel, Transfer, VoteRecord};
+pub use crate::consensus::raft::{Ack, Activity, EntryKind, LogEntry, WriteTimeline};
 pub use crate::consensus::transcript::Event;
 pub use crate::consensus::{Member, Members, Role, Status};
 pub use crate::state::{KeyChange, StateView, Token, UNSORTED_MAX};
 
 use self::admission::Admission;
-pub use self::admission::Admitted;
+pub use self::admission::AdmissionPermit;
 use self::leases::Deadlines;
 use crate::config::{LimitsConfig, TimingConfig};
 use crate::consensus::Consensus;
@@ -117,9 +117,9 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError::NoLeader`] or [`StoreError::NoQuorum`] at the deadline.
-    pub async fn route(&self, until: Instant) -> Result<Route, StoreError> {
+    pub async fn route(&self, deadline: Instant) -> Result<Route, StoreError> {
         let is_decided = |status: &Status| self.route_of(status).is_some();
-        let status = self.inner.consensus.raft.wait_for(until, is_decided).await;
+        let status = self.inner.consensus.raft.wait_for(deadline, is_decided).await;
         match self.route_of(&status) {
             Some(route) => Ok(route),
             None if status.role == Role::Leader => Err(StoreError::NoQuorum),
@@ -140,7 +140,7 @@ impl Store {
             return status.member(leader).map(|leader| Route::There(leader.clone()));
         }
         let is_whole = self.inner.consensus.cluster.lost_entries().is_none();
-        (is_whole && status.leads_majority(self.lease())).then_some(Route::Here)
+        (is_whole && status.leads_majority(self.leader_lease())).then_some(Route::Here)
     }
 
     /// This node's monotonic clock.
@@ -165,13 +165,14 @@ impl Store {
     }
 
     /// Waits until a leader is known and it or the term differs from `before`, at most until
-    /// `until`. Returns whether that happened: the new leader may serve what the old one refused.
-    pub async fn leadership_moved(&self, before: &Leadership, until: Instant) -> bool {
+    /// `deadline`. Returns whether that happened: the new leader may serve what the old one
+    /// refused.
+    pub async fn leadership_moved(&self, before: &Leadership, deadline: Instant) -> bool {
         let moved = |status: &Status| {
             let now = Leadership::of(status);
             now.leader.is_some() && now != *before
         };
-        moved(&self.inner.consensus.raft.wait_for_leader(until, moved).await)
+        moved(&self.inner.consensus.raft.wait_for_leader(deadline, moved).await)
     }
 
     /// The memory that the keys and values of this node take, roughly.
@@ -244,7 +245,7 @@ impl Store {
     }
 
     /// How long a silent member counts as reachable.
-    pub fn lease(&self) -> Duration {
+    pub fn leader_lease(&self) -> Duration {
         self.inner.consensus.raft.lease()
     }
 
@@ -252,7 +253,7 @@ impl Store {
     /// is committed. If not, says why.
     pub fn readiness(&self) -> Result<(), String> {
         let status = self.status();
-        let lease = self.lease();
+        let lease = self.leader_lease();
         let me = self.identity().node;
         if let Some(lost) = self.lost_entries() {
             return Err(lost);

@@ -11,7 +11,7 @@ use crate::command::Outcome;
 use crate::command::txn::KeyRange;
 use crate::consensus::error::{BarrierError, ReadLogError, WalError};
 use crate::state::{KeyChange, StateView};
-use crate::types::{Entry, Index, Key, Position, Term, WriteId};
+use crate::types::{Index, Key, KeyEntry, Position, Term, WriteId};
 
 /// A page ends after this many bytes of values, even below its limit. As JSON they may be six times
 /// as large, and a node that forwards the page holds all of it in memory.
@@ -59,7 +59,7 @@ impl<T> Read<T> {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ListPage {
     /// The keys and their entries.
-    pub items: Vec<(Key, Entry)>,
+    pub items: Vec<(Key, KeyEntry)>,
     /// The first key of the next page; `None` on the last page.
     pub next: Option<Key>,
     /// The state's revision, if it is the current state.
@@ -86,7 +86,7 @@ pub struct History {
     pub complete_from: Index,
 }
 
-fn page<'a>(keys: impl Iterator<Item = (&'a Key, &'a Entry)>, limit: usize) -> ListPage {
+fn page<'a>(keys: impl Iterator<Item = (&'a Key, &'a KeyEntry)>, limit: usize) -> ListPage {
     let mut page = ListPage::default();
     let mut bytes = 0_usize;
     for (key, entry) in keys {
@@ -106,20 +106,24 @@ impl Store {
     ///
     /// # Errors
     /// After [`StoreError::NotLeader`] the caller must route again, because leadership has changed.
-    pub async fn prepare(&self, wanted: Consistency, until: Instant) -> Result<(), StoreError> {
+    pub async fn read_barrier(
+        &self,
+        wanted: Consistency,
+        deadline: Instant,
+    ) -> Result<(), StoreError> {
         let needs_barrier = match wanted {
             Consistency::Linearizable => true,
-            Consistency::Lease => !self.is_fresh(Some(self.lease())),
+            Consistency::Lease => !self.is_fresh(Some(self.leader_lease())),
             Consistency::Stale => false,
         };
-        if needs_barrier { self.read_barrier(until).await } else { Ok(()) }
+        if needs_barrier { self.confirm_leadership(deadline).await } else { Ok(()) }
     }
 
     #[tracing::instrument(name = "raft.read_barrier", skip_all)]
-    async fn read_barrier(&self, until: Instant) -> Result<(), StoreError> {
+    async fn confirm_leadership(&self, deadline: Instant) -> Result<(), StoreError> {
         let began = Instant::now();
         let barrier = self.inner.consensus.raft.read_barrier();
-        match tokio::time::timeout_at(until, barrier).await {
+        match tokio::time::timeout_at(deadline, barrier).await {
             Ok(Ok(())) => {
                 self.inner.metrics.api.read_barrier_duration.observe(began.elapsed());
                 Ok(())
@@ -149,26 +153,30 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError::Behind`] at the deadline.
-    pub async fn wait_until_applied(&self, index: Index, until: Instant) -> Result<(), StoreError> {
+    pub async fn wait_until_applied(
+        &self,
+        index: Index,
+        deadline: Instant,
+    ) -> Result<(), StoreError> {
         let mut applied = self.applied();
         let grown = applied.wait_for(|applied| *applied >= Some(index));
-        if matches!(tokio::time::timeout_at(until, grown).await, Ok(Ok(_))) {
+        if matches!(tokio::time::timeout_at(deadline, grown).await, Ok(Ok(_))) {
             return Ok(());
         }
         Err(StoreError::Behind { wanted: index, applied: *self.applied().borrow() })
     }
 
-    /// Reads a key. Call [`Store::prepare`] first.
-    pub fn get(&self, key: &Key, consistency: Consistency) -> Read<Option<Entry>> {
+    /// Reads a key. Call [`Store::read_barrier`] first.
+    pub fn get(&self, key: &Key, consistency: Consistency) -> Read<Option<KeyEntry>> {
         let staleness = self.staleness_of(consistency);
         let found = |state: &StateView| {
             let index = state.applied().map(|at| at.index);
             Read { value: state.get(key).cloned(), index, staleness }
         };
-        self.inner.consensus.raft.look(found)
+        self.inner.consensus.raft.with_state(found)
     }
 
-    /// Lists at most `limit` keys in order. Call [`Store::prepare`] first.
+    /// Lists at most `limit` keys in order. Call [`Store::read_barrier`] first.
     pub fn list(&self, keys: &KeyRange, limit: usize, consistency: Consistency) -> Read<ListPage> {
         let list = |view: StateView| {
             let revision = Some(view.revision());
@@ -192,7 +200,7 @@ impl Store {
         Ok(page(view.range_at(at, keys)?, limit))
     }
 
-    /// The current state, which later writes do not change. Call [`Store::prepare`] first.
+    /// The current state, which later writes do not change. Call [`Store::read_barrier`] first.
     pub fn view(&self, consistency: Consistency) -> Read<StateView> {
         let staleness = self.staleness_of(consistency);
         let view = self.inner.consensus.raft.view();
@@ -201,18 +209,18 @@ impl Store {
 
     /// The index before which clients have asked to forget all changes, if they have.
     pub fn compacted(&self) -> Option<Index> {
-        let compacted = self.inner.consensus.raft.look(StateView::compacted);
+        let compacted = self.inner.consensus.raft.with_state(StateView::compacted);
         Some(compacted).filter(|compacted| *compacted != Index::default())
     }
 
     /// The revision, and the index after the last applied entry.
     pub fn revision(&self) -> (Index, Index) {
-        self.inner.consensus.raft.look(|state| (state.revision(), state.next_index()))
+        self.inner.consensus.raft.with_state(|state| (state.revision(), state.next_index()))
     }
 
     /// The revision after the entry `at`, which must be applied. If that is no longer known, `at`.
     pub fn revision_at(&self, at: Index) -> Index {
-        self.inner.consensus.raft.look(|state| state.revision_at(at))
+        self.inner.consensus.raft.with_state(|state| state.revision_at(at))
     }
 
     /// The keys of a range as they are now, in pages of at most `limit` keys, and the index after
@@ -257,7 +265,7 @@ impl Store {
 
     /// The index after the last applied entry.
     pub fn next_index(&self) -> Index {
-        self.inner.consensus.raft.look(StateView::next_index)
+        self.inner.consensus.raft.with_state(StateView::next_index)
     }
 
     /// The changes of a range of keys from the entry `from` on, and the index to continue at. An

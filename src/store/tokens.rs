@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{Member, Role, Store, StoreError};
-use crate::command::{By, Command, EndReason, Outcome, TokenChange};
+use crate::command::{Command, EndReason, Outcome, Principal, TokenChange};
 use crate::consensus::error::ProposeError;
 use crate::state::{StateView, Token};
 use crate::tasks::{OnError, Tasks};
@@ -27,18 +27,18 @@ const PROPOSED_FOR: Duration = Duration::from_secs(5);
 impl Store {
     /// A token, if it has not ended.
     pub fn token(&self, id: TokenId) -> Option<Arc<Token>> {
-        self.inner.consensus.raft.look(|state| state.token(id).cloned())
+        self.inner.consensus.raft.with_state(|state| state.token(id).cloned())
     }
 
     /// Whether a token with these rights may write all keys of a lease.
     pub fn may_end(&self, rights: &Rights, lease: LeaseId) -> bool {
-        self.inner.consensus.raft.look(|state| state.may_end(rights, lease))
+        self.inner.consensus.raft.with_state(|state| state.may_end(rights, lease))
     }
 
     /// All tokens, in the order of their names.
     pub fn tokens(&self) -> Vec<Arc<Token>> {
         let all = |state: &StateView| state.tokens().map(|(_, token)| token.clone()).collect();
-        self.inner.consensus.raft.look(all)
+        self.inner.consensus.raft.with_state(all)
     }
 
     /// Ends the token with this name. Call this on the leader.
@@ -48,15 +48,15 @@ impl Store {
     pub async fn revoke_token(
         &self,
         name: &TokenName,
-        by: Option<By>,
-        until: Instant,
+        by: Option<Principal>,
+        deadline: Instant,
     ) -> Result<Index, StoreError> {
         let find = |state: &StateView| {
             state.tokens().find(|(_, token)| token.name == *name).map(|(id, _)| id)
         };
-        let id = self.inner.consensus.raft.look(find);
+        let id = self.inner.consensus.raft.with_state(find);
         let id = id.ok_or_else(|| StoreError::NoSuchToken(name.clone()))?;
-        self.end_token(id, EndReason::Revoked, by, until).await
+        self.end_token(id, EndReason::Revoked, by, deadline).await
     }
 
     /// Needs no place among the writes in flight: the token may have taken all of them.
@@ -64,12 +64,12 @@ impl Store {
         &self,
         id: TokenId,
         why: EndReason,
-        by: Option<By>,
-        until: Instant,
+        by: Option<Principal>,
+        deadline: Instant,
     ) -> Result<Index, StoreError> {
         let proposal = self.proposal(by, Command::Token(TokenChange::End { id, why }));
         let proposed = self.inner.consensus.propose(&proposal, None);
-        let committed = tokio::time::timeout_at(until, proposed).await;
+        let committed = tokio::time::timeout_at(deadline, proposed).await;
         let committed = committed.unwrap_or_else(|_| Err(ProposeError::late()))?;
         match committed.outcome {
             Outcome::Denied(why) => Err(StoreError::NotAllowed(why)),
@@ -97,11 +97,11 @@ impl Store {
         let find = |state: &StateView| {
             state.tokens().filter(has_expired).map(|(id, token)| (id, token.name.clone())).collect()
         };
-        let expired: Vec<(TokenId, TokenName)> = self.inner.consensus.raft.look(find);
+        let expired: Vec<(TokenId, TokenName)> = self.inner.consensus.raft.with_state(find);
         for (id, name) in expired {
-            let until = Instant::now() + PROPOSED_FOR;
+            let deadline = Instant::now() + PROPOSED_FOR;
             // After an error, the next look proposes the same again.
-            if self.end_token(id, EndReason::Expired, None, until).await.is_ok() {
+            if self.end_token(id, EndReason::Expired, None, deadline).await.is_ok() {
                 tracing::info!(
                     event = "token_expired",
                     token = name.as_str(),

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::admission::Admitted;
+use super::admission::AdmissionPermit;
 use super::error::{Shortage, StoreError};
-use super::{Ack, Role, Room, Route, Store};
-use crate::command::{By, Command, Format, Growth, Operation, Outcome, Proposal};
+use super::{Ack, Role, Route, SpaceLevel, Store};
+use crate::command::{Command, Format, Growth, Operation, Outcome, Principal, Proposal};
 use crate::consensus::error::ProposeError;
 use crate::consensus::raft::Committed;
 use crate::telemetry::metrics::WritePhase;
@@ -40,15 +40,15 @@ pub enum Acks {
 
 /// The options of a write.
 #[derive(Debug, Clone)]
-pub struct How {
+pub struct WriteOptions {
     /// The token of the request.
-    pub by: Option<By>,
+    pub by: Option<Principal>,
     /// How many voters must have the write on disk; `None`: a majority.
     pub acks: Option<Acks>,
     /// The trace context of the request.
     pub trace: Option<TraceContext>,
     /// The deadline.
-    pub until: Instant,
+    pub deadline: Instant,
 }
 
 /// An applied write, and which nodes have it on disk.
@@ -76,7 +76,7 @@ pub fn rejection(outcome: &Outcome, is_batch: bool) -> Option<StoreError> {
             let operation = is_batch.then(|| operation.saturating_add(1));
             Some(StoreError::PreconditionFailed { operation, actual: *actual })
         }
-        Outcome::Undone(why) => Some(StoreError::TxnFailed(why.clone())),
+        Outcome::TxnFailed(why) => Some(StoreError::TxnFailed(why.clone())),
         Outcome::OtherWrite => Some(StoreError::OtherWrite),
         Outcome::Cancelled => Some(StoreError::WriteCancelled),
         Outcome::Denied(why) => Some(StoreError::NotAllowed(why.clone())),
@@ -90,7 +90,7 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError::Overloaded`], [`StoreError::ShuttingDown`].
-    pub fn admit(&self, writes: usize, bytes: usize) -> Result<Admitted<'_>, StoreError> {
+    pub fn admit(&self, writes: usize, bytes: usize) -> Result<AdmissionPermit<'_>, StoreError> {
         // A follower only forwards. While it starts, its whole log may look uncommitted.
         if self.is_disk_behind(1) && self.status().role == Role::Leader {
             return Err(StoreError::Overloaded { what: DISKS_BEHIND });
@@ -107,7 +107,7 @@ impl Store {
     }
 
     /// Like [`Store::admit`], but for a stream: waits instead of refusing, at most half of the time
-    /// until `until`. Streams have limits of their own and take nothing from other requests.
+    /// until `deadline`. Streams have limits of their own and take nothing from other requests.
     ///
     /// # Errors
     /// [`StoreError::Overloaded`], [`StoreError::ShuttingDown`]; after [`StoreError::NotLeader`]
@@ -116,12 +116,12 @@ impl Store {
         &self,
         writes: usize,
         bytes: usize,
-        until: Instant,
-    ) -> Result<Admitted<'_>, StoreError> {
+        deadline: Instant,
+    ) -> Result<AdmissionPermit<'_>, StoreError> {
         // The other half of the time is for the write. A write that begins at the last moment would
         // only end with an unknown outcome.
         let now = Instant::now();
-        let turn = now + until.saturating_duration_since(now) / 2;
+        let turn = now + deadline.saturating_duration_since(now) / 2;
         // Streams wait earlier than other requests are refused, so that streams do not block the
         // others.
         while self.is_disk_behind(2) {
@@ -145,9 +145,9 @@ impl Store {
     #[tracing::instrument(name = "kv.write", skip_all)]
     pub async fn write(
         &self,
-        _admitted: &Admitted<'_>,
+        _admitted: &AdmissionPermit<'_>,
         command: &Command,
-        how: &How,
+        how: &WriteOptions,
     ) -> Result<Receipt, StoreError> {
         let written = self.write_within(command, how).await;
         if let Err(error) = &written {
@@ -156,11 +156,15 @@ impl Store {
         written
     }
 
-    async fn write_within(&self, command: &Command, how: &How) -> Result<Receipt, StoreError> {
-        let (wanted, until) = (self.wanted_acks(how.acks)?, how.until);
+    async fn write_within(
+        &self,
+        command: &Command,
+        how: &WriteOptions,
+    ) -> Result<Receipt, StoreError> {
+        let (wanted, deadline) = (self.wanted_acks(how.acks)?, how.deadline);
         self.check_rights(how.by.as_ref(), command)?;
-        self.check_room(command)?;
-        self.require_format(command.format(), until).await?;
+        self.check_capacity(command)?;
+        self.require_format(command.format(), deadline).await?;
         let is_batch = matches!(command.inner(), Command::Txn(_));
         let cancels = matches!(command, Command::Cancel { .. });
         let proposal = self.proposal(how.by.clone(), command.clone());
@@ -169,7 +173,7 @@ impl Store {
         let _in_flight = (wanted > 0).then(|| raft.gate().stay());
         let span = Span::now().context();
         let proposed = self.inner.consensus.propose(&proposal, span);
-        let committed = tokio::time::timeout_at(until, proposed).await;
+        let committed = tokio::time::timeout_at(deadline, proposed).await;
         let mut committed = committed.unwrap_or_else(|_| Err(ProposeError::late()))?;
         // Nodes that have this entry also have the earlier entry, which did the write.
         let done_at = match std::mem::replace(&mut committed.outcome, Outcome::Nothing) {
@@ -192,7 +196,7 @@ impl Store {
         }
         let enough = match wanted {
             0 => true,
-            _ => Box::pin(raft.wait_for_acks(&committed, wanted, until)).await,
+            _ => Box::pin(raft.wait_for_acks(&committed, wanted, deadline)).await,
         };
         self.describe(&committed);
         raft.log_confirmations(committed.position, wanted);
@@ -207,7 +211,7 @@ impl Store {
     }
 
     /// Proposes operations in order, each as its own entry, and waits until a majority has them on
-    /// disk and they are applied, at most until `until`. Call this only if [`Store::route`] has
+    /// disk and they are applied, at most until `deadline`. Call this only if [`Store::route`] has
     /// returned [`Route::Here`].
     ///
     /// # Errors
@@ -215,22 +219,22 @@ impl Store {
     /// means the same as in [`Store::write`].
     pub async fn write_each(
         &self,
-        _admitted: &Admitted<'_>,
+        _admitted: &AdmissionPermit<'_>,
         operations: Vec<Operation>,
-        by: Option<By>,
-        until: Instant,
+        by: Option<Principal>,
+        deadline: Instant,
     ) -> Result<Vec<Result<Position, StoreError>>, StoreError> {
         let commands: Vec<Command> = operations.into_iter().map(Command::from).collect();
         // If space is short, only deletes are accepted. A single put then refuses the whole group:
         // a client that moves keys must not lose them.
-        commands.iter().try_for_each(|command| self.check_room(command))?;
+        commands.iter().try_for_each(|command| self.check_capacity(command))?;
         let format = commands.iter().map(Command::format).max().unwrap_or_default();
-        self.require_format(format, until).await?;
+        self.require_format(format, deadline).await?;
         let (wall_unix_ms, origin) = (self.inner.os.clock.wall_unix_ms(), &self.inner.me);
         let stamp =
             |command| Proposal { wall_unix_ms, origin: origin.clone(), by: by.clone(), command };
         let proposals = commands.into_iter().map(stamp);
-        let decided = self.inner.consensus.propose_all(proposals, until).await?;
+        let decided = self.inner.consensus.propose_all(proposals, deadline).await?;
         let answer = |decided| match decided {
             Ok((position, outcome)) => rejection(&outcome, false).map_or(Ok(position), Err),
             Err(error) => Err(StoreError::from(error)),
@@ -239,14 +243,18 @@ impl Store {
     }
 
     /// A command of this node, with the token of the client that has asked for it.
-    pub(super) fn proposal(&self, by: Option<By>, command: Command) -> Proposal {
+    pub(super) fn proposal(&self, by: Option<Principal>, command: Command) -> Proposal {
         Proposal { wall_unix_ms: self.wall_unix_ms(), origin: self.inner.me.clone(), by, command }
     }
 
     /// Refuses what the token of the client does not allow. The state checks this again.
-    pub fn check_rights(&self, by: Option<&By>, command: &Command) -> Result<(), StoreError> {
+    pub fn check_rights(
+        &self,
+        by: Option<&Principal>,
+        command: &Command,
+    ) -> Result<(), StoreError> {
         let Some(by) = by.filter(|by| by.token != TokenId::ADMIN) else { return Ok(()) };
-        let denied = self.inner.consensus.raft.look(|state| state.denied(by.token, command));
+        let denied = self.inner.consensus.raft.with_state(|state| state.denied(by.token, command));
         denied.map_or(Ok(()), |denied| Err(StoreError::NotAllowed(denied)))
     }
 
@@ -256,29 +264,29 @@ impl Store {
     /// [`StoreError::NotAllowed`].
     pub fn check_operation(
         &self,
-        by: Option<&By>,
+        by: Option<&Principal>,
         operation: &Operation,
     ) -> Result<(), StoreError> {
         by.map_or(Ok(()), |by| self.check_rights(Some(by), &Command::from(operation.clone())))
     }
 
     /// Makes sure that all members can read commands of this format (UP1).
-    async fn require_format(&self, format: Format, until: Instant) -> Result<(), StoreError> {
+    async fn require_format(&self, format: Format, deadline: Instant) -> Result<(), StoreError> {
         if format > Format::OLDEST {
-            Box::pin(self.inner.consensus.upgrade(format, until)).await?;
+            Box::pin(self.inner.consensus.upgrade(format, deadline)).await?;
         }
         Ok(())
     }
 
     /// Refuses writes if the disks or the state are full. Checked before the proposal, because the
     /// outcome of a write that fails later is unknown.
-    fn check_room(&self, command: &Command) -> Result<(), StoreError> {
+    fn check_capacity(&self, command: &Command) -> Result<(), StoreError> {
         let intake = self.inner.consensus.disks.intake();
-        if matches!(intake.room, Room::Enough) && !self.is_state_full() {
+        if matches!(intake.room, SpaceLevel::Enough) && !self.is_state_full() {
             return Ok(());
         }
         // A repeated write changes nothing. It gets the outcome of the first one.
-        let is_known = |id| self.inner.consensus.raft.look(|state| state.write(id).is_some());
+        let is_known = |id| self.inner.consensus.raft.with_state(|state| state.write(id).is_some());
         let growth = match command {
             Command::Once { id, .. } if is_known(id) => Growth::None,
             command => command.growth(),
@@ -287,10 +295,10 @@ impl Store {
         let with_reserve = max.saturating_add(max / LEASED_SHARE);
         let has_reserve = || self.inner.consensus.raft.state_bytes() < with_reserve;
         match intake.room {
-            Room::Enough | Room::Deletes if growth == Growth::None => Ok(()),
-            Room::Enough if growth == Growth::Leased && has_reserve() => Ok(()),
-            Room::Enough => Err(StoreError::StateFull { max }),
-            Room::Deletes | Room::Reserve => {
+            SpaceLevel::Enough | SpaceLevel::Deletes if growth == Growth::None => Ok(()),
+            SpaceLevel::Enough if growth == Growth::Leased && has_reserve() => Ok(()),
+            SpaceLevel::Enough => Err(StoreError::StateFull { max }),
+            SpaceLevel::Deletes | SpaceLevel::Reserve => {
                 Err(StoreError::DiskFull { short: Shortage(intake.short) })
             }
         }

@@ -25,7 +25,7 @@ use tracing_subscriber::{Layer, Registry};
 
 use super::handles::Metrics;
 use super::metrics::EventLevel;
-use super::recorder::{By, Counter};
+use super::recorder::{Counter, Labeled};
 use super::traces::{RequestLayer, current_trace};
 use crate::config::{Language, LogFormat, TelemetryConfig};
 use crate::os::clock::{Clock, SystemClock, rfc3339};
@@ -227,7 +227,7 @@ impl Queue {
 /// with one call.
 struct LineWriter {
     queue: Arc<Queue>,
-    events: By<EventLevel, Counter>,
+    events: Labeled<EventLevel, Counter>,
     is_json: bool,
     node: Option<NodeName>,
 }

@@ -14,13 +14,13 @@ use std::fmt::Write as _;
 
 pub use super::labels::*;
 pub use super::recorder::{Buckets, MetricKind, Row};
-use super::recorder::{By, Counter, Gauge, Histogram, Recorder, SecondsCounter, Series};
+use super::recorder::{Counter, Gauge, Histogram, Labeled, Recorder, SecondsCounter, Series};
 use crate::config::TimingConfig;
 
 /// The type of a handle: one series, or one for each value of each label.
 macro_rules! handle {
     ($series:ident) => { $series };
-    ($series:ident $label:ident $($more:ident)*) => { By<$label, handle!($series $($more)*)> };
+    ($series:ident $label:ident $($more:ident)*) => { Labeled<$label, handle!($series $($more)*)> };
 }
 
 macro_rules! row {

@@ -217,16 +217,16 @@ impl Gauge {
 
     /// Adds 1 until the guard is dropped.
     #[must_use]
-    pub fn hold(&self) -> Held {
+    pub fn hold(&self) -> GaugeGuard {
         self.increment();
-        Held(self.clone())
+        GaugeGuard(self.clone())
     }
 }
 
 /// Keeps a gauge increased by 1 until it is dropped.
-pub struct Held(Gauge);
+pub struct GaugeGuard(Gauge);
 
-impl Drop for Held {
+impl Drop for GaugeGuard {
     fn drop(&mut self) {
         self.0.decrement();
     }
@@ -294,16 +294,16 @@ impl Histogram {
 
 /// One series, or several, for each value of a label.
 #[derive(Debug, Clone)]
-pub struct By<L, S>(Vec<S>, PhantomData<L>);
+pub struct Labeled<L, S>(Vec<S>, PhantomData<L>);
 
-impl<L: Label, S: Series> Series for By<L, S> {
+impl<L: Label, S: Series> Series for Labeled<L, S> {
     fn new(recorder: &Recorder, row: &Row, with: &[(&'static str, &str)]) -> Self {
         let one = |value: &L| S::new(recorder, row, &[with, &[(L::NAME, value.as_str())]].concat());
         Self(L::ALL.iter().map(one).collect(), PhantomData)
     }
 }
 
-impl<L: Label> By<L, Counter> {
+impl<L: Label> Labeled<L, Counter> {
     /// Adds 1 to the counter of this value.
     pub fn increment(&self, value: L) {
         if let Some(counter) = self.0.get(value.ordinal()) {
@@ -312,7 +312,7 @@ impl<L: Label> By<L, Counter> {
     }
 }
 
-impl<A: Label, B: Label> By<A, By<B, Counter>> {
+impl<A: Label, B: Label> Labeled<A, Labeled<B, Counter>> {
     /// Adds 1 to the counter of these values.
     pub fn increment(&self, a: A, b: B) {
         if let Some(counters) = self.0.get(a.ordinal()) {
@@ -321,7 +321,7 @@ impl<A: Label, B: Label> By<A, By<B, Counter>> {
     }
 }
 
-impl<L: Label> By<L, Gauge> {
+impl<L: Label> Labeled<L, Gauge> {
     /// Sets the gauge of this value.
     pub fn set(&self, of: L, value: u64) {
         if let Some(gauge) = self.0.get(of.ordinal()) {
@@ -337,7 +337,7 @@ impl<L: Label> By<L, Gauge> {
     }
 }
 
-impl<L: Label> By<L, Histogram> {
+impl<L: Label> Labeled<L, Histogram> {
     /// Records a duration in the histogram of this value.
     pub fn observe(&self, value: L, duration: Duration) {
         self.observe_in(value, duration, None);

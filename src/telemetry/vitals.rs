@@ -17,11 +17,11 @@ const KEPT: usize = 1024;
 
 /// The last durations of one kind, each with the time at which it ended.
 #[derive(Default)]
-pub struct Recent(Mutex<VecDeque<(Duration, Duration)>>);
+pub struct DurationWindow(Mutex<VecDeque<(Duration, Duration)>>);
 
 /// Statistics of the last durations.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Pace {
+pub struct DurationStats {
     /// The median.
     pub usual: Duration,
     /// The 95th percentile.
@@ -30,7 +30,7 @@ pub struct Pace {
     pub worst: Duration,
 }
 
-impl Recent {
+impl DurationWindow {
     /// Adds a duration that ended at `at`, on this node's monotonic clock.
     pub fn add(&self, at: Duration, took: Duration) {
         let mut samples = lock(&self.0);
@@ -41,14 +41,14 @@ impl Recent {
     }
 
     /// Statistics of the durations that ended at `since` or later; `None` if there are none.
-    pub fn pace(&self, since: Duration) -> Option<Pace> {
+    pub fn pace(&self, since: Duration) -> Option<DurationStats> {
         let samples = lock(&self.0);
         let recent = samples.iter().filter(|(at, _)| *at >= since);
         let mut took: Vec<_> = recent.map(|(_, took)| *took).collect();
         drop(samples);
         took.sort_unstable();
         let at = |of_hundred: usize| took.get(took.len() * of_hundred / 100).copied();
-        Some(Pace { usual: at(50)?, p95: at(95)?, worst: *took.last()? })
+        Some(DurationStats { usual: at(50)?, p95: at(95)?, worst: *took.last()? })
     }
 }
 
@@ -56,9 +56,9 @@ impl Recent {
 #[derive(Default)]
 pub struct Vitals {
     /// Durations of syncs of the log.
-    pub syncs: Recent,
+    pub syncs: DurationWindow,
     /// Delays of a timer on the main thread and on those for clients.
-    pub lateness: Recent,
+    pub lateness: DurationWindow,
     /// Size of the data that the node has set aside, because its disk lost entries.
     pub set_aside_bytes: AtomicU64,
     space: Mutex<Option<Space>>,
@@ -86,28 +86,34 @@ mod tests {
 
     #[test]
     fn only_what_is_recent_counts_and_memory_is_bounded_mv1() {
-        let recent = Recent::default();
+        let recent = DurationWindow::default();
         assert_eq!(recent.pace(ms(0)), None);
         for (at, took) in [(10, 900), (100, 1), (110, 7), (120, 3)] {
             recent.add(ms(at), ms(took));
         }
-        assert_eq!(recent.pace(ms(50)), Some(Pace { usual: ms(3), p95: ms(7), worst: ms(7) }));
+        assert_eq!(
+            recent.pace(ms(50)),
+            Some(DurationStats { usual: ms(3), p95: ms(7), worst: ms(7) })
+        );
         for at in 0..2 * KEPT as u64 {
             recent.add(ms(1000 + at), ms(2));
         }
-        assert_eq!(recent.pace(ms(0)), Some(Pace { usual: ms(2), p95: ms(2), worst: ms(2) }));
+        assert_eq!(
+            recent.pace(ms(0)),
+            Some(DurationStats { usual: ms(2), p95: ms(2), worst: ms(2) })
+        );
     }
 
     #[test]
     fn one_that_took_long_is_the_worst_and_only_one_in_twenty_is_a_habit() {
         let pace = |long: u64| {
-            let recent = Recent::default();
+            let recent = DurationWindow::default();
             for at in 0..100 {
                 recent.add(ms(at), ms(if at < long { 90 } else { 1 }));
             }
             recent.pace(ms(0)).unwrap()
         };
-        assert_eq!(pace(1), Pace { usual: ms(1), p95: ms(1), worst: ms(90) });
-        assert_eq!(pace(5), Pace { usual: ms(1), p95: ms(90), worst: ms(90) });
+        assert_eq!(pace(1), DurationStats { usual: ms(1), p95: ms(1), worst: ms(90) });
+        assert_eq!(pace(5), DurationStats { usual: ms(1), p95: ms(90), worst: ms(90) });
     }
 }

@@ -1,4 +1,4 @@
-//! The types [`Value`] and [`Entry`].
+//! The types [`Value`] and [`KeyEntry`].
 //!
 //! A state has millions of entries. The nodes of its map are about 60 % full, so each byte of an
 //! item takes almost two bytes of memory. For this reason, an entry is only a pointer to a buffer.
@@ -20,7 +20,7 @@ const VERSION_MAX: u64 = (1 << 56) - 1;
 static EMPTY: LazyLock<Value> =
     LazyLock::new(|| Value(ThinArc::from_header_and_slice(Head::default(), &[])));
 
-/// What a buffer has before the value. Only an [`Entry`] uses the numbers and the digest.
+/// What a buffer has before the value. Only an [`KeyEntry`] uses the numbers and the digest.
 #[derive(Clone, Copy, Default)]
 struct Head {
     create_index: Index,
@@ -35,7 +35,8 @@ struct Head {
 
 /// A value: any bytes, up to [`VALUE_MAX_BYTES`], and what they are. Cloning is cheap.
 ///
-/// Its buffer has room for the numbers of an [`Entry`]. Equal values may have different ones there.
+/// Its buffer has room for the numbers of an [`KeyEntry`]. Equal values may have different ones
+/// there.
 #[derive(Clone)]
 pub struct Value(ThinArc<Head, u8>);
 
@@ -147,7 +148,7 @@ impl fmt::Debug for Value {
 
 /// The numbers of one key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Numbers {
+pub struct KeyMetadata {
     /// The index at which the key was created. A key that is deleted and set again starts anew.
     pub create_index: Index,
     /// The index of the last change.
@@ -160,12 +161,12 @@ pub struct Numbers {
 
 /// The value and the numbers of one key. Cloning is cheap.
 #[derive(Clone)]
-pub struct Entry(Value);
+pub struct KeyEntry(Value);
 
-impl Entry {
+impl KeyEntry {
     /// Writes the numbers into the buffer of the value, or into a copy if the buffer is shared.
-    pub fn new(mut value: Value, numbers: Numbers) -> Self {
-        let Numbers { create_index, modify_index, version, lease } = numbers;
+    pub fn new(mut value: Value, numbers: KeyMetadata) -> Self {
+        let KeyMetadata { create_index, modify_index, version, lease } = numbers;
         let [version @ .., _] = version.min(VERSION_MAX).to_le_bytes();
         value.set_head(Head { create_index, modify_index, version, lease, ..value.head() });
         Self(value)
@@ -177,7 +178,7 @@ impl Entry {
         self.0.set_head(Head { digest: digest.to_le_bytes(), ..self.0.head() });
     }
 
-    /// What [`Entry::keep_digest`] has kept; 0 before.
+    /// What [`KeyEntry::keep_digest`] has kept; 0 before.
     pub fn digest(&self) -> u128 {
         u128::from_le_bytes(self.0.head().digest)
     }
@@ -188,23 +189,23 @@ impl Entry {
     }
 
     /// The numbers.
-    pub fn numbers(&self) -> Numbers {
+    pub fn numbers(&self) -> KeyMetadata {
         let Head { create_index, modify_index, version: low, lease, .. } = self.0.head();
         let mut version = [0; 8];
         version[..7].copy_from_slice(&low);
-        Numbers { create_index, modify_index, version: u64::from_le_bytes(version), lease }
+        KeyMetadata { create_index, modify_index, version: u64::from_le_bytes(version), lease }
     }
 }
 
-impl PartialEq for Entry {
+impl PartialEq for KeyEntry {
     fn eq(&self, other: &Self) -> bool {
         self.numbers() == other.numbers() && self.value() == other.value()
     }
 }
 
-impl Eq for Entry {}
+impl Eq for KeyEntry {}
 
-impl fmt::Debug for Entry {
+impl fmt::Debug for KeyEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Entry").field(&self.numbers()).field(self.value()).finish()
     }
@@ -214,8 +215,8 @@ impl fmt::Debug for Entry {
 mod tests {
     use super::*;
 
-    fn numbers(number: u64) -> Numbers {
-        Numbers {
+    fn numbers(number: u64) -> KeyMetadata {
+        KeyMetadata {
             create_index: Index::new(number),
             modify_index: Index::new(number + 1),
             version: number + 2,
@@ -232,7 +233,7 @@ mod tests {
     #[test]
     fn the_highest_version_and_the_longest_content_type_do_not_disturb_each_other() {
         let value = Value::typed("x", &"t".repeat(255)).unwrap();
-        let entry = Entry::new(value.clone(), Numbers { version: u64::MAX, ..numbers(1) });
+        let entry = KeyEntry::new(value.clone(), KeyMetadata { version: u64::MAX, ..numbers(1) });
         assert_eq!((entry.value(), entry.numbers().version), (&value, VERSION_MAX));
     }
 
@@ -267,29 +268,32 @@ mod tests {
     fn an_entry_keeps_its_value_and_its_numbers() {
         let json = Value::typed("{}", "application/json").unwrap();
         for value in [Value::default(), Value::from(-7_i64), json] {
-            let entry = Entry::new(value.clone(), numbers(5));
+            let entry = KeyEntry::new(value.clone(), numbers(5));
             assert_eq!((entry.value(), entry.numbers()), (&value, numbers(5)));
             assert_eq!(entry.value().stored(), value.stored());
-            assert_eq!(Entry::new(value, Numbers::default()).numbers(), Numbers::default());
+            assert_eq!(
+                KeyEntry::new(value, KeyMetadata::default()).numbers(),
+                KeyMetadata::default()
+            );
         }
     }
 
     #[test]
     fn equal_values_of_entries_with_different_numbers_are_equal_but_the_entries_are_not() {
         let (one, other) = (Value::new("one").unwrap(), Value::new("other").unwrap());
-        let entry = Entry::new(one.clone(), numbers(1));
-        let later = Entry::new(one.clone(), numbers(2));
+        let entry = KeyEntry::new(one.clone(), numbers(1));
+        let later = KeyEntry::new(one.clone(), numbers(2));
         assert_eq!((entry.value(), later.value()), (&one, &one));
         assert_ne!(entry, later);
-        assert_ne!(entry, Entry::new(other, numbers(1)));
-        assert_eq!(entry, Entry::new(one, numbers(1)));
+        assert_ne!(entry, KeyEntry::new(other, numbers(1)));
+        assert_eq!(entry, KeyEntry::new(one, numbers(1)));
     }
 
     #[test]
     fn an_entry_does_not_change_when_its_value_is_stored_again() {
-        let first = Entry::new(Value::new("x").unwrap(), numbers(1));
+        let first = KeyEntry::new(Value::new("x").unwrap(), numbers(1));
         let read = first.value().clone();
-        let second = Entry::new(read.clone(), numbers(2));
+        let second = KeyEntry::new(read.clone(), numbers(2));
         assert_eq!((first.numbers(), second.numbers()), (numbers(1), numbers(2)));
         assert_eq!((read.as_bytes(), second.value()), (&b"x"[..], first.value()));
     }
@@ -298,6 +302,6 @@ mod tests {
     fn an_entry_takes_the_buffer_of_a_value_if_no_other_value_shares_it() {
         let value = Value::new("x").unwrap();
         let place = value.as_bytes().as_ptr();
-        assert_eq!(Entry::new(value, numbers(1)).value().as_bytes().as_ptr(), place);
+        assert_eq!(KeyEntry::new(value, numbers(1)).value().as_bytes().as_ptr(), place);
     }
 }

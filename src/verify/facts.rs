@@ -9,7 +9,7 @@ use super::violation::{Rule, Violation, shown};
 
 /// The place of a write in the log, and how it is known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct LogPosition {
     pub index: u64,
     /// Known for acknowledged writes only.
     pub term: Option<u64>,
@@ -23,7 +23,7 @@ pub(super) struct Facts<'a> {
     /// For each value: the operation that wrote it, and the key.
     writers: HashMap<&'a str, (usize, &'a str)>,
     /// For each operation that is known to have changed something: its place.
-    places: HashMap<usize, Place>,
+    places: HashMap<usize, LogPosition>,
     at: HashMap<u64, usize>,
 }
 
@@ -36,7 +36,7 @@ impl<'a> Facts<'a> {
         for (number, operation) in operations.iter().enumerate() {
             facts.take_values(number, operation, &mut found);
             if let Outcome::Changed { index, term, .. } = operation.outcome {
-                let place = Place { index, term: Some(term), seen_by: None };
+                let place = LogPosition { index, term: Some(term), seen_by: None };
                 facts.put_at(number, place, &mut found);
             }
         }
@@ -57,7 +57,7 @@ impl<'a> Facts<'a> {
     }
 
     /// The place of an operation, if it is known.
-    pub(super) fn place(&self, number: usize) -> Option<Place> {
+    pub(super) fn place(&self, number: usize) -> Option<LogPosition> {
         self.places.get(&number).copied()
     }
 
@@ -82,7 +82,7 @@ impl<'a> Facts<'a> {
         }
     }
 
-    fn put_at(&mut self, number: usize, place: Place, out: &mut Vec<Violation>) {
+    fn put_at(&mut self, number: usize, place: LogPosition, out: &mut Vec<Violation>) {
         self.places.insert(number, place);
         let other = *self.at.entry(place.index).or_insert(number);
         if other != number {
@@ -120,7 +120,9 @@ impl<'a> Facts<'a> {
         }
         let index = seen.modify_index;
         match self.place(writer) {
-            None => self.put_at(writer, Place { index, term: None, seen_by: Some(number) }, out),
+            None => {
+                self.put_at(writer, LogPosition { index, term: None, seen_by: Some(number) }, out)
+            }
             Some(place) if place.index != index => {
                 let why = format!(
                     "{value} was read with index {index}, but its write has index {}: it happened \

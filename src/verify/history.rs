@@ -282,7 +282,7 @@ enum Line {
 /// Why a text is not a valid history.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages explain the errors")]
-pub enum Unreadable {
+pub enum ParseError {
     #[error("line {line}: {source}")]
     Line { line: usize, source: serde_json::Error },
     #[error("it does not begin with the head of a history")]
@@ -306,29 +306,29 @@ impl History {
     }
 
     /// Reads the text form. A last line without a line end was cut off, so it is ignored.
-    pub fn parse(text: &str) -> Result<Self, Unreadable> {
+    pub fn parse(text: &str) -> Result<Self, ParseError> {
         let mut history = Self::default();
         let whole = text.rsplit_once('\n').map_or("", |(whole, _)| whole);
         let lines = whole.lines().enumerate().filter(|(_, line)| !line.trim().is_empty());
         let mut has_head = false;
         for (number, line) in lines {
-            let unreadable = |source| Unreadable::Line { line: number.saturating_add(1), source };
+            let unreadable = |source| ParseError::Line { line: number.saturating_add(1), source };
             match serde_json::from_str::<Line>(line).map_err(unreadable)? {
                 Line::Head(head) if head.version != VERSION => {
-                    return Err(Unreadable::Version(head.version));
+                    return Err(ParseError::Version(head.version));
                 }
                 Line::Head(head) => {
                     history.head = head;
                     has_head = true;
                 }
-                _ if !has_head => return Err(Unreadable::NoHead),
+                _ if !has_head => return Err(ParseError::NoHead),
                 Line::Operation(operation) => history.operations.push(operation),
                 Line::Log { node, entry } => history.push_entry(node, entry),
                 Line::Scan(scan) => history.scans.push(scan),
                 Line::Event(event) => history.events.push(event),
             }
         }
-        if has_head { Ok(history) } else { Err(Unreadable::NoHead) }
+        if has_head { Ok(history) } else { Err(ParseError::NoHead) }
     }
 
     fn push_entry(&mut self, node: String, entry: Entry) {

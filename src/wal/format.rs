@@ -136,12 +136,12 @@ impl Header {
 
 /// The segment that a batch is written for. It is part of the batch's check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct SegmentRef {
     pub(crate) salt: u64,
     pub(crate) segment: u64,
 }
 
-impl Place {
+impl SegmentRef {
     fn seed(self, offset: u64) -> u32 {
         let seed = crc32c::crc32c(&self.salt.to_le_bytes());
         let seed = crc32c::crc32c_append(seed, &self.segment.to_le_bytes());
@@ -260,7 +260,12 @@ impl BatchBuilder {
     }
 
     /// Finishes the batch for its position in the file. Returns its bytes and its check.
-    pub(crate) fn finish(&mut self, place: Place, offset: u64, link: Link) -> (&mut Vec<u8>, u32) {
+    pub(crate) fn finish(
+        &mut self,
+        place: SegmentRef,
+        offset: u64,
+        link: Link,
+    ) -> (&mut Vec<u8>, u32) {
         let body = self.bytes.len().saturating_sub(BATCH_HEADER_BYTES);
         self.bytes.resize(self.bytes.len().next_multiple_of(8), 0);
         let body_crc = crc32c::crc32c(self.bytes.get(BATCH_HEADER_BYTES..).unwrap_or_default());
@@ -303,7 +308,7 @@ pub(crate) struct BatchHeader {
 impl BatchHeader {
     /// Decodes the header at `offset`. `None` if the bytes there were not written for this
     /// position.
-    pub(crate) fn decode(file: &[u8], offset: u64, place: Place) -> Option<Self> {
+    pub(crate) fn decode(file: &[u8], offset: u64, place: SegmentRef) -> Option<Self> {
         let begin = usize::try_from(offset).ok()?;
         let bytes = file.get(begin..begin.checked_add(BATCH_HEADER_BYTES)?)?;
         let check = u32_at(bytes, 4)?;
@@ -373,7 +378,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    const PLACE: Place = Place { salt: 7, segment: 3 };
+    const PLACE: SegmentRef = SegmentRef { salt: 7, segment: 3 };
     const LINK: Link = Link { previous: 9, synced_offset: 4096, synced: None };
 
     fn batch(payloads: &[&[u8]], offset: u64) -> Vec<u8> {
@@ -413,7 +418,7 @@ mod tests {
         let body = header.body(&file, 64).unwrap();
         let payloads: Vec<_> = records(body).map(|found| found.unwrap().1.payload).collect();
         assert_eq!(payloads, [b"one", b"two"]);
-        for other in [Place { salt: 8, ..PLACE }, Place { segment: 4, ..PLACE }] {
+        for other in [SegmentRef { salt: 8, ..PLACE }, SegmentRef { segment: 4, ..PLACE }] {
             assert_eq!(BatchHeader::decode(&file, 64, other), None);
         }
         file.drain(..8);

@@ -18,8 +18,8 @@ use std::sync::{Arc, Mutex};
 use bytes::{Buf, Bytes};
 
 use super::format::{
-    BATCH_HEADER_BYTES, BatchBuilder, BatchHeader, HEADER_BYTES, Header, Kind, Link, Place,
-    RECORD_HEADER_BYTES, decode_record, records as records_of,
+    BATCH_HEADER_BYTES, BatchBuilder, BatchHeader, HEADER_BYTES, Header, Kind, Link,
+    RECORD_HEADER_BYTES, SegmentRef, decode_record, records as records_of,
 };
 use super::{
     Handle, NoObserver, Opened, Options, Presence, Queue, Recovered, Refused, Request, Slot,
@@ -30,7 +30,7 @@ use crate::os::lock;
 use crate::types::{ClusterId, Index, RaftId};
 
 const DIR: &str = "log";
-const PLACE: Place = Place { salt: 0x5A17, segment: 3 };
+const PLACE: SegmentRef = SegmentRef { salt: 0x5A17, segment: 3 };
 const OFFSET: u64 = 8192;
 /// Maximum number of times that the files of a log are damaged.
 const HARMS_MAX: usize = 16;
@@ -155,7 +155,7 @@ fn batch(bytes: &[u8]) {
         BatchHeader::decode(&file, OFFSET.saturating_sub(8), PLACE).is_none(),
         "a moved batch is accepted"
     );
-    let elsewhere = Place { segment: 4, ..PLACE };
+    let elsewhere = SegmentRef { segment: 4, ..PLACE };
     assert!(
         BatchHeader::decode(&file, OFFSET, elsewhere).is_none(),
         "a batch of another segment is accepted"
@@ -188,7 +188,7 @@ fn batch_header(bytes: &[u8]) {
 }
 
 /// Corrects both checksums of the batch at `at`.
-fn seal_batch(file: &mut [u8], at: usize, place: Place) {
+fn seal_batch(file: &mut [u8], at: usize, place: SegmentRef) {
     let body = at.saturating_add(BATCH_HEADER_BYTES);
     let length = file.get(at.saturating_add(8)..).unwrap_or_default().try_get_u32_le();
     let length = usize::try_from(length.unwrap_or_default()).unwrap_or(usize::MAX);
@@ -412,7 +412,7 @@ fn harm(disk: &MemDisk, input: &mut &[u8], repair: bool) {
 fn seal_file(file: &mut [u8]) {
     seal_header(file);
     let Ok((header, mut chain)) = Header::decode(file) else { return };
-    let place = Place { salt: header.salt, segment: header.segment };
+    let place = SegmentRef { salt: header.salt, segment: header.segment };
     let mut at = usize::try_from(HEADER_BYTES).unwrap_or_default();
     while file.get(at..at.saturating_add(4)).is_some_and(|magic| magic == b"BTCH") {
         put(file, at.saturating_add(16), &chain.to_le_bytes());

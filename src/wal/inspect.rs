@@ -8,7 +8,7 @@ use std::path::Path;
 use super::error::{Damage, WalError};
 use super::scan::{Listing, Loaded, Torn, Walk, remains};
 use super::segment::{Map, Segment};
-use crate::os::disk::{Disk, Open};
+use crate::os::disk::{Disk, OpenMode};
 use crate::types::{ClusterId, Index, RaftId};
 
 /// What a log contains, and whether it is damaged.
@@ -89,7 +89,7 @@ fn read_all(
     let mut map = Map::default();
     let mut verdict = Verdict::Clean;
     for id in &listing.segments {
-        let loaded = Loaded::read(disk, dir, *id, Open::Read)?;
+        let loaded = Loaded::read(disk, dir, *id, OpenMode::Read)?;
         let owner = (loaded.header.cluster, loaded.header.node);
         report.owner.get_or_insert(owner);
         let walk = walk.get_or_insert_with(|| Walk::new(owner.0, owner.1));

@@ -55,7 +55,7 @@ mod writer;
 pub use error::{Damage, WalError};
 pub use inspect::{Report, SegmentReport, Verdict, inspect};
 pub use recovery::{Opened, Recovered, open};
-pub use request::{Done, Hints, Queue, Refused, Request, Slot};
+pub use request::{Callback, Hints, Queue, Refused, Request, Slot};
 pub use scan::Torn;
 pub use view::{Bounds, ENTRY_MAX_BYTES, Handle, Log, SLOT_MAX_BYTES};
 pub use writer::Writer;

@@ -24,7 +24,7 @@ use super::view::{ENTRY_MAX_BYTES, Log, View};
 use super::writer::{Active, Round, Writer};
 use super::{Observer, Options, Presence};
 use crate::os::clock::Clock;
-use crate::os::disk::{self, Disk, Open};
+use crate::os::disk::{self, Disk, OpenMode};
 use crate::types::Index;
 
 /// An opened log.
@@ -110,7 +110,7 @@ pub fn open(
 }
 
 /// The initial state of the writer and the view.
-struct Found {
+struct InitialState {
     active: Active,
     content: Content,
     map: Map,
@@ -122,7 +122,7 @@ fn found_log(
     dir: &Path,
     options: &Options,
     listing: &Listing,
-) -> Result<Found, WalError> {
+) -> Result<InitialState, WalError> {
     // Spares are created after the first segment is durable. If there are only spares, the segments
     // were lost.
     if options.presence == Presence::MustExist || !listing.spares.is_empty() {
@@ -150,10 +150,15 @@ fn found_log(
     map.push_segment(Segment::new(1, file.clone()));
     let recovered = Recovered { created: true, segments: 1, ..Recovered::default() };
     let active = Active::begin(file, &header, crc);
-    Ok(Found { active, content: Content::default(), map, recovered })
+    Ok(InitialState { active, content: Content::default(), map, recovered })
 }
 
-fn recover(disk: &dyn Disk, dir: &Path, options: &Options, ids: &[u64]) -> Result<Found, WalError> {
+fn recover(
+    disk: &dyn Disk,
+    dir: &Path,
+    options: &Options,
+    ids: &[u64],
+) -> Result<InitialState, WalError> {
     let mut walk = Walk::new(options.cluster, options.node);
     let mut map = Map::default();
     // Nothing is written until all files are read: if a later file is damaged, all files must stay
@@ -162,7 +167,7 @@ fn recover(disk: &dyn Disk, dir: &Path, options: &Options, ids: &[u64]) -> Resul
     let mut newest: Option<(Loaded, Scan)> = None;
     for id in ids {
         let is_last = Some(id) == ids.last();
-        let loaded = Loaded::read(disk, dir, *id, Open::Write)?;
+        let loaded = Loaded::read(disk, dir, *id, OpenMode::Write)?;
         let scan = walk.step(&loaded, is_last)?;
         map.push_segment(Segment::new(*id, loaded.file.clone()));
         walk.changes.drain(..).for_each(|change: Change| map.change(change));
@@ -190,7 +195,7 @@ fn recover(disk: &dyn Disk, dir: &Path, options: &Options, ids: &[u64]) -> Resul
     };
     let mut active = Active::begin(loaded.file.clone(), &loaded.header, loaded.header_crc);
     active.resume(&scan);
-    Ok(Found { active, content: walk.content, map, recovered })
+    Ok(InitialState { active, content: walk.content, map, recovered })
 }
 
 /// The missing seal of a segment, if a crash came after the next segment got its name and before
@@ -248,7 +253,7 @@ fn usable_spares(
     let mut usable = Vec::new();
     for number in numbers {
         let path = dir.join(spare_name(*number));
-        let length = disk.open(&path, Open::Read).and_then(|file| file.len());
+        let length = disk.open(&path, OpenMode::Read).and_then(|file| file.len());
         let length = length.map_err(|e| WalError::io("look at", &path, e))?;
         if length == size && size > HEADER_BYTES && usable.len() < SPARES_MAX {
             usable.push(*number);

@@ -1,7 +1,7 @@
 //! The requests to the writer. Each is answered exactly once.
 //!
-//! Keeps invariant W4, listed in `mod.rs`: [`Done`] runs after the bytes are durable, or with an
-//! error. It also runs if the request is dropped.
+//! Keeps invariant W4, listed in `mod.rs`: [`Callback`] runs after the bytes are durable, or with
+//! an error. It also runs if the request is dropped.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,7 +13,7 @@ use crate::types::Index;
 
 /// Called once with the result of a request: `Ok` only after its bytes are durable. Runs on the
 /// writer's thread, or on the caller's thread if the request is refused. It must return quickly.
-pub type Done = Box<dyn FnOnce(Result<(), WalError>) + Send>;
+pub type Callback = Box<dyn FnOnce(Result<(), WalError>) + Send>;
 
 /// The two values that the log keeps in addition to its entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,15 +76,15 @@ impl std::fmt::Debug for Request {
     }
 }
 
-/// Holds a [`Done`]. If it is dropped without a result, it reports [`WalError::Closed`].
+/// Holds a [`Callback`]. If it is dropped without a result, it reports [`WalError::Closed`].
 pub(crate) struct Completion {
-    done: Option<Done>,
+    done: Option<Callback>,
     /// The requests that this one replaces.
     older: Vec<Completion>,
 }
 
 impl Completion {
-    pub(crate) fn new(done: Done) -> Self {
+    pub(crate) fn new(done: Callback) -> Self {
         Self { done: Some(done), older: Vec::new() }
     }
 
@@ -198,7 +198,7 @@ mod tests {
     fn a_dropped_request_is_answered_with_an_error_w4() {
         let heard = Arc::new(Mutex::new(Vec::new()));
         let ear = heard.clone();
-        let done: Done = Box::new(move |result| ear.lock().unwrap().push(result.is_ok()));
+        let done: Callback = Box::new(move |result| ear.lock().unwrap().push(result.is_ok()));
         let work = Work::TruncateFrom(Index::new(0));
         let stamp = Stamp::default();
         drop(Request { work, stamp, completion: Completion::new(done) });
@@ -207,7 +207,7 @@ mod tests {
 
     fn request(work: Work, name: &'static str, heard: &Arc<Mutex<Vec<String>>>) -> Request {
         let ear = heard.clone();
-        let done: Done =
+        let done: Callback =
             Box::new(move |result| ear.lock().unwrap().push(format!("{name} {}", result.is_ok())));
         Request { work, stamp: Stamp::default(), completion: Completion::new(done) }
     }

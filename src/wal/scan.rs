@@ -15,12 +15,12 @@ use bytes::Bytes;
 use super::content::Content;
 use super::error::{Damage, WalError};
 use super::format::{
-    ALIGNMENT, BATCH_MAGIC, BatchHeader, HEADER_BYTES, Header, HeaderFault, Kind, Place, Record,
-    VERSION, records,
+    ALIGNMENT, BATCH_MAGIC, BatchHeader, HEADER_BYTES, Header, HeaderFault, Kind, Record,
+    SegmentRef, VERSION, records,
 };
 use super::request::Slot;
 use super::segment::{Change, Name, segment_name};
-use crate::os::disk::{Disk, DiskFile, Open, read_exact_at};
+use crate::os::disk::{Disk, DiskFile, OpenMode, read_exact_at};
 use crate::types::{ClusterId, Index, RaftId};
 
 /// The files in the log directory.
@@ -60,7 +60,12 @@ pub(crate) struct Loaded {
 }
 
 impl Loaded {
-    pub(crate) fn read(disk: &dyn Disk, dir: &Path, id: u64, how: Open) -> Result<Self, WalError> {
+    pub(crate) fn read(
+        disk: &dyn Disk,
+        dir: &Path,
+        id: u64,
+        how: OpenMode,
+    ) -> Result<Self, WalError> {
         let name = segment_name(id);
         let path = dir.join(&name);
         let file = disk.open(&path, how).map_err(|e| WalError::io("open", &path, e))?;
@@ -87,8 +92,8 @@ impl Loaded {
         Ok(Self { file, bytes, header, header_crc })
     }
 
-    pub(crate) fn place(&self) -> Place {
-        Place { salt: self.header.salt, segment: self.header.segment }
+    pub(crate) fn place(&self) -> SegmentRef {
+        SegmentRef { salt: self.header.salt, segment: self.header.segment }
     }
 
     /// The valid batch headers from offset `from` on.
@@ -342,8 +347,8 @@ pub(crate) fn remains(loaded: &Loaded, scan: &Scan) -> (Vec<u64>, Option<Torn>) 
         places.push(end);
     }
     for (at, header) in loaded.headers_from(end) {
-        let until = at.saturating_add(header.total() as u64).min(loaded.header.size);
-        bytes = bytes.max(until.saturating_sub(end));
+        let deadline = at.saturating_add(header.total() as u64).min(loaded.header.size);
+        bytes = bytes.max(deadline.saturating_sub(end));
         if at != end {
             places.push(at);
         }

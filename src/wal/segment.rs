@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::Observer;
 use super::error::WalError;
 use super::format::Header;
-use crate::os::disk::{self, Disk, DiskFile, Open};
+use crate::os::disk::{self, Disk, DiskFile, OpenMode};
 use crate::os::lock;
 use crate::types::Index;
 
@@ -79,7 +79,7 @@ fn create_in_steps(
     size: u64,
     between: impl Fn(&dyn DiskFile) -> io::Result<()>,
 ) -> Result<Arc<dyn DiskFile>, WalError> {
-    let file = disk.open(path, Open::CreateNew).map_err(|e| WalError::io("create", path, e))?;
+    let file = disk.open(path, OpenMode::CreateNew).map_err(|e| WalError::io("create", path, e))?;
     let write = || -> io::Result<()> {
         let piece = vec![0; ZERO_PIECE_BYTES];
         let mut at = 0_u64;
@@ -321,7 +321,7 @@ impl Spares {
     ) -> Result<(Arc<dyn DiskFile>, u32), WalError> {
         let to = self.segment_path(header.segment);
         let (block, crc) = header.encode();
-        let open = self.disk.open(from, Open::Write);
+        let open = self.disk.open(from, OpenMode::Write);
         let file = open.map_err(|e| WalError::io("open", from, e))?;
         file.write_all_at(&block, 0).map_err(|e| WalError::io("write", from, e))?;
         file.sync_data().map_err(|e| WalError::io("sync", from, e))?;

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use super::content::Content;
 use super::error::{Damage, WalError};
 use super::format::{Kind, RECORD_HEADER_BYTES, decode_record, record_length};
-use super::request::{Completion, Done, Queue, Refused, Request, Slot, Stamp, Work};
+use super::request::{Callback, Completion, Queue, Refused, Request, Slot, Stamp, Work};
 use super::segment::{Change, Map, Segment, Spares};
 use crate::os::disk::{DiskFile, read_exact_at};
 use crate::os::lock;
@@ -270,24 +270,29 @@ impl Handle {
     /// # Errors
     /// `Gap`, `TooLarge`, `Full`, `Closed`, `Poisoned`: nothing was appended, and `done` receives
     /// the same error.
-    pub fn append(&self, first: Index, payloads: Vec<Bytes>, done: Done) -> Result<(), WalError> {
+    pub fn append(
+        &self,
+        first: Index,
+        payloads: Vec<Bytes>,
+        done: Callback,
+    ) -> Result<(), WalError> {
         self.submit(&Work::Append { first, payloads }, done)
     }
 
     /// Removes the entries after `after`, or all entries if it is `None`.
-    pub fn truncate_after(&self, after: Option<Index>, done: Done) -> Result<(), WalError> {
+    pub fn truncate_after(&self, after: Option<Index>, done: Callback) -> Result<(), WalError> {
         self.submit(&Work::TruncateFrom(after.map_or(Index::default(), Index::next)), done)
     }
 
     /// Saves bytes in a slot, in order with the other requests.
-    pub fn save(&self, slot: Slot, bytes: Bytes, done: Done) -> Result<(), WalError> {
+    pub fn save(&self, slot: Slot, bytes: Bytes, done: Callback) -> Result<(), WalError> {
         self.submit(&Work::Save(slot, bytes), done)
     }
 
     /// Removes the entries up to `upto`. If `upto` is after the last entry, the log becomes empty
     /// and continues at `upto` + 1. `note` is saved with the purge frontier. Does nothing if the
     /// frontier is already at `upto` or later.
-    pub fn purge(&self, upto: Index, note: Bytes, done: Done) -> Result<(), WalError> {
+    pub fn purge(&self, upto: Index, note: Bytes, done: Callback) -> Result<(), WalError> {
         self.submit(&Work::Purge { upto, note }, done)
     }
 
@@ -400,7 +405,7 @@ impl Handle {
         }
     }
 
-    fn submit(&self, work: &Work, done: Done) -> Result<(), WalError> {
+    fn submit(&self, work: &Work, done: Callback) -> Result<(), WalError> {
         let completion = Completion::new(done);
         // Callbacks run without the lock, because they may use the log.
         match self.try_submit(work, completion) {

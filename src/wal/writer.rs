@@ -10,8 +10,8 @@ use std::sync::Arc;
 use super::content::Content;
 use super::error::WalError;
 use super::format::{
-    BATCH_HEADER_BYTES, BatchBuilder, HEADER_BYTES, Header, Kind, Link, NOTE_BATCH_BYTES, Place,
-    record_bytes,
+    BATCH_HEADER_BYTES, BatchBuilder, HEADER_BYTES, Header, Kind, Link, NOTE_BATCH_BYTES,
+    SegmentRef, record_bytes,
 };
 use super::request::{Completion, Request, Slot, Stamp, Work};
 use super::scan::Scan;
@@ -43,7 +43,7 @@ fn file_bytes(payload: usize) -> u64 {
 /// The segment that is being written.
 pub(crate) struct Active {
     file: Arc<dyn DiskFile>,
-    place: Place,
+    place: SegmentRef,
     size: u64,
     /// Offset of the next batch.
     end: u64,
@@ -61,7 +61,7 @@ impl Active {
     pub(crate) fn begin(file: Arc<dyn DiskFile>, header: &Header, header_crc: u32) -> Self {
         Self {
             file,
-            place: Place { salt: header.salt, segment: header.segment },
+            place: SegmentRef { salt: header.salt, segment: header.segment },
             size: header.size,
             end: HEADER_BYTES,
             chain: header_crc,

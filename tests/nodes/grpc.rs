@@ -239,9 +239,8 @@ fn a_transaction_checks_all_its_conditions_first_and_its_events_keep_their_order
     let done: TxnResponse =
         client.call("KV/Txn", &then(vec![putting("z", "1"), inner, past])).unwrap();
     assert!(matches!(&done.responses[1].response, Some(ResponseTxn(txn)) if txn.succeeded));
-    assert!(
-        matches!(&done.responses[2].response, Some(ResponseRange(range)) if range.kvs[0].value == b"1")
-    );
+    assert!(matches!(&done.responses[2].response, Some(ResponseRange(range))
+            if range.kvs[0].value == b"1"));
 
     let start_revision = done.header.unwrap().revision;
     let all = WatchCreateRequest { range_end: vec![0], start_revision, ..Default::default() };
@@ -267,9 +266,8 @@ fn every_node_gives_an_answer_that_is_too_long_to_forward() {
         let found: RangeResponse = client.call("KV/Range", &all).unwrap();
         assert_eq!((found.kvs.len(), found.more, found.kvs[4].value.len()), (5, false, 1 << 20));
         let done: TxnResponse = client.call("KV/Txn", &then(vec![reading(all.clone())])).unwrap();
-        assert!(
-            matches!(&done.responses[0].response, Some(ResponseRange(range)) if range.kvs == found.kvs)
-        );
+        assert!(matches!(&done.responses[0].response, Some(ResponseRange(range))
+            if range.kvs == found.kvs));
     }
     let mut bomb = client.begin("KV/Put");
     bomb.send_compressed(&put("f", &"f".repeat(20 << 20)));

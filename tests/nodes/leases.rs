@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::support;
 
-use bitacora::os::process::{Ask, send};
+use bitacora::os::process::{Termination, send};
 use serde_json::{Value as Json, json};
 use support::cluster::{Cluster, Node};
 use support::http::{Request, Response, ask, delete, get, post, put};
@@ -183,7 +183,7 @@ fn a_lock_has_one_owner_at_a_time_and_goes_on_when_the_owner_dies() {
     assert_eq!(command(BITACORA).args(hurried).status().unwrap().code(), Some(69));
     // The machine dies.
     first.kill();
-    send(pid, Ask::Kill).unwrap();
+    send(pid, Termination::Kill).unwrap();
     let codes = others.each_mut().map(|other| other.wait(SOON).code());
     assert_eq!(codes, [Some(3), Some(4)]);
     let said: Vec<u64> = owners().lines().map(|line| line.parse().unwrap()).collect();

@@ -1,5 +1,5 @@
-//! Tests disks that lose or damage what their nodes had acknowledged. Such a node is detected, takes
-//! part in nothing, and rejoins by itself with an empty disk. Its old data is kept.
+//! Tests disks that lose or damage what their nodes had acknowledged. Such a node is detected,
+//! takes part in nothing, and rejoins by itself with an empty disk. Its old data is kept.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -76,7 +76,7 @@ impl Drop for Writer {
 fn write(ports: &[u16], token: &str, number: u64, trouble: &mut Trouble) {
     let write = put(format!("/v1/kv/load-{}?timeout=10s", number % 100), number.to_string());
     let write = write.header("Idempotency-Key", format!("load-{number}"));
-    let (write, until) = (write.token(token).within(SOON), Instant::now() + SOON);
+    let (write, deadline) = (write.token(token).within(SOON), Instant::now() + SOON);
     let first = usize::try_from(number).unwrap() % ports.len();
     for port in ports.iter().cycle().skip(first) {
         let why = match http::ask(*port, &write) {
@@ -87,7 +87,7 @@ fn write(ports: &[u16], token: &str, number: u64, trouble: &mut Trouble) {
             Err(NoAnswer::Lost(_)) => "no answer".to_owned(),
         };
         *trouble.again.entry(why).or_default() += 1;
-        if Instant::now() > until {
+        if Instant::now() > deadline {
             return trouble.failed.push(format!("write {number} was not done within {SOON:?}"));
         }
         std::thread::sleep(PAUSE);

@@ -12,10 +12,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use bitacora::config::{Config, Founding, JoinAs, NodeConfig, Peer};
+use bitacora::config::{Bootstrap, Config, JoinAs, NodeConfig, Peer};
 use bitacora::node;
 use bitacora::os::Os;
-use bitacora::os::disk::{About, Disk, DiskFile, Open, Space, SystemDisk};
+use bitacora::os::disk::{Disk, DiskFile, FileMetadata, OpenMode, Space, SystemDisk};
 use bitacora::telemetry::{Metrics, Telemetry, Traces};
 use support::http::{self, get, put};
 use support::load::Load;
@@ -67,7 +67,7 @@ impl Disk for Slowed {
         SystemDisk.list(dir)
     }
 
-    fn open(&self, path: &Path, how: Open) -> io::Result<Arc<dyn DiskFile>> {
+    fn open(&self, path: &Path, how: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let name = path.file_name().unwrap().to_str().unwrap();
         let (file, has_come) = (SystemDisk.open(path, how)?, name.starts_with("incoming"));
         Ok(Arc::new(SlowedFile { file, pace: self.0.clone(), has_come }))
@@ -89,7 +89,7 @@ impl Disk for Slowed {
         SystemDisk.space(dir)
     }
 
-    fn about(&self, path: &Path) -> io::Result<About> {
+    fn about(&self, path: &Path) -> io::Result<FileMetadata> {
         SystemDisk.about(path)
     }
 
@@ -208,7 +208,7 @@ fn three_with(
             is_advertised: true,
             advertise_client: None,
             data_dir: dir.join(name(n)),
-            founding: Founding::Static { members: peers.clone(), ask: Vec::new() },
+            founding: Bootstrap::Static { members: peers.clone(), ask: Vec::new() },
             join_as: JoinAs::Voter,
         };
         let mut config = Config::new(node);
@@ -394,11 +394,11 @@ fn a_follower_may_decode_a_snapshot_for_longer_than_any_answer_may_take() {
     // short timers would lead to elections. So only the first node votes, and the others follow it.
     let mut nodes = three_with(dir.path(), &ports, [400, 600], |config| {
         (config.log.snapshot_entries, config.log.keep_entries) = (20, 0);
-        let Founding::Static { members, .. } = &mut config.node.founding else { unreachable!() };
+        let Bootstrap::Static { members, .. } = &mut config.node.founding else { unreachable!() };
         members.truncate(1);
         let voter = members[0].clone();
         if config.node.name != voter.name {
-            config.node.founding = Founding::Join(vec![voter.url]);
+            config.node.founding = Bootstrap::Join(vec![voter.url]);
             config.node.join_as = JoinAs::Learner;
         }
     });

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use bitacora::os::process::{Ask, send};
+use bitacora::os::process::{Termination, send};
 use serde_json::{Value as Json, json};
 use support::cluster::{BRISK, CALM, Cluster, Node};
 use support::http::{Connection, ask, get, post, put};
@@ -105,7 +105,7 @@ fn up_starts_a_cluster_restarts_a_killed_leader_stops_on_ctrl_c_and_resumes() {
     let up = Up::start(dir.path(), ports.at(0));
     up.done(&["put", "colour", "blue", "--acks", "all"]);
     let (name, pid) = up.leader();
-    send(pid, Ask::Kill).unwrap();
+    send(pid, Termination::Kill).unwrap();
     up.wait_for(&format!("{name} is back"));
     let beats = eventually("all three answer again", SOON, || {
         up.heartbeats().filter(|beats| beats.iter().all(|beat| !beat["leader"].is_null()))

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 use bitacora::consensus::Role;
-use bitacora::consensus::raft::{Ack, Activity, Journey};
+use bitacora::consensus::raft::{Ack, Activity, WriteTimeline};
 use bitacora::types::RaftId;
 use bitacora::wal;
 
@@ -275,7 +275,7 @@ impl State {
 
     /// The page must not show a write on a disk that has never had it.
     fn look_at_activity(&mut self, activity: &Activity) {
-        for Journey { position, acks, .. } in &activity.writes {
+        for WriteTimeline { position, acks, .. } in &activity.writes {
             let index = position.index.get();
             for (Ack { member, .. }, _) in acks.iter().filter(|(ack, _)| ack.after.is_some()) {
                 let node = (0..self.seen.len()).find(|at| Plan::name(*at) == member.name);

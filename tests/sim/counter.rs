@@ -1,6 +1,6 @@
 //! A client that counts. It sends each addition with an id of its own, again and again to any node,
-//! until it knows the outcome, or until the addition is cancelled. At the end, the counter must have
-//! each addition once that was not cancelled.
+//! until it knows the outcome, or until the addition is cancelled. At the end, the counter must
+//! have each addition once that was not cancelled.
 
 use std::time::Duration;
 

@@ -149,7 +149,7 @@ impl Run {
             }
             return;
         }
-        if id.is_some() && rot.lasts_until.is_none_or(|until| until <= Instant::now()) {
+        if id.is_some() && rot.lasts_until.is_none_or(|deadline| deadline <= Instant::now()) {
             self.mend_rot();
         }
     }

@@ -1,5 +1,5 @@
-//! The same reads and changes in the words of etcd's API. What comes of them is judged together with
-//! all others.
+//! The same reads and changes in the words of etcd's API. What comes of them is judged together
+//! with all others.
 
 use axum::http::{Request, Version, header};
 use base64::Engine;

@@ -69,10 +69,10 @@ impl Run {
         self.hosts[at].disk = disk;
         (self.lost_disk, self.forgot) = (Some(at), Some(node));
         self.start(at);
-        let until = Instant::now() + FOUND;
+        let deadline = Instant::now() + FOUND;
         while self.raft_id(at).is_none_or(|id| id == node) {
             self.tick().await;
-            if Instant::now() > until {
+            if Instant::now() > deadline {
                 self.wrong(format!(
                     "{at} forgot what it had acknowledged, and nobody found it out"
                 ));
@@ -96,13 +96,13 @@ impl Run {
 
     /// Waits until all current faults have ended and there is a leader.
     async fn quiet(&mut self) {
-        let until = Instant::now() + QUIET;
-        while Instant::now() < until && !(self.later.is_empty() && self.leader().is_some()) {
+        let deadline = Instant::now() + QUIET;
+        while Instant::now() < deadline && !(self.later.is_empty() && self.leader().is_some()) {
             self.tick().await;
         }
         // All nodes learn within half a second what each node has acknowledged.
-        let until = Instant::now() + Duration::from_secs(2);
-        while Instant::now() < until {
+        let deadline = Instant::now() + Duration::from_secs(2);
+        while Instant::now() < deadline {
             self.tick().await;
         }
     }

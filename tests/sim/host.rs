@@ -8,14 +8,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bitacora::consensus::{Consensus, identity};
-use bitacora::node::outside::{Listener, Outside};
+use bitacora::node::environment::{Environment, Listener};
 use bitacora::node::{self, NodeError};
 use bitacora::os::Os;
 use bitacora::os::clock::Clock;
 use bitacora::os::fake::{MemDisk, Tear};
 use bitacora::os::random::Random;
 use bitacora::os::scope::Scope;
-use bitacora::peer::proxy::Passage;
+use bitacora::peer::proxy::Forwarder;
 use bitacora::peer::{BoxFuture, Transport};
 use bitacora::security::keyring::Keyring;
 use bitacora::tasks::Worker;
@@ -188,7 +188,7 @@ impl Host {
             random: Random::from_seed(mix(seed, 1)),
         };
         let inside = Arc::new(Mutex::new(Inside::default()));
-        let outside = Arc::new(SimOutside {
+        let outside = Arc::new(SimEnvironment {
             net: self.net.clone(),
             me: self.at,
             pace: self.pace.clone(),
@@ -234,7 +234,7 @@ impl Host {
     }
 }
 
-struct SimOutside {
+struct SimEnvironment {
     net: Net,
     me: usize,
     pace: Arc<Pace>,
@@ -243,13 +243,13 @@ struct SimOutside {
     inside: Arc<Mutex<Inside>>,
 }
 
-impl Outside for SimOutside {
+impl Environment for SimEnvironment {
     fn transport(&self, _: Worker, keyring: Option<&Keyring>) -> Arc<dyn Transport> {
         self.net.set_keyring(self.me, keyring.cloned());
         Arc::new(SimTransport { net: self.net.clone(), me: self.me })
     }
 
-    fn passage(&self, _: Option<&Keyring>) -> Arc<dyn Passage> {
+    fn passage(&self, _: Option<&Keyring>) -> Arc<dyn Forwarder> {
         Arc::new(SimTransport { net: self.net.clone(), me: self.me })
     }
 

@@ -179,10 +179,10 @@ impl Locker {
         self.is_sure(token, sure_until.min(Instant::now()));
     }
 
-    fn is_sure(&self, token: u64, until: Instant) {
+    fn is_sure(&self, token: u64, deadline: Instant) {
         let mut owners = self.owners.lock().unwrap();
         let owner = owners.iter_mut().find(|owner| owner.token == token).unwrap();
-        owner.sure_until = until;
+        owner.sure_until = deadline;
     }
 
     async fn ask(&mut self, method: Method, path: &str, body: String) -> Option<(u16, Value)> {

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, Method, Request, header};
-use bitacora::api::{Routes, Via};
+use bitacora::api::{ConnectionTrust, Routes};
 use bitacora::os::scope::Scope;
-use bitacora::peer::proxy::Passage;
+use bitacora::peer::proxy::Forwarder;
 use bitacora::peer::{BoxFuture, HttpRequest, HttpResponse, Message, PeerError, Rpc, Transport};
 use bitacora::security::keyring::Keyring;
 use bitacora::security::secret::KeyId;
@@ -227,7 +227,7 @@ impl Net {
             if let Some(token) = self.inner().token.clone() {
                 request.headers_mut().entry(header::AUTHORIZATION).or_insert(token);
             }
-            Via::Private
+            ConnectionTrust::Private
         } else {
             let key = sender.first().filter(|key| receiver.contains(key));
             let Some(key) = key.filter(|_| sender.contains(of_receiver)) else {
@@ -236,7 +236,7 @@ impl Net {
                 self.inner().checks.violated(what);
                 return false;
             };
-            Via::Node(*key)
+            ConnectionTrust::Node(*key)
         };
         request.extensions_mut().insert(via);
         true
@@ -348,8 +348,8 @@ async fn serve(routes: Routes, request: Request<Bytes>, (node, checks): (usize, 
 /// What comes of an answer without end until the client closes the connection.
 async fn watched(body: Body) -> Bytes {
     let (mut body, mut read) = (body.into_data_stream(), Vec::new());
-    let until = Instant::now() + WATCHED_FOR;
-    while let Ok(Some(Ok(chunk))) = tokio::time::timeout_at(until, body.next()).await {
+    let deadline = Instant::now() + WATCHED_FOR;
+    while let Ok(Some(Ok(chunk))) = tokio::time::timeout_at(deadline, body.next()).await {
         read.extend_from_slice(&chunk);
     }
     read.into()
@@ -418,7 +418,7 @@ impl Transport for SimTransport {
     }
 }
 
-impl Passage for SimTransport {
+impl Forwarder for SimTransport {
     fn pass(
         &self,
         leader: &NodeUrl,

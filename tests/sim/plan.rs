@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bitacora::config::{Config, Founding, JoinAs, NodeConfig, Peer};
+use bitacora::config::{Bootstrap, Config, JoinAs, NodeConfig, Peer};
 use bitacora::types::{NodeName, NodeUrl};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -245,9 +245,9 @@ impl Plan {
         let member = |at| Peer { name: Self::name(at), url: Self::url(at) };
         let others = (0..self.nodes()).filter(|other| *other != at).map(Self::url).collect();
         let founding = if at < self.founders && !joins {
-            Founding::Static { members: (0..self.founders).map(member).collect(), ask: others }
+            Bootstrap::Static { members: (0..self.founders).map(member).collect(), ask: others }
         } else {
-            Founding::Join(others)
+            Bootstrap::Join(others)
         };
         let mut config = Config::new(NodeConfig {
             name: Self::name(at),

@@ -266,10 +266,10 @@ impl Run {
 
     async fn found(&mut self) {
         (0..self.plan.founders).for_each(|at| self.start(at));
-        let until = Instant::now() + SOON;
+        let deadline = Instant::now() + SOON;
         while self.leader().is_none() {
             self.tick().await;
-            if Instant::now() > until {
+            if Instant::now() > deadline {
                 self.wrong("no cluster was founded".to_owned());
                 return;
             }
@@ -378,10 +378,10 @@ impl Run {
     }
 
     async fn break_things(&mut self) {
-        let until = Instant::now() + self.plan.faults_for;
+        let deadline = Instant::now() + self.plan.faults_for;
         let (min, max) = self.plan.calm;
         let mut next = Instant::now() + Duration::from_secs(1);
-        while Instant::now() < until {
+        while Instant::now() < deadline {
             self.tick().await;
             if Instant::now() >= next {
                 let fault = self.next_fault();
@@ -609,13 +609,13 @@ impl Run {
     async fn settle(&mut self, people: &Scope, clients: &Clients) -> bool {
         // A node that was far behind when the faults ended may need two snapshots.
         let within = SOON + self.plan.decoding * 2;
-        let until = Instant::now() + within;
+        let deadline = Instant::now() + within;
         loop {
             self.tick().await;
             if people.alive() == 0 && self.converged().is_some() {
                 return true;
             }
-            if Instant::now() > until {
+            if Instant::now() > deadline {
                 let all: Vec<_> = (0..self.hosts.len()).map(|at| self.status(at)).collect();
                 let told: Vec<_> = all
                     .iter()
@@ -717,8 +717,8 @@ impl Run {
     ) {
         let history = &clients.history;
         // The keys of a lease go when it ends. Until then, the nodes and the watcher may differ.
-        let until = Instant::now() + SOON;
-        while Instant::now() < until && self.has_leases() {
+        let deadline = Instant::now() + SOON;
+        while Instant::now() < deadline && self.has_leases() {
             self.tick().await;
         }
         let people = Scope::new(0);
@@ -727,7 +727,8 @@ impl Run {
         }
         let members = self.converged().unwrap_or_default();
         let index = |view: &StateView| view.applied().map_or(0, |at| at.index.get());
-        // The leader may write entries of its own at any time, so the log is read up to these views.
+        // The leader may write entries of its own at any time, so the log is read up to these
+        // views.
         let views = self.views(&members);
         let last = views.iter().map(index).max().unwrap_or(0);
         let mut parts = Vec::new();
@@ -737,7 +738,7 @@ impl Run {
         history.lock().unwrap().logs = joined(parts, last);
         let copy = watcher.read_to(last, &members).await;
         for (at, view) in members.into_iter().zip(views) {
-            let item = |(key, entry): (&bitacora::types::Key, &bitacora::types::Entry)| Item {
+            let item = |(key, entry): (&bitacora::types::Key, &bitacora::types::KeyEntry)| Item {
                 key: key.text().into_owned(),
                 value: String::from_utf8_lossy(entry.value().as_bytes()).into_owned(),
                 modify_index: entry.numbers().modify_index.get(),

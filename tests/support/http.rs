@@ -161,7 +161,7 @@ pub struct Connection {
     stream: TcpStream,
     tls: Option<ClientConnection>,
     unread: Vec<u8>,
-    until: Instant,
+    deadline: Instant,
 }
 
 /// Connects to a port in another network namespace.
@@ -190,8 +190,8 @@ impl Connection {
         let door = DOORS.read().unwrap().get(&port).cloned();
         let stream = door.map_or_else(|| connect(port), |door| door(port))?;
         stream.set_nodelay(true)?;
-        let until = Instant::now() + PATIENCE;
-        Ok(Self { stream, tls: None, unread: Vec::new(), until })
+        let deadline = Instant::now() + PATIENCE;
+        Ok(Self { stream, tls: None, unread: Vec::new(), deadline })
     }
 
     /// Like `open`, but with TLS. If the node does not trust this client, the first answer fails.
@@ -216,7 +216,7 @@ impl Connection {
 
     /// Sets the timeout of the following reads, counted from now.
     pub fn patience(&mut self, within: Duration) {
-        self.until = Instant::now() + within;
+        self.deadline = Instant::now() + within;
     }
 
     pub fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
@@ -237,7 +237,7 @@ impl Connection {
 
     /// Reads more bytes. Returns false at the end of the stream.
     fn fill(&mut self) -> io::Result<bool> {
-        let left = self.until.saturating_duration_since(Instant::now());
+        let left = self.deadline.saturating_duration_since(Instant::now());
         if left.is_zero() {
             return Err(ErrorKind::TimedOut.into());
         }

@@ -149,8 +149,8 @@ impl Load {
         let clients = self.clients.drain(..);
         let writes = clients.flat_map(|client| client.join().unwrap()).collect();
         let mut broken = self.shared.broken.lock().unwrap();
-        // A deposed leader learns of a commit from the next leader, and knows fewer acknowledgements
-        // than a majority. Then there is a newer term.
+        // A deposed leader learns of a commit from the next leader, and knows fewer
+        // acknowledgements than a majority. Then there is a newer term.
         let thin = std::mem::take(&mut *self.shared.thin.lock().unwrap());
         let thin = thin.into_iter().filter(|(term, _)| *term >= self.newest_term());
         broken.extend(thin.map(|(_, answer)| format!("acked without a majority: {answer}")));

@@ -47,12 +47,12 @@ const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// Waits until `look` returns a value. Panics if there is none after `within`.
 pub fn eventually<T>(what: &str, within: Duration, mut look: impl FnMut() -> Option<T>) -> T {
-    let until = Instant::now() + within;
+    let deadline = Instant::now() + within;
     loop {
         if let Some(found) = look() {
             return found;
         }
-        assert!(Instant::now() < until, "not within {within:?}: {what}");
+        assert!(Instant::now() < deadline, "not within {within:?}: {what}");
         std::thread::sleep(LOOK_EVERY);
     }
 }
@@ -60,8 +60,8 @@ pub fn eventually<T>(what: &str, within: Duration, mut look: impl FnMut() -> Opt
 /// Checks `holds` again and again for `during`, and panics as soon as `holds` is false. Use this
 /// for events that must not happen.
 pub fn throughout(what: &str, during: Duration, mut holds: impl FnMut() -> bool) {
-    let until = Instant::now() + during;
-    while Instant::now() < until {
+    let deadline = Instant::now() + during;
+    while Instant::now() < deadline {
         assert!(holds(), "did not hold: {what}");
         std::thread::sleep(LOOK_EVERY);
     }

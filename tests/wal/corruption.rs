@@ -268,8 +268,11 @@ fn a_node_that_has_run_before_does_not_start_without_its_log() {
 fn an_entry_that_rots_while_the_node_runs_is_found_when_it_is_read() {
     let disk = long();
     let rig = Rig::open(&disk, &options(8192)).unwrap();
-    let file =
-        bitacora::os::disk::Disk::open(&disk, &segment_path(1), bitacora::os::disk::Open::Write);
+    let file = bitacora::os::disk::Disk::open(
+        &disk,
+        &segment_path(1),
+        bitacora::os::disk::OpenMode::Write,
+    );
     file.unwrap().write_all_at(b"rot", 4096 + 100).unwrap();
     let error = rig.handle.read(Index::new(0), Index::new(1), 1000).err().unwrap();
     assert!(matches!(error, WalError::Corrupt { segment: 1, damage: Damage::Entry, .. }));

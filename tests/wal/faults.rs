@@ -407,10 +407,10 @@ impl wal::Observer for Waits {
     clippy::disallowed_types,
     reason = "conditions of the log's real threads are waited for"
 )]
-fn until(what: &str, holds: impl Fn() -> bool) {
-    let until = std::time::Instant::now() + std::time::Duration::from_secs(20);
+fn wait_until(what: &str, holds: impl Fn() -> bool) {
+    let deadline = std::time::Instant::now() + std::time::Duration::from_secs(20);
     while !holds() {
-        assert!(std::time::Instant::now() < until, "{what}");
+        assert!(std::time::Instant::now() < deadline, "{what}");
         std::thread::sleep(std::time::Duration::from_millis(1));
     }
 }
@@ -430,15 +430,15 @@ fn a_log_without_room_for_its_next_segment_waits_and_goes_on_when_there_is_room(
     let (disk, observer, opened) = open_on_a_small_disk();
     let (handle, thread) = spawn(opened, Limits::default()).unwrap();
     let heard = fill_a_segment(&handle);
-    until("it waits", || observer.0.load(std::sync::atomic::Ordering::SeqCst));
+    wait_until("it waits", || observer.0.load(std::sync::atomic::Ordering::SeqCst));
     assert!(heard.lock().unwrap().iter().all(Result::is_ok), "nothing has failed");
     assert!(heard.lock().unwrap().len() < 8, "and not all is durable");
     assert_eq!(disk.used(), 8192, "no half of a segment takes the room that is left");
     assert!(handle.room() < 2000, "{} bytes of room", handle.room());
     disk.set_size(1 << 20);
-    until("it goes on", || heard.lock().unwrap().len() == 8);
+    wait_until("it goes on", || heard.lock().unwrap().len() == 8);
     assert!(heard.lock().unwrap().iter().all(Result::is_ok));
-    until("there is a spare", || handle.room() > 8192);
+    wait_until("there is a spare", || handle.room() > 8192);
     let room = handle.room();
     thread.close().unwrap();
     let rig = Rig::open(&disk, &options(8192)).unwrap();
@@ -452,9 +452,9 @@ fn a_log_that_waits_for_room_ends_when_it_is_told_to_and_has_lost_nothing() {
     let (disk, observer, opened) = open_on_a_small_disk();
     let (handle, thread) = spawn(opened, Limits::default()).unwrap();
     let heard = fill_a_segment(&handle);
-    until("it waits", || observer.0.load(std::sync::atomic::Ordering::SeqCst));
+    wait_until("it waits", || observer.0.load(std::sync::atomic::Ordering::SeqCst));
     thread.stop_waiting();
-    until("all are answered", || heard.lock().unwrap().len() == 8);
+    wait_until("all are answered", || heard.lock().unwrap().len() == 8);
     assert!(thread.close().unwrap_err().is_full());
     let acknowledged = heard.lock().unwrap().iter().filter(|answer| answer.is_ok()).count();
     let rig = Rig::open(&disk, &options(8192)).unwrap();

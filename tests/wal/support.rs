@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex};
 use bitacora::os::fake::{ManualClock, MemDisk};
 use bitacora::types::{ClusterId, Index, RaftId};
 use bitacora::wal::{
-    self, Done, Handle, NoObserver, Options, Presence, Queue, Recovered, Refused, Request, Slot,
-    WalError, Writer,
+    self, Callback, Handle, NoObserver, Options, Presence, Queue, Recovered, Refused, Request,
+    Slot, WalError, Writer,
 };
 use bytes::Bytes;
 use rand::rngs::StdRng;
@@ -275,7 +275,7 @@ pub fn run(disk: &MemDisk, workload: &Workload) -> Run {
     Run { acknowledged, submitted, is_complete, unanswered: asked - once }
 }
 
-fn drive(disk: &MemDisk, workload: &Workload, mut done: impl FnMut(usize) -> Done) -> bool {
+fn drive(disk: &MemDisk, workload: &Workload, mut done: impl FnMut(usize) -> Callback) -> bool {
     let Ok(mut rig) = Rig::open(disk, &workload.options) else {
         return false;
     };
@@ -327,12 +327,12 @@ pub fn check_allowed(state: &State, workload: &Workload, run: &Run) -> Result<()
 }
 
 /// A callback that records the result.
-pub fn note(heard: &Arc<Mutex<Vec<Result<(), WalError>>>>) -> Done {
+pub fn note(heard: &Arc<Mutex<Vec<Result<(), WalError>>>>) -> Callback {
     let heard = heard.clone();
     Box::new(move |result| heard.lock().unwrap().push(result))
 }
 
 /// A callback that ignores the result.
-pub fn ignore() -> Done {
+pub fn ignore() -> Callback {
     Box::new(|_| ())
 }

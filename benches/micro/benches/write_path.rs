@@ -7,7 +7,9 @@
 use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 
-use bitacora::command::{Command, Ends, Precondition, Proposal, decode_proposal, encode_proposal};
+use bitacora::command::{
+    Command, Expiry, Precondition, Proposal, decode_proposal, encode_proposal,
+};
 use bitacora::os::Os;
 use bitacora::state::{State, snapshot};
 use bitacora::types::{ClusterId, Index, Key, Position, RaftId, Term, Value};
@@ -24,7 +26,8 @@ const PURGED_EVERY: u64 = 20_000;
 fn put(number: u64) -> Proposal {
     let key = Key::new(format!("key-{:08}", number % KEYS)).expect("a key");
     let value = Value::new([b'v'; 256]).expect("a value");
-    let command = Command::Put { key, value, precondition: Precondition::None, ends: Ends::Never };
+    let command =
+        Command::Put { key, value, precondition: Precondition::None, ends: Expiry::Never };
     let origin = "node1".parse().expect("a name");
     Proposal { wall_unix_ms: 1_700_000_000_000, origin, by: None, command }
 }

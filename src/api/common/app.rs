@@ -10,11 +10,11 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::auth::audit::Audit;
-use super::auth::policy::Guard;
+use super::auth::policy::AuthPolicy;
 use crate::config::{Config, LimitsConfig};
 use crate::faults::Faults;
 use crate::os::clock::Clock;
-use crate::peer::faulty::Wire;
+use crate::peer::faulty::LinkFaults;
 use crate::peer::inbox::Inbox;
 use crate::peer::proxy::Proxy;
 use crate::store::Store;
@@ -37,40 +37,40 @@ const GROUP: usize = 8;
 /// Shared state of the handlers. Each request gets a clone.
 #[derive(Clone)]
 pub struct App {
-    parts: Arc<Parts>,
-    pub(crate) places: Arc<Places>,
+    parts: Arc<AppParts>,
+    pub(crate) limits: Arc<RequestLimits>,
 }
 
 impl App {
     /// Wraps the parts that `node` has built.
-    pub fn new(parts: Parts) -> Self {
-        let places = Arc::new(Places::new(&parts.config.limits));
-        Self { parts: Arc::new(parts), places }
+    pub fn new(parts: AppParts) -> Self {
+        let limits = Arc::new(RequestLimits::new(&parts.config.limits));
+        Self { parts: Arc::new(parts), limits }
     }
 }
 
 impl std::ops::Deref for App {
-    type Target = Parts;
+    type Target = AppParts;
 
-    fn deref(&self) -> &Parts {
+    fn deref(&self) -> &AppParts {
         &self.parts
     }
 }
 
 /// The parts of an [`App`].
-pub struct Parts {
+pub struct AppParts {
     /// The use cases.
     pub store: Store,
     /// Handles messages from other nodes.
     pub inbox: Inbox,
     /// What this node demands of clients and of other nodes.
-    pub guard: Guard,
+    pub guard: AuthPolicy,
     /// Forwards requests to the leader.
     pub proxy: Proxy,
     /// All options.
     pub config: Config,
     /// Name, process and start time of this node.
-    pub me: Me,
+    pub me: NodeInfo,
     /// Metrics of this node.
     pub metrics: Arc<Metrics>,
     /// Metrics of the endpoints.
@@ -80,12 +80,12 @@ pub struct Parts {
     /// Run slow work outside of the runtime's thread, and signal the shutdown of the node.
     pub tasks: Tasks,
     /// The fault lab; `None` unless `enable_faults` is set.
-    pub lab: Option<Lab>,
+    pub lab: Option<FaultInjector>,
 }
 
 /// This node's name, process and start time.
 #[derive(Debug, Clone)]
-pub struct Me {
+pub struct NodeInfo {
     /// The node's name.
     pub name: NodeName,
     /// The same for a header of each answer.
@@ -96,7 +96,7 @@ pub struct Me {
     pub started: Instant,
 }
 
-impl Me {
+impl NodeInfo {
     /// This process, which starts now.
     pub fn new(name: NodeName) -> Self {
         let header = HeaderValue::from_str(name.as_str());
@@ -111,15 +111,15 @@ impl Me {
 }
 
 /// The fault lab of a node that was started with `enable_faults`. Its functions are in `faults`.
-pub struct Lab {
+pub struct FaultInjector {
     pub(crate) faults: Faults,
-    pub(crate) wire: Wire,
+    pub(crate) wire: LinkFaults,
     pub(crate) metrics: FaultMetrics,
     pub(crate) clock: Arc<dyn Clock>,
 }
 
 /// Limits the requests that use much memory, or keep their connection open for long.
-pub(crate) struct Places {
+pub(crate) struct RequestLimits {
     /// The bytes of large bodies that are being read.
     pub(crate) bodies: Semaphore,
     /// The KiB of long answers that clients of etcd have not taken yet, and their maximum.
@@ -132,7 +132,7 @@ pub(crate) struct Places {
     pub(crate) keepers: Arc<Semaphore>,
     /// The bytes of the watches that clients of etcd have in their streams.
     pub(crate) watches: Arc<Semaphore>,
-    pub(crate) crowd: Arc<Crowd>,
+    pub(crate) crowd: Arc<FeedCache>,
     /// For clients that wait for locks.
     pub(crate) locks: Arc<Semaphore>,
     /// For reads that look at all recent changes, or at very many keys.
@@ -154,7 +154,7 @@ pub(crate) struct Places {
     pub(crate) activity: Arc<tokio::sync::Mutex<Option<(Instant, Bytes)>>>,
 }
 
-impl Places {
+impl RequestLimits {
     /// Leaves most connections to other requests and to other nodes.
     fn new(limits: &LimitsConfig) -> Self {
         let part = |part: u64| {
@@ -172,7 +172,10 @@ impl Places {
             tails: Arc::new(Semaphore::new(part(4))),
             keepers: Arc::new(Semaphore::new(part(4))),
             watches: Arc::new(Semaphore::new(WATCHES_MAX_BYTES)),
-            crowd: Arc::new(Crowd { turnstile: Semaphore::new(GROUP), newest: Mutex::default() }),
+            crowd: Arc::new(FeedCache {
+                turnstile: Semaphore::new(GROUP),
+                newest: Mutex::default(),
+            }),
             locks: Arc::new(Semaphore::new(part(4))),
             past: Arc::new(Semaphore::new(PAST_READS_MAX)),
             backups: Arc::new(Semaphore::new(BACKUPS_MAX)),
@@ -190,16 +193,16 @@ impl Places {
 }
 
 /// What the streams of `follow` share. Each stream has a clone of the `Arc`.
-pub(crate) struct Crowd {
+pub(crate) struct FeedCache {
     /// A write wakes all streams at once. They go through here in groups.
     pub(crate) turnstile: Semaphore,
     /// The newest text of each feed name. A stream that continues at the same index sends it too.
-    pub(crate) newest: Mutex<BTreeMap<String, Text>>,
+    pub(crate) newest: Mutex<BTreeMap<String, CachedChunk>>,
 }
 
 /// A text that a stream has sent.
 #[derive(Clone)]
-pub(crate) struct Text {
+pub(crate) struct CachedChunk {
     pub(crate) from: Index,
     pub(crate) next: Index,
     /// Whether the text ended before the newest entry, because it was long enough.

@@ -49,29 +49,29 @@ pub(crate) async fn read(
     body: Body,
     Parts { headers, version, .. }: &Parts,
     app: &App,
-    until: Instant,
+    deadline: Instant,
 ) -> Result<Bytes, ApiError> {
-    let until = until.min(Instant::now() + BODY_TIMEOUT);
+    let deadline = deadline.min(Instant::now() + BODY_TIMEOUT);
     let max_bytes = app.config.limits.body_max_bytes;
     let has_length = headers.contains_key(header::CONTENT_LENGTH);
     let (body, bytes) = if has_length {
         (body, announced(headers).min(max_bytes))
     } else {
-        match begin(body, params::is_grpc(headers), max_bytes, until).await {
-            Begun::Whole(body) => return Ok(body),
-            Begun::Open(body, bytes) => (body, bytes),
+        match begin(body, params::is_grpc(headers), max_bytes, deadline).await {
+            PartialBody::Whole(body) => return Ok(body),
+            PartialBody::Open(body, bytes) => (body, bytes),
         }
     };
     // Bodies that wait would fill the window of an HTTP/2 connection, and block those with a place.
-    let wait_until = (*version != Version::HTTP_2).then_some(until);
-    let place = place(bytes, &app.places.bodies, wait_until).await?;
+    let wait_until = (*version != Version::HTTP_2).then_some(deadline);
+    let place = place(bytes, &app.limits.bodies, wait_until).await?;
     if headers.contains_key(HOP) {
-        let turn = turn(headers, max_bytes, &app.places.large_bodies, until).await?;
+        let turn = turn(headers, max_bytes, &app.limits.large_bodies, deadline).await?;
         let max_bytes = if turn.is_some() { BODY_MAX_BYTES } else { max_bytes };
-        return read_up_to(body, headers, max_bytes, until).await;
+        return read_up_to(body, headers, max_bytes, deadline).await;
     }
     let at_most = if place.is_some() { bytes } else { max_bytes };
-    let read = read_up_to(body, headers, at_most, until).await;
+    let read = read_up_to(body, headers, at_most, deadline).await;
     read.map_err(|error| match error.code() {
         ErrorCode::BodyTooLarge => {
             let me = &app.me.name;
@@ -86,7 +86,7 @@ pub(crate) async fn read(
 }
 
 /// A body of unknown length.
-enum Begun {
+enum PartialBody {
     /// It is small, and has come in one piece, like most calls of gRPC.
     Whole(Bytes),
     /// The body from its first byte, and how long it may be.
@@ -94,22 +94,25 @@ enum Begun {
 }
 
 /// Receives the beginning of a body of unknown length.
-async fn begin(mut body: Body, is_grpc: bool, max_bytes: u64, until: Instant) -> Begun {
+async fn begin(mut body: Body, is_grpc: bool, max_bytes: u64, deadline: Instant) -> PartialBody {
     let mut begun = BytesMut::new();
     let at_most = loop {
         // After a timeout, the caller notices it too when it reads the rest.
-        let Ok(Some(frame)) = tokio::time::timeout_at(until, body.frame()).await else {
+        let Ok(Some(frame)) = tokio::time::timeout_at(deadline, body.frame()).await else {
             break begun.len() as u64;
         };
         let data = match frame {
             Ok(frame) => frame.into_data().unwrap_or_default(),
             Err(error) => {
-                return Begun::Open(Body::from_stream(stream::iter([Err::<Bytes, _>(error)])), 0);
+                return PartialBody::Open(
+                    Body::from_stream(stream::iter([Err::<Bytes, _>(error)])),
+                    0,
+                );
             }
         };
         let is_whole = begun.is_empty() && body.is_end_stream();
         if is_whole && data.len() as u64 <= SMALL_BYTES.min(max_bytes) {
-            return Begun::Whole(data);
+            return PartialBody::Whole(data);
         }
         // Copied, as in `join`.
         begun.extend_from_slice(&data);
@@ -121,7 +124,7 @@ async fn begin(mut body: Body, is_grpc: bool, max_bytes: u64, until: Instant) ->
         }
     };
     let begun = stream::iter([Ok(begun.freeze())]);
-    Begun::Open(Body::from_stream(begun.chain(body.into_data_stream())), at_most)
+    PartialBody::Open(Body::from_stream(begun.chain(body.into_data_stream())), at_most)
 }
 
 /// The length of a call of gRPC: a flag, the length of the message, and the message.
@@ -142,8 +145,8 @@ async fn place(
     }
     let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
     let place = match wait_until {
-        Some(until) => {
-            let place = tokio::time::timeout_at(until, bodies.acquire_many(bytes)).await;
+        Some(deadline) => {
+            let place = tokio::time::timeout_at(deadline, bodies.acquire_many(bytes)).await;
             place.ok().and_then(Result::ok)
         }
         None => bodies.try_acquire_many(bytes).ok(),
@@ -158,12 +161,12 @@ pub(crate) async fn turn<'a>(
     headers: &HeaderMap,
     usual: u64,
     turns: &'a Semaphore,
-    until: Instant,
+    deadline: Instant,
 ) -> Result<Option<SemaphorePermit<'a>>, ApiError> {
     if announced(headers) <= usual {
         return Ok(None);
     }
-    match tokio::time::timeout_at(until, turns.acquire()).await {
+    match tokio::time::timeout_at(deadline, turns.acquire()).await {
         Ok(Ok(turn)) => Ok(Some(turn)),
         _ => Err(StoreError::Overloaded { what: "another large body is being read" }.into()),
     }
@@ -180,7 +183,7 @@ pub(crate) async fn read_up_to(
     body: Body,
     headers: &HeaderMap,
     max_bytes: u64,
-    until: Instant,
+    deadline: Instant,
 ) -> Result<Bytes, ApiError> {
     let too_large = || {
         let detail = format!("the body is too large: at most {max_bytes} bytes are accepted");
@@ -190,7 +193,7 @@ pub(crate) async fn read_up_to(
         return Err(too_large());
     }
     let limited = Limited::new(body, usize::try_from(max_bytes).unwrap_or(usize::MAX));
-    match tokio::time::timeout_at(until, join(limited)).await {
+    match tokio::time::timeout_at(deadline, join(limited)).await {
         Ok(Ok(whole)) => Ok(whole),
         Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large()),
         Ok(Err(error)) => {
@@ -245,8 +248,8 @@ mod tests {
     async fn large_bodies_wait_until_others_leave_room_and_small_ones_do_not() {
         let bodies = Semaphore::new(1 << 20);
         let place = async |bytes| {
-            let until = Instant::now() + BODY_TIMEOUT;
-            place(bytes, &bodies, Some(until)).await.map_err(|error| error.code())
+            let deadline = Instant::now() + BODY_TIMEOUT;
+            place(bytes, &bodies, Some(deadline)).await.map_err(|error| error.code())
         };
         let first = place(700_000).await.unwrap();
         assert!(first.is_some() && place(1000).await.unwrap().is_none());
@@ -261,7 +264,7 @@ mod tests {
             let piece = |_| Ok::<_, std::io::Error>(Bytes::from(vec![7; 1000]));
             let body = Body::from_stream(stream::iter((0..pieces).map(piece)));
             let begun = begin(body, false, 1 << 20, Instant::now() + BODY_TIMEOUT).await;
-            let Begun::Open(body, bytes) = begun else { panic!("a stream may go on") };
+            let PartialBody::Open(body, bytes) = begun else { panic!("a stream may go on") };
             assert_eq!(bytes, expected);
             assert_eq!(body.collect().await.unwrap().to_bytes().len(), pieces * 1000);
         }
@@ -273,7 +276,7 @@ mod tests {
             let first = [&[0][..], &length.to_be_bytes(), &vec![7; 100_000]].concat();
             let body = Body::from_stream(stream::iter([Ok::<_, std::io::Error>(first)]));
             let begun = begin(body, true, 1 << 20, Instant::now() + BODY_TIMEOUT).await;
-            assert!(matches!(begun, Begun::Open(_, bytes) if bytes == expected), "{length}");
+            assert!(matches!(begun, PartialBody::Open(_, bytes) if bytes == expected), "{length}");
         }
     }
 
@@ -284,12 +287,13 @@ mod tests {
             assert_eq!(Arc::strong_count(&byte), 1, "an earlier piece is still there");
             Ok::<_, std::io::Error>(Bytes::from_owner(byte.clone()))
         });
-        let until = Instant::now() + 10 * BODY_TIMEOUT;
-        let Begun::Open(body, _) = begin(Body::from_stream(pieces), false, 1 << 20, until).await
+        let deadline = Instant::now() + 10 * BODY_TIMEOUT;
+        let PartialBody::Open(body, _) =
+            begin(Body::from_stream(pieces), false, 1 << 20, deadline).await
         else {
             panic!("a stream may go on");
         };
-        let whole = read_up_to(body, &HeaderMap::new(), 1 << 20, until).await;
+        let whole = read_up_to(body, &HeaderMap::new(), 1 << 20, deadline).await;
         assert_eq!(whole.ok(), Some(vec![7; 100_000].into()));
     }
 
@@ -298,7 +302,7 @@ mod tests {
         let is_whole = async |bytes, max_bytes| {
             let begun =
                 begin(vec![7; bytes].into(), false, max_bytes, Instant::now() + BODY_TIMEOUT);
-            matches!(begun.await, Begun::Whole(whole) if whole.len() == bytes)
+            matches!(begun.await, PartialBody::Whole(whole) if whole.len() == bytes)
         };
         assert!(is_whole(1000, 1000).await);
         assert!(!is_whole(1001, 1000).await && !is_whole(100_000, 1 << 20).await);

@@ -20,7 +20,7 @@ use serde::Serialize;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::Instant;
 
-use super::app::{Crowd, Text};
+use super::app::{CachedChunk, FeedCache};
 use super::auth::access::Access;
 use super::error::ApiError;
 use super::fields::to_json;
@@ -29,7 +29,7 @@ use crate::api::App;
 use crate::os::lock;
 use crate::store::{ErrorCode, Store, StoreError};
 use crate::tasks::Stop;
-use crate::telemetry::Held;
+use crate::telemetry::GaugeGuard;
 use crate::types::{Index, whole_ms};
 
 /// `max_staleness=` of a stream. A node that is cut off gets no new entries.
@@ -146,7 +146,7 @@ pub(crate) trait Feed: Send + 'static {
 /// node's data is too old, or when the token ends.
 pub(crate) fn respond(
     app: &App,
-    place: Place,
+    place: FeedPermit,
     feed: impl Feed,
     (first, next): (Chunks, Index),
     (max_staleness, access): (Duration, Access),
@@ -155,12 +155,12 @@ pub(crate) fn respond(
     let (store, stop, began) = (app.store.clone(), app.tasks.stop(), Instant::now());
     let told = feed.is_patient().then_some(began);
     let applied = store.applied();
-    let tail = Tail {
+    let tail = FeedStream {
         feed,
         app: app.clone(),
         store,
         stop,
-        crowd: app.places.crowd.clone(),
+        crowd: app.limits.crowd.clone(),
         applied,
         next,
         max_staleness,
@@ -190,11 +190,11 @@ pub(crate) fn with_headers(body: Body, media: HeaderValue) -> Response {
 }
 
 /// A place for a stream, and its part of the metric.
-pub(crate) type Place = (OwnedSemaphorePermit, Held);
+pub(crate) type FeedPermit = (OwnedSemaphorePermit, GaugeGuard);
 
 /// Takes one of the places for streams. To be called before anything is read.
-pub(crate) fn take_place(app: &App) -> Result<Place, ApiError> {
-    let place = app.places.tails.clone().try_acquire_owned().map_err(|_| {
+pub(crate) fn acquire_permit(app: &App) -> Result<FeedPermit, ApiError> {
+    let place = app.limits.tails.clone().try_acquire_owned().map_err(|_| {
         let detail = "too many clients follow the log or watch keys at this node; ask another \
                       node, or raise connections_max";
         ApiError::new(ErrorCode::Overloaded, detail).retry_after(Duration::from_secs(1))
@@ -226,12 +226,12 @@ pub(crate) fn resume_after(headers: &HeaderMap) -> Result<Option<Index>, ApiErro
 
 /// The client pulls one text after the other. A slow client uses its place and the memory of one
 /// text.
-struct Tail<F> {
+struct FeedStream<F> {
     feed: F,
     app: App,
     store: Store,
     stop: Stop,
-    crowd: Arc<Crowd>,
+    crowd: Arc<FeedCache>,
     applied: watch::Receiver<Option<Index>>,
     /// The next index to send.
     next: Index,
@@ -244,9 +244,9 @@ struct Tail<F> {
     is_up_to_date: bool,
 }
 
-impl<F: Feed> Tail<F> {
-    /// Waits for the next output; `None` when the node stops. If no `Tail` comes with the output,
-    /// the stream ends after it.
+impl<F: Feed> FeedStream<F> {
+    /// Waits for the next output; `None` when the node stops. If no `FeedStream` comes with the
+    /// output, the stream ends after it.
     async fn go_on(mut self) -> Option<(Frames, Option<Self>)> {
         let period_ms = (Arc::strong_count(&self.crowd) / TEXTS_PER_MS) as u64;
         if period_ms > 0 && self.is_up_to_date && self.feed.is_paced() {
@@ -313,8 +313,9 @@ impl<F: Feed> Tail<F> {
         drop(turn);
         let news = self.applied.borrow().map(Index::next);
         // Whether another stream has made the text that this stream needs now.
-        let is_it =
-            |text: &&Text| text.from == self.next && (text.is_full || Some(text.next) == news);
+        let is_it = |text: &&CachedChunk| {
+            text.from == self.next && (text.is_full || Some(text.next) == news)
+        };
         let made = |name| lock(&self.crowd.newest).get(name).filter(is_it).cloned();
         if let Some(text) = self.feed.name().and_then(made) {
             (self.next, self.is_up_to_date) = (text.next, !text.is_full);
@@ -332,7 +333,7 @@ impl<F: Feed> Tail<F> {
                 newest.clear();
             }
             let (is_full, bytes) = (!self.is_up_to_date, first.clone());
-            newest.insert(name.to_owned(), Text { from, next, is_full, bytes });
+            newest.insert(name.to_owned(), CachedChunk { from, next, is_full, bytes });
         }
         Ok(Box::new(first.into_iter().chain(second).chain(chunks)))
     }

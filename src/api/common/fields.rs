@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde_with::skip_serializing_none;
 
-use crate::types::{Entry, Key, Numbers, Value};
+use crate::types::{Key, KeyEntry, KeyMetadata, Value};
 
 /// A cursor that begins with this text continues with a key in base64.
 pub(crate) const BASE64_CURSOR: &str = "base64:";
@@ -61,8 +61,8 @@ pub(crate) struct EntryFields {
 }
 
 impl EntryFields {
-    pub(crate) fn new(entry: &Entry, keys_only: bool) -> Self {
-        let Numbers { create_index, modify_index, version, lease } = entry.numbers();
+    pub(crate) fn new(entry: &KeyEntry, keys_only: bool) -> Self {
+        let KeyMetadata { create_index, modify_index, version, lease } = entry.numbers();
         Self {
             value: (!keys_only).then(|| entry.value().into()),
             create_index: create_index.get(),
@@ -82,7 +82,7 @@ pub(crate) struct Item {
     entry: EntryFields,
 }
 
-pub(crate) fn item(key: &Key, entry: &Entry, keys_only: bool) -> Item {
+pub(crate) fn item(key: &Key, entry: &KeyEntry, keys_only: bool) -> Item {
     Item { key: key.into(), entry: EntryFields::new(entry, keys_only) }
 }
 

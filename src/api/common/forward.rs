@@ -37,7 +37,7 @@ use crate::types::{Index, NodeUrl, RaftId};
 pub(crate) const RETRY: Duration = Duration::from_millis(20);
 const RETRY_MAX: Duration = Duration::from_millis(320);
 /// Pause before a request is routed again because leadership has changed.
-const LOOK_AGAIN: Duration = Duration::from_millis(2);
+const REROUTE_DELAY: Duration = Duration::from_millis(2);
 /// Path prefix of the routes that change the members.
 const CHANGES: &str = "/v1/cluster/";
 /// The leader gets a tenth less time than is left, within these limits, so that its answer can
@@ -100,7 +100,7 @@ pub(crate) struct Request<'a> {
     pub body: Bytes,
     pub trace: Option<TraceContext>,
     /// The deadline of the client.
-    pub until: Instant,
+    pub deadline: Instant,
     /// `forward=`.
     pub may_forward: bool,
     /// Whether the leader may get this request twice without harm, although it is neither a read
@@ -111,11 +111,21 @@ pub(crate) struct Request<'a> {
 }
 
 impl<'a> Request<'a> {
-    pub(crate) fn new(head: &'a Parts, body: Bytes, until: Instant, may_forward: bool) -> Self {
+    pub(crate) fn new(head: &'a Parts, body: Bytes, deadline: Instant, may_forward: bool) -> Self {
         let Parts { method, uri, headers, .. } = head;
         let trace = trace_of(head);
         let (is_repeatable, is_of_stream) = (false, false);
-        Self { method, uri, headers, body, trace, until, may_forward, is_repeatable, is_of_stream }
+        Self {
+            method,
+            uri,
+            headers,
+            body,
+            trace,
+            deadline,
+            may_forward,
+            is_repeatable,
+            is_of_stream,
+        }
     }
 
     /// Whether the leader may get this request twice.
@@ -170,9 +180,9 @@ where
             return Ok(Served::Elsewhere(response));
         }
         let done = serve().await;
-        let is_in_time = || Instant::now() + RETRY < request.until;
+        let is_in_time = || Instant::now() + RETRY < request.deadline;
         match done {
-            Err(StoreError::NotLeader) if is_in_time() => tokio::time::sleep(LOOK_AGAIN).await,
+            Err(StoreError::NotLeader) if is_in_time() => tokio::time::sleep(REROUTE_DELAY).await,
             Err(StoreError::NoQuorum) if is_in_time() => tokio::time::sleep(RETRY).await,
             done => return Ok(Served::Here(done?)),
         }
@@ -207,7 +217,7 @@ async fn look_further(
 ) -> Result<Served<()>, ApiError> {
     let mut wait = RETRY;
     loop {
-        let member = match app.store.route(request.until).await? {
+        let member = match app.store.route(request.deadline).await? {
             Route::Here => return Ok(Served::Here(())),
             Route::There(leader) => leader,
         };
@@ -237,9 +247,9 @@ async fn look_further(
             }
             Err(PeerError::Broken(_)) => {
                 *is_lost |= request.is_write_with_id();
-                pause(app, &leadership, request.until, &mut wait).await?;
+                pause(app, &leadership, request.deadline, &mut wait).await?;
             }
-            Ok(_) | Err(_) => pause(app, &leadership, request.until, &mut wait).await?,
+            Ok(_) | Err(_) => pause(app, &leadership, request.deadline, &mut wait).await?,
         }
     }
 }
@@ -259,10 +269,10 @@ async fn send_in_turn(
     let now = Instant::now();
     let (places, wait_until) = if request.is_of_stream {
         // A refusal would end the stream, so the group waits as long as it can.
-        (&app.places.sent_on, request.until)
+        (&app.limits.sent_on, request.deadline)
     } else {
         // A write that is sent at the last moment would only end with an unknown outcome.
-        (&app.places.forwards, now + request.until.saturating_duration_since(now) / 2)
+        (&app.limits.forwards, now + request.deadline.saturating_duration_since(now) / 2)
     };
     // Both branches are cancel-safe: a dropped `acquire` takes no permit.
     let place = tokio::select! {
@@ -278,7 +288,7 @@ async fn send_in_turn(
         return Ok(None);
     }
     let mut sending = pin!(send(app, leader, request));
-    let moved = app.store.leadership_moved(leadership, request.until);
+    let moved = app.store.leadership_moved(leadership, request.deadline);
     match unless_moved(sending.as_mut(), moved).await {
         None if request.may_repeat() => {
             *is_lost |= request.is_write_with_id();
@@ -296,13 +306,13 @@ async fn send_in_turn(
 async fn pause(
     app: &App,
     leadership: &Leadership,
-    until: Instant,
+    deadline: Instant,
     wait: &mut Duration,
 ) -> Result<(), ApiError> {
-    if Instant::now() + RETRY >= until {
+    if Instant::now() + RETRY >= deadline {
         return Err(StoreError::NoLeader.into());
     }
-    app.store.leadership_moved(leadership, (Instant::now() + *wait).min(until - RETRY)).await;
+    app.store.leadership_moved(leadership, (Instant::now() + *wait).min(deadline - RETRY)).await;
     *wait = wait.saturating_mul(2).min(RETRY_MAX);
     Ok(())
 }
@@ -345,13 +355,13 @@ fn is_safe(error: &PeerError, is_repeatable: bool) -> bool {
 pub(crate) async fn leaders_view(
     app: &App,
     head: &Parts,
-    until: Instant,
+    deadline: Instant,
     may_forward: bool,
 ) -> Option<Response> {
     if app.store.status().role == Role::Leader {
         return None;
     }
-    let request = Request::new(head, Bytes::new(), until, may_forward);
+    let request = Request::new(head, Bytes::new(), deadline, may_forward);
     let request = Request { method: &Method::GET, trace: None, ..request };
     match route(app, &request).await {
         Ok(Served::Elsewhere(response)) if response.status().is_success() => Some(response),
@@ -444,7 +454,7 @@ async fn send(
     request: &Request<'_>,
 ) -> Result<HttpResponse, PeerError> {
     let leader = &member.url;
-    let left = request.until.saturating_duration_since(Instant::now());
+    let left = request.deadline.saturating_duration_since(Instant::now());
     let mut headers = HeaderMap::new();
     for name in PASSED_ON {
         for value in request.headers.get_all(&name) {

@@ -13,6 +13,6 @@ pub(crate) const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 
 /// Takes one of the places for clients that wait for locks.
 pub(crate) fn acquire_waiter_permit(app: &App) -> Result<OwnedSemaphorePermit, StoreError> {
-    let place = app.places.locks.clone().try_acquire_owned();
+    let place = app.limits.locks.clone().try_acquire_owned();
     place.map_err(|_| StoreError::Overloaded { what: "too many clients wait for locks" })
 }

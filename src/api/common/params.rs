@@ -7,11 +7,11 @@ use std::time::Duration;
 use axum::http::{HeaderMap, Uri, header};
 use percent_encoding::percent_decode_str;
 
-use super::auth::access::Asked;
+use super::auth::access::RequestedKeys;
 use super::error::ApiError;
 use super::names::{self, GRPC, WRITE_ID};
 use crate::command::txn::KeyRange;
-use crate::command::{Ends, Precondition};
+use crate::command::{Expiry, Precondition};
 use crate::store::{Acks, Consistency, ErrorCode};
 use crate::types::{Index, Key, WriteId, parse_duration, whole_ms};
 
@@ -177,7 +177,7 @@ impl Params {
     }
 
     /// `key=`, or else `prefix=`, `start=` and `end=`.
-    pub(crate) fn keys(&mut self) -> Result<Asked<KeyRange>, ApiError> {
+    pub(crate) fn keys(&mut self) -> Result<RequestedKeys<KeyRange>, ApiError> {
         if let Some(key) = self.bytes("key") {
             for other in ["prefix", "start", "end"] {
                 if self.bytes(other).is_some() {
@@ -185,11 +185,11 @@ impl Params {
                     return Err(bad(other, why));
                 }
             }
-            return Ok(Asked(KeyRange::from(&Key::new(key)?)));
+            return Ok(RequestedKeys(KeyRange::from(&Key::new(key)?)));
         }
         let mut bytes = |name| self.bytes(name).unwrap_or_default();
         let (prefix, start) = (bytes("prefix"), bytes("start"));
-        Ok(Asked(KeyRange::prefix(prefix).within(start, self.bytes("end"))))
+        Ok(RequestedKeys(KeyRange::prefix(prefix).within(start, self.bytes("end"))))
     }
 
     /// A parameter as text.
@@ -244,11 +244,11 @@ impl Params {
     }
 
     /// `lease=` or `ttl=`.
-    pub(crate) fn ends(&mut self) -> Result<Ends, ApiError> {
+    pub(crate) fn ends(&mut self) -> Result<Expiry, ApiError> {
         match (self.text("lease")?, self.duration("ttl")?.map(check_ttl).transpose()?) {
-            (None, None) => Ok(Ends::Never),
-            (Some(lease), None) => Ok(Ends::With(lease.parse()?)),
-            (None, Some(ttl_ms)) => Ok(Ends::After { ttl_ms }),
+            (None, None) => Ok(Expiry::Never),
+            (Some(lease), None) => Ok(Expiry::With(lease.parse()?)),
+            (None, Some(ttl_ms)) => Ok(Expiry::After { ttl_ms }),
             (Some(_), Some(_)) => Err(bad("ttl", "use lease or ttl, not both")),
         }
     }
@@ -301,7 +301,7 @@ pub(crate) fn rest<'a>(uri: &'a Uri, prefix: &str) -> Cow<'a, str> {
 }
 
 /// The key that follows `prefix` in a path.
-pub(crate) fn key(uri: &Uri, prefix: &str) -> Result<Asked<Key>, ApiError> {
+pub(crate) fn key(uri: &Uri, prefix: &str) -> Result<RequestedKeys<Key>, ApiError> {
     let encoded = uri.path().strip_prefix(prefix).unwrap_or_default();
     let bytes = Cow::from(percent_decode_str(encoded));
     let bad = |detail: &str| Err(ApiError::new(ErrorCode::BadKey, detail));
@@ -316,7 +316,7 @@ pub(crate) fn key(uri: &Uri, prefix: &str) -> Result<Asked<Key>, ApiError> {
             ". and .. in a path mean directories in HTTP; use POST /write to set such a key",
         );
     }
-    Ok(Asked(Key::new(bytes)?))
+    Ok(RequestedKeys(Key::new(bytes)?))
 }
 
 /// Refuses preconditions on routes that are not about a single key.

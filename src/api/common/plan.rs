@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::store::{Plan, Shape};
+use crate::store::{ClusterHealth, Plan};
 use crate::types::{Index, NodeName};
 
 /// What a change of the members does, and the objections to it.
@@ -17,8 +17,8 @@ pub(crate) struct PlanJson {
     allowed: bool,
     objections: Vec<ObjectionJson>,
     notes: Vec<String>,
-    before: ShapeJson,
-    after: ShapeJson,
+    before: ClusterHealthJson,
+    after: ClusterHealthJson,
 }
 
 #[derive(Debug, Clone, Serialize, JsonSchema)]
@@ -30,7 +30,7 @@ pub(crate) struct ObjectionJson {
 
 #[derive(Debug, Clone, Serialize, JsonSchema)]
 #[schemars(rename = "ClusterHealth")]
-pub(crate) struct ShapeJson {
+pub(crate) struct ClusterHealthJson {
     voters: Vec<NodeName>,
     learners: Vec<NodeName>,
     quorum: usize,
@@ -57,8 +57,8 @@ pub(crate) fn to_json(plan: &Plan, is_dry: bool, is_forced: bool, done: Option<I
     }
 }
 
-fn shape(shape: &Shape) -> ShapeJson {
-    ShapeJson {
+fn shape(shape: &ClusterHealth) -> ClusterHealthJson {
+    ClusterHealthJson {
         voters: shape.voters.clone(),
         learners: shape.learners.clone(),
         quorum: shape.quorum,

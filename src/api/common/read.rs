@@ -25,7 +25,7 @@ pub(crate) async fn on_leader<T>(
     read: impl Fn() -> Result<T, StoreError>,
 ) -> Result<Served<T>, ApiError> {
     let serve = async || {
-        app.store.prepare(Consistency::Linearizable, request.until).await?;
+        app.store.read_barrier(Consistency::Linearizable, request.deadline).await?;
         access.check_again(app)?;
         read()
     };
@@ -35,11 +35,11 @@ pub(crate) async fn on_leader<T>(
 /// Runs a long read outside of the runtime's thread, a few at a time.
 pub(crate) async fn blocking<T: Send + 'static>(
     app: &App,
-    until: Instant,
+    deadline: Instant,
     read: impl FnOnce(&Store) -> T + Send + 'static,
 ) -> Result<T, StoreError> {
     let late = |why: &str| StoreError::ReadTimeout { why: why.to_owned() };
-    let place = timeout_at(until, app.places.past.clone().acquire_owned());
+    let place = timeout_at(deadline, app.limits.past.clone().acquire_owned());
     let Ok(Ok(place)) = place.await else {
         return Err(late("other reads of the past are still running"));
     };
@@ -49,7 +49,7 @@ pub(crate) async fn blocking<T: Send + 'static>(
         let _place = place;
         read(&store)
     };
-    let done = timeout_at(until, app.tasks.spawn_blocking("read-past", task)).await;
+    let done = timeout_at(deadline, app.tasks.spawn_blocking("read-past", task)).await;
     let done = done.map_err(|_| late("there are many changes to look at"))?;
     done.map_err(|failure| StoreError::Internal { why: failure.to_string() })
 }

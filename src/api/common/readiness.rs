@@ -18,9 +18,9 @@ pub(crate) fn check(app: &App, head: &Parts) -> Result<(), ApiError> {
         let detail = "this node is shutting down; send requests to another node";
         return Err(ApiError::new(ErrorCode::ShuttingDown, detail));
     }
-    let is_stranger = matches!(Access::of(app, &head.extensions), Access::None);
+    let is_unauthenticated = matches!(Access::of(app, &head.extensions), Access::None);
     let not_ready = |why: String| {
-        let why = if is_stranger { REDACTED_REASON.to_owned() } else { why };
+        let why = if is_unauthenticated { REDACTED_REASON.to_owned() } else { why };
         ApiError::new(ErrorCode::NotReady, why).retry_after(Duration::from_secs(1))
     };
     app.store.readiness().map_err(not_ready)

@@ -12,7 +12,7 @@ use serde_with::skip_serializing_none;
 use super::fields::{self, Item, item, to_json};
 use super::names::{INDEX, TERM};
 use crate::command::Outcome;
-use crate::command::txn::{Done, StepResult};
+use crate::command::txn::{TxnOpResult, TxnResult};
 use crate::store::{Ack, Member, Receipt, Role};
 use crate::types::NodeName;
 
@@ -217,28 +217,28 @@ pub(crate) fn etag(headers: &mut HeaderMap, index: u64) {
 }
 
 /// What the operations of a transaction did.
-fn results(results: &[StepResult]) -> Vec<OperationResult> {
+fn results(results: &[TxnOpResult]) -> Vec<OperationResult> {
     results.iter().map(result).collect()
 }
 
-fn result(result: &StepResult) -> OperationResult {
+fn result(result: &TxnOpResult) -> OperationResult {
     match result {
-        StepResult::Put { created } => OperationResult::Put { created: *created },
-        StepResult::Added { value } => OperationResult::Add { value: *value },
-        StepResult::Deleted { count } => OperationResult::Delete { deleted: Some(*count) },
-        StepResult::Got(found) => OperationResult::Get {
+        TxnOpResult::Put { created } => OperationResult::Put { created: *created },
+        TxnOpResult::Added { value } => OperationResult::Add { value: *value },
+        TxnOpResult::Deleted { count } => OperationResult::Delete { deleted: Some(*count) },
+        TxnOpResult::Got(found) => OperationResult::Get {
             item: found.as_ref().map(|(key, entry)| Box::new(item(key, entry, false))),
         },
-        StepResult::Listed { items, next } => OperationResult::List {
+        TxnOpResult::Listed { items, next } => OperationResult::List {
             items: items.iter().map(|(key, entry)| item(key, entry, false)).collect(),
             next_cursor: next.as_ref().map(fields::cursor),
         },
-        StepResult::Granted { lease } => OperationResult::Grant { lease: lease.to_string() },
-        StepResult::Revoked { keys } => OperationResult::Delete { deleted: *keys },
-        StepResult::Txn(Done { succeeded, results: inner }) => {
+        TxnOpResult::Granted { lease } => OperationResult::Grant { lease: lease.to_string() },
+        TxnOpResult::Revoked { keys } => OperationResult::Delete { deleted: *keys },
+        TxnOpResult::Txn(TxnResult { succeeded, results: inner }) => {
             OperationResult::Txn { succeeded: *succeeded, results: results(inner) }
         }
-        StepResult::Compacted => OperationResult::Compact { compacted: true },
-        StepResult::Forgotten => OperationResult::Forgotten { forgotten: true },
+        TxnOpResult::Compacted => OperationResult::Compact { compacted: true },
+        TxnOpResult::Forgotten => OperationResult::Forgotten { forgotten: true },
     }
 }

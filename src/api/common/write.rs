@@ -9,12 +9,12 @@ use super::on_drop::OnDrop;
 use super::params;
 use crate::api::App;
 use crate::command::Command;
-use crate::store::{Acks, ErrorCode, Event, How, Receipt, WriteOutcome};
+use crate::store::{Acks, ErrorCode, Event, Receipt, WriteOptions, WriteOutcome};
 use crate::telemetry::TraceContext;
 use crate::telemetry::metrics::{WriteOp, WriteResult};
 
 /// The receipt of a write, the answer of the leader, or an error.
-pub(crate) type Written = Result<Served<Receipt>, ApiError>;
+pub(crate) type ServedWrite = Result<Served<Receipt>, ApiError>;
 
 /// Performs the command of a request, or forwards the request to the leader.
 pub(crate) async fn submit(
@@ -23,12 +23,13 @@ pub(crate) async fn submit(
     access: &Access,
     command: &Command,
     acks: Option<Acks>,
-) -> Written {
+) -> ServedWrite {
     let id = params::write_id(request.headers)?;
     let command = if id.is_some() { &command.clone().once(id.clone()) } else { command };
     let bytes = request.body.len();
     let admitted = app.store.admit(1, bytes)?;
-    let how = How { by: access.by(), acks, trace: request.trace, until: request.until };
+    let how =
+        WriteOptions { by: access.by(), acks, trace: request.trace, deadline: request.deadline };
     let write = || app.store.write(&admitted, command, &how);
     let served = forward::on_leader(app, request, write).await;
     let served = served.map_err(|error| error.with_link(id.as_ref()));
@@ -51,7 +52,7 @@ pub(crate) fn counter(
     app: &App,
     op: WriteOp,
     trace: Option<TraceContext>,
-) -> impl FnOnce(Written) -> Written {
+) -> impl FnOnce(ServedWrite) -> ServedWrite {
     let started = Instant::now();
     let abandoned = OnDrop::new(move || {
         app.metrics.api.writes.increment(op, WriteResult::Unknown);

@@ -53,7 +53,7 @@ impl ResponseBudget {
 
     fn reserve(&mut self, bytes: usize, view: &StateView) -> Result<(), Status> {
         self.bytes = self.bytes.saturating_add(bytes);
-        let (responses, max_kib) = &self.app.places.answers;
+        let (responses, max_kib) = &self.app.limits.answers;
         let too_long = |max_mib: usize| {
             let detail = format!(
                 "the response would have more than {max_mib} MiB; set a limit, and continue after \

@@ -23,7 +23,7 @@ use crate::api::common::names::{ETCD, HOP, INDEX, TERM};
 use crate::api::common::params::{self, Param, Params};
 use crate::api::common::traced::trace_of;
 use crate::api::common::{body, read, write};
-use crate::command::txn::{Done, StepResult};
+use crate::command::txn::{TxnOpResult, TxnResult};
 use crate::command::{Command, Outcome};
 use crate::store::{Receipt, StoreError};
 use crate::telemetry::TraceContext;
@@ -157,7 +157,7 @@ impl Call {
         &self,
         op: WriteOp,
         command: &Command,
-        format: impl FnOnce(&Done, ResponseHeader) -> Result<T, Status>,
+        format: impl FnOnce(&TxnResult, ResponseHeader) -> Result<T, Status>,
     ) -> Result<Reply<T>, Status> {
         let count = write::counter(&self.app, op, self.trace);
         let served =
@@ -186,7 +186,7 @@ impl Call {
             headers: &self.headers,
             body: self.body.clone(),
             trace: self.trace,
-            until: self.deadline,
+            deadline: self.deadline,
             may_forward: true,
             is_repeatable: false,
             is_of_stream: false,
@@ -195,16 +195,16 @@ impl Call {
 }
 
 /// What a command did, as if it were a transaction.
-fn to_txn_result(outcome: Outcome) -> Done {
+fn to_txn_result(outcome: Outcome) -> TxnResult {
     let result = match outcome {
         Outcome::Txn(done) => return done,
-        Outcome::Put { previous } => StepResult::Put { created: previous.is_none() },
+        Outcome::Put { previous } => TxnOpResult::Put { created: previous.is_none() },
         Outcome::Deleted { previous } => {
-            StepResult::Deleted { count: u64::from(previous.is_some()) }
+            TxnOpResult::Deleted { count: u64::from(previous.is_some()) }
         }
-        _ => StepResult::Forgotten,
+        _ => TxnOpResult::Forgotten,
     };
-    Done { succeeded: true, results: vec![result] }
+    TxnResult { succeeded: true, results: vec![result] }
 }
 
 /// The header of a response to a client of this node. etcd begins with revision 1.

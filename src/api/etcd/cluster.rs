@@ -23,13 +23,13 @@ use super::reply::Reply;
 use super::status::Status;
 use super::translate::range::{self, signed};
 use crate::api::App;
-use crate::api::common::auth::access::{Need, token_needed};
+use crate::api::common::auth::access::{Permission, token_needed};
 use crate::api::common::auth::bearer;
 use crate::api::common::error::ApiError;
 use crate::api::common::{body, read, readiness, receipt};
 use crate::command::txn::KeyRange;
 use crate::security::token::TokenText;
-use crate::store::{Consistency, ErrorCode, Room, Store, StoreError};
+use crate::store::{Consistency, ErrorCode, SpaceLevel, Store, StoreError};
 use crate::types::Index;
 
 /// The etcd release whose API this is. Clients choose features by it: Kubernetes trusts the
@@ -99,7 +99,7 @@ pub(super) async fn alarm(
         let detail = "alarms begin and end by themselves; `bitacora doctor` says what is wrong";
         return Err(ApiError::new(ErrorCode::NoSuchRoute, detail).into());
     }
-    let is_full = store.is_state_full() || store.disk_space().room != Room::Enough;
+    let is_full = store.is_state_full() || store.disk_space().room != SpaceLevel::Enough;
     let alarm =
         AlarmMember { member_id: store.identity().node.get(), alarm: AlarmType::Nospace.into() };
     let alarms = Some(alarm).filter(|_| is_full && action == AlarmAction::Get);
@@ -118,7 +118,7 @@ pub(super) async fn hash_kv(
     request: HashKvRequest,
 ) -> Result<Reply<HashKvResponse>, Status> {
     // A client could compare the hashes before and after a write, and guess the written value.
-    call.access.check(Need::AllKeys)?;
+    call.access.check(Permission::AllKeys)?;
     let at = range::at(request.revision);
     let view = call.app.store.view(Consistency::Stale).value;
     call.access.check_again(&call.app)?;
@@ -174,7 +174,7 @@ pub(super) async fn authenticate(app: App, request: Request) -> Result<Response,
     let AuthenticateRequest { password, .. } =
         encoding.decode(&encoding.decompress(body, AUTHENTICATE_MAX_BYTES)?)?;
     let shown = TokenText::parse(&password).map_err(|why| token_needed(&why.to_string()));
-    match bearer::find(&app, Need::Token, shown.map(Some)).await {
+    match bearer::find(&app, Permission::Token, shown.map(Some)).await {
         Ok(_) => {}
         Err(error) if error.code() == ErrorCode::TokenNeeded => return Err(BAD_PASSWORD.into()),
         Err(error) => return Err(error.into()),

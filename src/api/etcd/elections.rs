@@ -23,12 +23,12 @@ use super::reply::Reply;
 use super::status::Status;
 use super::translate::range::{self, key_value};
 use crate::api::App;
-use crate::api::common::auth::access::Asked;
+use crate::api::common::auth::access::RequestedKeys;
 use crate::api::common::error::ApiError;
 use crate::api::common::feed::{self, Chunks, Feed, MAX_STALENESS_DEFAULT};
 use crate::api::common::forward::Served;
 use crate::store::{StoreError, below};
-use crate::types::{Entry, Index, Key};
+use crate::types::{Index, Key, KeyEntry};
 
 pub(super) async fn campaign(
     call: Call,
@@ -80,11 +80,11 @@ pub(super) async fn leader(
 /// The name of the election, if the client may read its keys.
 fn readable_name(call: &Call, request: LeaderRequest) -> Result<Vec<u8>, Status> {
     let LeaderRequest { name } = request;
-    Asked(below(&name).checked().map_err(ApiError::from)?).for_reader(&call.access)?;
+    RequestedKeys(below(&name).checked().map_err(ApiError::from)?).for_reader(&call.access)?;
     Ok(name)
 }
 
-fn leader_response(header: ResponseHeader, (key, entry): &(Key, Entry)) -> LeaderResponse {
+fn leader_response(header: ResponseHeader, (key, entry): &(Key, KeyEntry)) -> LeaderResponse {
     LeaderResponse { header: Some(header), kv: Some(key_value(key, entry, false)) }
 }
 
@@ -92,7 +92,7 @@ fn leader_response(header: ResponseHeader, (key, entry): &(Key, Entry)) -> Leade
 pub(super) async fn observe(app: App, request: Request) -> Result<Response, Status> {
     let (call, request) = Call::read(app, Method::Observe, request).await?;
     let (app, encoding, name) = (&call.app, call.encoding, readable_name(&call, request)?);
-    let place = feed::take_place(app)?;
+    let place = feed::acquire_permit(app)?;
     // The stream must not begin with a leader that has resigned before this call.
     let any = RangeRequest { key: below(&name).start, count_only: true, ..RangeRequest::default() };
     let now = call.invoke(Method::Range, kv::range, any).await?;
@@ -112,7 +112,7 @@ struct Observer {
     encoding: Encoding,
     name: Vec<u8>,
     /// The last one that the client got.
-    leader: Option<(Key, Entry)>,
+    leader: Option<(Key, KeyEntry)>,
 }
 
 impl Observer {
@@ -124,7 +124,7 @@ impl Observer {
             .map(|first| self.announce(first)))
     }
 
-    fn announce(&mut self, leader: (Key, Entry)) -> Bytes {
+    fn announce(&mut self, leader: (Key, KeyEntry)) -> Bytes {
         let header = header(&self.app, self.app.store.revision().0);
         self.encoding.encode_item(&leader_response(header, self.leader.insert(leader)))
     }
@@ -148,7 +148,7 @@ impl Feed for Observer {
         let mut responses = Vec::new();
         for change in changes {
             // The client also gets a value that the leader has replaced since.
-            let is_of_leader = |(_, entry): &(Key, Entry)| change.before.as_ref() == Some(entry);
+            let is_of_leader = |(_, entry): &(Key, KeyEntry)| change.before.as_ref() == Some(entry);
             if let Some(entry) = change.after.clone()
                 && self.leader.as_ref().is_some_and(|it| it.0 == change.key && is_of_leader(it))
             {

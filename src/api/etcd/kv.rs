@@ -14,11 +14,11 @@ use super::reply::Reply;
 use super::status::Status;
 use super::translate::range::signed;
 use super::translate::txn::{Past, has_changed};
-use crate::api::common::auth::access::Asked;
+use crate::api::common::auth::access::RequestedKeys;
 use crate::api::common::forward::{self, Served};
 use crate::api::common::read;
 use crate::command::Command;
-use crate::command::txn::{Done, Step};
+use crate::command::txn::{TxnOp, TxnResult};
 use crate::store::{Consistency, ErrorCode, Read, StateView, StoreError};
 use crate::telemetry::metrics::{ReadResult, WriteOp};
 use crate::types::Index;
@@ -98,7 +98,7 @@ async fn with_fresh_state<T: Send + 'static>(
 
 fn check_rights(call: &Call, ranges: &[RangeRequest]) -> Result<(), Status> {
     for range in ranges {
-        Asked(range.keys()?).for_reader(&call.access)?;
+        RequestedKeys(range.keys()?).for_reader(&call.access)?;
     }
     Ok(())
 }
@@ -117,7 +117,7 @@ fn is_short(view: &StateView, ranges: &[RangeRequest]) -> bool {
 }
 
 pub(super) async fn put(call: Call, request: PutRequest) -> Result<Reply<PutResponse>, Status> {
-    let format = |done: &Done, header| {
+    let format = |done: &TxnResult, header| {
         Ok(PutResponse { header: Some(header), ..request.response(&mut done.results.iter()) })
     };
     call.write(WriteOp::Put, &request.command()?, format).await
@@ -127,7 +127,7 @@ pub(super) async fn delete_range(
     call: Call,
     request: DeleteRangeRequest,
 ) -> Result<Reply<DeleteRangeResponse>, Status> {
-    let format = |done: &Done, header| {
+    let format = |done: &TxnResult, header| {
         Ok(DeleteRangeResponse {
             header: Some(header),
             ..request.response(&mut done.results.iter())
@@ -149,8 +149,8 @@ pub(super) async fn compact(
         Served::Here(true) => return Err(FUTURE.into()),
         Served::Here(false) => {}
     }
-    let format = |_: &Done, header| Ok(HeaderResponse { header: Some(header) });
-    let compact = Command::Txn(vec![Step::Compact { before }].into());
+    let format = |_: &TxnResult, header| Ok(HeaderResponse { header: Some(header) });
+    let compact = Command::Txn(vec![TxnOp::Compact { before }].into());
     call.write(WriteOp::Write, &compact, format).await.map_err(|error| match error.cause.code() {
         ErrorCode::TxnFailed => COMPACTED.into(),
         _ => error,
@@ -174,7 +174,7 @@ pub(super) async fn txn(call: Call, mut request: TxnRequest) -> Result<Reply<Txn
         Served::Here(read) => read,
     };
     let store = call.app.store.clone();
-    let format = |done: &Done, header: ResponseHeader| {
+    let format = |done: &TxnResult, header: ResponseHeader| {
         let after = header.revision;
         let before = u64::try_from(after).ok().and_then(|after| Index::new(after).previous());
         let before = before.filter(|_| has_changed(done)).map(|before| store.revision_at(before));

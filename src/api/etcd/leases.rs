@@ -24,12 +24,12 @@ use super::reply::Reply;
 use super::status::Status;
 use super::translate::range::{lease, signed};
 use crate::api::App;
-use crate::api::common::auth::access::Need;
+use crate::api::common::auth::access::Permission;
 use crate::api::common::error::ApiError;
 use crate::api::common::forward::Served;
 use crate::api::common::read;
 use crate::command::Command;
-use crate::command::txn::{Done, Step, StepResult};
+use crate::command::txn::{TxnOp, TxnOpResult, TxnResult};
 use crate::store::{ErrorCode, LeaseReport, Store, StoreError};
 use crate::telemetry::metrics::WriteOp;
 use crate::types::LeaseId;
@@ -53,13 +53,13 @@ pub(super) async fn grant(
         return Err(ApiError::new(ErrorCode::BadRequest, detail).into());
     }
     let ttl_ms = ttl.unsigned_abs().saturating_mul(1000);
-    let format = |done: &Done, header| {
-        let Some(StepResult::Granted { lease }) = done.results.first() else {
+    let format = |done: &TxnResult, header| {
+        let Some(TxnOpResult::Granted { lease }) = done.results.first() else {
             return Err(NO_LEASE.into());
         };
         Ok(LeaseGrantResponse { header: Some(header), id: signed(lease.get()), ttl })
     };
-    let grant = Command::Txn(vec![Step::Grant { lease, ttl_ms }].into());
+    let grant = Command::Txn(vec![TxnOp::Grant { lease, ttl_ms }].into());
     call.write(WriteOp::Write, &grant, format).await.map_err(|error| match error.cause.code() {
         ErrorCode::TxnFailed => LEASE_EXISTS.into(),
         _ => error,
@@ -70,9 +70,9 @@ pub(super) async fn revoke(
     call: Call,
     request: LeaseRequest,
 ) -> Result<Reply<HeaderResponse>, Status> {
-    let revoke = Step::Revoke { lease: lease(request.id).ok_or(NO_LEASE)?, granted: None };
-    let format = |done: &Done, header| match done.results.first() {
-        Some(StepResult::Revoked { keys: None }) => Err(NO_LEASE.into()),
+    let revoke = TxnOp::Revoke { lease: lease(request.id).ok_or(NO_LEASE)?, granted: None };
+    let format = |done: &TxnResult, header| match done.results.first() {
+        Some(TxnOpResult::Revoked { keys: None }) => Err(NO_LEASE.into()),
         _ => Ok(HeaderResponse { header: Some(header) }),
     };
     call.write(WriteOp::Write, &Command::Txn(vec![revoke].into()), format).await
@@ -104,7 +104,7 @@ pub(super) async fn keep_alive(
 /// Over gRPC, a client keeps all its leases alive in one stream.
 pub(super) fn keep_alive_stream(app: App, request: Request) -> Result<Response, Status> {
     let what = "too many clients keep leases alive";
-    let permit = app.places.keepers.clone().try_acquire_owned();
+    let permit = app.limits.keepers.clone().try_acquire_owned();
     let permit = permit.map_err(|_| StoreError::Overloaded { what })?;
     let (head, body) = request.into_parts();
     let (call, requests) = (Call::new(app, head), MessageStream::new(body));
@@ -153,7 +153,7 @@ pub(super) async fn time_to_live(
     call: Call,
     request: LeaseRequest,
 ) -> Result<Reply<LeaseTimeToLiveResponse>, Status> {
-    call.access.check(Need::AllKeys)?;
+    call.access.check(Permission::AllKeys)?;
     let keys = if request.keys { usize::MAX } else { 0 };
     let find = |app: &App| match lease(request.id) {
         Some(id) => {
@@ -182,7 +182,7 @@ pub(super) async fn time_to_live(
 }
 
 pub(super) async fn list(call: Call, _: Empty) -> Result<Reply<LeaseLeasesResponse>, Status> {
-    call.access.check(Need::AllKeys)?;
+    call.access.check(Permission::AllKeys)?;
     if let Served::Elsewhere(response) = call.read_on_leader(|| Ok(())).await? {
         return Ok(Reply::Forwarded(response));
     }

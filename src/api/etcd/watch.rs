@@ -33,12 +33,12 @@ use super::proto::{
 use super::status::Status;
 use super::translate::range::{self, key_value, signed};
 use crate::api::App;
-use crate::api::common::auth::access::{Access, Asked};
+use crate::api::common::auth::access::{Access, RequestedKeys};
 use crate::api::common::error::ApiError;
 use crate::api::common::feed::{self, Chunks, Feed, MAX_STALENESS_DEFAULT};
 use crate::command::txn::KeyRange;
 use crate::store::{ErrorCode, KeyChange, StoreError, UNSORTED_MAX};
-use crate::types::{Entry, Index};
+use crate::types::{Index, KeyEntry};
 
 /// Maximum bytes of values in a response. It may take several times as much memory.
 const RESPONSE_MAX_BYTES: usize = 8 << 20;
@@ -54,7 +54,7 @@ const NO_WATCH: i64 = -1;
 pub(super) async fn watch(app: App, request: Request) -> Result<Response, Status> {
     let encoding = Encoding::of(request.headers());
     let needs_leader = request.headers().get("hasleader").is_some_and(|value| value == "true");
-    let place = feed::take_place(&app)?;
+    let place = feed::acquire_permit(&app)?;
     let (mut watches, first) = if grpc::is_stream(&request) {
         let (head, body) = request.into_parts();
         let access = Access::of(&app, &head.extensions);
@@ -183,7 +183,7 @@ impl Watches {
         // Without a key, a range begins at the first one.
         let key = if request.key.is_empty() { &[0][..] } else { &request.key };
         let keys = range::keys(key, &request.range_end)?.checked().map_err(ApiError::from)?;
-        let keys = Asked(keys).for_reader(&self.access)?;
+        let keys = RequestedKeys(keys).for_reader(&self.access)?;
         let (revision, now) = self.app.store.revision();
         let refuse = |error: EtcdError| Ok(self.refused(error.to_string()));
         if request.filters.iter().any(|filter| Filter::try_from(*filter).is_err()) {
@@ -201,7 +201,7 @@ impl Watches {
         // The request and the range each have the bounds.
         let bounds = keys.start.len() + keys.end.as_ref().map_or(0, Vec::len);
         let bytes = u32::try_from(WATCH_BYTES + 2 * bounds).unwrap_or(u32::MAX);
-        let place = self.app.places.watches.clone().try_acquire_many_owned(bytes);
+        let place = self.app.limits.watches.clone().try_acquire_many_owned(bytes);
         let Some(place) = place.ok().filter(|_| self.all.len() < WATCHES_MAX) else {
             return refuse(TOO_MANY_WATCHES);
         };
@@ -296,8 +296,8 @@ impl Watches {
         Ok(Box::new(canceled.into_iter().chain(responses)))
     }
 
-    /// Cancels a watch, because this node has forgotten the changes before `first`. The response has
-    /// no revision. The client gets a new revision when it reads the keys again.
+    /// Cancels a watch, because this node has forgotten the changes before `first`. The response
+    /// has no revision. The client gets a new revision when it reads the keys again.
     fn forget(&mut self, id: i64, first: Index) -> Bytes {
         self.all.remove(&id);
         let header = Some(ResponseHeader { revision: 0, ..header(&self.app, first) });
@@ -359,7 +359,7 @@ impl WatchSpec {
     }
 
     fn bytes_of(&self, change: &KeyChange) -> usize {
-        let value_len = |entry: &Entry| entry.value().as_bytes().len();
+        let value_len = |entry: &KeyEntry| entry.value().as_bytes().len();
         let before = change.before.as_ref().filter(|_| self.request.prev_kv);
         let both = [change.after.as_ref(), before];
         both.into_iter().flatten().map(value_len).sum()

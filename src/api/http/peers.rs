@@ -8,7 +8,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::api::App;
-use crate::api::common::auth::policy::Guard;
+use crate::api::common::auth::policy::AuthPolicy;
 use crate::api::common::body;
 use crate::api::common::error::ApiError;
 use crate::api::common::traced::trace_of;
@@ -25,40 +25,44 @@ const USUAL_MAX_BYTES: u64 = 4 << 20;
 
 /// What is needed to receive messages.
 #[derive(Clone, Copy)]
-pub(crate) struct Door<'a> {
+pub(crate) struct PeerContext<'a> {
     /// Handles the messages.
     pub(crate) inbox: &'a Inbox,
     /// Counts refused messages.
     pub(crate) metrics: &'a Metrics,
     /// Knows the nodes that may send messages.
-    pub(crate) guard: &'a Guard,
+    pub(crate) guard: &'a AuthPolicy,
     /// Lets one large message in at a time; without it, large messages are refused.
     pub(crate) large: Option<&'a Semaphore>,
 }
 
 impl App {
     /// What a member of a cluster needs to receive messages.
-    pub(crate) fn door(&self) -> Door<'_> {
-        let large = Some(&self.places.large_bodies);
-        Door { inbox: &self.inbox, metrics: &self.metrics, guard: &self.guard, large }
+    pub(crate) fn door(&self) -> PeerContext<'_> {
+        let large = Some(&self.limits.large_bodies);
+        PeerContext { inbox: &self.inbox, metrics: &self.metrics, guard: &self.guard, large }
     }
 }
 
 /// Answers a message. A refused message changes nothing.
-pub(crate) async fn answer(door: Door<'_>, rpc: Rpc, request: Request) -> Result<Bytes, ApiError> {
+pub(crate) async fn answer(
+    door: PeerContext<'_>,
+    rpc: Rpc,
+    request: Request,
+) -> Result<Bytes, ApiError> {
     let (parts, incoming) = request.into_parts();
     if !door.guard.is_node(&parts.extensions) {
         let detail = "only nodes of this cluster use this route, with the cluster secret";
         return Err(ApiError::new(ErrorCode::NoSuchRoute, detail));
     }
     let headers = &parts.headers;
-    let until = Instant::now() + MESSAGE_TIMEOUT + peer::travel_time(body::announced(headers));
+    let deadline = Instant::now() + MESSAGE_TIMEOUT + peer::travel_time(body::announced(headers));
     let turn = match door.large {
         None => None,
-        Some(turns) => body::turn(headers, USUAL_MAX_BYTES, turns, until).await?,
+        Some(turns) => body::turn(headers, USUAL_MAX_BYTES, turns, deadline).await?,
     };
     let max_bytes = if turn.is_some() { MESSAGE_MAX_BYTES } else { USUAL_MAX_BYTES };
-    let sealed = body::read_up_to(incoming, headers, max_bytes, until).await?;
+    let sealed = body::read_up_to(incoming, headers, max_bytes, deadline).await?;
     drop(turn);
     let body = door.inbox.receive(Message { rpc, body: sealed, trace: trace_of(&parts) }).await;
     body.map_err(|refusal| refused(door.metrics, refusal))
@@ -116,8 +120,8 @@ mod tests {
             let request = Request::post("/").header(header::CONTENT_LENGTH, PARTS << 20);
             request.body(Body::from_stream(stream::unfold(0, part))).unwrap()
         };
-        let guard = Guard::open();
-        let door = |large| Door { inbox, metrics, guard: &guard, large };
+        let guard = AuthPolicy::open();
+        let door = |large| PeerContext { inbox, metrics, guard: &guard, large };
         let answer = answer(door(Some(&turn)), Rpc::Found, request()).await;
         assert_eq!(answer.unwrap(), (PARTS << 20).to_string());
         assert!(super::answer(door(None), Rpc::Found, request()).await.is_err());

@@ -12,10 +12,10 @@ use axum::http::{Method, header};
 
 use super::endpoints::ENDPOINTS;
 use crate::api::App;
-use crate::api::common::auth::access::{Access, Need};
+use crate::api::common::auth::access::{Access, Permission};
 use crate::api::common::auth::audit;
 use crate::api::common::auth::bearer::{admin_key, find, presented};
-use crate::api::common::auth::policy::{Guard, Via};
+use crate::api::common::auth::policy::{AuthPolicy, ConnectionTrust};
 use crate::api::common::error::ApiError;
 use crate::api::common::names::{ADDRESSEE, HOP};
 use crate::peer::Rpc;
@@ -38,18 +38,21 @@ pub(super) async fn admit(app: &App, route: &str, request: &mut Request) -> Resu
     };
     let access = match access {
         // A health check must not fail because of its token.
-        Err(error) if need == Need::Nothing && error.code() != ErrorCode::TlsNeeded => {
+        Err(error) if need == Permission::Nothing && error.code() != ErrorCode::TlsNeeded => {
             Ok(Access::None)
         }
         access => access,
     };
     let access = access.and_then(|access| access.check(need).map(|()| access));
     if let Err(refused) = &access {
-        app.places.audit.refused(request.method(), route, refused.detail());
+        app.limits.audit.refused(request.method(), route, refused.detail());
     }
     let access = access.map_err(|error| error.outcome(WriteOutcome::NotApplied))?;
     // The node that has forwarded the request has written this line.
-    if need == Need::Admin && !request.method().is_safe() && !request.headers().contains_key(HOP) {
+    if need == Permission::Admin
+        && !request.method().is_safe()
+        && !request.headers().contains_key(HOP)
+    {
         let by = access.by();
         audit::administration(
             request.method(),
@@ -62,19 +65,19 @@ pub(super) async fn admit(app: &App, route: &str, request: &mut Request) -> Resu
 }
 
 /// What an endpoint needs. A route that is not in the table needs a token.
-fn need(method: &Method, route: &str) -> Need {
+fn need(method: &Method, route: &str) -> Permission {
     // Messages between nodes need a certificate, which `peers` checks.
     if *method == Method::POST && Rpc::ALL.iter().any(|rpc| rpc.path() == route) {
-        return Need::Nothing;
+        return Permission::Nothing;
     }
     let method = if *method == Method::HEAD { "GET" } else { method.as_str() };
     let is_it = |it: &&super::endpoint::Endpoint| it.path == route && it.observed.method == method;
-    ENDPOINTS.iter().find(is_it).map_or(Need::Token, |endpoint| endpoint.needs)
+    ENDPOINTS.iter().find(is_it).map_or(Permission::Token, |endpoint| endpoint.needs)
 }
 
 /// Refuses a request that others on the way could read.
 pub(super) fn check_private(request: &Request) -> Result<(), ApiError> {
-    if Guard::is_private(request.extensions()) {
+    if AuthPolicy::is_private(request.extensions()) {
         return Ok(());
     }
     let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
@@ -90,14 +93,20 @@ pub(super) fn check_private(request: &Request) -> Result<(), ApiError> {
 /// What a node may do that sends on the request of a client without a token (AD3).
 fn of_node(request: &Request) -> Access {
     match request.extensions().get() {
-        Some(Via::Node(key)) => Access::Node(*key),
+        Some(ConnectionTrust::Node(key)) => Access::Node(*key),
         _ => Access::None,
     }
 }
 
 /// Lets a request in while the node belongs to no cluster: it knows only the admin token.
-pub(super) fn admit_early(guard: &Guard, need: Need, request: &Request) -> Result<(), ApiError> {
-    if !guard.is_closed() || need == Need::Nothing && Guard::is_private(request.extensions()) {
+pub(super) fn admit_early(
+    guard: &AuthPolicy,
+    need: Permission,
+    request: &Request,
+) -> Result<(), ApiError> {
+    if !guard.is_closed()
+        || need == Permission::Nothing && AuthPolicy::is_private(request.extensions())
+    {
         return Ok(());
     }
     check_private(request)?;

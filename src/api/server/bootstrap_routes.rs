@@ -13,16 +13,16 @@ use tokio::sync::watch;
 
 use super::authenticate::admit_early;
 use super::origin;
-use crate::api::common::auth::access::Need;
-use crate::api::common::auth::policy::Guard;
+use crate::api::common::auth::access::Permission;
+use crate::api::common::auth::policy::AuthPolicy;
 use crate::api::common::error::ApiError;
 use crate::api::common::names::ETCD;
 use crate::api::common::readiness;
 use crate::api::http::admin::cluster::Heartbeat;
 use crate::api::http::admin::health;
-use crate::api::http::peers::{self, Door};
+use crate::api::http::peers::{self, PeerContext};
 use crate::api::http::{legacy, web_ui};
-use crate::api::{Me, etcd};
+use crate::api::{NodeInfo, etcd};
 use crate::peer::Rpc;
 use crate::peer::inbox::Inbox;
 use crate::store::{ErrorCode, Role, WriteOutcome};
@@ -30,24 +30,24 @@ use crate::telemetry::Metrics;
 
 /// Shared state of these handlers.
 #[derive(Clone)]
-pub struct Waiting {
+pub struct BootstrapState {
     /// Handles the founder's messages.
     pub inbox: Inbox,
     /// What the node waits for, in words.
     pub progress: watch::Receiver<String>,
     /// Name, process and start time of this node.
-    pub me: Me,
+    pub me: NodeInfo,
     /// Metrics.
     pub metrics: Arc<Metrics>,
     /// What this node demands of clients and of other nodes.
-    pub guard: Guard,
+    pub guard: AuthPolicy,
 }
 
 /// Builds the routes.
-pub fn router(waiting: Waiting) -> Router {
-    let found = |State(waiting): State<Waiting>, request: Request| async move {
+pub fn router(waiting: BootstrapState) -> Router {
+    let found = |State(waiting): State<BootstrapState>, request: Request| async move {
         let (inbox, metrics, guard) = (&waiting.inbox, &*waiting.metrics, &waiting.guard);
-        let door = Door { inbox, metrics, guard, large: None };
+        let door = PeerContext { inbox, metrics, guard, large: None };
         peers::answer(door, Rpc::Found, request).await
     };
     Router::new()
@@ -64,22 +64,25 @@ pub fn router(waiting: Waiting) -> Router {
 }
 
 /// The page tells a person what this node waits for.
-async fn root(State(waiting): State<Waiting>, request: Request) -> Response {
-    let page = admit_early(&waiting.guard, Need::Nothing, &request).ok();
+async fn root(State(waiting): State<BootstrapState>, request: Request) -> Response {
+    let page = admit_early(&waiting.guard, Permission::Nothing, &request).ok();
     let page = page.and_then(|()| web_ui::for_browser(request.headers()));
     page.unwrap_or_else(|| refusal(&waiting, &request).into_response())
 }
 
-async fn metrics(State(waiting): State<Waiting>, request: Request) -> Result<String, ApiError> {
-    admit_early(&waiting.guard, Need::Metrics, &request)?;
+async fn metrics(
+    State(waiting): State<BootstrapState>,
+    request: Request,
+) -> Result<String, ApiError> {
+    admit_early(&waiting.guard, Permission::Metrics, &request)?;
     Ok(waiting.metrics.render())
 }
 
 async fn heartbeat(
-    State(waiting): State<Waiting>,
+    State(waiting): State<BootstrapState>,
     request: Request,
 ) -> Result<axum::Json<Heartbeat>, ApiError> {
-    admit_early(&waiting.guard, Need::Metrics, &request)?;
+    admit_early(&waiting.guard, Permission::Metrics, &request)?;
     Ok(axum::Json(Heartbeat {
         cluster_id: None,
         node: waiting.me.name.clone(),
@@ -99,11 +102,11 @@ async fn heartbeat(
     }))
 }
 
-async fn escribir(State(waiting): State<Waiting>, request: Request) -> Response {
+async fn escribir(State(waiting): State<BootstrapState>, request: Request) -> Response {
     legacy::complain(&refusal(&waiting, &request))
 }
 
-async fn not_ready(State(waiting): State<Waiting>, request: Request) -> Response {
+async fn not_ready(State(waiting): State<BootstrapState>, request: Request) -> Response {
     let refused = refusal(&waiting, &request).into_response();
     let is_of_etcd = request.uri().path().starts_with(ETCD);
     if is_of_etcd {
@@ -113,8 +116,8 @@ async fn not_ready(State(waiting): State<Waiting>, request: Request) -> Response
     }
 }
 
-fn refusal(waiting: &Waiting, request: &Request) -> ApiError {
-    let detail = match admit_early(&waiting.guard, Need::Metrics, request) {
+fn refusal(waiting: &BootstrapState, request: &Request) -> ApiError {
+    let detail = match admit_early(&waiting.guard, Permission::Metrics, request) {
         Ok(()) => waiting.progress.borrow().clone(),
         // A health check needs no token.
         Err(refused)

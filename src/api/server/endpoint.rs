@@ -3,7 +3,7 @@
 use axum::routing::{MethodFilter, MethodRouter};
 
 use crate::api::App;
-use crate::api::common::auth::access::Need;
+use crate::api::common::auth::access::Permission;
 use crate::api::common::params::{IDEMPOTENCY_KEY, PREFER, Param, WRITE};
 use crate::store::ErrorCode;
 use crate::telemetry::endpoints::Observed;
@@ -19,7 +19,7 @@ pub(super) struct Endpoint {
     pub method: MethodFilter,
     pub path: Str,
     /// What the client needs.
-    pub needs: Need,
+    pub needs: Permission,
     pub make_route: MakeRoute,
     pub summary: Str,
     pub query: &'static [Param],
@@ -27,7 +27,7 @@ pub(super) struct Endpoint {
     pub headers: &'static [Param],
     pub body: &'static [Content],
     pub needs_body: bool,
-    pub answers: &'static [AnswerRow],
+    pub answers: &'static [ResponseRow],
     /// Response headers that not all endpoints have.
     pub sends: &'static [Str],
     /// `openapi` adds those that every endpoint has.
@@ -42,23 +42,38 @@ type MakeRoute = fn(MethodFilter) -> MethodRouter<App>;
 pub(super) type Content = (Str, Str);
 /// An answer that is no problem document: its status, its media type, and the name of its schema.
 /// Without a body, the texts are empty.
-pub(super) type AnswerRow = (u16, Str, Str);
+pub(super) type ResponseRow = (u16, Str, Str);
 
-pub(super) const fn get(path: Str, needs: Need, make_route: MakeRoute, summary: Str) -> Endpoint {
+pub(super) const fn get(
+    path: Str,
+    needs: Permission,
+    make_route: MakeRoute,
+    summary: Str,
+) -> Endpoint {
     Endpoint::new(("GET", MethodFilter::GET), (path, needs), make_route, summary)
 }
 
-pub(super) const fn put(path: Str, needs: Need, make_route: MakeRoute, summary: Str) -> Endpoint {
+pub(super) const fn put(
+    path: Str,
+    needs: Permission,
+    make_route: MakeRoute,
+    summary: Str,
+) -> Endpoint {
     Endpoint::new(("PUT", MethodFilter::PUT), (path, needs), make_route, summary)
 }
 
-pub(super) const fn post(path: Str, needs: Need, make_route: MakeRoute, summary: Str) -> Endpoint {
+pub(super) const fn post(
+    path: Str,
+    needs: Permission,
+    make_route: MakeRoute,
+    summary: Str,
+) -> Endpoint {
     Endpoint::new(("POST", MethodFilter::POST), (path, needs), make_route, summary)
 }
 
 pub(super) const fn delete(
     path: Str,
-    needs: Need,
+    needs: Permission,
     make_route: MakeRoute,
     summary: Str,
 ) -> Endpoint {
@@ -69,7 +84,7 @@ pub(super) const fn delete(
 impl Endpoint {
     const fn new(
         (name, method): (Str, MethodFilter),
-        (path, needs): (Str, Need),
+        (path, needs): (Str, Permission),
         make_route: MakeRoute,
         summary: Str,
     ) -> Self {
@@ -118,7 +133,7 @@ impl Endpoint {
         Self { body, ..self }
     }
 
-    pub(super) const fn answers(self, answers: &'static [AnswerRow]) -> Self {
+    pub(super) const fn answers(self, answers: &'static [ResponseRow]) -> Self {
         Self { answers, ..self }
     }
 

@@ -10,10 +10,10 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::on;
 use serde_json::Value as Json;
 
-use super::endpoint::{AnswerRow, EVENTS, Endpoint, JSON, LINES, delete, get, post, put};
+use super::endpoint::{EVENTS, Endpoint, JSON, LINES, ResponseRow, delete, get, post, put};
 use super::openapi;
 use crate::api::common::auth::access::Access;
-use crate::api::common::auth::access::Need::{Admin, AllKeys, Metrics, Nothing, Token};
+use crate::api::common::auth::access::Permission::{Admin, AllKeys, Metrics, Nothing, Token};
 use crate::api::common::feed;
 use crate::api::common::names::REPLICAR;
 use crate::api::common::params::{self, CONDITIONS, IDEMPOTENCY_KEY, WRITE};
@@ -73,11 +73,11 @@ const KEY: &[ErrorCode] = &[BadKey, KeyTooLarge];
 const OBJECT: &[ErrorCode] = &[BadJson, NotAnObject];
 const TXN: &[ErrorCode] = &[KeyNotFound, LeaseNotFound, TxnFailed, ValueTooLarge];
 
-const PLAN: &[AnswerRow] = &[(200, JSON, "Plan")];
-const RECEIPT: &[AnswerRow] = &[(200, JSON, "Receipt")];
+const PLAN: &[ResponseRow] = &[(200, JSON, "Plan")];
+const RECEIPT: &[ResponseRow] = &[(200, JSON, "Receipt")];
 
 /// All answers of etcd's API.
-const ETCD: &[AnswerRow] = &[
+const ETCD: &[ResponseRow] = &[
     (200, JSON, "EtcdAnswer"),
     (400, JSON, "EtcdError"),
     (401, JSON, "EtcdError"),
@@ -419,8 +419,8 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
 
 async fn root(State(app): State<App>, head: Parts) -> Response {
     web_ui::for_browser(&head.headers).unwrap_or_else(|| {
-        let is_stranger = matches!(Access::of(&app, &head.extensions), Access::None);
-        let root = cluster::root((!is_stranger).then_some(&app), &paths());
+        let is_unauthenticated = matches!(Access::of(&app, &head.extensions), Access::None);
+        let root = cluster::root((!is_unauthenticated).then_some(&app), &paths());
         ([(header::VARY, "accept")], root).into_response()
     })
 }

@@ -23,8 +23,8 @@ use tokio::time::{sleep, timeout};
 
 use super::listener::{Connection, HEAD_MAX_BYTES, LINGER, Server};
 use super::routes::{Routes, overloaded};
-use super::timeouts::{LOOKS, Line, WRITE_TIMEOUT};
-use super::write_coalescing::Gathering;
+use super::timeouts::{LOOKS, Socket, WRITE_TIMEOUT};
+use super::write_coalescing::CoalescingWriter;
 use crate::api::etcd::grpc;
 use crate::tasks::{OnError, Tasks, Worker};
 
@@ -43,12 +43,16 @@ const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 
 thread_local! {
     /// What the client has taken of the answer that [`send`] is polling. hyper is between the two.
-    static TAKEN: Cell<Taken> = Cell::default();
+    static TAKEN: Cell<SendProgress> = Cell::default();
 }
 
 impl Server {
     /// Serves a connection until it ends.
-    pub(super) async fn serve_http2(&self, line: Line, state: &Arc<Connection>) -> io::Result<()> {
+    pub(super) async fn serve_http2(
+        &self,
+        line: Socket,
+        state: &Arc<Connection>,
+    ) -> io::Result<()> {
         // A gRPC client uses every node that answers the handshake, and does not repeat a refused
         // write. So the node answers the handshake only after it has started, as etcd does.
         let mut routes = self.routes.clone();
@@ -58,19 +62,23 @@ impl Server {
             _ = routes.wait_for(Routes::are_of_member) => {}
             () = state.end.notified() => return Ok(()),
         }
-        let line = Gathering::new(line);
+        let line = CoalescingWriter::new(line);
         line.drive(async {
             self.serve_streams(line.clone(), state).await.map_err(io::Error::other)
         })
         .await
     }
 
-    async fn serve_streams(&self, line: Gathering, state: &Arc<Connection>) -> hyper::Result<()> {
+    async fn serve_streams(
+        &self,
+        line: CoalescingWriter,
+        state: &Arc<Connection>,
+    ) -> hyper::Result<()> {
         let service = service_fn(|request: Request<Incoming>| {
             self.answer(state, request.map(Body::new)).never_error()
         });
         let streams_max = (self.limits.connections_max / PART_OF_PLACES).max(1);
-        let connection = http2::Builder::new(Here(self.tasks.clone()))
+        let connection = http2::Builder::new(LocalExecutor(self.tasks.clone()))
             .timer(TokioTimer::new())
             .auto_date_header(false)
             .keep_alive_interval(PING)
@@ -112,7 +120,7 @@ impl Server {
         &self,
         state: &Arc<Connection>,
         mut request: Request<Body>,
-    ) -> impl Future<Output = Response<Parts>> + use<> {
+    ) -> impl Future<Output = Response<ChunkedBody>> + use<> {
         // Only the first request must come in time (SV2).
         state.progress.has_many();
         let host = request.uri().authority().map(|host| HeaderValue::from_str(host.as_str()));
@@ -135,33 +143,33 @@ impl Server {
                 Err(refusal) => *refusal,
             };
             let response = if is_grpc { grpc::finish_response(response) } else { response };
-            response.map(Parts::new)
+            response.map(ChunkedBody::new)
         }
     }
 }
 
 /// What a client has taken of an answer.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-struct Taken {
+struct SendProgress {
     parts: u64,
     /// The answer has more parts, and the client has no room for them.
     is_blocked: bool,
 }
 
 /// An answer in parts. The connection takes a part when its client has room for more.
-struct Parts {
+struct ChunkedBody {
     body: Body,
     rest: Bytes,
 }
 
-impl Parts {
+impl ChunkedBody {
     fn new(body: Body) -> Self {
-        TAKEN.set(Taken { parts: 0, is_blocked: true });
+        TAKEN.set(SendProgress { parts: 0, is_blocked: true });
         Self { body, rest: Bytes::new() }
     }
 }
 
-impl HttpBody for Parts {
+impl HttpBody for ChunkedBody {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -170,7 +178,7 @@ impl HttpBody for Parts {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let parts = TAKEN.get().parts;
-        TAKEN.set(Taken { parts, is_blocked: false });
+        TAKEN.set(SendProgress { parts, is_blocked: false });
         while self.rest.is_empty() {
             match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
                 Some(Ok(frame)) => match frame.into_data() {
@@ -180,7 +188,7 @@ impl HttpBody for Parts {
                 end => return Poll::Ready(end),
             }
         }
-        TAKEN.set(Taken { parts: parts.wrapping_add(1), is_blocked: true });
+        TAKEN.set(SendProgress { parts: parts.wrapping_add(1), is_blocked: true });
         let length = self.rest.len().min(PART_BYTES);
         Poll::Ready(Some(Ok(Frame::data(self.rest.split_to(length)))))
     }
@@ -200,7 +208,7 @@ async fn send(mut stream: Pin<&mut impl Future<Output = ()>>) {
     // Looks several times: the process may have had no CPU for a moment.
     let pause = WRITE_TIMEOUT / u32::from(LOOKS);
     // Most answers never wait for their client, and need no timer.
-    let (mut look, mut looks, mut taken) = (None, 0_u8, Taken::default());
+    let (mut look, mut looks, mut taken) = (None, 0_u8, SendProgress::default());
     std::future::poll_fn(|cx| {
         TAKEN.set(taken);
         if stream.as_mut().poll(cx).is_ready() {
@@ -223,9 +231,9 @@ async fn send(mut stream: Pin<&mut impl Future<Output = ()>>) {
 
 /// Starts tasks on the thread of the connection.
 #[derive(Clone)]
-struct Here(Tasks);
+struct LocalExecutor(Tasks);
 
-impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Here {
+impl<F: Future<Output = ()> + Send + 'static> Executor<F> for LocalExecutor {
     fn execute(&self, stream: F) {
         // Boxed: each future around it would have room for a copy.
         let mut stream = Box::pin(stream);
@@ -247,7 +255,7 @@ mod tests {
 
     /// Reads one part of an answer. If `goes_on`, tries to read one more part.
     async fn read(body: Body, goes_on: bool) {
-        let mut parts = pin!(Parts::new(body));
+        let mut parts = pin!(ChunkedBody::new(body));
         poll_fn(|cx| parts.as_mut().poll_frame(cx)).await;
         if goes_on {
             poll_fn(|cx| parts.as_mut().poll_frame(cx)).await;

@@ -39,8 +39,8 @@ use tokio::time::{Instant, MissedTickBehavior, timeout};
 
 use super::routes::{Routes, overloaded};
 use super::threads::{self, Beginning, Threads};
-use super::timeouts::{Guarded, LOOKS, Line, Progress};
-use crate::api::common::auth::policy::Via;
+use super::timeouts::{LOOKS, Progress, Socket, TimeoutStream};
+use crate::api::common::auth::policy::ConnectionTrust;
 use crate::api::common::names::HOP;
 use crate::api::common::on_drop::OnDrop;
 use crate::config::LimitsConfig;
@@ -51,7 +51,7 @@ use crate::security::accept;
 use crate::security::keyring::Keyring;
 use crate::security::secret::KeyId;
 use crate::tasks::{OnError, Stop, Tasks};
-use crate::telemetry::{Held, Metrics};
+use crate::telemetry::{GaugeGuard, Metrics};
 use crate::types::whole_ms;
 
 /// Maximum headers of a request.
@@ -97,7 +97,7 @@ pub struct Server {
 
 /// Who may use a new connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum ConnectionClass {
     ForAnybody,
     ForPeers,
 }
@@ -118,7 +118,7 @@ pub(super) struct Connection {
     pub(super) evicted: AtomicBool,
     pub(super) progress: Arc<Progress>,
     pub(super) end: Notify,
-    via: OnceLock<Via>,
+    via: OnceLock<ConnectionTrust>,
 }
 
 impl Server {
@@ -212,21 +212,21 @@ impl Server {
         let Some(place) = self.make_room() else { return };
         let connection = Arc::new(Connection {
             idle_since_ms: AtomicU64::new(self.now_ms()),
-            is_for_peers: place == Place::ForPeers,
+            is_for_peers: place == ConnectionClass::ForPeers,
             ..Connection::default()
         });
         lock(&self.open).insert(id, connection.clone());
         let counted = self.metrics.api.http_connections.hold();
-        let open = Open { id, connection, server: self.clone(), _counted: counted };
+        let open = ConnectionGuard { id, connection, server: self.clone(), _counted: counted };
         self.tasks.spawn("http-connection", OnError::Log, ended(open.begin(stream)));
     }
 
     /// Makes room for one more connection. `None` if all connections are busy.
-    fn make_room(&self) -> Option<Place> {
+    fn make_room(&self) -> Option<ConnectionClass> {
         let mut open = lock(&self.open);
         let (count, max) = (open.len() as u64, self.limits.connections_max);
         if count < max {
-            return Some(Place::ForAnybody);
+            return Some(ConnectionClass::ForAnybody);
         }
         let has_spare = count < max.saturating_add(FOR_PEERS);
         // A follower may soon send a request here. The next connection can take a free place.
@@ -234,13 +234,17 @@ impl Server {
         let idle = open.iter().filter(|(_, it)| it.may_go() && !is_spared(it));
         let since = |it: &Connection| it.idle_since_ms.load(Ordering::Relaxed);
         let Some(id) = idle.min_by_key(|(_, it)| since(it)).map(|(id, _)| *id) else {
-            return has_spare.then_some(Place::ForPeers);
+            return has_spare.then_some(ConnectionClass::ForPeers);
         };
         let closed = open.remove(&id)?;
         closed.evicted.store(true, Ordering::Relaxed);
         closed.end.notify_one();
         // If the limit is still reached, the new connection gets the same kind of place.
-        Some(if closed.is_for_peers && count > max { Place::ForPeers } else { Place::ForAnybody })
+        Some(if closed.is_for_peers && count > max {
+            ConnectionClass::ForPeers
+        } else {
+            ConnectionClass::ForAnybody
+        })
     }
 
     pub(super) fn now_ms(&self) -> u64 {
@@ -269,7 +273,7 @@ impl Server {
         });
         let via = self.keyring.as_ref().zip(state.via.get()).map(|(keyring, via)| via.now(keyring));
         let may_be_node = self.keyring.as_ref().is_none_or(Keyring::takes_plain)
-            || matches!(via, Some(Via::Node(_)));
+            || matches!(via, Some(ConnectionTrust::Node(_)));
         let from_peer = may_be_node && is_peers(&request);
         let is_forwarded = may_be_node && request.headers().contains_key(HOP);
         if is_forwarded {
@@ -301,7 +305,7 @@ impl Server {
         })
     }
 
-    async fn serve(&self, line: Line, state: &Arc<Connection>) -> hyper::Result<()> {
+    async fn serve(&self, line: Socket, state: &Arc<Connection>) -> hyper::Result<()> {
         let service = service_fn(|request: Request<Incoming>| {
             self.respond(state, request.map(Body::new), None).never_error()
         });
@@ -379,13 +383,13 @@ impl Server {
     /// ended.
     async fn drain(&self) {
         // Then there is time to end the connections that are left, before all tasks are aborted.
-        let until = Instant::now() + self.limits.drain_timeout * 9 / 10;
+        let deadline = Instant::now() + self.limits.drain_timeout * 9 / 10;
         self.draining.store(true, Ordering::Relaxed);
         let clients: Vec<u64> =
             lock(&self.open).iter().filter(|(_, it)| it.is_clients()).map(|(id, _)| *id).collect();
         self.end(Connection::is_clients);
         let left = || clients.iter().filter(|id| lock(&self.open).contains_key(id)).count();
-        while left() > 0 && Instant::now() < until {
+        while left() > 0 && Instant::now() < deadline {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         let left = left();
@@ -414,14 +418,14 @@ async fn accept(listeners: &[TcpListener]) -> io::Result<(TcpStream, SocketAddr)
 }
 
 /// A connection in the list of open ones, until this is dropped.
-struct Open {
+struct ConnectionGuard {
     id: u64,
     connection: Arc<Connection>,
     server: Server,
-    _counted: Held,
+    _counted: GaugeGuard,
 }
 
-impl Drop for Open {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         lock(&self.server.open).remove(&self.id);
         if self.connection.of_peer.load(Ordering::Relaxed) {
@@ -430,7 +434,7 @@ impl Drop for Open {
     }
 }
 
-impl Open {
+impl ConnectionGuard {
     /// Serves the connection until it ends, on another thread if there is one for it.
     async fn begin(self, stream: TcpStream) -> io::Result<()> {
         // Small answers must not wait in the kernel.
@@ -441,9 +445,9 @@ impl Open {
             return self.begin_encrypted(stream);
         }
         if self.server.keyring.is_some() {
-            let _ = self.connection.via.set(Via::of_plain(&stream)?);
+            let _ = self.connection.via.set(ConnectionTrust::of_plain(&stream)?);
         }
-        let mut line = Line::Plain(self.guarded(stream));
+        let mut line = Socket::Plain(self.guarded(stream));
         let is_http2 = beginning == Beginning::Http2;
         let Some(thread) = thread.filter(|_| beginning != Beginning::Message) else {
             return self.serve(line, is_http2).await;
@@ -457,8 +461,8 @@ impl Open {
         Ok(())
     }
 
-    fn guarded(&self, stream: TcpStream) -> Guarded {
-        Guarded::new(stream, self.connection.progress.clone(), self.server.metrics.clone())
+    fn guarded(&self, stream: TcpStream) -> TimeoutStream {
+        TimeoutStream::new(stream, self.connection.progress.clone(), self.server.metrics.clone())
     }
 
     /// What the connection begins with (TH1).
@@ -495,7 +499,10 @@ impl Open {
         let handshake = async move {
             stream.move_here()?;
             let (mut line, key) = self.await_handshake(stream).await?;
-            let _ = self.connection.via.set(key.map_or(Via::Private, Via::Node));
+            let _ = self
+                .connection
+                .via
+                .set(key.map_or(ConnectionTrust::Private, ConnectionTrust::Node));
             let thread = threads.of(self.id).filter(|_| key.is_none());
             let serve = async move {
                 line.move_here()?;
@@ -515,15 +522,17 @@ impl Open {
     }
 
     /// Makes the handshake. If the connection must end, it does so at once only to make room.
-    async fn await_handshake(&self, stream: Guarded) -> io::Result<(Line, Option<KeyId>)> {
+    async fn await_handshake(&self, stream: TimeoutStream) -> io::Result<(Socket, Option<KeyId>)> {
         let mut shaking = pin!(self.shake_hands(stream));
-        let until = Instant::now() + self.server.limits.header_timeout;
+        let deadline = Instant::now() + self.server.limits.header_timeout;
         let mut must_end = false;
         let shaken = loop {
             // All branches are cancel-safe: `shaking` is polled again.
             tokio::select! {
                 shaken = shaking.as_mut() => break shaken,
-                () = tokio::time::sleep_until(until) => return Err(io::ErrorKind::TimedOut.into()),
+                () = tokio::time::sleep_until(deadline) => {
+                    return Err(io::ErrorKind::TimedOut.into());
+                }
                 () = self.connection.end.notified() => {
                     if self.connection.evicted.load(Ordering::Relaxed) {
                         return Err(io::ErrorKind::ConnectionAborted.into());
@@ -539,7 +548,7 @@ impl Open {
         shaken
     }
 
-    async fn shake_hands(&self, stream: Guarded) -> io::Result<(Line, Option<KeyId>)> {
+    async fn shake_hands(&self, stream: TimeoutStream) -> io::Result<(Socket, Option<KeyId>)> {
         let Some(keyring) = &self.server.keyring else {
             return Err(io::ErrorKind::NotFound.into());
         };
@@ -557,10 +566,10 @@ impl Open {
             Some(finished) => finished?,
             None => finishing.await?,
         };
-        Ok((Line::Encrypted(Box::new(stream)), key))
+        Ok((Socket::Encrypted(Box::new(stream)), key))
     }
 
-    async fn serve(&self, line: Line, is_http2: bool) -> io::Result<()> {
+    async fn serve(&self, line: Socket, is_http2: bool) -> io::Result<()> {
         let (server, connection) = (&self.server, &self.connection);
         if is_http2 {
             return Box::pin(server.serve_http2(line, connection)).await;

@@ -10,7 +10,7 @@ use serde_json::{Map, Value as Json, json};
 
 use super::endpoint::{Content, EVENTS, Endpoint, LINES};
 use super::schemas;
-use crate::api::common::auth::access::Need;
+use crate::api::common::auth::access::Permission;
 use crate::api::common::json_schema::like;
 use crate::api::common::params::{Kind, Param, TRACEPARENT};
 use crate::store::ErrorCode;
@@ -90,7 +90,7 @@ fn operation(endpoint: &Endpoint, is_open: bool) -> Json {
     let trace = endpoint.observed.is_traced.then_some(&TRACEPARENT);
     let headers = endpoint.headers.iter().chain(trace).map(|param| parameter(param, "header"));
     let security = match endpoint.needs {
-        Need::Nothing => json!([]),
+        Permission::Nothing => json!([]),
         _ if is_open => json!([{"token": []}, {}]),
         _ => json!([{"token": []}]),
     };
@@ -176,7 +176,7 @@ fn responses(endpoint: &Endpoint) -> Json {
 fn errors(endpoint: &Endpoint) -> BTreeMap<u16, Vec<ErrorCode>> {
     // No connection is left for clients.
     let mut codes = vec![ErrorCode::Overloaded, ErrorCode::TlsNeeded, ErrorCode::UnknownHost];
-    if endpoint.needs != Need::Nothing {
+    if endpoint.needs != Permission::Nothing {
         codes.extend([ErrorCode::TokenNeeded, ErrorCode::NotAllowed]);
     }
     if endpoint.observed.method != "GET" {

@@ -9,7 +9,7 @@ use axum::http::{HeaderMap, Method, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 
-use crate::api::common::auth::policy::Guard;
+use crate::api::common::auth::policy::AuthPolicy;
 use crate::api::common::error::ApiError;
 use crate::store::{ErrorCode, WriteOutcome};
 
@@ -17,7 +17,7 @@ use crate::store::{ErrorCode, WriteOutcome};
 /// nodes use them, and no page can have one.
 pub(super) fn refusal(
     request: &Request,
-    guard: &Guard,
+    guard: &AuthPolicy,
     is_member: impl Fn(&str) -> bool,
 ) -> Option<ApiError> {
     let headers = request.headers();
@@ -40,7 +40,7 @@ pub(super) fn refusal(
 /// The host name of a request, if a web page may have used it to reach a node that demands no
 /// token: its owner can let the name point to the node, and then the page and the node have the
 /// same origin (DNS rebinding). Browsers send `Origin` with all but `GET` and `HEAD`.
-fn unknown_host<'a>(request: &'a Request, guard: &Guard) -> Option<&'a str> {
+fn unknown_host<'a>(request: &'a Request, guard: &AuthPolicy) -> Option<&'a str> {
     let headers = request.headers();
     let may_be_of_page = request.method().is_safe() || headers.contains_key(header::ORIGIN);
     if guard.is_closed() || !may_be_of_page {
@@ -70,7 +70,11 @@ fn is_ours(method: &Method, headers: &HeaderMap) -> bool {
 }
 
 /// Like [`refusal`], as a layer for the routes of a node without a cluster.
-pub(super) async fn check(State(guard): State<Guard>, request: Request, next: Next) -> Response {
+pub(super) async fn check(
+    State(guard): State<AuthPolicy>,
+    request: Request,
+    next: Next,
+) -> Response {
     match refusal(&request, &guard, |_| false) {
         Some(error) => error.into_response(),
         None => next.run(request).await,
@@ -88,7 +92,7 @@ mod tests {
             request.header(*name, *value)
         };
         let request = headers.iter().fold(request, add).body(Body::empty()).unwrap();
-        refusal(&request, &Guard::open(), |_| false).is_some()
+        refusal(&request, &AuthPolicy::open(), |_| false).is_some()
     }
 
     #[test]

@@ -157,10 +157,10 @@ async fn handle(State(app): State<App>, mut request: Request, next: Next) -> Res
         // The main thread stands still too.
         process::stand_still(lab.faults.pause_left());
     }
-    let mut is_stranger = true;
+    let mut is_unauthenticated = true;
     let respond = async {
         let refused = refusal(app, route, &mut request).await;
-        is_stranger = matches!(Access::of(app, request.extensions()), Access::None);
+        is_unauthenticated = matches!(Access::of(app, request.extensions()), Access::None);
         match (refused, &app.lab) {
             (Some(refused), _) => refused.into_response(),
             (None, Some(lab)) => {
@@ -184,7 +184,7 @@ async fn handle(State(app): State<App>, mut request: Request, next: Next) -> Res
     endpoint.answered(response.status().as_u16(), took, traced.exemplar(&app.traces));
     let trace = traced.end(&method, route, &mut response, took);
     // The names of the nodes are not for strangers.
-    if !is_stranger && !knows_who(route, &response) {
+    if !is_unauthenticated && !knows_who(route, &response) {
         say_who(app, trace, &mut response);
     }
     response

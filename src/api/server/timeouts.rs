@@ -127,7 +127,7 @@ impl Progress {
 }
 
 /// A connection with a timeout for writes.
-pub(super) struct Guarded {
+pub(super) struct TimeoutStream {
     inner: TcpStream,
     /// Runs while the client reads nothing, and at the end while it sends nothing.
     patience: Option<Pin<Box<Sleep>>>,
@@ -139,7 +139,7 @@ pub(super) struct Guarded {
     metrics: Arc<Metrics>,
 }
 
-impl Guarded {
+impl TimeoutStream {
     pub(super) fn new(inner: TcpStream, progress: Arc<Progress>, metrics: Arc<Metrics>) -> Self {
         Self { inner, patience: None, closes: None, progress, metrics }
     }
@@ -175,7 +175,7 @@ impl Guarded {
     }
 }
 
-impl Guarded {
+impl TimeoutStream {
     /// The address of this node to which the client has connected.
     pub(super) fn local_ip(&self) -> io::Result<IpAddr> {
         Ok(self.inner.local_addr()?.ip().to_canonical())
@@ -192,12 +192,12 @@ impl Guarded {
 }
 
 /// The connection of a client or of another node.
-pub(super) enum Line {
-    Plain(Guarded),
-    Encrypted(Box<Encrypted<Guarded>>),
+pub(super) enum Socket {
+    Plain(TimeoutStream),
+    Encrypted(Box<Encrypted<TimeoutStream>>),
 }
 
-impl Line {
+impl Socket {
     fn progress(&self) -> &Progress {
         match self {
             Self::Plain(line) => &line.progress,
@@ -223,11 +223,11 @@ impl Line {
 macro_rules! pass {
     ($self:ident, $line:ident => $call:expr) => {
         match $self.get_mut() {
-            Line::Plain($line) => {
+            Socket::Plain($line) => {
                 let $line = Pin::new($line);
                 $call
             }
-            Line::Encrypted($line) => {
+            Socket::Encrypted($line) => {
                 let $line = Pin::new(&mut **$line);
                 $call
             }
@@ -235,7 +235,7 @@ macro_rules! pass {
     };
 }
 
-impl AsyncRead for Line {
+impl AsyncRead for Socket {
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -245,7 +245,7 @@ impl AsyncRead for Line {
     }
 }
 
-impl AsyncWrite for Line {
+impl AsyncWrite for Socket {
     fn poll_write(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -282,7 +282,7 @@ impl AsyncWrite for Line {
     }
 }
 
-impl AsyncRead for Guarded {
+impl AsyncRead for TimeoutStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -299,7 +299,7 @@ impl AsyncRead for Guarded {
     }
 }
 
-impl AsyncWrite for Guarded {
+impl AsyncWrite for TimeoutStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -348,8 +348,8 @@ impl AsyncWrite for Guarded {
                 Poll::Pending => break,
             }
         }
-        let until = closes.min(Instant::now() + pause);
-        let patience = self.patience.get_or_insert_with(|| Box::pin(sleep_until(until)));
+        let deadline = closes.min(Instant::now() + pause);
+        let patience = self.patience.get_or_insert_with(|| Box::pin(sleep_until(deadline)));
         patience.as_mut().poll(cx).map(Ok)
     }
 }
@@ -397,7 +397,7 @@ mod tests {
         socket.set_nonblocking(true).unwrap();
         let socket = TcpStream::from_std(socket).unwrap();
         socket.readable().await.unwrap();
-        let mut line = Guarded::new(socket, Arc::default(), Arc::new(Metrics::new()));
+        let mut line = TimeoutStream::new(socket, Arc::default(), Arc::new(Metrics::new()));
         let (began, left) = (Instant::now(), REST_PAUSE / 5);
         line.closes = Some(began + left);
         line.shutdown().await.unwrap();

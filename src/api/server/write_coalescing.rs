@@ -13,7 +13,7 @@ use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::authority::Received;
-use super::timeouts::Line;
+use super::timeouts::Socket;
 use crate::os::lock;
 
 /// With this many bytes gathered, a write waits until they are sent.
@@ -21,17 +21,18 @@ const GATHERED_MAX_BYTES: usize = 64 << 10;
 /// Enough for some dozen short answers. A smaller buffer would grow several times.
 const GATHERED_USUAL_BYTES: usize = 4 << 10;
 
-/// A connection that keeps its writes until [`Gathering::drive`] sends them. Clones share it.
+/// A connection that keeps its writes until [`CoalescingWriter::drive`] sends them. Clones share
+/// it.
 #[derive(Clone)]
-pub(super) struct Gathering(Arc<Mutex<Gathered>>);
+pub(super) struct CoalescingWriter(Arc<Mutex<WriteBuffer>>);
 
-struct Gathered {
-    line: Line,
+struct WriteBuffer {
+    line: Socket,
     received: Received,
     unsent: BytesMut,
 }
 
-impl Gathered {
+impl WriteBuffer {
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.unsent.is_empty() {
             match ready!(Pin::new(&mut self.line).poll_write(cx, &self.unsent))? {
@@ -45,10 +46,10 @@ impl Gathered {
     }
 }
 
-impl Gathering {
-    pub(super) fn new(line: Line) -> Self {
+impl CoalescingWriter {
+    pub(super) fn new(line: Socket) -> Self {
         let (received, unsent) = (Received::new(), BytesMut::new());
-        Self(Arc::new(Mutex::new(Gathered { line, received, unsent })))
+        Self(Arc::new(Mutex::new(WriteBuffer { line, received, unsent })))
     }
 
     /// Runs the future that uses the connection, and sends its writes whenever it pauses.
@@ -69,18 +70,18 @@ impl Gathering {
     }
 }
 
-impl AsyncRead for Gathering {
+impl AsyncRead for CoalescingWriter {
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let Gathered { line, received, .. } = &mut *lock(&self.0);
+        let WriteBuffer { line, received, .. } = &mut *lock(&self.0);
         received.poll_read(line, cx, buffer)
     }
 }
 
-impl AsyncWrite for Gathering {
+impl AsyncWrite for CoalescingWriter {
     fn poll_write(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,

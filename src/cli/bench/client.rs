@@ -10,7 +10,7 @@ use crate::cli::failure::Failure;
 
 use super::Shared;
 use super::connection::{ConnectionError, Reply};
-use super::link::{Fate, Link};
+use super::link::{ConnectionState, Link};
 
 /// Sends requests until the run is over.
 pub async fn client(shared: Arc<Shared>, number: usize) -> Result<(), Failure> {
@@ -43,7 +43,7 @@ fn count(
     is_write: bool,
     from: Instant,
     answer: Result<Reply, ConnectionError>,
-) -> Result<Fate, Failure> {
+) -> Result<ConnectionState, Failure> {
     let answered = Instant::now();
     let reply = match answer {
         Ok(reply) => reply,
@@ -54,7 +54,7 @@ fn count(
         Err(ConnectionError::Io(error)) => {
             shared.tally().connection_lost(error.to_string());
             shared.failed("no answer", answered);
-            return Ok(Fate::Lost);
+            return Ok(ConnectionState::Lost);
         }
     };
     if (200..300).contains(&reply.status) {
@@ -63,5 +63,5 @@ fn count(
         let problem: Problem = serde_json::from_slice(&reply.body).unwrap_or_default();
         shared.failed(&format!("{} {}", reply.status, problem.code), answered);
     }
-    Ok(if reply.status == 503 { Fate::Busy } else { Fate::Good })
+    Ok(if reply.status == 503 { ConnectionState::Busy } else { ConnectionState::Good })
 }

@@ -9,10 +9,10 @@ use crate::cli::failure::Failure;
 use crate::cli::output;
 use crate::os::disk::read_whole;
 
-use super::report::{Figures, Report};
+use super::report::{Report, Summary};
 
 /// A row of the table: its name, and its value for a column.
-type Row = (&'static str, fn(&Figures) -> Option<f64>);
+type Row = (&'static str, fn(&Summary) -> Option<f64>);
 
 const ROWS: [Row; 5] = [
     ("ops/s", |f| Some(f.ops_per_second)),
@@ -76,7 +76,7 @@ mod tests {
 
     fn report(ops_per_second: f64, p50: f64, clients: u64) -> Report {
         let latency_ms = Some(Latencies { p50, ..Latencies::default() });
-        let all = Figures { ops_per_second, latency_ms, ..Figures::default() };
+        let all = Summary { ops_per_second, latency_ms, ..Summary::default() };
         let parameters = serde_json::json!({"clients": clients, "version": ops_per_second});
         Report { parameters, all, ..Report::default() }
     }

@@ -12,7 +12,7 @@ use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use tokio::task::JoinSet;
 
-use crate::security::connect::Wire;
+use crate::security::connect::ByteStream;
 
 /// More than the largest value, and than the receipt of any batch.
 const RESPONSE_MAX_BYTES: usize = 32 << 20;
@@ -67,7 +67,7 @@ pub struct Connection {
 
 impl Connection {
     /// Starts HTTP on a connected socket.
-    pub async fn new(stream: Box<dyn Wire>) -> io::Result<Self> {
+    pub async fn new(stream: Box<dyn ByteStream>) -> io::Result<Self> {
         let (sender, connection) =
             http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
         Ok(Self { sender, _driver: JoinSet::from_iter([connection]) })

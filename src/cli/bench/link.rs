@@ -24,7 +24,7 @@ pub struct Link<'a> {
 
 /// The state of a connection after a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fate {
+pub enum ConnectionState {
     /// The connection works.
     Good,
     /// The connection is lost.
@@ -70,18 +70,18 @@ impl<'a> Link<'a> {
             Ok(connection) => self.connection = Some(connection),
             Err(error) => {
                 self.shared.tally().connect_failed(format!("{url}: {error}"));
-                self.go_on(Fate::Lost).await;
+                self.go_on(ConnectionState::Lost).await;
             }
         }
     }
 
     /// Decides where the next request goes.
-    pub async fn go_on(&mut self, fate: Fate) {
+    pub async fn go_on(&mut self, fate: ConnectionState) {
         let Shared { route, pace, .. } = self.shared;
         match fate {
-            Fate::Good => return,
-            Fate::Lost => self.connection = None,
-            Fate::Busy => {
+            ConnectionState::Good => return,
+            ConnectionState::Lost => self.connection = None,
+            ConnectionState::Busy => {
                 if !pace.is_open() {
                     tokio::time::sleep(BUSY_PAUSE).await;
                 }

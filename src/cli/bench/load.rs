@@ -58,7 +58,7 @@ pub struct Load {
 
 /// One request.
 #[derive(Debug, Clone, Copy)]
-pub struct Ask {
+pub struct RequestSpec {
     /// Whether it changes keys.
     pub is_write: bool,
     /// The number of the key; with several keys, that of the first one.
@@ -83,20 +83,20 @@ impl Load {
     }
 
     /// A request for a random key.
-    pub fn ask(&self, random: &Random) -> Ask {
+    pub fn ask(&self, random: &Random) -> RequestSpec {
         let is_write = match self.args.op {
             Op::Get => false,
             Op::Mixed => random.next_u64() % 100 >= u64::from(self.args.reads),
             Op::Put | Op::Write | Op::Batch | Op::Stream => true,
         };
-        Ask { is_write, key: random.next_u64() % self.args.keys }
+        RequestSpec { is_write, key: random.next_u64() % self.args.keys }
     }
 
     /// Builds a request. Fails if an option or the token has characters that HTTP forbids.
     pub fn request(
         &self,
         host: &str,
-        Ask { is_write, key }: Ask,
+        RequestSpec { is_write, key }: RequestSpec,
     ) -> Result<Request<Vec<u8>>, Failure> {
         let query = match (is_write, &self.args.acks, self.args.consistency) {
             (true, Some(acks), _) => format!("?acks={acks}"),
@@ -187,7 +187,7 @@ mod tests {
 
     /// The method with the URI, and the body.
     fn request(op: Op) -> [String; 2] {
-        let ask = Ask { is_write: op != Op::Get, key: 9 };
+        let ask = RequestSpec { is_write: op != Op::Get, key: 9 };
         let (head, body) = load(op, OPTIONS).request("h:1", ask).unwrap().into_parts();
         assert_eq!(head.headers[HOST], "h:1");
         [format!("{} {}", head.method, head.uri), String::from_utf8(body).unwrap()]

@@ -7,6 +7,7 @@
 pub mod client;
 pub mod compare;
 pub mod connection;
+pub mod counters;
 pub mod cpu;
 pub mod link;
 pub mod load;
@@ -15,7 +16,6 @@ pub mod pace;
 pub mod report;
 pub mod route;
 pub mod stream;
-pub mod tally;
 #[cfg(test)]
 mod tests;
 
@@ -36,13 +36,13 @@ use crate::os::{LockGuard, lock};
 use super::exit::Exit;
 use super::failure::Failure;
 use super::output;
+use counters::Counters;
 use cpu::CpuUse;
 use load::{Load, Op};
 pub use options::BenchArgs;
-use pace::Pace;
+use pace::Pacer;
 use report::Report;
 use route::Route;
-use tally::Tally;
 
 /// Open files that the process needs in addition to the connections of the clients.
 const OTHER_FILES: u64 = 32;
@@ -56,17 +56,17 @@ pub struct Shared {
     /// What they send.
     pub load: Load,
     /// When they send it.
-    pub pace: Arc<Pace>,
+    pub pace: Arc<Pacer>,
     /// Where they send it.
     pub route: Route,
     /// Chooses the keys.
     pub random: Random,
-    tally: Mutex<Tally>,
+    tally: Mutex<Counters>,
 }
 
 impl Shared {
     /// The counters.
-    pub fn tally(&self) -> LockGuard<'_, Tally> {
+    pub fn tally(&self) -> LockGuard<'_, Counters> {
         lock(&self.tally)
     }
 
@@ -120,7 +120,7 @@ pub async fn measure(args: &BenchArgs, progress: impl Fn(&str)) -> Result<Report
         progress(&format!("writing {} keys first", args.keys));
         fill(&route.client, &load).await?;
     }
-    let pace = Arc::new(Pace::begin(args));
+    let pace = Arc::new(Pacer::begin(args));
     pace.drive();
     let (random, tally) = (Random::from_system(), Mutex::default());
     let shared = Arc::new(Shared { load, pace, route, random, tally });

@@ -30,14 +30,14 @@ use super::options::BenchArgs;
 const TICK_MIN: Duration = Duration::from_micros(100);
 
 /// Tells the clients when to send.
-pub struct Pace {
+pub struct Pacer {
     /// The start of the run.
     pub start: Instant,
     /// The end of the warm-up.
     pub measured_from: Instant,
     /// The time from which on no request is due.
     pub end: Instant,
-    open: Option<Open>,
+    open: Option<OpenLoop>,
 }
 
 /// A part of a run.
@@ -52,7 +52,7 @@ pub enum Phase {
 }
 
 /// The schedule of an open loop.
-struct Open {
+struct OpenLoop {
     rate: u32,
     interval: Duration,
     patience: Duration,
@@ -66,7 +66,7 @@ struct Open {
 
 /// How well an open loop followed its schedule during the measurement.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Kept {
+pub struct ScheduleStats {
     /// The requested number of requests per second.
     pub rate: u32,
     /// The number of requests that were due.
@@ -75,7 +75,7 @@ pub struct Kept {
     pub never_sent: u64,
 }
 
-impl Kept {
+impl ScheduleStats {
     /// Whether at least 99 % of the requests were sent. If not, the queue grew during the
     /// measurement, and a longer run would show longer latencies.
     pub fn is_kept(&self) -> bool {
@@ -83,12 +83,12 @@ impl Kept {
     }
 }
 
-impl Pace {
+impl Pacer {
     /// Starts now.
     pub fn begin(args: &BenchArgs) -> Self {
         let start = Instant::now();
         let measured_from = start + args.warmup;
-        let open = args.rate.map(|rate| Open {
+        let open = args.rate.map(|rate| OpenLoop {
             rate,
             interval: Duration::from_secs(1) / rate.max(1),
             patience: args.timeout,
@@ -173,7 +173,7 @@ impl Pace {
     }
 
     /// The time at which the next request was due. `None` if it has waited too long.
-    fn take(&self, open: &Open) -> Option<Instant> {
+    fn take(&self, open: &OpenLoop) -> Option<Instant> {
         let number = open.taken.fetch_add(1, Ordering::Relaxed).saturating_add(1);
         let due = self.start + nanoseconds(open.interval.as_nanos() * u128::from(number));
         if due.elapsed() <= open.patience {
@@ -186,13 +186,13 @@ impl Pace {
     }
 
     /// How well the schedule was followed until `end`; `None` in a closed loop.
-    pub fn kept(&self, end: Instant) -> Option<Kept> {
+    pub fn kept(&self, end: Instant) -> Option<ScheduleStats> {
         let open = self.open.as_ref()?;
         let before = open.due_between(self.start, self.measured_from);
         let all = open.due_between(self.start, end).max(before);
         // What was never taken was still waiting at the end.
         let left = all.saturating_sub(open.taken.load(Ordering::Relaxed).max(before));
-        Some(Kept {
+        Some(ScheduleStats {
             rate: open.rate,
             due: all.saturating_sub(before),
             never_sent: left.saturating_add(open.expired.load(Ordering::Relaxed)),
@@ -200,7 +200,7 @@ impl Pace {
     }
 }
 
-impl Open {
+impl OpenLoop {
     /// The number of requests that become due between `start` and `at`.
     fn due_between(&self, start: Instant, at: Instant) -> u64 {
         let since = at.saturating_duration_since(start).as_nanos();
@@ -219,8 +219,8 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    fn begin(options: &str) -> Arc<Pace> {
-        Arc::new(Pace::begin(&args(&format!("--warmup 20ms --duration 80ms {options}"))))
+    fn begin(options: &str) -> Arc<Pacer> {
+        Arc::new(Pacer::begin(&args(&format!("--warmup 20ms --duration 80ms {options}"))))
     }
 
     #[tokio::test]

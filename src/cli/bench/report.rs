@@ -8,7 +8,7 @@ use serde_json::Value as Json;
 use crate::cli::output;
 
 use super::cpu::CpuUse;
-use super::pace::Kept;
+use super::pace::ScheduleStats;
 
 /// The whole report.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -20,13 +20,13 @@ pub struct Report {
     pub measured_s: f64,
     /// The figures of all requests.
     #[serde(flatten)]
-    pub all: Figures,
+    pub all: Summary,
     /// The figures of reads and of writes, if there were both.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub by_op: BTreeMap<String, Figures>,
+    pub by_op: BTreeMap<String, Summary>,
     /// For an open loop: whether the rate was reached.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub schedule: Option<Kept>,
+    pub schedule: Option<ScheduleStats>,
     /// The CPU time during the measurement.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cpu: Option<CpuUse>,
@@ -45,7 +45,7 @@ pub struct Report {
 /// Throughput and latency.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Figures {
+pub struct Summary {
     /// The number of keys that were read or set. A request with several keys counts for each.
     pub ops: u64,
     /// The same per second.
@@ -72,7 +72,7 @@ pub struct Latencies {
 }
 
 /// A row of a table: its name, and its value for a column.
-type Row = (&'static str, fn(&Figures) -> String);
+type Row = (&'static str, fn(&Summary) -> String);
 
 /// Only shown if one request concerns several keys.
 const REQUESTS: Row = ("requests/s", |f| format!("{:.0}", f.requests_per_second));
@@ -96,7 +96,7 @@ impl Report {
     pub fn text(&self, title: &str) -> String {
         let mut head = vec![title, if self.by_op.is_empty() { "" } else { "all" }];
         head.extend(self.by_op.keys().map(String::as_str));
-        let columns: Vec<&Figures> = [&self.all].into_iter().chain(self.by_op.values()).collect();
+        let columns: Vec<&Summary> = [&self.all].into_iter().chain(self.by_op.values()).collect();
         let row = |(name, cell): &Row| {
             let cells = columns.iter().map(|figures| cell(figures));
             [(*name).to_owned()].into_iter().chain(cells).collect()
@@ -149,7 +149,7 @@ impl Report {
         if kept.is_kept() {
             return open;
         }
-        let Kept { due, never_sent, .. } = kept;
+        let ScheduleStats { due, never_sent, .. } = kept;
         format!(
             "{open}\nThe rate was NOT reached: {never_sent} of {due} requests were never sent and \
              do not count in the latencies.\nThe queue of waiting requests grew, so a longer run \
@@ -159,7 +159,7 @@ impl Report {
     }
 }
 
-fn latency(figures: &Figures, which: fn(&Latencies) -> f64) -> String {
+fn latency(figures: &Summary, which: fn(&Latencies) -> f64) -> String {
     output::or_dash(figures.latency_ms.as_ref().map(which).map(ms))
 }
 
@@ -176,9 +176,9 @@ pub(super) fn as_float(count: u64) -> f64 {
 mod tests {
     use super::*;
 
-    fn figures(ops: u64, requests: u64) -> Figures {
+    fn figures(ops: u64, requests: u64) -> Summary {
         let latency_ms = Some(Latencies { p50: 1.0, p99_9: 2.5, ..Latencies::default() });
-        Figures { ops, ops_per_second: 99.6, requests, requests_per_second: 6.2, latency_ms }
+        Summary { ops, ops_per_second: 99.6, requests, requests_per_second: 6.2, latency_ms }
     }
 
     fn report() -> Report {
@@ -233,7 +233,7 @@ mod tests {
     #[test]
     fn a_rate_that_was_not_reached_is_said() {
         let of = |never_sent| {
-            let schedule = Some(Kept { rate: 100, due: 1_000, never_sent });
+            let schedule = Some(ScheduleStats { rate: 100, due: 1_000, never_sent });
             Report { schedule, ..report() }.text("put")
         };
         assert!(of(0).contains("100 requests/s were due") && !of(0).contains("NOT reached"));

@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Shared;
 use super::connection::{ConnectionError, Reply};
-use super::link::{Fate, Link};
+use super::link::{ConnectionState, Link};
 use crate::cli::failure::Failure;
 
 /// A part of the response.
@@ -33,7 +33,7 @@ type Events = BoxStream<'static, Result<Event, ConnectionError>>;
 
 /// The response to a line.
 #[derive(Deserialize)]
-struct LineAnswer {
+struct LineResponse {
     error: Option<String>,
 }
 
@@ -84,7 +84,7 @@ async fn events(response: Response<Incoming>) -> Result<Events, ConnectionError>
 
 impl StreamClient<'_> {
     /// Sends lines until the run is over or the stream ends.
-    async fn run(&mut self) -> Result<Fate, Failure> {
+    async fn run(&mut self) -> Result<ConnectionState, Failure> {
         let failed = |error: ConnectionError| Failure::Failed(error.to_string());
         loop {
             self.fill();
@@ -107,7 +107,11 @@ impl StreamClient<'_> {
                 Ok(Some(Err(error))) => return Err(failed(error)),
                 Ok(None) => {
                     self.give_up("stream ended");
-                    return Ok(if self.body.is_none() { Fate::Good } else { Fate::Busy });
+                    return Ok(if self.body.is_none() {
+                        ConnectionState::Good
+                    } else {
+                        ConnectionState::Busy
+                    });
                 }
                 // No line was due for a long time.
                 Err(_) if self.sent.is_empty() && self.body.is_some() => {}
@@ -116,7 +120,7 @@ impl StreamClient<'_> {
         }
     }
 
-    fn refused(&mut self, Reply { status, body }: &Reply) -> Result<Fate, Failure> {
+    fn refused(&mut self, Reply { status, body }: &Reply) -> Result<ConnectionState, Failure> {
         let Problem { code, detail, .. } = serde_json::from_slice(body).unwrap_or_default();
         if (400..500).contains(status) {
             return Err(Failure::Failed(format!(
@@ -124,7 +128,7 @@ impl StreamClient<'_> {
             )));
         }
         self.give_up(&format!("{status} {code}"));
-        Ok(Fate::Busy)
+        Ok(ConnectionState::Busy)
     }
 
     fn is_full(&self) -> bool {
@@ -167,7 +171,7 @@ impl StreamClient<'_> {
         let lines: Vec<u8> = self.received.drain(..end).collect();
         let answered = Instant::now();
         for line in lines.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
-            let answer: LineAnswer = serde_json::from_slice(line)
+            let answer: LineResponse = serde_json::from_slice(line)
                 .map_err(|_| Protocol("a line of the stream is not a response"))?;
             let sent = self.sent.pop_front();
             let sent = sent.ok_or(Protocol("there are more responses than lines"))?;
@@ -180,13 +184,13 @@ impl StreamClient<'_> {
     }
 
     /// The connection is lost, and with it all outstanding responses.
-    fn lose(&mut self, error: &io::Error) -> Fate {
+    fn lose(&mut self, error: &io::Error) -> ConnectionState {
         if self.body.is_none() {
-            return Fate::Good;
+            return ConnectionState::Good;
         }
         self.shared.tally().connection_lost(error.to_string());
         self.give_up("no answer");
-        Fate::Lost
+        ConnectionState::Lost
     }
 
     /// Counts all lines without a response as failed.

@@ -19,7 +19,7 @@ use tokio::net::TcpListener;
 
 use super::load::Load;
 use super::options::BenchArgs;
-use super::report::{Figures, Latencies, Report};
+use super::report::{Latencies, Report, Summary};
 
 const MS: Duration = Duration::from_millis(1);
 
@@ -183,7 +183,7 @@ async fn run(mut node: Node, options: &str) -> (Report, Arc<Node>) {
     (report, node)
 }
 
-fn latency(figures: &Figures) -> Latencies {
+fn latency(figures: &Summary) -> Latencies {
     figures.latency_ms.unwrap()
 }
 

@@ -15,8 +15,8 @@ use super::failure::Failure;
 use super::options::parse_within;
 use super::output;
 use super::up::children::stop_signal;
-use super::up::plan::{Asked, Plan};
-use stage::Stage;
+use super::up::plan::{Plan, TopologyOptions};
+use stage::DemoCluster;
 
 /// The number of nodes.
 const NODES: u16 = 3;
@@ -51,7 +51,7 @@ pub struct DemoArgs {
 /// Runs the demo. The exit code is 0 if every step was as expected.
 pub async fn demo(args: DemoArgs) -> Result<Exit, Failure> {
     let stop = stop_signal().await;
-    let place = Place::take(args.data_dir.clone())?;
+    let place = WorkDir::take(args.data_dir.clone())?;
     let played = on_stage(&place.dir, &args, stop).await;
     if played.is_err() && place.is_ours {
         output::note("to keep the logs of the nodes, use --data-dir DIR");
@@ -61,9 +61,10 @@ pub async fn demo(args: DemoArgs) -> Result<Exit, Failure> {
 }
 
 async fn on_stage(dir: &Path, args: &DemoArgs, stop: impl Future) -> Result<(), Failure> {
-    let asked = Asked { nodes: Some(NODES), base_port: Some(free_ports(args.base_port)?) };
+    let asked =
+        TopologyOptions { nodes: Some(NODES), base_port: Some(free_ports(args.base_port)?) };
     let plan = Plan::make(dir, asked, vec!["--enable-faults".to_owned()])?;
-    let mut stage = Stage::open(plan, args.pace)?;
+    let mut stage = DemoCluster::open(plan, args.pace)?;
     // Cancel-safe: everything that the story started ends with the nodes.
     let played = tokio::select! {
         played = story::play(&mut stage) => played,
@@ -76,12 +77,12 @@ async fn on_stage(dir: &Path, args: &DemoArgs, stop: impl Future) -> Result<(), 
 }
 
 /// The directory for the data and the logs.
-struct Place {
+struct WorkDir {
     dir: PathBuf,
     is_ours: bool,
 }
 
-impl Place {
+impl WorkDir {
     fn take(asked: Option<PathBuf>) -> Result<Self, Failure> {
         let Some(dir) = asked else {
             let name = format!("bitacora-demo-{}", std::process::id());
@@ -144,10 +145,10 @@ mod tests {
     #[test]
     fn a_directory_with_something_in_it_is_refused_and_a_temporary_one_is_removed() {
         let dir = tempfile::tempdir().unwrap();
-        assert!(!Place::take(Some(dir.path().to_owned())).unwrap().is_ours);
+        assert!(!WorkDir::take(Some(dir.path().to_owned())).unwrap().is_ours);
         std::fs::write(dir.path().join("file"), b"mine").unwrap();
-        assert!(matches!(Place::take(Some(dir.path().to_owned())), Err(Failure::Usage(_))));
-        let place = Place { dir: dir.path().join("ours"), is_ours: true };
+        assert!(matches!(WorkDir::take(Some(dir.path().to_owned())), Err(Failure::Usage(_))));
+        let place = WorkDir { dir: dir.path().join("ours"), is_ours: true };
         std::fs::create_dir_all(&place.dir).unwrap();
         place.leave().unwrap();
         assert!(!place.dir.exists());

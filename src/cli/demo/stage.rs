@@ -11,7 +11,7 @@ use crate::cli::failure::Failure;
 use crate::cli::output;
 use crate::cli::up::children::Children;
 use crate::cli::up::plan::{Plan, PlannedNode};
-use crate::cli::up::watch::Reading;
+use crate::cli::up::watch::ProbeResult;
 
 /// How long each expected change may take.
 const DEADLINE: Duration = Duration::from_secs(20);
@@ -21,7 +21,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(10);
 const SHOWN_MAX: usize = 400;
 
 /// Three nodes, and what is needed to report about them.
-pub(super) struct Stage {
+pub(super) struct DemoCluster {
     pub(super) plan: Plan,
     pub(super) children: Children,
     /// When the nodes were started.
@@ -31,9 +31,9 @@ pub(super) struct Stage {
 }
 
 /// The name of each node with its heartbeat, if it answered.
-pub(super) type Beats<'a> = [(&'a str, Option<Heartbeat>)];
+pub(super) type Heartbeats<'a> = [(&'a str, Option<Heartbeat>)];
 
-impl Stage {
+impl DemoCluster {
     /// Starts the nodes.
     pub(super) fn open(plan: Plan, pace: Duration) -> Result<Self, Failure> {
         let began = Instant::now();
@@ -65,9 +65,9 @@ impl Stage {
 
     /// Gives the reader some time, and prints a heading. Meanwhile, dead nodes are restarted.
     pub(super) async fn scene(&mut self, title: &str) {
-        let until = Instant::now() + self.pace;
-        while Instant::now() < until {
-            tokio::time::sleep_until(until.min(Instant::now() + LOOK_EVERY * 10)).await;
+        let deadline = Instant::now() + self.pace;
+        while Instant::now() < deadline {
+            tokio::time::sleep_until(deadline.min(Instant::now() + LOOK_EVERY * 10)).await;
             self.look_after();
         }
         heading(title);
@@ -85,18 +85,18 @@ impl Stage {
         &mut self,
         expected: &str,
         since: Instant,
-        seen: impl Fn(&Beats<'_>) -> Option<T>,
+        seen: impl Fn(&Heartbeats<'_>) -> Option<T>,
     ) -> Result<(T, Duration), Failure> {
-        let until = Instant::now() + DEADLINE;
+        let deadline = Instant::now() + DEADLINE;
         loop {
             self.look_after();
             let beats = self.beats().await;
             if let Some(found) = seen(&beats) {
                 return Ok((found, since.elapsed()));
             }
-            if Instant::now() > until {
-                let deadline = DEADLINE.as_secs();
-                let found = format!("the nodes after {deadline} s: {}", standing(&beats));
+            if Instant::now() > deadline {
+                let seconds = DEADLINE.as_secs();
+                let found = format!("the nodes after {seconds} s: {}", standing(&beats));
                 return Err(not_as_told(expected, &found));
             }
             tokio::time::sleep(LOOK_EVERY).await;
@@ -105,8 +105,8 @@ impl Stage {
 
     async fn beats(&self) -> Vec<(&str, Option<Heartbeat>)> {
         let heard = self.children.heartbeats().await.into_iter().map(|reading| match reading {
-            Reading::Heard(heartbeat) => Some(*heartbeat),
-            Reading::Silent | Reading::Refused | Reading::Ended => None,
+            ProbeResult::Heard(heartbeat) => Some(*heartbeat),
+            ProbeResult::Silent | ProbeResult::Refused | ProbeResult::Ended => None,
         });
         self.plan.nodes.iter().map(|node| node.name.as_str()).zip(heard).collect()
     }
@@ -164,7 +164,7 @@ pub(super) fn not_as_told(expected: &str, found: &str) -> Failure {
     Failure::Failed(format!("the demo failed: expected {expected}; found: {found}"))
 }
 
-fn standing(beats: &Beats<'_>) -> String {
+fn standing(beats: &Heartbeats<'_>) -> String {
     let one = |(name, beat): &(&str, Option<Heartbeat>)| match beat {
         None => format!("{name} no response"),
         Some(beat) => {

@@ -12,7 +12,7 @@ use crate::cli::failure::Failure;
 use crate::cli::fault;
 use crate::cli::output;
 
-use super::stage::{Beats, Stage, heading, ms, not_as_told, show};
+use super::stage::{DemoCluster, Heartbeats, heading, ms, not_as_told, show};
 
 const KEY: &str = "/v1/kv/captain";
 /// How long the old leader may look for a majority.
@@ -21,7 +21,7 @@ const SOON: Duration = Duration::from_millis(500);
 const CUT_FOR: &str = "2m";
 
 /// Plays all scenes.
-pub(super) async fn play(stage: &mut Stage) -> Result<(), Failure> {
+pub(super) async fn play(stage: &mut DemoCluster) -> Result<(), Failure> {
     let first = start(stage).await?;
     write(stage, &first).await?;
     let (old, new) = cut_off(stage).await?;
@@ -32,7 +32,7 @@ pub(super) async fn play(stage: &mut Stage) -> Result<(), Failure> {
     compare(stage).await
 }
 
-async fn start(stage: &mut Stage) -> Result<Heartbeat, Failure> {
+async fn start(stage: &mut DemoCluster) -> Result<Heartbeat, Failure> {
     let (dir, nodes) = (stage.plan.dir.display(), &stage.plan.nodes);
     let port = nodes.first().map_or(0, |node| node.listen.port());
     let urls = nodes.iter().map(|node| node.url.as_str()).collect::<Vec<_>>().join("  ");
@@ -45,7 +45,7 @@ async fn start(stage: &mut Stage) -> Result<Heartbeat, Failure> {
     Ok(lead)
 }
 
-async fn write(stage: &mut Stage, lead: &Heartbeat) -> Result<(), Failure> {
+async fn write(stage: &mut DemoCluster, lead: &Heartbeat) -> Result<(), Failure> {
     stage.scene("A write and its receipt").await;
     let (asked, other) = others(stage, &lead.node)?;
     stage.say(&format!("{asked} is not the leader, but every node accepts every request:"));
@@ -62,7 +62,7 @@ async fn write(stage: &mut Stage, lead: &Heartbeat) -> Result<(), Failure> {
 }
 
 /// Returns the old leader and the new one.
-async fn cut_off(stage: &mut Stage) -> Result<(Heartbeat, Heartbeat), Failure> {
+async fn cut_off(stage: &mut DemoCluster) -> Result<(Heartbeat, Heartbeat), Failure> {
     stage.scene("The leader is cut off").await;
     let old = leads_now(stage).await?;
     let name = &old.node;
@@ -81,7 +81,7 @@ async fn cut_off(stage: &mut Stage) -> Result<(Heartbeat, Heartbeat), Failure> {
     Ok((old, new))
 }
 
-async fn refuse(stage: &mut Stage, old: &Heartbeat) -> Result<(), Failure> {
+async fn refuse(stage: &mut DemoCluster, old: &Heartbeat) -> Result<(), Failure> {
     stage.scene("The old leader refuses to serve").await;
     let name = &old.node;
     stage.say(&format!("{name} cannot reach a majority. A write to this node:"));
@@ -103,7 +103,11 @@ async fn refuse(stage: &mut Stage, old: &Heartbeat) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn write_on(stage: &mut Stage, old: &Heartbeat, new: &Heartbeat) -> Result<u64, Failure> {
+async fn write_on(
+    stage: &mut DemoCluster,
+    old: &Heartbeat,
+    new: &Heartbeat,
+) -> Result<u64, Failure> {
     stage.scene("The majority continues").await;
     let (receipt, took) = put(stage, &new.node, "Ishmael").await?;
     let (durable, within, old) = (durable(&receipt)?, ms(took), &old.node);
@@ -114,13 +118,13 @@ async fn write_on(stage: &mut Stage, old: &Heartbeat, new: &Heartbeat) -> Result
     Ok(receipt.index)
 }
 
-async fn heal(stage: &mut Stage, old: &Heartbeat, index: u64) -> Result<(), Failure> {
+async fn heal(stage: &mut DemoCluster, old: &Heartbeat, index: u64) -> Result<(), Failure> {
     stage.scene("The old leader is reconnected").await;
     let name = &old.node;
     show(&format!("bitacora fault heal {name} --url {}", stage.node(name)?.url));
     stage.ask(name, &fault::heal()).await?;
     let expected = "three nodes with the same data, one of them the leader";
-    let seen = |beats: &Beats<'_>| same_state(beats, index);
+    let seen = |beats: &Heartbeats<'_>| same_state(beats, index);
     let (lead, took) = stage.wait(expected, Instant::now(), seen).await?;
     if lead.term <= old.term {
         return Err(not_as_told("a newer term", &lead.term.to_string()));
@@ -132,7 +136,7 @@ async fn heal(stage: &mut Stage, old: &Heartbeat, index: u64) -> Result<(), Fail
     Ok(())
 }
 
-async fn kill(stage: &mut Stage) -> Result<(), Failure> {
+async fn kill(stage: &mut DemoCluster) -> Result<(), Failure> {
     stage.scene("The leader is killed").await;
     let killed = leads_now(stage).await?;
     let (name, pid) = (&killed.node, killed.pid);
@@ -148,7 +152,7 @@ async fn kill(stage: &mut Stage) -> Result<(), Failure> {
     );
     let (receipt, took) = put(stage, new, "Queequeg").await?;
     stage.say(&format!("written in {}: {} have it on disk", ms(took), durable(&receipt)?));
-    let back = |beats: &Beats<'_>| {
+    let back = |beats: &Heartbeats<'_>| {
         let (_, beat) = beats.iter().find(|(other, _)| other == name)?;
         let is_new = beat.as_ref()?.pid != pid;
         same_state(beats, receipt.index).filter(|_| is_new)
@@ -163,7 +167,7 @@ async fn kill(stage: &mut Stage) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn compare(stage: &mut Stage) -> Result<(), Failure> {
+async fn compare(stage: &mut DemoCluster) -> Result<(), Failure> {
     stage.scene("All three nodes have the same value").await;
     let request = Request::new(Method::GET, KEY).query("consistency", Some("stale"));
     for node in &stage.plan.nodes {
@@ -179,13 +183,13 @@ async fn compare(stage: &mut Stage) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn put(stage: &Stage, name: &str, value: &str) -> Result<(Receipt, Duration), Failure> {
+async fn put(stage: &DemoCluster, name: &str, value: &str) -> Result<(Receipt, Duration), Failure> {
     let request = Request::new(Method::PUT, KEY).asks(Asked::Read).body(value.to_owned());
     let (answer, took) = stage.ask(name, &request).await?;
     Ok((answer.json()?, took))
 }
 
-async fn read(stage: &Stage, name: &str, expected: &str) -> Result<(), Failure> {
+async fn read(stage: &DemoCluster, name: &str, expected: &str) -> Result<(), Failure> {
     let (answer, _) = stage.ask(name, &Request::new(Method::GET, KEY)).await?;
     equal("the last value that was written", expected, &answer.text())
 }
@@ -195,7 +199,7 @@ fn equal(what: &str, expected: &str, found: &str) -> Result<(), Failure> {
 }
 
 /// The names of two nodes that are not the leader.
-fn others(stage: &Stage, lead: &str) -> Result<(String, String), Failure> {
+fn others(stage: &DemoCluster, lead: &str) -> Result<(String, String), Failure> {
     let mut names = stage.plan.nodes.iter().map(|node| &node.name).filter(|name| *name != lead);
     match (names.next(), names.next()) {
         (Some(one), Some(other)) => Ok((one.clone(), other.clone())),
@@ -215,22 +219,22 @@ fn durable(receipt: &Receipt) -> Result<String, Failure> {
 }
 
 /// Waits until all three nodes follow one leader, and returns it.
-async fn leads_now(stage: &mut Stage) -> Result<Heartbeat, Failure> {
+async fn leads_now(stage: &mut DemoCluster) -> Result<Heartbeat, Failure> {
     let expected = "three nodes that follow one leader";
     Ok(stage.wait(expected, Instant::now(), leader_of_all).await?.0)
 }
 
 /// Waits until another node leads. Returns it, and the time since `since`.
 async fn next_leader(
-    stage: &mut Stage,
+    stage: &mut DemoCluster,
     old: &Heartbeat,
     since: Instant,
 ) -> Result<(Heartbeat, Duration), Failure> {
-    let seen = |beats: &Beats<'_>| leader(beats, old.term);
+    let seen = |beats: &Heartbeats<'_>| leader(beats, old.term);
     stage.wait("another leader in a newer term", since, seen).await
 }
 
-fn leader_of_all(beats: &Beats<'_>) -> Option<Heartbeat> {
+fn leader_of_all(beats: &Heartbeats<'_>) -> Option<Heartbeat> {
     let lead = leader(beats, 0)?;
     let follows = |beat: &Heartbeat| beat.leader.as_ref() == Some(&lead.node);
     let all = beats.iter().all(|(_, beat)| beat.as_ref().is_some_and(follows));
@@ -238,13 +242,13 @@ fn leader_of_all(beats: &Beats<'_>) -> Option<Heartbeat> {
 }
 
 /// The node that reports to lead, in a term after `after`.
-fn leader(beats: &Beats<'_>, after: u64) -> Option<Heartbeat> {
+fn leader(beats: &Heartbeats<'_>, after: u64) -> Option<Heartbeat> {
     let leads = |beat: &&Heartbeat| beat.role == "leader" && beat.term > after;
     beats.iter().filter_map(|(_, beat)| beat.as_ref()).find(leads).cloned()
 }
 
 /// The leader, once all nodes have applied the same entries, including `index`.
-fn same_state(beats: &Beats<'_>, index: u64) -> Option<Heartbeat> {
+fn same_state(beats: &Heartbeats<'_>, index: u64) -> Option<Heartbeat> {
     let heard: Option<Vec<&Heartbeat>> = beats.iter().map(|(_, beat)| beat.as_ref()).collect();
     let heard = heard?;
     let first = heard.first()?;

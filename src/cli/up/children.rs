@@ -17,13 +17,13 @@ use tokio::time::Instant;
 use crate::cli::exit::Exit;
 use crate::cli::failure::Failure;
 use crate::node::set_aside;
-use crate::os::disk::{Disk, Open, SystemDisk, open_append, read_exact_at};
-use crate::os::process::{Ask, send};
+use crate::os::disk::{Disk, OpenMode, SystemDisk, open_append, read_exact_at};
+use crate::os::process::{Termination, send};
 use crate::os::signal::{StopSignal, stop_requested};
 use crate::types::NodeUrl;
 
 use super::plan::{Plan, is_withheld};
-use super::watch::Reading;
+use super::watch::ProbeResult;
 
 /// A node that takes longer to answer counts as silent.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_millis(400);
@@ -43,11 +43,11 @@ const TAIL_LINES: usize = 10;
 
 /// Decides whether a node is restarted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Patience {
+struct RestartPolicy {
     quick_deaths: u32,
 }
 
-impl Patience {
+impl RestartPolicy {
     /// The pause before the next start. `None` if a restart would not help.
     fn after_death(&mut self, lived: Duration, code: Option<i32>) -> Option<Duration> {
         self.quick_deaths = if lived < QUICK { self.quick_deaths.saturating_add(1) } else { 0 };
@@ -64,7 +64,7 @@ impl Patience {
 /// The state of the process of one node.
 enum Process {
     Running(Running),
-    Waiting { until: Instant },
+    Waiting { deadline: Instant },
     Left,
 }
 
@@ -87,7 +87,7 @@ struct Node {
     /// How often it has set its data aside.
     losses: usize,
     process: Process,
-    patience: Patience,
+    patience: RestartPolicy,
 }
 
 /// The processes of all nodes.
@@ -113,7 +113,7 @@ impl Children {
             let losses = set_aside::names(&SystemDisk, &data_dir).len();
             let process = Process::Running(spawn(&children.program, &arguments, &log)?);
             let (name, url) = (planned.name.clone(), planned.url.clone());
-            let patience = Patience::default();
+            let patience = RestartPolicy::default();
             let node = Node { name, url, arguments, log, data_dir, losses, process, patience };
             children.nodes.push(node);
         }
@@ -121,15 +121,15 @@ impl Children {
     }
 
     /// Asks all nodes for their heartbeats. The result is in the order of the plan.
-    pub async fn heartbeats(&self) -> Vec<Reading> {
+    pub async fn heartbeats(&self) -> Vec<ProbeResult> {
         let asked = self.nodes.iter().map(|node| async move {
             if !matches!(node.process, Process::Running(_)) {
-                return Reading::Ended;
+                return ProbeResult::Ended;
             }
             match self.client.heartbeat(&node.url, ANSWER_TIMEOUT).await {
-                Ok(heartbeat) => Reading::Heard(Box::new(heartbeat)),
-                Err(no_reply) if no_reply.sent => Reading::Silent,
-                Err(_) => Reading::Refused,
+                Ok(heartbeat) => ProbeResult::Heard(Box::new(heartbeat)),
+                Err(no_reply) if no_reply.sent => ProbeResult::Silent,
+                Err(_) => ProbeResult::Refused,
             }
         });
         join_all(asked).await
@@ -169,7 +169,7 @@ impl Children {
         }
         for (_, child) in &running {
             // Fails if the process has already ended, which is fine.
-            let _ = child.id().map(|pid| send(pid, Ask::Terminate));
+            let _ = child.id().map(|pid| send(pid, Termination::Terminate));
         }
         let all_ended = join_all(running.iter_mut().map(|(_, child)| child.wait()));
         // All branches are cancel-safe: `wait` may be called again.
@@ -181,7 +181,7 @@ impl Children {
         let mut told = Vec::new();
         for (name, child) in &mut running {
             if let (Some(pid), Ok(None)) = (child.id(), child.try_wait()) {
-                let _ = send(pid, Ask::Kill);
+                let _ = send(pid, Termination::Kill);
                 let _ = child.wait().await;
                 told.push(format!("{name} did not end in time and was killed"));
             }
@@ -232,16 +232,16 @@ impl Node {
             let lines = tail(&self.log, *log_from);
             told = format!("{told}; the last lines of {}:\n{lines}", self.log.display());
         }
-        self.process =
-            pause.map_or(Process::Left, |pause| Process::Waiting { until: Instant::now() + pause });
+        self.process = pause
+            .map_or(Process::Left, |pause| Process::Waiting { deadline: Instant::now() + pause });
         Some(told)
     }
 
     fn start_again(&mut self, program: &Path) -> Option<String> {
-        let Process::Waiting { until } = self.process else {
+        let Process::Waiting { deadline } = self.process else {
             return None;
         };
-        if Instant::now() < until {
+        if Instant::now() < deadline {
             return None;
         }
         match spawn(program, &self.arguments, &self.log) {
@@ -298,7 +298,7 @@ fn end_text(status: ExitStatus) -> String {
 /// The last lines of a log, indented. Ignores everything before the byte `from`.
 fn tail(path: &Path, from: u64) -> String {
     let read = || {
-        let file = SystemDisk.open(path, Open::Read)?;
+        let file = SystemDisk.open(path, OpenMode::Read)?;
         let length = file.len()?;
         let start = length.saturating_sub(TAIL_BYTES).max(from);
         let wanted = usize::try_from(length.saturating_sub(start)).unwrap_or(0);
@@ -326,7 +326,7 @@ mod tests {
 
     #[test]
     fn a_killed_node_is_started_again_after_3_seconds_and_always_so_if_it_lives() {
-        let mut patience = Patience::default();
+        let mut patience = RestartPolicy::default();
         for _ in 0..20 {
             assert_eq!(patience.after_death(LONG, None), Some(Duration::from_secs(3)));
         }
@@ -334,7 +334,7 @@ mod tests {
 
     #[test]
     fn a_node_that_dies_quickly_waits_longer_each_time_and_is_left_after_the_fifth() {
-        let mut patience = Patience::default();
+        let mut patience = RestartPolicy::default();
         for seconds in [3, 6, 12, 24] {
             assert_eq!(patience.after_death(SHORT, Some(1)), Some(Duration::from_secs(seconds)));
         }
@@ -343,7 +343,7 @@ mod tests {
 
     #[test]
     fn a_life_long_enough_forgives_the_quick_deaths_before() {
-        let mut patience = Patience::default();
+        let mut patience = RestartPolicy::default();
         patience.after_death(SHORT, None);
         patience.after_death(SHORT, None);
         assert_eq!(patience.after_death(LONG, None), Some(Duration::from_secs(3)));
@@ -353,7 +353,7 @@ mod tests {
     #[test]
     fn a_wrong_command_line_and_a_removed_member_are_not_tried_again() {
         for code in [64, 76] {
-            assert_eq!(Patience::default().after_death(LONG, Some(code)), None);
+            assert_eq!(RestartPolicy::default().after_death(LONG, Some(code)), None);
         }
     }
 

@@ -14,15 +14,15 @@ use bitacora_client::Client;
 use bitacora_client::answers::Heartbeat;
 use tokio::time::MissedTickBehavior;
 
-use crate::config::seed;
-use crate::os::clock::{Clock, SystemClock};
-
 use super::curl::quoted;
 use super::exit::Exit;
 use super::failure::Failure;
 use super::output;
+use crate::config::legacy_env;
+use crate::os::clock::{Clock, SystemClock};
+
 use children::{ANSWER_TIMEOUT, Children, stop_signal};
-use plan::{Asked, Plan};
+use plan::{Plan, TopologyOptions};
 use watch::{View, events};
 
 /// The interval between two rounds of heartbeats.
@@ -41,7 +41,7 @@ Examples:
 #[command(after_help = EXAMPLES)]
 pub struct UpArgs {
     #[command(flatten)]
-    shape: Asked,
+    shape: TopologyOptions,
     /// Directory for the data and the logs of all nodes
     #[arg(long, value_name = "DIR", default_value = "./bitacora-data")]
     data_dir: PathBuf,
@@ -90,7 +90,7 @@ pub async fn up(args: UpArgs) -> Result<Exit, Failure> {
 }
 
 fn note_ignored_variables() {
-    let names = seed::VARIABLES.map(|(name, _)| name).into_iter();
+    let names = legacy_env::VARIABLES.map(|(name, _)| name).into_iter();
     let set: Vec<_> = names.filter(|name| std::env::var_os(name).is_some()).collect();
     if !set.is_empty() {
         let set = set.join(", ");
@@ -223,7 +223,7 @@ mod tests {
     use super::*;
 
     fn plan(dir: &tempfile::TempDir, nodes: u16) -> Plan {
-        let asked = Asked { nodes: Some(nodes), base_port: Some(6000) };
+        let asked = TopologyOptions { nodes: Some(nodes), base_port: Some(6000) };
         Plan::make(dir.path(), asked, Vec::new()).unwrap()
     }
 

@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use crate::cli::failure::Failure;
+use crate::config::legacy_env;
 use crate::config::options::{OPTIONS, OptionRow};
-use crate::config::seed;
 use crate::consensus::identity;
 use crate::os::disk::{Disk, SystemDisk, read_whole, replace_file};
 use crate::types::NodeUrl;
@@ -39,7 +39,7 @@ const OPTIONS_OF_UP: [&str; 13] = [
 
 /// The number of nodes and their ports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Shape {
+pub struct Topology {
     /// The number of nodes.
     pub nodes: u16,
     /// The port of the first node. The other nodes use the next ports.
@@ -48,7 +48,7 @@ pub struct Shape {
 
 /// The options of `up` that decide the shape.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::Args)]
-pub struct Asked {
+pub struct TopologyOptions {
     /// Number of nodes [default: as in the data directory, 3 if it is new]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub nodes: Option<u16>,
@@ -58,10 +58,10 @@ pub struct Asked {
     pub base_port: Option<u16>,
 }
 
-impl Shape {
+impl Topology {
     /// The shape that the directory has. For a new directory, the requested shape or the default.
     /// An error if the request contradicts the directory.
-    fn decide(asked: Asked, kept: Option<Self>) -> Result<Self, String> {
+    fn decide(asked: TopologyOptions, kept: Option<Self>) -> Result<Self, String> {
         let Some(kept) = kept else {
             let shape = Self {
                 nodes: asked.nodes.unwrap_or(DEFAULT_NODES),
@@ -114,7 +114,7 @@ pub struct Plan {
 
 impl Plan {
     /// Decides what to run in `dir`, and saves the decision there.
-    pub fn make(dir: &Path, asked: Asked, extra: Vec<String>) -> Result<Self, Failure> {
+    pub fn make(dir: &Path, asked: TopologyOptions, extra: Vec<String>) -> Result<Self, Failure> {
         if extra.iter().any(|argument| argument.starts_with("--cluster-secret-file")) {
             let why = "the nodes of `up` have no secret, because only this machine reaches them. \
                        Start each node with `bitacora serve`: docs/security.md";
@@ -132,7 +132,7 @@ impl Plan {
         let io = |error| Failure::machine(format!("cannot use {}", dir.display()), error);
         SystemDisk.create_dir_all(dir).map_err(io)?;
         let kept = kept_shape(dir)?;
-        let shape = Shape::decide(asked, kept)
+        let shape = Topology::decide(asked, kept)
             .map_err(|why| Failure::Usage(format!("{}: {why}", dir.display())))?;
         if kept.is_none() {
             let text = format!("{}\n", serde_json::json!(shape));
@@ -185,7 +185,7 @@ impl Plan {
     }
 }
 
-fn planned(shape: Shape) -> Result<Vec<PlannedNode>, Failure> {
+fn planned(shape: Topology) -> Result<Vec<PlannedNode>, Failure> {
     let ports = shape.base_port..=shape.base_port.saturating_add(shape.nodes.saturating_sub(1));
     let node = |(number, port): (usize, u16)| {
         let listen = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
@@ -196,7 +196,7 @@ fn planned(shape: Shape) -> Result<Vec<PlannedNode>, Failure> {
     ports.enumerate().map(node).collect()
 }
 
-fn kept_shape(dir: &Path) -> Result<Option<Shape>, Failure> {
+fn kept_shape(dir: &Path) -> Result<Option<Topology>, Failure> {
     let path = dir.join(SHAPE_FILE);
     let bytes = match read_whole(&path) {
         Ok(bytes) => bytes,
@@ -216,7 +216,7 @@ pub fn is_withheld(variable: &OsStr) -> bool {
         return false;
     };
     let is_for_all = |row: &OptionRow| row.variable() == name && !OPTIONS_OF_UP.contains(&row.name);
-    seed::VARIABLES.iter().any(|(variable, _)| *variable == name)
+    legacy_env::VARIABLES.iter().any(|(variable, _)| *variable == name)
         || (name.starts_with("BITACORA_") && !OPTIONS.iter().any(is_for_all))
 }
 
@@ -227,30 +227,32 @@ mod tests {
     #[test]
     fn a_cluster_secret_is_refused_with_the_command_to_use_instead() {
         let (dir, secret) = (tempfile::tempdir().unwrap(), "--cluster-secret-file=s".to_owned());
-        let made = Plan::make(dir.path(), Asked::default(), vec![secret]);
+        let made = Plan::make(dir.path(), TopologyOptions::default(), vec![secret]);
         assert!(matches!(made, Err(Failure::Usage(why)) if why.contains("bitacora serve")));
     }
 
-    const KEPT: Shape = Shape { nodes: 3, base_port: 5000 };
+    const KEPT: Topology = Topology { nodes: 3, base_port: 5000 };
 
-    fn asked(nodes: Option<u16>, base_port: Option<u16>) -> Asked {
-        Asked { nodes, base_port }
+    fn asked(nodes: Option<u16>, base_port: Option<u16>) -> TopologyOptions {
+        TopologyOptions { nodes, base_port }
     }
 
     #[test]
     fn a_new_directory_takes_what_is_asked_or_the_default() {
-        assert_eq!(Shape::decide(asked(None, None), None), Ok(KEPT));
-        let five = Shape { nodes: 5, base_port: 6000 };
-        assert_eq!(Shape::decide(asked(Some(5), Some(6000)), None), Ok(five));
-        assert!(Shape::decide(asked(Some(5), Some(65_534)), None).is_err());
+        assert_eq!(Topology::decide(asked(None, None), None), Ok(KEPT));
+        let five = Topology { nodes: 5, base_port: 6000 };
+        assert_eq!(Topology::decide(asked(Some(5), Some(6000)), None), Ok(five));
+        assert!(Topology::decide(asked(Some(5), Some(65_534)), None).is_err());
     }
 
     #[test]
     fn a_directory_is_resumed_in_its_own_shape_and_no_other() {
-        assert_eq!(Shape::decide(asked(None, None), Some(KEPT)), Ok(KEPT));
-        assert_eq!(Shape::decide(asked(Some(3), None), Some(KEPT)), Ok(KEPT));
-        assert!(Shape::decide(asked(Some(5), None), Some(KEPT)).unwrap_err().contains("3 nodes"));
-        assert!(Shape::decide(asked(None, Some(6000)), Some(KEPT)).is_err());
+        assert_eq!(Topology::decide(asked(None, None), Some(KEPT)), Ok(KEPT));
+        assert_eq!(Topology::decide(asked(Some(3), None), Some(KEPT)), Ok(KEPT));
+        assert!(
+            Topology::decide(asked(Some(5), None), Some(KEPT)).unwrap_err().contains("3 nodes")
+        );
+        assert!(Topology::decide(asked(None, Some(6000)), Some(KEPT)).is_err());
     }
 
     #[test]
@@ -258,7 +260,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let first = Plan::make(dir.path(), asked(Some(2), Some(7000)), Vec::new()).unwrap();
         assert!(!first.resumes);
-        let second = Plan::make(dir.path(), Asked::default(), Vec::new()).unwrap();
+        let second = Plan::make(dir.path(), TopologyOptions::default(), Vec::new()).unwrap();
         assert!(second.resumes);
         assert_eq!(second.nodes, first.nodes);
         assert!(Plan::make(dir.path(), asked(Some(3), None), Vec::new()).is_err());
@@ -268,7 +270,7 @@ mod tests {
     fn the_data_directory_of_a_node_is_refused_and_nothing_is_written_there() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("identity"), "").unwrap();
-        let refused = Plan::make(dir.path(), Asked::default(), Vec::new()).unwrap_err();
+        let refused = Plan::make(dir.path(), TopologyOptions::default(), Vec::new()).unwrap_err();
         assert!(refused.to_string().contains("first move it to DIR/node1"), "{refused}");
         // The node would refuse the data of a node with another name.
         assert!(refused.to_string().contains("into DIR/node1, without --node-id"), "{refused}");

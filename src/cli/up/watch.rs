@@ -23,7 +23,7 @@ const NOBODY_LEADS: &str = "no node leads: the cluster refuses writes until it h
 
 /// The result of asking one node in one round.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Reading {
+pub enum ProbeResult {
     /// Its heartbeat.
     Heard(Box<Heartbeat>),
     /// A process listens on the port, but did not answer in time.
@@ -60,16 +60,16 @@ struct NodeView {
 }
 
 impl NodeView {
-    fn observe(&self, reading: &Reading, newest_commit: u64) -> Self {
+    fn observe(&self, reading: &ProbeResult, newest_commit: u64) -> Self {
         let mut next = self.clone();
         next.waits = match reading {
-            Reading::Heard(heartbeat) => self.still_waits(heartbeat.waiting_for.as_ref()),
-            Reading::Silent | Reading::Refused | Reading::Ended => None,
+            ProbeResult::Heard(heartbeat) => self.still_waits(heartbeat.waiting_for.as_ref()),
+            ProbeResult::Silent | ProbeResult::Refused | ProbeResult::Ended => None,
         };
         match reading {
             // It answers, but its disk is empty and it is no member yet.
-            Reading::Heard(heartbeat) if heartbeat.waiting_for.is_some() => next.go_missing(),
-            Reading::Heard(heartbeat) => {
+            ProbeResult::Heard(heartbeat) if heartbeat.waiting_for.is_some() => next.go_missing(),
+            ProbeResult::Heard(heartbeat) => {
                 let applied = heartbeat.applied_index.unwrap_or(0);
                 if self.presence != Presence::Here {
                     next.catching_up_to = Some(newest_commit);
@@ -78,14 +78,14 @@ impl NodeView {
                 (next.presence, next.ended, next.silent_rounds) = (Presence::Here, false, 0);
                 next.last = (**heartbeat).clone();
             }
-            Reading::Silent => {
+            ProbeResult::Silent => {
                 next.silent_rounds = self.silent_rounds.saturating_add(1);
                 if next.silent_rounds >= SILENT_ROUNDS {
                     next.go_missing();
                 }
             }
-            Reading::Refused => next.go_missing(),
-            Reading::Ended => {
+            ProbeResult::Refused => next.go_missing(),
+            ProbeResult::Ended => {
                 next.ended = true;
                 next.go_missing();
             }
@@ -145,11 +145,11 @@ impl View {
 
     /// The view after one more round. `readings` are in the order of the nodes.
     #[must_use]
-    pub fn observe(&self, readings: &[Reading]) -> Self {
+    pub fn observe(&self, readings: &[ProbeResult]) -> Self {
         let heard = || {
             readings.iter().filter_map(|reading| match reading {
-                Reading::Heard(heartbeat) => Some(&**heartbeat),
-                Reading::Silent | Reading::Refused | Reading::Ended => None,
+                ProbeResult::Heard(heartbeat) => Some(&**heartbeat),
+                ProbeResult::Silent | ProbeResult::Refused | ProbeResult::Ended => None,
             })
         };
         let newest_commit = heard().filter_map(|heartbeat| heartbeat.commit_index).max();
@@ -293,8 +293,8 @@ mod tests {
     const READY: &str = "ready";
     const HELP: &str = "`bitacora doctor --url a:1,b:2,c:3` says what to do";
 
-    fn says(at: usize, role: &str, term: u64, applied: u64) -> Reading {
-        Reading::Heard(Box::new(Heartbeat {
+    fn says(at: usize, role: &str, term: u64, applied: u64) -> ProbeResult {
+        ProbeResult::Heard(Box::new(Heartbeat {
             node: NAMES[at].into(),
             role: role.into(),
             term,
@@ -305,8 +305,8 @@ mod tests {
     }
 
     /// The node belongs to no cluster yet.
-    fn waits(at: usize) -> Reading {
-        Reading::Heard(Box::new(Heartbeat {
+    fn waits(at: usize) -> ProbeResult {
+        ProbeResult::Heard(Box::new(Heartbeat {
             node: NAMES[at].into(),
             waiting_for: Some("joining".into()),
             ..Heartbeat::default()
@@ -314,7 +314,7 @@ mod tests {
     }
 
     /// All nodes are up, node1 leads in term 1, and all have applied index 10.
-    fn healthy() -> [Reading; 3] {
+    fn healthy() -> [ProbeResult; 3] {
         [says(0, "leader", 1, 10), says(1, "follower", 1, 10), says(2, "follower", 1, 10)]
     }
 
@@ -334,7 +334,7 @@ mod tests {
             play
         }
 
-        fn round(&mut self, readings: &[Reading]) -> Vec<String> {
+        fn round(&mut self, readings: &[ProbeResult]) -> Vec<String> {
             let next = self.view.observe(readings);
             let mut told = events(&self.view, &next, "a:1,b:2,c:3");
             if next.ready && !self.view.ready {
@@ -344,7 +344,7 @@ mod tests {
             told
         }
 
-        fn rounds(&mut self, count: u32, readings: &[Reading]) -> Vec<String> {
+        fn rounds(&mut self, count: u32, readings: &[ProbeResult]) -> Vec<String> {
             (0..count).flat_map(|_| self.round(readings)).collect()
         }
     }
@@ -380,9 +380,9 @@ mod tests {
     #[test]
     fn a_start_tells_each_node_then_the_leader_then_that_it_is_ready() {
         let mut play = Play::new();
-        let refused = [Reading::Refused, Reading::Refused, Reading::Refused];
+        let refused = [ProbeResult::Refused, ProbeResult::Refused, ProbeResult::Refused];
         assert_eq!(play.rounds(9, &refused), NOTHING);
-        let two = [says(0, "candidate", 1, 0), says(1, "follower", 1, 0), Reading::Refused];
+        let two = [says(0, "candidate", 1, 0), says(1, "follower", 1, 0), ProbeResult::Refused];
         assert_eq!(play.round(&two), [up(0), up(1)]);
         assert_eq!(play.round(&healthy()), [up(2), leads(0, 1), READY.to_owned()]);
         assert_eq!(play.rounds(50, &healthy()), NOTHING);
@@ -392,7 +392,7 @@ mod tests {
     fn a_node_that_lost_its_disk_makes_no_majority_until_it_is_a_member_again() {
         let mut play = Play::running();
         let [first, ..] = healthy();
-        let alone = [first.clone(), Reading::Ended, Reading::Ended];
+        let alone = [first.clone(), ProbeResult::Ended, ProbeResult::Ended];
         assert_eq!(play.rounds(9, &alone), [stuck()]);
         let both = [first, waits(1), waits(2)];
         assert_eq!(play.rounds(9, &both), NOTHING);
@@ -416,7 +416,7 @@ mod tests {
     #[test]
     fn a_cluster_with_a_node_that_never_comes_is_ready_after_a_while() {
         let mut play = Play::new();
-        let two = [says(0, "leader", 1, 0), says(1, "follower", 1, 0), Reading::Refused];
+        let two = [says(0, "leader", 1, 0), says(1, "follower", 1, 0), ProbeResult::Refused];
         assert_eq!(play.round(&two), [up(0), up(1), leads(0, 1)]);
         assert_eq!(play.rounds(READY_ROUNDS, &two), [READY]);
     }
@@ -425,7 +425,7 @@ mod tests {
     fn one_slow_answer_is_no_event_and_a_node_that_stays_silent_is_missing_once() {
         let mut play = Play::running();
         let mut silent = healthy();
-        silent[2] = Reading::Silent;
+        silent[2] = ProbeResult::Silent;
         assert_eq!(play.rounds(SILENT_ROUNDS - 1, &silent), NOTHING);
         assert_eq!(play.round(&healthy()), NOTHING);
         assert_eq!(play.rounds(30, &silent), [missing(2)]);
@@ -438,8 +438,8 @@ mod tests {
         let [second, third] = others;
         // The end of its process is reported elsewhere, and the election is too short to be
         // reported.
-        assert_eq!(play.rounds(2, &[Reading::Ended, second, third]), NOTHING);
-        let led = [Reading::Ended, says(1, "leader", 2, 40), says(2, "follower", 2, 40)];
+        assert_eq!(play.rounds(2, &[ProbeResult::Ended, second, third]), NOTHING);
+        let led = [ProbeResult::Ended, says(1, "leader", 2, 40), says(2, "follower", 2, 40)];
         assert_eq!(play.rounds(9, &led), [leads(1, 2)]);
         let back =
             [says(0, "follower", 2, 10), says(1, "leader", 2, 50), says(2, "follower", 2, 50)];
@@ -457,7 +457,7 @@ mod tests {
         let mut play = Play::running();
         let both = [says(0, "leader", 1, 10), says(1, "leader", 2, 10), says(2, "follower", 2, 10)];
         assert_eq!(play.round(&both), [leads(1, 2)]);
-        let only_old = [says(0, "leader", 1, 10), Reading::Silent, says(2, "follower", 2, 10)];
+        let only_old = [says(0, "leader", 1, 10), ProbeResult::Silent, says(2, "follower", 2, 10)];
         assert_eq!(play.round(&only_old), NOTHING);
         assert_eq!(play.view.leader.unwrap().node, "node2");
     }
@@ -468,7 +468,7 @@ mod tests {
         let fault = |left| Fault { kind: "pause".into(), left_ms: Some(left), ..Fault::default() };
         let playing = |left: Option<u64>| {
             let mut readings = healthy();
-            if let Reading::Heard(heartbeat) = &mut readings[1] {
+            if let ProbeResult::Heard(heartbeat) = &mut readings[1] {
                 heartbeat.faults = Some(left.map(fault).into_iter().collect());
             }
             readings
@@ -481,10 +481,10 @@ mod tests {
     #[test]
     fn without_a_majority_that_is_told_and_so_is_its_return() {
         let mut play = Play::running();
-        let alone = [says(0, "leader", 1, 10), Reading::Refused, Reading::Refused];
+        let alone = [says(0, "leader", 1, 10), ProbeResult::Refused, ProbeResult::Refused];
         let told = play.round(&alone);
         assert_eq!(told, [missing(1), missing(2), stuck()]);
-        let two = [says(0, "leader", 1, 10), says(1, "follower", 1, 10), Reading::Refused];
+        let two = [says(0, "leader", 1, 10), says(1, "follower", 1, 10), ProbeResult::Refused];
         let back = ["node2 is back and has every entry", "2 of 3 nodes are up: a majority"];
         assert_eq!(play.round(&two), back);
     }
@@ -492,7 +492,7 @@ mod tests {
     #[test]
     fn a_cluster_that_never_elects_a_leader_is_told_once() {
         let mut play = Play::new();
-        let nobody = [says(0, "follower", 1, 0), says(1, "follower", 1, 0), Reading::Refused];
+        let nobody = [says(0, "follower", 1, 0), says(1, "follower", 1, 0), ProbeResult::Refused];
         let told = play.rounds(WAITING_ROUNDS + 9, &nobody);
         assert_eq!(told, [up(0), up(1), nobody_leads()]);
     }

@@ -23,14 +23,14 @@ use super::run::Run;
 /// How long the cluster may take to accept a write, and the nodes to catch up.
 const PATIENCE: Duration = Duration::from_secs(30);
 /// The pause before a node is asked again.
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How many times the keys of a node are read if other writes interfere.
 const SCANS_MAX: usize = 5;
 
 /// Writes a key until it is acknowledged, and returns its index. A run begins and ends with this,
 /// because a cluster that accepts no writes cannot be verified.
 pub(super) async fn write(run: &Run<'_>) -> Result<u64, Failure> {
-    let until = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + PATIENCE;
     loop {
         for node in &run.nodes.0 {
             let key = format!("{}served", run.prefix);
@@ -41,11 +41,11 @@ pub(super) async fn write(run: &Run<'_>) -> Result<u64, Failure> {
                 return Ok(index);
             }
         }
-        if Instant::now() >= until {
+        if Instant::now() >= deadline {
             let why = format!("no node acknowledged a write within {} s", PATIENCE.as_secs());
             return Err(Failure::Failed(why));
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
@@ -53,14 +53,14 @@ pub(super) async fn write(run: &Run<'_>) -> Result<u64, Failure> {
 /// was not checked.
 pub(super) async fn look(run: &Run<'_>) -> Result<Vec<String>, Failure> {
     let target = newest(run);
-    let until = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + PATIENCE;
     let ready = loop {
         let mut ready = run.nodes.heartbeats(run.client).await;
         ready.retain(|(_, heartbeat)| heartbeat.applied_index >= Some(target));
-        if ready.len() == run.nodes.0.len() || Instant::now() >= until {
+        if ready.len() == run.nodes.0.len() || Instant::now() >= deadline {
             break ready;
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     };
     if ready.is_empty() {
         return Err(Failure::Failed("no node has applied all acknowledged writes".to_owned()));

@@ -24,7 +24,7 @@ const RETURN_MAX: Duration = Duration::from_secs(30);
 /// How long to wait for a heartbeat while a fault is checked.
 const LOOK: Duration = Duration::from_millis(300);
 /// The pause between two checks.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Checks that the requested faults are possible: the run is long enough, and all nodes accept
 /// faults.
@@ -99,12 +99,12 @@ async fn one(run: &Run<'_>, kind: Kind, lasts: Duration, round: usize) -> Result
 
 /// Looks again and again, for at most `patience`, until `look` finds something.
 async fn wait_for<T>(patience: Duration, mut look: impl AsyncFnMut() -> Option<T>) -> Option<T> {
-    let until = Instant::now() + patience;
-    while Instant::now() < until {
+    let deadline = Instant::now() + patience;
+    while Instant::now() < deadline {
         if let Some(found) = look().await {
             return Some(found);
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     None
 }

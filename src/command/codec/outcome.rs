@@ -16,8 +16,8 @@ use bytes::{BufMut, BytesMut};
 use super::txn::put_lease;
 use super::{DecodeError, Input, put_count, put_key, put_value};
 use crate::command::Outcome;
-use crate::command::txn::{Done, NESTING_MAX, StepResult, Undone};
-use crate::types::{Entry, Index, Key, Numbers};
+use crate::command::txn::{NESTING_MAX, TxnError, TxnOpResult, TxnResult};
+use crate::types::{Index, Key, KeyEntry, KeyMetadata};
 
 /// Smallest size of an item: a key of one byte, an empty value and four numbers.
 const ITEM_MIN_BYTES: usize = 2 + 1 + 4 + 32;
@@ -41,7 +41,7 @@ pub fn encode_outcome(outcome: &Outcome) -> Vec<u8> {
             out.put_u8(5);
             put_done(&mut out, done);
         }
-        Outcome::Undone(why) => {
+        Outcome::TxnFailed(why) => {
             out.put_u8(6);
             put_undone(&mut out, why);
         }
@@ -70,7 +70,7 @@ pub fn decode_outcome(bytes: &[u8]) -> Result<Outcome, DecodeError> {
         2 => Outcome::Put { previous: input.index()? },
         3 => Outcome::Deleted { previous: input.index()? },
         5 => Outcome::Txn(input.done(0)?),
-        6 => Outcome::Undone(input.undone()?),
+        6 => Outcome::TxnFailed(input.undone()?),
         7 => Outcome::Rejected { operation: input.u32("operation")?, actual: input.index()? },
         8 => Outcome::Cancelled,
         found => return Err(DecodeError::Unknown { what: "outcome", found }),
@@ -86,73 +86,73 @@ pub(super) fn put_index(out: &mut BytesMut, index: Option<Index>) {
     out.put_u64_le(index.map_or(0, Index::get));
 }
 
-fn put_undone(out: &mut BytesMut, why: &Undone) {
+fn put_undone(out: &mut BytesMut, why: &TxnError) {
     match why {
-        Undone::NotANumber(key) => {
+        TxnError::NotANumber(key) => {
             out.put_u8(1);
             put_key(out, key);
         }
-        Undone::Overflow(key) => {
+        TxnError::Overflow(key) => {
             out.put_u8(2);
             put_key(out, key);
         }
-        Undone::TooManyKeys(limit) => {
+        TxnError::TooManyKeys(limit) => {
             out.put_u8(3);
             out.put_u64_le(*limit as u64);
         }
-        Undone::TooManyBytes(limit) => {
+        TxnError::TooManyBytes(limit) => {
             out.put_u8(4);
             out.put_u64_le(*limit as u64);
         }
-        Undone::NoSuchLease(lease) => {
+        TxnError::NoSuchLease(lease) => {
             out.put_u8(5);
             out.put_u64_le(lease.get());
         }
-        Undone::LeaseExists(lease) => {
+        TxnError::LeaseExists(lease) => {
             out.put_u8(6);
             out.put_u64_le(lease.get());
         }
-        Undone::NoLeaseFree => out.put_u8(7),
-        Undone::LeaseFull(lease) => {
+        TxnError::NoLeaseFree => out.put_u8(7),
+        TxnError::LeaseFull(lease) => {
             out.put_u8(8);
             out.put_u64_le(lease.get());
         }
-        Undone::NoSuchKey(key) => {
+        TxnError::NoSuchKey(key) => {
             out.put_u8(9);
             put_key(out, key);
         }
-        Undone::NotCompacted(index) => {
+        TxnError::NotCompacted(index) => {
             out.put_u8(10);
             out.put_u64_le(index.get());
         }
     }
 }
 
-fn put_done(out: &mut BytesMut, Done { succeeded, results }: &Done) {
+fn put_done(out: &mut BytesMut, TxnResult { succeeded, results }: &TxnResult) {
     out.put_u8(u8::from(*succeeded));
     put_count(out, results.len());
     for result in results {
         match result {
-            StepResult::Put { created } => {
+            TxnOpResult::Put { created } => {
                 out.put_u8(1);
                 out.put_u8(u8::from(*created));
             }
-            StepResult::Added { value } => {
+            TxnOpResult::Added { value } => {
                 out.put_u8(2);
                 out.put_i64_le(*value);
             }
-            StepResult::Deleted { count } => {
+            TxnOpResult::Deleted { count } => {
                 out.put_u8(3);
                 out.put_u64_le(*count);
             }
-            StepResult::Got(item) => {
+            TxnOpResult::Got(item) => {
                 out.put_u8(4);
                 out.put_u8(u8::from(item.is_some()));
                 if let Some(item) = item {
                     put_item(out, item);
                 }
             }
-            StepResult::Listed { items, next } => {
+            TxnOpResult::Listed { items, next } => {
                 out.put_u8(5);
                 put_count(out, items.len());
                 for item in items {
@@ -163,28 +163,28 @@ fn put_done(out: &mut BytesMut, Done { succeeded, results }: &Done) {
                     put_key(out, key);
                 }
             }
-            StepResult::Txn(done) => {
+            TxnOpResult::Txn(done) => {
                 out.put_u8(6);
                 put_done(out, done);
             }
-            StepResult::Granted { lease } => {
+            TxnOpResult::Granted { lease } => {
                 out.put_u8(7);
                 put_lease(out, Some(*lease));
             }
-            StepResult::Revoked { keys } => {
+            TxnOpResult::Revoked { keys } => {
                 out.put_u8(8);
                 put_index(out, keys.map(Index::new));
             }
-            StepResult::Forgotten => out.put_u8(9),
-            StepResult::Compacted => out.put_u8(10),
+            TxnOpResult::Forgotten => out.put_u8(9),
+            TxnOpResult::Compacted => out.put_u8(10),
         }
     }
 }
 
-fn put_item(out: &mut BytesMut, (key, entry): &(Key, Entry)) {
+fn put_item(out: &mut BytesMut, (key, entry): &(Key, KeyEntry)) {
     put_key(out, key);
     put_value(out, entry.value());
-    let Numbers { create_index, modify_index, version, lease } = entry.numbers();
+    let KeyMetadata { create_index, modify_index, version, lease } = entry.numbers();
     out.put_u64_le(create_index.get());
     out.put_u64_le(modify_index.get());
     out.put_u64_le(version);
@@ -210,62 +210,62 @@ impl Input<'_> {
         Ok(exists.then_some(index))
     }
 
-    fn undone(&mut self) -> Result<Undone, DecodeError> {
+    fn undone(&mut self) -> Result<TxnError, DecodeError> {
         let limit = |input: &mut Self| {
             Ok::<_, DecodeError>(usize::try_from(input.u64("limit")?).unwrap_or(usize::MAX))
         };
         Ok(match self.u8("reason")? {
-            1 => Undone::NotANumber(self.key()?),
-            2 => Undone::Overflow(self.key()?),
-            3 => Undone::TooManyKeys(limit(self)?),
-            4 => Undone::TooManyBytes(limit(self)?),
-            5 => Undone::NoSuchLease(self.lease()?),
-            6 => Undone::LeaseExists(self.lease()?),
-            7 => Undone::NoLeaseFree,
-            8 => Undone::LeaseFull(self.lease()?),
-            9 => Undone::NoSuchKey(self.key()?),
-            10 => Undone::NotCompacted(Index::new(self.u64("index")?)),
+            1 => TxnError::NotANumber(self.key()?),
+            2 => TxnError::Overflow(self.key()?),
+            3 => TxnError::TooManyKeys(limit(self)?),
+            4 => TxnError::TooManyBytes(limit(self)?),
+            5 => TxnError::NoSuchLease(self.lease()?),
+            6 => TxnError::LeaseExists(self.lease()?),
+            7 => TxnError::NoLeaseFree,
+            8 => TxnError::LeaseFull(self.lease()?),
+            9 => TxnError::NoSuchKey(self.key()?),
+            10 => TxnError::NotCompacted(Index::new(self.u64("index")?)),
             found => return Err(DecodeError::Unknown { what: "reason", found }),
         })
     }
 
-    fn done(&mut self, depth: u32) -> Result<Done, DecodeError> {
+    fn done(&mut self, depth: u32) -> Result<TxnResult, DecodeError> {
         if depth > NESTING_MAX {
             return Err(DecodeError::TooDeep);
         }
         let succeeded = self.flag("succeeded")?;
         let count = self.count("number of results", RESULT_MIN_BYTES)?;
         let results = (0..count).map(|_| self.result(depth)).collect::<Result<_, _>>()?;
-        Ok(Done { succeeded, results })
+        Ok(TxnResult { succeeded, results })
     }
 
-    fn result(&mut self, depth: u32) -> Result<StepResult, DecodeError> {
+    fn result(&mut self, depth: u32) -> Result<TxnOpResult, DecodeError> {
         Ok(match self.u8("result")? {
-            1 => StepResult::Put { created: self.flag("created")? },
-            2 => StepResult::Added { value: i64::from_le_bytes(self.array("sum")?) },
-            3 => StepResult::Deleted { count: self.u64("deleted")? },
-            4 => StepResult::Got(if self.flag("found")? { Some(self.item()?) } else { None }),
+            1 => TxnOpResult::Put { created: self.flag("created")? },
+            2 => TxnOpResult::Added { value: i64::from_le_bytes(self.array("sum")?) },
+            3 => TxnOpResult::Deleted { count: self.u64("deleted")? },
+            4 => TxnOpResult::Got(if self.flag("found")? { Some(self.item()?) } else { None }),
             5 => {
                 let count = self.count("number of items", ITEM_MIN_BYTES)?;
                 let items = (0..count).map(|_| self.item()).collect::<Result<_, _>>()?;
                 let next = if self.flag("more")? { Some(self.key()?) } else { None };
-                StepResult::Listed { items, next }
+                TxnOpResult::Listed { items, next }
             }
-            6 => StepResult::Txn(self.done(depth.saturating_add(1))?),
-            7 => StepResult::Granted { lease: self.lease()? },
-            8 => StepResult::Revoked { keys: self.index()?.map(Index::get) },
-            9 => StepResult::Forgotten,
-            10 => StepResult::Compacted,
+            6 => TxnOpResult::Txn(self.done(depth.saturating_add(1))?),
+            7 => TxnOpResult::Granted { lease: self.lease()? },
+            8 => TxnOpResult::Revoked { keys: self.index()?.map(Index::get) },
+            9 => TxnOpResult::Forgotten,
+            10 => TxnOpResult::Compacted,
             found => return Err(DecodeError::Unknown { what: "result", found }),
         })
     }
 
-    fn item(&mut self) -> Result<(Key, Entry), DecodeError> {
+    fn item(&mut self) -> Result<(Key, KeyEntry), DecodeError> {
         let (key, value) = (self.key()?, self.value()?);
         let create_index = Index::new(self.u64("create index")?);
         let modify_index = Index::new(self.u64("modify index")?);
         let version = self.u64("version")?;
         let lease = self.lease_or_none()?;
-        Ok((key, Entry::new(value, Numbers { create_index, modify_index, version, lease })))
+        Ok((key, KeyEntry::new(value, KeyMetadata { create_index, modify_index, version, lease })))
     }
 }

@@ -16,7 +16,7 @@ use bytes::{BufMut, BytesMut};
 
 use super::outcome::put_index;
 use super::{DecodeError, Input, put_count, put_key, put_value};
-use crate::command::txn::{Condition, Field, KeyRange, NESTING_MAX, Operand, Relation, Step, Txn};
+use crate::command::txn::{Condition, Field, KeyRange, NESTING_MAX, Operand, Relation, Txn, TxnOp};
 use crate::types::{Index, LeaseId};
 
 /// Smallest size of a condition: a range without bounds, a relation, a field and an empty value.
@@ -81,9 +81,9 @@ fn put_condition(out: &mut BytesMut, Condition { keys, relation, operand }: &Con
     }
 }
 
-fn put_step(out: &mut BytesMut, step: &Step) {
+fn put_step(out: &mut BytesMut, step: &TxnOp) {
     match step {
-        Step::Put { key, value, lease } => {
+        TxnOp::Put { key, value, lease } => {
             out.put_u8(if lease.is_some() { PUT_WITH_LEASE } else { PUT });
             if lease.is_some() {
                 put_lease(out, *lease);
@@ -91,7 +91,7 @@ fn put_step(out: &mut BytesMut, step: &Step) {
             put_key(out, key);
             put_value(out, value);
         }
-        Step::Update { key, value, lease } => {
+        TxnOp::Update { key, value, lease } => {
             out.put_u8(UPDATE);
             put_key(out, key);
             out.put_u8(u8::from(value.is_some()));
@@ -103,40 +103,40 @@ fn put_step(out: &mut BytesMut, step: &Step) {
                 put_lease(out, *lease);
             }
         }
-        Step::Compact { before } => {
+        TxnOp::Compact { before } => {
             out.put_u8(COMPACT);
             out.put_u64_le(before.get());
         }
-        Step::Add { key, amount } => {
+        TxnOp::Add { key, amount } => {
             out.put_u8(ADD);
             put_key(out, key);
             out.put_i64_le(*amount);
         }
-        Step::Delete { keys } => {
+        TxnOp::Delete { keys } => {
             out.put_u8(DELETE);
             put_range(out, keys);
         }
-        Step::Get { key } => {
+        TxnOp::Get { key } => {
             out.put_u8(GET);
             put_key(out, key);
         }
-        Step::List { keys, limit } => {
+        TxnOp::List { keys, limit } => {
             out.put_u8(LIST);
             put_range(out, keys);
             out.put_u32_le(*limit);
         }
-        Step::Grant { lease, ttl_ms } => {
+        TxnOp::Grant { lease, ttl_ms } => {
             out.put_u8(GRANT);
             put_lease(out, *lease);
             out.put_u64_le(*ttl_ms);
         }
-        Step::Revoke { lease, granted } => {
+        TxnOp::Revoke { lease, granted } => {
             out.put_u8(REVOKE);
             out.put_u64_le(lease.get());
             put_index(out, *granted);
         }
-        Step::Txn(txn) | Step::Branch(txn) => {
-            out.put_u8(if matches!(step, Step::Txn(_)) { TXN } else { BRANCH });
+        TxnOp::Txn(txn) | TxnOp::Branch(txn) => {
+            out.put_u8(if matches!(step, TxnOp::Txn(_)) { TXN } else { BRANCH });
             put(out, txn);
         }
     }
@@ -175,7 +175,7 @@ impl Input<'_> {
         Ok(Txn { conditions, then, otherwise, ..Txn::default() })
     }
 
-    fn steps(&mut self, depth: u32) -> Result<Vec<Step>, DecodeError> {
+    fn steps(&mut self, depth: u32) -> Result<Vec<TxnOp>, DecodeError> {
         let count = self.count("number of operations", STEP_MIN_BYTES)?;
         (0..count).map(|_| self.step(depth)).collect()
     }
@@ -208,34 +208,34 @@ impl Input<'_> {
         Ok(Condition { keys, relation, operand })
     }
 
-    fn step(&mut self, depth: u32) -> Result<Step, DecodeError> {
+    fn step(&mut self, depth: u32) -> Result<TxnOp, DecodeError> {
         Ok(match self.u8("operation's kind")? {
-            PUT => Step::Put { key: self.key()?, value: self.value()?, lease: None },
+            PUT => TxnOp::Put { key: self.key()?, value: self.value()?, lease: None },
             PUT_WITH_LEASE => {
                 let lease = Some(self.lease()?);
-                Step::Put { key: self.key()?, value: self.value()?, lease }
+                TxnOp::Put { key: self.key()?, value: self.value()?, lease }
             }
-            GRANT => Step::Grant { lease: self.lease_or_none()?, ttl_ms: self.u64("ttl")? },
-            REVOKE => Step::Revoke { lease: self.lease()?, granted: self.index()? },
+            GRANT => TxnOp::Grant { lease: self.lease_or_none()?, ttl_ms: self.u64("ttl")? },
+            REVOKE => TxnOp::Revoke { lease: self.lease()?, granted: self.index()? },
             UPDATE => {
                 let key = self.key()?;
                 let value = if self.flag("value")? { Some(self.value()?) } else { None };
                 let lease = if self.flag("lease")? { Some(self.lease_or_none()?) } else { None };
-                Step::Update { key, value, lease }
+                TxnOp::Update { key, value, lease }
             }
-            COMPACT => Step::Compact { before: Index::new(self.u64("index")?) },
+            COMPACT => TxnOp::Compact { before: Index::new(self.u64("index")?) },
             ADD => {
                 let key = self.key()?;
-                Step::Add { key, amount: i64::from_le_bytes(self.array("amount")?) }
+                TxnOp::Add { key, amount: i64::from_le_bytes(self.array("amount")?) }
             }
-            DELETE => Step::Delete { keys: self.range()? },
-            GET => Step::Get { key: self.key()? },
+            DELETE => TxnOp::Delete { keys: self.range()? },
+            GET => TxnOp::Get { key: self.key()? },
             LIST => {
                 let keys = self.range()?;
-                Step::List { keys, limit: u32::from_le_bytes(self.array("limit")?) }
+                TxnOp::List { keys, limit: u32::from_le_bytes(self.array("limit")?) }
             }
-            TXN => Step::Txn(self.txn(depth.saturating_add(1))?),
-            BRANCH => Step::Branch(self.txn(depth.saturating_add(1))?),
+            TXN => TxnOp::Txn(self.txn(depth.saturating_add(1))?),
+            BRANCH => TxnOp::Branch(self.txn(depth.saturating_add(1))?),
             found => return Err(DecodeError::Unknown { what: "operation", found }),
         })
     }

@@ -62,7 +62,7 @@ pub struct Head {
 
 /// The fields with which the head begins in every version.
 #[derive(Deserialize)]
-struct Begin {
+struct VersionHeader {
     format: String,
     version: u64,
 }
@@ -207,7 +207,7 @@ pub fn read(mut reader: impl BufRead) -> Result<Contents, BackupError> {
     }
     let damaged = |error: serde_json::Error| BackupError::Head(error.to_string());
     // The head of a newer version may have unknown fields.
-    let begin: Begin = serde_json::from_slice(&line).map_err(damaged)?;
+    let begin: VersionHeader = serde_json::from_slice(&line).map_err(damaged)?;
     if begin.format != FORMAT {
         return Err(BackupError::NotABackup);
     }

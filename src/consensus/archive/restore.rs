@@ -11,7 +11,7 @@
 use std::path::Path;
 
 use super::backup::Contents;
-use crate::consensus::identity::{self, FoundingMember, Identity};
+use crate::consensus::identity::{self, Identity, InitialMember};
 use crate::consensus::raft::error::StartError;
 use crate::consensus::raft::{FirstNode, MemberNode, write_files};
 use crate::os::Os;
@@ -43,7 +43,7 @@ pub fn restore(os: &Os, contents: &Contents, target: &Target<'_>) -> Result<Iden
         founder: true,
         has_log: true,
         joined: None,
-        members: vec![FoundingMember {
+        members: vec![InitialMember {
             node: NODE,
             name: target.name.clone(),
             url: target.url.clone(),

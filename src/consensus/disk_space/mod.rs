@@ -19,10 +19,10 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
-pub use self::space::Intake;
+pub use self::space::WriteCapacity;
 use self::space::{Space, intake};
-use super::followers::{DiskSpace, Room};
-use super::questions::{PeerAnswer, Question, ask};
+use super::control::{ControlRequest, ControlResponse, ask};
+use super::followers::{DiskSpace, SpaceLevel};
 use super::raft::error::StartError;
 use super::raft::{Entry, Raft, is_write};
 use super::status::Role;
@@ -62,7 +62,7 @@ impl Disks {
     }
 
     /// What this leader may accept, given its disk and those of the others.
-    pub fn intake(&self) -> Intake {
+    pub fn intake(&self) -> WriteCapacity {
         self.space.intake()
     }
 
@@ -89,7 +89,7 @@ impl Disks {
         let wanted = bytes.saturating_add(KEPT_FOR_VOTES.min(space.segment / 4));
         let has_writes = || entries.iter().any(is_write);
         let lacks_file = space.lacks_file_for(bytes);
-        let fits = lacks_file.is_none() && (now.room != Room::Reserve || log >= wanted);
+        let fits = lacks_file.is_none() && (now.room != SpaceLevel::Reserve || log >= wanted);
         if fits || !has_writes() {
             if !entries.is_empty() {
                 space.refused.store(0, Ordering::Relaxed);
@@ -124,7 +124,7 @@ impl Disks {
                 }
                 this.raft.limit_changes(now.free / CHANGES_PART);
                 this.weigh();
-                if now.room == Room::Enough {
+                if now.room == SpaceLevel::Enough {
                     snapshot = None;
                 } else {
                     this.make_room(&mut snapshot).await;
@@ -168,13 +168,13 @@ impl Disks {
         let first = self.raft.wal().bounds().first;
         let snapshot = self.raft.status().snapshot;
         let upto = match space.room {
-            Room::Enough => snapshot.and_then(|snapshot| {
+            SpaceLevel::Enough => snapshot.and_then(|snapshot| {
                 let upto = Index::new(snapshot.get().checked_sub(self.space.kept_entries)?);
                 let now = self.raft.context().os.clock.monotonic();
                 let has_much = space.free / 2 >= space.enough;
                 Some(self.raft.followers().needless(upto, now, has_much))
             }),
-            Room::Deletes | Room::Reserve => snapshot,
+            SpaceLevel::Deletes | SpaceLevel::Reserve => snapshot,
         };
         if let (Some(upto), Some(first)) = (upto, first)
             && first <= upto
@@ -210,14 +210,14 @@ impl Disks {
         let me = self.raft.context().me.node;
         let others: Vec<_> = status.members.iter().filter(|m| m.node != me).cloned().collect();
         let cluster_id = self.raft.context().me.cluster.to_string();
-        let question = Question::Room { cluster_id };
+        let question = ControlRequest::Room { cluster_id };
         let answers =
             others.iter().map(|other| ask(&*self.raft.context().transport, &other.url, &question));
         let answers = join_all(answers).await;
         for (other, answer) in others.iter().zip(answers) {
             // Another node may have this address by now.
             let answer = answer.ok().filter(|it| it.raft_id == Some(other.node.get()));
-            let format = answer.as_ref().map(PeerAnswer::format);
+            let format = answer.as_ref().map(ControlResponse::format);
             let theirs = answer.as_ref().and_then(|it| it.wall_unix_ms);
             let now_ms = whole_ms(self.raft.context().os.clock.monotonic());
             let clock = theirs.map(|theirs| theirs.saturating_sub(now_ms));
@@ -232,14 +232,16 @@ impl Disks {
         let own = self.own();
         let mut short = Vec::new();
         for voter in status.members.iter().filter(|member| member.is_voter) {
-            if let Some(space) = self.of(voter.node).filter(|space| space.room != Room::Enough) {
+            if let Some(space) =
+                self.of(voter.node).filter(|space| space.room != SpaceLevel::Enough)
+            {
                 short.push((voter.name.clone(), space));
             }
         }
         let room_of = |node: RaftId| {
             let answers = self.raft.last_answer(node).is_some_and(|it| it < self.raft.lease());
             // A voter that was not asked yet is not known to be short of space.
-            answers.then(|| self.of(node).map_or(Room::Enough, |space| space.room))
+            answers.then(|| self.of(node).map_or(SpaceLevel::Enough, |space| space.room))
         };
         // During a change of the voters: for each of the two sets.
         let intakes = self.raft.voter_sets().into_iter().map(|voters| {
@@ -248,17 +250,19 @@ impl Disks {
         });
         let leads = status.role == Role::Leader;
         let room = if leads { intakes.min().unwrap_or(own.room) } else { own.room };
-        let now = Intake { room, short: short.into() };
+        let now = WriteCapacity { room, short: short.into() };
         let before = self.space.set_intake(now.clone());
-        if own.room == Room::Enough && (before.room == Room::Enough) != (room == Room::Enough) {
+        if own.room == SpaceLevel::Enough
+            && (before.room == SpaceLevel::Enough) != (room == SpaceLevel::Enough)
+        {
             narrate_others(&now);
         }
     }
 }
 
-fn narrate_others(now: &Intake) {
+fn narrate_others(now: &WriteCapacity) {
     let short: Vec<&str> = now.short.iter().map(|(name, _)| name.as_str()).collect();
-    if now.room == Room::Enough {
+    if now.room == SpaceLevel::Enough {
         tracing::info!(
             event = "majority_has_room",
             "a majority of the voters has enough space again: writes are accepted"
@@ -275,13 +279,13 @@ fn narrate_others(now: &Intake) {
 fn narrate(before: DiskSpace, now: DiskSpace) {
     let (free_bytes, reserve_bytes) = (now.free, now.reserve);
     match (before.room, now.room) {
-        (_, Room::Enough) => tracing::info!(
+        (_, SpaceLevel::Enough) => tracing::info!(
             event = "disk_has_room",
             free_bytes,
             reserve_bytes,
             "the disk has enough space again: writes are accepted"
         ),
-        (_, Room::Deletes) => tracing::warn!(
+        (_, SpaceLevel::Deletes) => tracing::warn!(
             event = "disk_short",
             free_bytes,
             reserve_bytes,
@@ -289,7 +293,7 @@ fn narrate(before: DiskSpace, now: DiskSpace) {
             "the disk is short of space: only deletes are accepted until there is enough space \
              again"
         ),
-        (_, Room::Reserve) => tracing::error!(
+        (_, SpaceLevel::Reserve) => tracing::error!(
             event = "disk_full",
             free_bytes,
             reserve_bytes,

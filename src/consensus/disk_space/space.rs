@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use crate::config::LogConfig;
-use crate::consensus::followers::{DiskSpace, Room};
+use crate::consensus::followers::{DiskSpace, SpaceLevel};
 use crate::os::disk::{Disk, DiskHealth};
 use crate::os::lock;
 use crate::state::{StateView, snapshot};
@@ -33,9 +33,9 @@ const SEGMENTS_FOR_SPARES: u64 = 16;
 
 /// What a leader accepts, and which voters are short of space.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Intake {
+pub struct WriteCapacity {
     /// What may be proposed.
-    pub room: Room,
+    pub room: SpaceLevel,
     /// The voters that do not have space for all writes, as far as this node knows.
     pub short: Arc<[(NodeName, DiskSpace)]>,
 }
@@ -51,7 +51,7 @@ pub(super) struct Space {
     /// Entries that are kept although a snapshot covers them.
     pub(super) kept_entries: u64,
     seen: Mutex<DiskSpace>,
-    intake: Mutex<Intake>,
+    intake: Mutex<WriteCapacity>,
     /// Bytes needed for the entries that were refused last; 0: entries were accepted since.
     pub(super) refused: AtomicU64,
 }
@@ -63,7 +63,7 @@ impl Space {
         log: &LogConfig,
         health: DiskHealth,
     ) -> Self {
-        let seen = DiskSpace { room: Room::Enough, free: u64::MAX, reserve: 0, enough: 0 };
+        let seen = DiskSpace { room: SpaceLevel::Enough, free: u64::MAX, reserve: 0, enough: 0 };
         let (least, segment) = (log.disk_reserve_bytes, log.segment_size_bytes);
         Self {
             disk,
@@ -73,7 +73,7 @@ impl Space {
             segment,
             kept_entries: log.keep_entries,
             seen: Mutex::new(seen),
-            intake: Mutex::new(Intake { room: Room::Enough, short: Arc::default() }),
+            intake: Mutex::new(WriteCapacity { room: SpaceLevel::Enough, short: Arc::default() }),
             refused: AtomicU64::new(0),
         }
     }
@@ -83,12 +83,12 @@ impl Space {
         *lock(&self.seen)
     }
 
-    pub(super) fn intake(&self) -> Intake {
+    pub(super) fn intake(&self) -> WriteCapacity {
         lock(&self.intake).clone()
     }
 
     /// Returns what was known before.
-    pub(super) fn set_intake(&self, intake: Intake) -> Intake {
+    pub(super) fn set_intake(&self, intake: WriteCapacity) -> WriteCapacity {
         let mut known = lock(&self.intake);
         std::mem::replace(&mut *known, intake)
     }
@@ -110,13 +110,13 @@ impl Space {
         if let Ok(free) = found {
             *seen = judge(before.room, free, reserve, self.segment);
             if self.health.is_full() {
-                seen.room = Room::Reserve;
+                seen.room = SpaceLevel::Reserve;
             }
-            if seen.room == Room::Enough {
+            if seen.room == SpaceLevel::Enough {
                 self.refused.store(0, Ordering::Relaxed);
             }
             metrics.machine.disk_reserve.set(reserve);
-            metrics.machine.disk_short.set_bool(seen.room != Room::Enough);
+            metrics.machine.disk_short.set_bool(seen.room != SpaceLevel::Enough);
         }
         (before, *seen)
     }
@@ -153,13 +153,13 @@ impl Space {
     }
 }
 
-fn judge(before: Room, free: u64, reserve: u64, segment: u64) -> DiskSpace {
+fn judge(before: SpaceLevel, free: u64, reserve: u64, segment: u64) -> DiskSpace {
     let enough = reserve.saturating_add(segment);
-    let wanted = if before == Room::Enough { reserve } else { enough };
+    let wanted = if before == SpaceLevel::Enough { reserve } else { enough };
     let room = match free {
-        free if free >= wanted => Room::Enough,
-        free if free >= reserve / 2 => Room::Deletes,
-        _ => Room::Reserve,
+        free if free >= wanted => SpaceLevel::Enough,
+        free if free >= reserve / 2 => SpaceLevel::Deletes,
+        _ => SpaceLevel::Reserve,
     };
     DiskSpace { room, free, reserve, enough }
 }
@@ -167,9 +167,9 @@ fn judge(before: Room, free: u64, reserve: u64, segment: u64) -> DiskSpace {
 /// What a leader may accept: what fits on its own disk, and on the disks of enough other voters for
 /// a majority. `None` is a voter that does not answer: it accepts nothing. If too few voters
 /// answer, that does not count as a lack of space.
-pub(super) fn intake(own: Room, mut others: Vec<Option<Room>>) -> Room {
+pub(super) fn intake(own: SpaceLevel, mut others: Vec<Option<SpaceLevel>>) -> SpaceLevel {
     let needed = others.len().div_ceil(2);
-    if own == Room::Reserve || others.iter().flatten().count() < needed {
+    if own == SpaceLevel::Reserve || others.iter().flatten().count() < needed {
         return own;
     }
     // Voters that do not answer come last.
@@ -189,7 +189,7 @@ mod tests {
         let log = LogConfig { segment_size_bytes: 1000, ..LogConfig::default() };
         let space = Space::new(disk, PathBuf::new(), &log, DiskHealth::default());
         assert_eq!(space.lacks_file_for(u64::MAX / 2), None, "the disk was not checked yet");
-        *space.seen.lock().unwrap() = judge(Room::Enough, 5000, 100, 1000);
+        *space.seen.lock().unwrap() = judge(SpaceLevel::Enough, 5000, 100, 1000);
         assert_eq!(space.lacks_file_for(1000), None, "it fits into a normal log file");
         assert_eq!(space.lacks_file_for(4000), None);
         assert_eq!(space.lacks_file_for(4500).unwrap().missing(), 500);
@@ -198,20 +198,20 @@ mod tests {
     #[test]
     fn writes_stop_at_the_reserve_and_go_on_a_segment_above_it() {
         let room = |before, free| judge(before, free, 100, 10).room;
-        assert_eq!(room(Room::Enough, 100), Room::Enough);
-        assert_eq!(room(Room::Enough, 99), Room::Deletes);
-        assert_eq!(room(Room::Deletes, 109), Room::Deletes);
-        assert_eq!(room(Room::Deletes, 110), Room::Enough);
-        assert_eq!(room(Room::Deletes, 50), Room::Deletes);
-        assert_eq!(room(Room::Deletes, 49), Room::Reserve);
-        assert_eq!(room(Room::Reserve, 60), Room::Deletes);
-        assert_eq!(judge(Room::Deletes, 70, 100, 10).missing(), 40);
-        assert_eq!(judge(Room::Enough, 500, 100, 10).missing(), 0);
+        assert_eq!(room(SpaceLevel::Enough, 100), SpaceLevel::Enough);
+        assert_eq!(room(SpaceLevel::Enough, 99), SpaceLevel::Deletes);
+        assert_eq!(room(SpaceLevel::Deletes, 109), SpaceLevel::Deletes);
+        assert_eq!(room(SpaceLevel::Deletes, 110), SpaceLevel::Enough);
+        assert_eq!(room(SpaceLevel::Deletes, 50), SpaceLevel::Deletes);
+        assert_eq!(room(SpaceLevel::Deletes, 49), SpaceLevel::Reserve);
+        assert_eq!(room(SpaceLevel::Reserve, 60), SpaceLevel::Deletes);
+        assert_eq!(judge(SpaceLevel::Deletes, 70, 100, 10).missing(), 40);
+        assert_eq!(judge(SpaceLevel::Enough, 500, 100, 10).missing(), 0);
     }
 
     #[test]
     fn a_leader_accepts_what_fits_on_the_disks_of_a_majority() {
-        use Room::{Deletes, Enough, Reserve};
+        use SpaceLevel::{Deletes, Enough, Reserve};
         assert_eq!(intake(Enough, vec![]), Enough);
         assert_eq!(intake(Deletes, vec![]), Deletes);
         assert_eq!(
@@ -225,8 +225,9 @@ mod tests {
         assert_eq!(intake(Reserve, vec![Some(Enough), Some(Enough)]), Reserve);
         assert_eq!(intake(Deletes, vec![Some(Enough), Some(Enough)]), Deletes);
         assert_eq!(intake(Deletes, vec![Some(Reserve), Some(Reserve)]), Reserve);
-        let five =
-            |two: Room, three: Room| vec![Some(Reserve), Some(Enough), Some(two), Some(three)];
+        let five = |two: SpaceLevel, three: SpaceLevel| {
+            vec![Some(Reserve), Some(Enough), Some(two), Some(three)]
+        };
         assert_eq!(intake(Enough, five(Enough, Reserve)), Enough);
         assert_eq!(intake(Enough, five(Deletes, Reserve)), Deletes);
         assert_eq!(intake(Enough, vec![Some(Reserve)]), Reserve, "two voters need both");

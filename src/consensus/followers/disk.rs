@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// What a disk has space for, in ascending order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Room {
+pub enum SpaceLevel {
     /// Only for entries that no client asks for: votes, a new leader's first entry, memberships.
     Reserve,
     /// For deletes too.
@@ -18,7 +18,7 @@ pub enum Room {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskSpace {
     /// What may still be written.
-    pub room: Room,
+    pub room: SpaceLevel,
     /// Free bytes.
     #[serde(rename = "free_bytes")]
     pub free: u64,

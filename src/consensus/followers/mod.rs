@@ -4,15 +4,15 @@
 //! decide with these records. No I/O, no openraft.
 
 mod appended;
-mod ballots;
 mod disk;
+mod member_status;
 mod record;
-mod seen;
 mod transfer;
+mod votes;
 
-pub use self::ballots::Ballot;
-pub use self::disk::{DiskSpace, Room};
+pub use self::disk::{DiskSpace, SpaceLevel};
+pub use self::member_status::{ClusterHealth, Liveness, MemberStatus, VOTER_LAG_MAX_ENTRIES};
 pub use self::record::LogSync;
-pub(crate) use self::record::{Followers, Sending};
-pub use self::seen::{Heard, Seen, Shape, VOTER_LAG_MAX_ENTRIES};
+pub(crate) use self::record::{Followers, TransferGuard};
 pub use self::transfer::Transfer;
+pub use self::votes::VoteRecord;

@@ -20,9 +20,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::appended::Appended;
-use super::ballots::Ballots;
 use super::disk::DiskSpace;
 use super::transfer::Transfer;
+use super::votes::VoteHistory;
 use crate::command::Format;
 use crate::os::{LockGuard, lock};
 use crate::types::{Index, Position, RaftId, Term};
@@ -58,14 +58,14 @@ pub(crate) struct Followers {
     /// When this node's log got its entries: the measure of a follower's lag.
     pub(crate) appended: Appended,
     /// What the members have answered when this node asked for their votes.
-    pub(crate) ballots: Ballots,
-    board: Mutex<Board>,
+    pub(crate) ballots: VoteHistory,
+    board: Mutex<ProgressTable>,
     /// Counts acknowledgements, so that waiting writes are checked again.
     changed: watch::Sender<u64>,
 }
 
 #[derive(Default)]
-struct Board {
+struct ProgressTable {
     /// The term for which times and answers count (RC1).
     term: Term,
     /// When this node was first seen to lead, and in which term.
@@ -74,14 +74,14 @@ struct Board {
     other_voters: Option<Vec<RaftId>>,
     members: BTreeMap<RaftId, Follower>,
     /// Acknowledgement times of the term before.
-    before: Option<(Term, BTreeMap<RaftId, Reached>)>,
+    before: Option<(Term, BTreeMap<RaftId, IndexTimeline>)>,
 }
 
 /// The record of one member.
 #[derive(Default)]
 struct Follower {
     /// When its disk had which entries.
-    reached: Reached,
+    reached: IndexTimeline,
     /// When this leader sent the newest message that it has answered.
     last_answer: Option<Duration>,
     /// How long it took to sync entries: pairs of the time and the duration.
@@ -109,9 +109,9 @@ impl Follower {
 
 /// Growing indexes, each with the time of the first acknowledgement that covers it.
 #[derive(Default)]
-struct Reached(VecDeque<(Index, Duration)>);
+struct IndexTimeline(VecDeque<(Index, Duration)>);
 
-impl Reached {
+impl IndexTimeline {
     fn at(&self, index: Index) -> Option<Duration> {
         let is_earlier = |(reached, _): &(Index, Duration)| *reached < index;
         let first = match self.0.iter().rev().take(REPORTS_RECENT).position(is_earlier) {
@@ -137,12 +137,12 @@ impl Reached {
 impl Default for Followers {
     fn default() -> Self {
         let (appended, board) = (Appended::default(), Mutex::default());
-        Self { appended, ballots: Ballots::default(), board, changed: watch::Sender::new(0) }
+        Self { appended, ballots: VoteHistory::default(), board, changed: watch::Sender::new(0) }
     }
 }
 
 impl Followers {
-    fn board(&self) -> LockGuard<'_, Board> {
+    fn board(&self) -> LockGuard<'_, ProgressTable> {
         lock(&self.board)
     }
 
@@ -362,13 +362,13 @@ impl Followers {
     }
 
     /// Records that this leader begins to send a snapshot to `to`.
-    pub(crate) fn send(&self, to: RaftId, snapshot: Transfer) -> Sending<'_> {
+    pub(crate) fn send(&self, to: RaftId, snapshot: Transfer) -> TransferGuard<'_> {
         let mut board = self.board();
         let follower = board.members.entry(to).or_default();
         follower.snapshot = Some(snapshot);
         follower.catches_up_from = Some(Index::new(snapshot.upto));
         drop(board);
-        Sending(self, to)
+        TransferGuard(self, to)
     }
 
     /// The progress of the snapshot that this leader is sending to `to`.
@@ -399,9 +399,9 @@ impl Followers {
 }
 
 /// A snapshot under way, until this is dropped.
-pub(crate) struct Sending<'a>(&'a Followers, RaftId);
+pub(crate) struct TransferGuard<'a>(&'a Followers, RaftId);
 
-impl Sending<'_> {
+impl TransferGuard<'_> {
     /// Records the progress. True if it is further than before.
     pub(crate) fn advance(&self, received: u64, decoded: u64) -> bool {
         let mut board = self.0.board();
@@ -413,7 +413,7 @@ impl Sending<'_> {
     }
 }
 
-impl Drop for Sending<'_> {
+impl Drop for TransferGuard<'_> {
     fn drop(&mut self) {
         if let Some(follower) = self.0.board().members.get_mut(&self.1) {
             follower.snapshot = None;
@@ -421,7 +421,7 @@ impl Drop for Sending<'_> {
     }
 }
 
-impl Board {
+impl ProgressTable {
     fn reached(&self, node: RaftId, position: Position) -> Option<Duration> {
         let reached = match &self.before {
             _ if self.term == position.term => &self.members.get(&node)?.reached,
@@ -455,7 +455,7 @@ mod tests {
 
     #[test]
     fn old_and_new_entries_have_the_time_of_the_first_acknowledgement_that_covers_them() {
-        let mut reached = Reached::default();
+        let mut reached = IndexTimeline::default();
         for report in 1..=20 {
             reached.add(Index::new(report * 3), Duration::from_secs(report));
             for index in 1..=report * 3 {

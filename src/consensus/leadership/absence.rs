@@ -94,7 +94,7 @@ impl Leadership {
         self.raft.context().transcript.log(&gone);
         let (turn, turns) = turn_of(before, self.raft.context().me.node, leader.node);
         // An election after the election timeout would be over by then.
-        let until =
+        let deadline =
             Instant::now() + self.raft.context().timing.election_timeout_max.saturating_mul(2);
         let lease = self.raft.lease();
         let is_led = |status: &Status| {
@@ -106,7 +106,7 @@ impl Leadership {
         let (mut round, mut length) = (Instant::now() + NOTICE, TURN);
         loop {
             let next = round + length.saturating_mul(turn);
-            if next >= until {
+            if next >= deadline {
                 return;
             }
             let term = self.raft.status().term;

@@ -18,8 +18,8 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, timeout};
 
 use super::Leadership;
-use crate::consensus::followers::{Room, Seen, VOTER_LAG_MAX_ENTRIES};
-use crate::consensus::questions::{Question, ask};
+use crate::consensus::control::{ControlRequest, ask};
+use crate::consensus::followers::{MemberStatus, SpaceLevel, VOTER_LAG_MAX_ENTRIES};
 use crate::consensus::status::{Role, Status};
 use crate::consensus::transcript::Event;
 use crate::peer::PeerError;
@@ -62,21 +62,21 @@ pub enum HandOverError {
 
 /// The voters that can lead next, the best one first. They answer and are nearly up to date.
 /// `usual`: how much longer than another one a voter may be silent.
-fn best_first(mut voters: Vec<Seen>, usual: Duration) -> Vec<RaftId> {
+fn best_first(mut voters: Vec<MemberStatus>, usual: Duration) -> Vec<RaftId> {
     voters.retain(|it| it.answers() && it.lag_entries <= VOTER_LAG_MAX_ENTRIES);
     // Compared with the newest answer, not with the clock: if this node was suspended, all answers
     // seem to be late.
     let freshest = voters.iter().filter_map(|it| it.silence).min();
     let latest = freshest.unwrap_or_default().saturating_add(usual);
     voters.sort_by_key(|it| {
-        (it.room != Room::Enough, it.silence > Some(latest), Reverse(it.matched))
+        (it.room != SpaceLevel::Enough, it.silence > Some(latest), Reverse(it.matched))
     });
     voters.into_iter().map(|it| it.node).collect()
 }
 
 impl Leadership {
-    /// Hands leadership to `to`, or to the best voter. Waits until it leads, at most until `until`,
-    /// and returns the new leader.
+    /// Hands leadership to `to`, or to the best voter. Waits until it leads, at most until
+    /// `deadline`, and returns the new leader.
     ///
     /// # Errors
     /// After [`HandOverError::Late`] this node accepts no proposals until there is an election,
@@ -84,7 +84,7 @@ impl Leadership {
     pub async fn hand_over(
         &self,
         to: Option<RaftId>,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<RaftId, HandOverError> {
         let status = self.raft.status();
         if status.role != Role::Leader {
@@ -92,7 +92,7 @@ impl Leadership {
         }
         let fit = self.successors(&status, to)?;
         // This leader goes on while it waits for the answers.
-        let half = until.saturating_duration_since(Instant::now()) / 2;
+        let half = deadline.saturating_duration_since(Instant::now()) / 2;
         let patience = if to.is_some() { half } else { HELLO.min(half) };
         let mut running = self.those_that_run(&status, fit, patience).await;
         // If the caller names no successor, a slow one is better than none.
@@ -106,7 +106,7 @@ impl Leadership {
         // In a task of its own: if the caller is cancelled, the gate must still open again.
         let (this, (tell, told)) = (self.clone(), tokio::sync::oneshot::channel());
         self.raft.context().tasks.spawn("hand-over", crate::tasks::OnError::Log, async move {
-            let done = this.go_through(&status, &successors, until).await;
+            let done = this.go_through(&status, &successors, deadline).await;
             let result = if done.is_ok() { OkOrError::Ok } else { OkOrError::Error };
             this.raft.context().metrics.raft.transfers.increment(result);
             // The caller may be gone.
@@ -160,7 +160,7 @@ impl Leadership {
     ) -> Vec<(RaftId, bool)> {
         let look = |node: RaftId| async move {
             let member = status.member(node)?;
-            let asked = ask(&*self.raft.context().transport, &member.url, &Question::Hello);
+            let asked = ask(&*self.raft.context().transport, &member.url, &ControlRequest::Hello);
             let answer = timeout(patience, asked).await;
             let runs = !matches!(answer, Ok(Err(PeerError::Unreachable(_))));
             runs.then_some((node, !matches!(answer, Ok(Ok(_)))))
@@ -172,9 +172,9 @@ impl Leadership {
         &self,
         before: &Status,
         successors: &[RaftId],
-        until: Instant,
+        deadline: Instant,
     ) -> Result<RaftId, HandOverError> {
-        self.raft.gate().settled(until.min(Instant::now() + SETTLE)).await;
+        self.raft.gate().settled(deadline.min(Instant::now() + SETTLE)).await;
         let me = self.raft.context().me.node;
         // Any leader in a later term ends the hand-over, also this node: the gate was shut for this
         // term only.
@@ -190,12 +190,12 @@ impl Leadership {
             // The successor first gets the entries that it lacks. If it has not begun an election
             // after this time, the next one is asked.
             let patience = self.raft.context().timing.election_timeout_min.saturating_mul(2);
-            let status = self.raft.wait_for(until.min(Instant::now() + patience), is_over).await;
-            if status.term > before.term || Instant::now() >= until {
+            let status = self.raft.wait_for(deadline.min(Instant::now() + patience), is_over).await;
+            if status.term > before.term || Instant::now() >= deadline {
                 break;
             }
         }
-        let status = self.raft.wait_for(until, is_over).await;
+        let status = self.raft.wait_for(deadline, is_over).await;
         match status.leader.filter(|_| is_over(&status)) {
             Some(leader) if leader == me => Err(HandOverError::ElectedAgain),
             Some(leader) => Ok(leader),
@@ -223,7 +223,7 @@ impl Leadership {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::consensus::followers::Heard;
+    use crate::consensus::followers::Liveness;
     use crate::types::Index;
 
     const fn ms(ms: u64) -> Duration {
@@ -232,14 +232,14 @@ mod tests {
 
     #[test]
     fn the_best_successor_has_space_answers_and_has_most_of_the_log() {
-        let voter = |node, silence, lag_entries: u64| Seen {
+        let voter = |node, silence, lag_entries: u64| MemberStatus {
             node: RaftId::new(node),
             silence: Some(ms(silence)),
             matched: Some(Index::new(20_000 - lag_entries)),
             lag_entries,
-            ..Seen::all("n1").remove(0)
+            ..MemberStatus::all("n1").remove(0)
         };
-        let best_first = |voters: &[&Seen]| {
+        let best_first = |voters: &[&MemberStatus]| {
             let best = best_first(voters.iter().copied().cloned().collect(), ms(300));
             best.into_iter().map(RaftId::get).collect::<Vec<_>>()
         };
@@ -247,10 +247,10 @@ mod tests {
         assert_eq!(best_first(&[&behind, &whole]), [3, 2]);
         let late = voter(4, 900, 0);
         assert_eq!(best_first(&[&late, &behind]), [2, 4]);
-        let short = Seen { room: Room::Deletes, ..voter(5, 0, 0) };
+        let short = MemberStatus { room: SpaceLevel::Deletes, ..voter(5, 0, 0) };
         assert_eq!(best_first(&[&short, &late, &behind]), [2, 4, 5]);
         assert_eq!(best_first(&[&voter(2, 800, 1000), &late]), [4, 2], "this node was suspended");
-        let silent = Seen { heard: Heard::NotYet, ..whole };
+        let silent = MemberStatus { heard: Liveness::Suspect, ..whole };
         assert_eq!(best_first(&[&silent, &voter(6, 10, 10_001)]), [0; 0]);
     }
 }

@@ -8,7 +8,7 @@
 //! what they say.
 
 mod absence;
-mod facts;
+mod disk_observations;
 pub mod hand_over;
 mod preferred;
 mod short_disk;
@@ -19,11 +19,11 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use self::facts::{Action, Facts};
+use self::disk_observations::{Action, DiskObservations};
 use self::short_disk::ShortDisk;
 use self::slow_disk::SlowDisk;
 use super::disk_space::Disks;
-use super::followers::{Heard, Room, Seen};
+use super::followers::{Liveness, MemberStatus, SpaceLevel};
 use super::raft::Raft;
 use super::raft::error::StartError;
 use super::status::{Member, Role, Status};
@@ -69,7 +69,7 @@ impl Leadership {
     }
 
     /// `None` if this node does not lead.
-    fn facts(&self, now: Duration) -> Option<Facts> {
+    fn facts(&self, now: Duration) -> Option<DiskObservations> {
         let (status, me) = (self.raft.status(), self.raft.context().me.node);
         if status.role != Role::Leader {
             return None;
@@ -81,12 +81,12 @@ impl Leadership {
         let waits = waits.map(|since| now.saturating_sub(since));
         let others = status.members.iter().filter(|it| it.is_voter && it.node != me);
         let room_of = |node| self.disks.of(node).map(|space| space.room);
-        let others = others.filter(|it| room_of(it.node).is_none_or(|it| it == Room::Enough));
+        let others = others.filter(|it| room_of(it.node).is_none_or(|it| it == SpaceLevel::Enough));
         let took = |it: &Arc<Member>| Some((it.node, followers.pace(it.node, now)?));
         // A voter that was not asked yet may be short of space too.
         let room = |node| Some((node, room_of(node)?));
         let successors = self.successors(&status, None).unwrap_or_default();
-        Some(Facts {
+        Some(DiskObservations {
             term: status.term,
             took: waits.max(followers.pace(me, now)).unwrap_or_default(),
             others_took: others.filter_map(took).collect(),
@@ -104,8 +104,8 @@ impl Leadership {
                     took_ms,
                     "this leader's disk is slow, and another voter's is not"
                 );
-                let until = Instant::now() + SLOW_HAND_OVER;
-                if let Err(error) = self.hand_over(Some(to), until).await {
+                let deadline = Instant::now() + SLOW_HAND_OVER;
+                if let Err(error) = self.hand_over(Some(to), deadline).await {
                     tracing::warn!(
                         event = "hand_over_failed",
                         %error,
@@ -119,8 +119,8 @@ impl Leadership {
                         event = "disk_hand_over",
                         "another voter's disk has more space than that of this leader"
                     );
-                    let until = Instant::now() + SHORT_HAND_OVER;
-                    match self.hand_over(Some(to), until).await {
+                    let deadline = Instant::now() + SHORT_HAND_OVER;
+                    match self.hand_over(Some(to), deadline).await {
                         Ok(_) => return,
                         Err(error) => tracing::warn!(
                             event = "hand_over_failed",
@@ -140,7 +140,7 @@ impl Leadership {
 
     /// The members as this leader sees them. Members that answered a message sent less than
     /// `recent` ago count as answering now.
-    pub fn seen(&self, status: &Status, recent: Duration) -> Vec<Seen> {
+    pub fn seen(&self, status: &Status, recent: Duration) -> Vec<MemberStatus> {
         let (followers, me) = (self.raft.followers(), self.raft.context().me.node);
         let (matched, now) = (self.raft.matched(), self.raft.now());
         let last = status.last.map_or(0, |last| last.next().get());
@@ -153,19 +153,19 @@ impl Leadership {
             let silence = answered.map(|asked| now.saturating_sub(asked));
             let lacks_since = followers.appended.behind(matched).since;
             let heard = match silence {
-                _ if is_me => Heard::Now,
-                Some(silence) if silence < recent => Heard::Now,
-                silence if silence.unwrap_or(tenure) >= self.patience() => Heard::NoMore,
-                _ => Heard::NotYet,
+                _ if is_me => Liveness::Alive,
+                Some(silence) if silence < recent => Liveness::Alive,
+                silence if silence.unwrap_or(tenure) >= self.patience() => Liveness::Dead,
+                _ => Liveness::Suspect,
             };
-            Seen {
+            MemberStatus {
                 node: member.node,
                 name: member.name.clone(),
                 is_voter: member.is_voter,
                 is_leader: is_me,
                 heard,
                 silence,
-                room: self.disks.of(member.node).map_or(Room::Enough, |space| space.room),
+                room: self.disks.of(member.node).map_or(SpaceLevel::Enough, |space| space.room),
                 matched,
                 lag_entries: last.saturating_sub(matched.map_or(0, |has| has.next().get())),
                 lag: lacks_since.map_or(Duration::ZERO, |since| now.saturating_sub(since)),

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Leadership;
-use crate::consensus::questions::{Question, ask};
+use crate::consensus::control::{ControlRequest, ask};
 use crate::consensus::status::{Member, Role, Status};
 use crate::tasks::OnError;
 
@@ -75,7 +75,7 @@ impl Leadership {
     async fn request_leadership(&self, leader: &Member) -> bool {
         let context = self.raft.context();
         let (cluster_id, raft_id) = (context.me.cluster.to_string(), context.me.node.get());
-        let question = Question::HandOver { cluster_id, raft_id };
+        let question = ControlRequest::HandOver { cluster_id, raft_id };
         ask(&*context.transport, &leader.url, &question).await.is_ok_and(|it| it.wait.is_none())
     }
 }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::facts::{Action, Facts};
-use crate::consensus::followers::Room;
+use super::disk_observations::{Action, DiskObservations};
+use crate::consensus::followers::SpaceLevel;
 
 /// How often a leader that is short of space tries to let another node lead.
 const HAND_OVER_EVERY: Duration = Duration::from_secs(10);
@@ -14,8 +14,8 @@ pub(super) struct ShortDisk(Option<Duration>);
 
 impl ShortDisk {
     /// A leader without space cannot accept writes, but a voter with space can.
-    pub(super) fn decide(&mut self, facts: &Facts, now: Duration) -> Option<Action> {
-        if facts.room == Room::Enough {
+    pub(super) fn decide(&mut self, facts: &DiskObservations, now: Duration) -> Option<Action> {
+        if facts.room == SpaceLevel::Enough {
             self.0 = None;
         }
         let has_more = facts.successors.iter().filter(|(_, room)| *room > facts.room);
@@ -36,10 +36,10 @@ mod tests {
 
     #[test]
     fn a_leader_short_of_space_lets_voters_with_more_lead_and_tries_again_after_a_while() {
-        use Room::{Deletes, Enough, Reserve};
+        use SpaceLevel::{Deletes, Enough, Reserve};
         let mut short = ShortDisk::default();
-        let mut at = |now, room, others: [Room; 2]| {
-            let facts = Facts {
+        let mut at = |now, room, others: [SpaceLevel; 2]| {
+            let facts = DiskObservations {
                 term: Term::new(1),
                 took: Duration::ZERO,
                 others_took: Vec::new(),

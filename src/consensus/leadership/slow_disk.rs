@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use super::facts::{Action, Facts};
+use super::disk_observations::{Action, DiskObservations};
 use crate::types::{RaftId, Term};
 
 /// How many times faster a successor must be.
@@ -32,7 +32,7 @@ impl SlowDisk {
     /// `bound`: a disk that takes this long is slow. Zero turns this off.
     pub(super) fn decide(
         &mut self,
-        facts: &Facts,
+        facts: &DiskObservations,
         bound: Duration,
         now: Duration,
     ) -> Option<Action> {
@@ -66,7 +66,7 @@ fn clearly_faster(own: Duration, others: &[(RaftId, Duration)], bound: Duration)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::consensus::followers::Room;
+    use crate::consensus::followers::SpaceLevel;
 
     const fn ms(ms: u64) -> Duration {
         Duration::from_millis(ms)
@@ -90,11 +90,11 @@ mod tests {
     fn leadership_goes_only_after_its_tenure_and_when_the_difference_lasts() {
         let mut slow = SlowDisk::default();
         let mut at = |term, faster: Option<RaftId>, now| {
-            let facts = Facts {
+            let facts = DiskObservations {
                 term: Term::new(term),
                 took: BOUND,
                 others_took: faster.map(|node| (node, ms(1))).into_iter().collect(),
-                room: Room::Enough,
+                room: SpaceLevel::Enough,
                 successors: Vec::new(),
             };
             slow.decide(&facts, BOUND, ms(now))

@@ -20,12 +20,14 @@ use futures_util::stream::FuturesUnordered;
 use tokio::time::Instant;
 
 use super::Cluster;
+use super::addresses::RemovalReason;
 use super::change::RETRIED_WITHIN;
-use super::home::Dismissal;
-use super::reconcile::Tending;
+use super::reconcile::Reconciler;
 use super::recovery::rejoin::is_replaced;
-use crate::consensus::questions::{At, PeerAnswer, Question, Standing, ask};
-use crate::consensus::raft::{ChangeMembers, Place};
+use crate::consensus::control::{
+    ControlRequest, ControlResponse, MembershipStatus, ReportedAddress, ask,
+};
+use crate::consensus::raft::{ChangeMembers, MemberAddress};
 use crate::consensus::status::{Role, Status};
 use crate::peer::PeerError;
 use crate::types::{Index, NodeUrl, RaftId};
@@ -39,7 +41,7 @@ const NOT_FOUND: &str = "other members do not find this node at its address; cor
                          in --peers, its --advertise, or the network";
 
 /// Why the address that a member has reported is not used.
-enum Doubt {
+enum AddressRejection {
     /// The member is not found there.
     NotThere(String),
     /// Another process with the same id is known, at this address.
@@ -49,7 +51,7 @@ enum Doubt {
 impl Cluster {
     /// Where this node is reached. A guessed address is used only if the address in the membership
     /// does not lead to this node.
-    async fn place(&self, tending: &mut Tending) -> Place {
+    async fn place(&self, tending: &mut Reconciler) -> MemberAddress {
         let (home, identity) = (&self.inner.home, &self.inner.identity);
         // Until the first entries arrive, only the identity has the address.
         let first = identity.members.iter().find(|member| member.node == identity.node);
@@ -64,18 +66,18 @@ impl Cluster {
             }
             tending.leads_here = Some(recorded.clone());
         }
-        Place { url: recorded, client_url: home.place.client_url.clone() }
+        MemberAddress { url: recorded, client_url: home.place.client_url.clone() }
     }
 
     /// This node's addresses in the newest membership.
-    fn recorded(&self) -> Option<Place> {
+    fn recorded(&self) -> Option<MemberAddress> {
         let members = self.inner.raft.newest_membership();
         let node = members.membership().get_node(&self.inner.identity.node.get())?;
-        Some(Place { url: node.url.clone(), client_url: node.client_url.clone() })
+        Some(MemberAddress { url: node.url.clone(), client_url: node.client_url.clone() })
     }
 
     /// Whether this node's addresses are not those in the membership.
-    pub(super) async fn is_elsewhere(&self, tending: &mut Tending) -> bool {
+    pub(super) async fn is_elsewhere(&self, tending: &mut Reconciler) -> bool {
         let Some(recorded) = self.recorded() else { return false };
         recorded != self.inner.home.place && recorded != self.place(tending).await
     }
@@ -83,8 +85,8 @@ impl Cluster {
     pub(in crate::consensus) async fn who_is_at(
         &self,
         url: &NodeUrl,
-    ) -> Result<PeerAnswer, PeerError> {
-        let asked = ask(&*self.inner.raft.context().transport, url, &Question::Hello);
+    ) -> Result<ControlResponse, PeerError> {
+        let asked = ask(&*self.inner.raft.context().transport, url, &ControlRequest::Hello);
         let answer = tokio::time::timeout(LOOK_WITHIN, asked).await;
         answer.unwrap_or(Err(PeerError::Timeout(LOOK_WITHIN)))
     }
@@ -108,14 +110,14 @@ impl Cluster {
 
     /// Asks all other members whether this node is still a member, tells them its address, and
     /// learns their addresses.
-    pub(super) async fn look_around(&self, status: &Status, tending: &mut Tending) {
+    pub(super) async fn look_around(&self, status: &Status, tending: &mut Reconciler) {
         let identity = &self.inner.identity;
         let place = self.place(tending).await;
-        let question = Question::Standing {
+        let question = ControlRequest::Standing {
             cluster_id: identity.cluster.to_string(),
             raft_id: identity.node.get(),
             joined_at: identity.joined.map_or(0, |joined| joined.at.get()),
-            at: Some(At {
+            at: Some(ReportedAddress {
                 url: place.url.to_string(),
                 client_url: place.client_url.as_ref().map(ToString::to_string),
                 instance: self.inner.home.instance.get(),
@@ -150,7 +152,7 @@ impl Cluster {
             found.entry(node).or_default().push(url);
             match answer.wait {
                 Some(why) => doubts.push(format!("{} says: {why}", answer.node)),
-                None if answer.standing == Some(Standing::Member) => believers += 1,
+                None if answer.standing == Some(MembershipStatus::Member) => believers += 1,
                 None => {}
             }
             let rumours =
@@ -243,27 +245,40 @@ impl Cluster {
         self.inner.waits_for.borrow().clone()
     }
 
-    fn dismissal(&self, url: &NodeUrl, answer: &PeerAnswer, place: &Place) -> Option<Dismissal> {
+    fn dismissal(
+        &self,
+        url: &NodeUrl,
+        answer: &ControlResponse,
+        place: &MemberAddress,
+    ) -> Option<RemovalReason> {
         let wait = || answer.wait.clone().unwrap_or_default();
         match answer.standing? {
-            Standing::Removed if is_replaced(&self.inner.identity, &answer.members, &place.url) => {
+            MembershipStatus::Removed
+                if is_replaced(&self.inner.identity, &answer.members, &place.url) =>
+            {
                 let why = "this is an older copy of its data: since then the node has joined under \
                            another raft id";
                 Some(self.anew(why.to_owned(), &answer.members))
             }
-            Standing::Removed => {
+            MembershipStatus::Removed => {
                 let cluster = format!("{} (as {url} says)", self.inner.identity.cluster);
-                Some(Dismissal::Removed { cluster })
+                Some(RemovalReason::Removed { cluster })
             }
-            Standing::Copied => {
-                Some(Dismissal::Copied { at: format!("{} (as {url} says)", wait()) })
+            MembershipStatus::Copied => {
+                Some(RemovalReason::Copied { at: format!("{} (as {url} says)", wait()) })
             }
-            Standing::Member | Standing::Unknown => None,
+            MembershipStatus::Member | MembershipStatus::Unknown => None,
         }
     }
 
     /// Records whether the others found this node at its address.
-    fn settle(&self, place: Place, is_seen: bool, doubts: Option<String>, tending: &mut Tending) {
+    fn settle(
+        &self,
+        place: MemberAddress,
+        is_seen: bool,
+        doubts: Option<String>,
+        tending: &mut Reconciler,
+    ) {
         if let Some(why) = doubts {
             if tending.doubts.as_ref() != Some(&why) {
                 let url = &place.url;
@@ -302,38 +317,41 @@ impl Cluster {
         &self,
         node: RaftId,
         joined_at: Index,
-        at: Option<At>,
-        known: PeerAnswer,
-    ) -> PeerAnswer {
+        at: Option<ReportedAddress>,
+        known: ControlResponse,
+    ) -> ControlResponse {
         let standing = self.standing(node, joined_at);
         let known =
-            PeerAnswer { standing: Some(standing), members: self.written_members(), ..known };
+            ControlResponse { standing: Some(standing), members: self.written_members(), ..known };
         // In the newest membership: without a leader, a node may not know which one is committed.
         let is_member = self.inner.raft.status().member(node).is_some();
-        let Some(at) = at.filter(|_| is_member && standing != Standing::Removed) else {
+        let Some(at) = at.filter(|_| is_member && standing != MembershipStatus::Removed) else {
             return known;
         };
         match self.believe(node, &at).await {
-            Ok(()) => PeerAnswer { standing: Some(Standing::Member), ..known },
-            Err(Doubt::NotThere(why)) => {
-                PeerAnswer { standing: Some(Standing::Member), wait: Some(why), ..known }
-            }
-            Err(Doubt::Copied(url)) => PeerAnswer {
-                standing: Some(Standing::Copied),
+            Ok(()) => ControlResponse { standing: Some(MembershipStatus::Member), ..known },
+            Err(AddressRejection::NotThere(why)) => ControlResponse {
+                standing: Some(MembershipStatus::Member),
+                wait: Some(why),
+                ..known
+            },
+            Err(AddressRejection::Copied(url)) => ControlResponse {
+                standing: Some(MembershipStatus::Copied),
                 wait: Some(url.to_string()),
                 ..known
             },
         }
     }
 
-    async fn believe(&self, node: RaftId, at: &At) -> Result<(), Doubt> {
+    async fn believe(&self, node: RaftId, at: &ReportedAddress) -> Result<(), AddressRejection> {
         if node == self.inner.identity.node {
             let is_me = at.instance == self.inner.home.instance.get();
-            let copied = || Doubt::Copied(self.inner.home.place.url.clone());
+            let copied = || AddressRejection::Copied(self.inner.home.place.url.clone());
             return if is_me { Ok(()) } else { Err(copied()) };
         }
-        let parse =
-            |url: &str| url.parse::<NodeUrl>().map_err(|why| Doubt::NotThere(why.to_string()));
+        let parse = |url: &str| {
+            url.parse::<NodeUrl>().map_err(|why| AddressRejection::NotThere(why.to_string()))
+        };
         let url = parse(&at.url)?;
         let client_url = at.client_url.as_deref().map(parse).transpose()?;
         let before = self.inner.raft.addresses().of(node).filter(|before| *before != url);
@@ -345,24 +363,27 @@ impl Cluster {
         };
         let (there, back) = tokio::join!(self.who_is_at(&url), look_back);
         let cluster = self.inner.identity.cluster.to_string();
-        let is_it = |answer: &PeerAnswer| {
+        let is_it = |answer: &ControlResponse| {
             answer.raft_id == Some(node.get()) && answer.cluster_id.as_ref() == Some(&cluster)
         };
-        let is_other = |answer: &PeerAnswer| is_it(answer) && answer.instance != Some(at.instance);
+        let is_other =
+            |answer: &ControlResponse| is_it(answer) && answer.instance != Some(at.instance);
         if let Some(before) = before.filter(|_| back.as_ref().is_some_and(is_other)) {
-            return Err(Doubt::Copied(before));
+            return Err(AddressRejection::Copied(before));
         }
         match there {
-            Ok(there) if is_other(&there) => Err(Doubt::Copied(url)),
+            Ok(there) if is_other(&there) => Err(AddressRejection::Copied(url)),
             Ok(there) if is_it(&there) => {
                 self.see(node, &url);
                 if at.is_agreed {
-                    self.inner.raft.addresses().tell(node, Place { url, client_url });
+                    self.inner.raft.addresses().tell(node, MemberAddress { url, client_url });
                 }
                 Ok(())
             }
-            Ok(there) => Err(Doubt::NotThere(format!("{} answers at {url}", there.node))),
-            Err(error) => Err(Doubt::NotThere(format!("{url}: {error}"))),
+            Ok(there) => {
+                Err(AddressRejection::NotThere(format!("{} answers at {url}", there.node)))
+            }
+            Err(error) => Err(AddressRejection::NotThere(format!("{url}: {error}"))),
         }
     }
 
@@ -378,8 +399,8 @@ impl Cluster {
         let Ok(_alone) = self.inner.changing.try_lock() else { return };
         let members = self.inner.raft.newest_membership();
         let told: Vec<_> = changed.values().cloned().collect();
-        let until = Instant::now() + RETRIED_WITHIN;
-        match self.apply_change(ChangeMembers::SetNodes(changed), &members, until).await {
+        let deadline = Instant::now() + RETRIED_WITHIN;
+        match self.apply_change(ChangeMembers::SetNodes(changed), &members, deadline).await {
             Ok(_) => {
                 for member in told {
                     let (name, url) = (member.name, member.url);
@@ -394,7 +415,7 @@ impl Cluster {
     }
 
     /// Waits until this node learns that it can no longer take part, and returns the reason.
-    pub async fn dismissed(&self) -> Dismissal {
+    pub async fn dismissed(&self) -> RemovalReason {
         let mut dismissed = self.inner.dismissed.subscribe();
         // `self` owns the sender, so this cannot happen. Waiting would do no harm.
         match dismissed.wait_for(Option::is_some).await.map(|dismissal| dismissal.clone()) {

@@ -18,10 +18,10 @@ use tokio::time::Instant;
 use super::Cluster;
 use super::plan::{self, Change, NoSuchMember, Plan};
 use crate::command::Format;
-use crate::consensus::followers::{Heard, Seen};
+use crate::consensus::followers::{Liveness, MemberStatus};
 use crate::consensus::leadership::hand_over::HandOverError;
 use crate::consensus::raft::{
-    ChangeMembers, LOOK_AGAIN, MemberNode, NotChanged, StoredMembership, is_joint, position,
+    ChangeMembers, MemberNode, NotChanged, POLL_INTERVAL, StoredMembership, is_joint, position,
 };
 use crate::consensus::status::Role;
 use crate::types::{Index, RaftId};
@@ -77,13 +77,13 @@ pub struct Changed {
 
 impl Cluster {
     /// What a change would do. Waits for answers of the members if necessary, at most until
-    /// `until`.
+    /// `deadline`.
     ///
     /// # Errors
     /// [`ChangeError::NotLeader`], [`ChangeError::NoSuchMember`].
-    pub async fn plan(&self, change: &Change, until: Instant) -> Result<Plan, ChangeError> {
+    pub async fn plan(&self, change: &Change, deadline: Instant) -> Result<Plan, ChangeError> {
         let began = Instant::now();
-        let until = until.min(began + self.inner.leadership.patience());
+        let deadline = deadline.min(began + self.inner.leadership.patience());
         // A live member answers one of the next heartbeats. A dead one must not delay a change that
         // is allowed without it.
         let heard_all =
@@ -100,13 +100,13 @@ impl Cluster {
             // that were sent since then count.
             let seen = self.inner.leadership.seen(&status, began.elapsed());
             let plan = plan::plan(change, &seen)?;
-            let is_known = |member: &Seen| member.heard != Heard::NotYet;
+            let is_known = |member: &MemberStatus| member.heard != Liveness::Suspect;
             let now = Instant::now();
             let is_enough = plan.objections.is_empty() && now >= heard_all;
-            if is_enough || seen.iter().all(is_known) || now + LOOK_AGAIN >= until {
+            if is_enough || seen.iter().all(is_known) || now + POLL_INTERVAL >= deadline {
                 return Ok(plan);
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -119,10 +119,10 @@ impl Cluster {
         &self,
         change: &Change,
         is_forced: bool,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<Changed, ChangeError> {
-        let _alone = self.alone(until).await?;
-        let changed = self.carry_out(change, is_forced, until, steps).await?;
+        let _alone = self.alone(deadline).await?;
+        let changed = self.carry_out(change, is_forced, deadline, steps).await?;
         let change = &changed.plan.change;
         tracing::info!(event = "members_changed", %change, "the members changed");
         Ok(changed)
@@ -134,9 +134,9 @@ impl Cluster {
         node: RaftId,
         member: MemberNode,
         format: Format,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<Index, ChangeError> {
-        let _alone = self.alone(until).await?;
+        let _alone = self.alone(deadline).await?;
         if format < self.inner.raft.view().format() {
             return Err(ChangeError::OldRelease);
         }
@@ -147,7 +147,7 @@ impl Cluster {
                 ChangeMembers::AddNodes(BTreeMap::from([(node.get(), member.clone())])),
             ]
         };
-        let Changed { index, .. } = self.carry_out(&change, false, until, steps).await?;
+        let Changed { index, .. } = self.carry_out(&change, false, deadline, steps).await?;
         let MemberNode { name, url, .. } = member;
         tracing::info!(event = "admitted", %name, %url, raft_id = node.get(), "admitted a node");
         Ok(index)
@@ -159,15 +159,15 @@ impl Cluster {
         &self,
         change: &Change,
         is_forced: bool,
-        until: Instant,
+        deadline: Instant,
         steps: impl Fn(&Plan) -> Vec<ChangeMembers>,
     ) -> Result<Changed, ChangeError> {
         loop {
-            match self.try_change(change, is_forced, until, &steps).await {
+            match self.try_change(change, is_forced, deadline, &steps).await {
                 Ok(Some(changed)) => return Ok(changed),
                 Ok(None) => {}
-                Err(ChangeError::InProgress) if Instant::now() + LOOK_AGAIN < until => {
-                    tokio::time::sleep(LOOK_AGAIN).await;
+                Err(ChangeError::InProgress) if Instant::now() + POLL_INTERVAL < deadline => {
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
                 Err(error) => return Err(error),
             }
@@ -180,28 +180,28 @@ impl Cluster {
         &self,
         change: &Change,
         is_forced: bool,
-        until: Instant,
+        deadline: Instant,
         steps: impl Fn(&Plan) -> Vec<ChangeMembers>,
     ) -> Result<Option<Changed>, ChangeError> {
         let members = self.inner.raft.newest_membership();
         // On a joint membership, a change would have another effect than planned: it could remove
         // the leader that still has to take the second step.
         if is_joint(&members) {
-            return self.second_step(&members, until).await.map(|_| None);
+            return self.second_step(&members, deadline).await.map(|_| None);
         }
-        let plan = self.plan(change, until).await?;
+        let plan = self.plan(change, deadline).await?;
         if !plan.is_allowed(is_forced) {
             return Err(ChangeError::Refused(Box::new(plan)));
         }
         if plan.removes_leader {
             // The next leader makes the change. The caller must ask it.
-            return Err(match self.inner.leadership.hand_over(None, until).await {
+            return Err(match self.inner.leadership.hand_over(None, deadline).await {
                 Ok(_) | Err(HandOverError::NotLeader) => ChangeError::NotLeader,
                 Err(why) => ChangeError::CannotHandOver(why),
             });
         }
         let steps = ChangeMembers::Batch(steps(&plan));
-        let index = self.apply_change(steps, &members, until).await?;
+        let index = self.apply_change(steps, &members, deadline).await?;
         Ok(Some(Changed { plan, index }))
     }
 
@@ -210,11 +210,11 @@ impl Cluster {
     async fn second_step(
         &self,
         members: &StoredMembership,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<Index, ChangeError> {
         tracing::info!(event = "change_resumed", "finishing an earlier change of the members");
         let nothing = ChangeMembers::AddVoterIds(BTreeSet::new());
-        self.apply_change(nothing, members, until).await.map_err(|error| match error {
+        self.apply_change(nothing, members, deadline).await.map_err(|error| match error {
             ChangeError::Deposed => ChangeError::NotLeader,
             _ => ChangeError::InProgress,
         })
@@ -223,9 +223,9 @@ impl Cluster {
     /// Waits until no other change is under way. Until the guard is dropped, none begins.
     pub(in crate::consensus) async fn alone(
         &self,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<MutexGuard<'_, ()>, ChangeError> {
-        let waited = tokio::time::timeout_at(until, self.inner.changing.lock()).await;
+        let waited = tokio::time::timeout_at(deadline, self.inner.changing.lock()).await;
         waited.map_err(|_| ChangeError::InProgress)
     }
 
@@ -234,9 +234,9 @@ impl Cluster {
         &self,
         change: ChangeMembers,
         members: &StoredMembership,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<Index, ChangeError> {
-        let changed = self.inner.raft.change_members(change, members, until).await;
+        let changed = self.inner.raft.change_members(change, members, deadline).await;
         changed.map_err(|not_changed| match not_changed {
             NotChanged::InProgress => ChangeError::InProgress,
             NotChanged::Deposed => ChangeError::Deposed,

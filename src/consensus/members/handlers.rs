@@ -11,10 +11,10 @@ use super::bootstrap::new_cluster;
 use super::change::{ChangeError, RETRIED_WITHIN};
 use super::plan::Change;
 use crate::command::Format;
-use crate::consensus::identity::{DRAWN_FROM, FoundingMember, MemberRecord};
+use crate::consensus::control::{self, ControlRequest, ControlResponse, MembershipStatus};
+use crate::consensus::identity::{DRAWN_FROM, InitialMember, MemberRecord};
 use crate::consensus::leadership::hand_over::HandOverError;
-use crate::consensus::questions::{self, PeerAnswer, Question, Standing};
-use crate::consensus::raft::{LOOK_AGAIN, MemberNode};
+use crate::consensus::raft::{MemberNode, POLL_INTERVAL};
 use crate::consensus::status::Member;
 use crate::peer::{Refusal, RefusalReason};
 use crate::types::{Index, NodeName, NodeUrl, RaftId};
@@ -22,49 +22,41 @@ use crate::types::{Index, NodeName, NodeUrl, RaftId};
 impl Cluster {
     /// Whether `node` is a member, as far as this node knows. `joined_at` is the index of a
     /// membership that contained it.
-    pub(super) fn standing(&self, node: RaftId, joined_at: Index) -> Standing {
+    pub(super) fn standing(&self, node: RaftId, joined_at: Index) -> MembershipStatus {
         let members = self.inner.raft.committed_membership();
         if members.membership().get_node(&node.get()).is_some() {
-            return Standing::Member;
+            return MembershipStatus::Member;
         }
         match members.log_id() {
-            Some(at) if at.index >= joined_at.get() => Standing::Removed,
-            _ => Standing::Unknown,
+            Some(at) if at.index >= joined_at.get() => MembershipStatus::Removed,
+            _ => MembershipStatus::Unknown,
         }
     }
 
     /// Answers a question. Questions have no envelope.
     pub(crate) async fn answer(&self, body: Bytes) -> Result<Bytes, Refusal> {
-        // From the log itself: the status is empty until openraft's first report.
-        let bounds = self.inner.raft.wal().bounds();
-        let begun = bounds.last.or(bounds.purged).is_some();
-        let identity = &self.inner.identity;
+        let (identity, known) = (&self.inner.identity, self.own_response());
         let cluster = identity.cluster.to_string();
-        let known = PeerAnswer {
-            raft_id: Some(identity.node.get()),
-            instance: Some(self.inner.home.instance.get()),
-            ..PeerAnswer::of(&identity.name, Some(cluster.clone()), begun)
-        };
-        let answer = match questions::parse(&body)? {
-            Question::Hello => PeerAnswer { members: self.written_members(), ..known },
-            Question::Join { cluster_id, .. } => new_cluster::rejoin(identity, &cluster_id)?,
-            Question::Invite { .. } => {
+        let answer = match control::parse(&body)? {
+            ControlRequest::Hello => ControlResponse { members: self.written_members(), ..known },
+            ControlRequest::Join { cluster_id, .. } => new_cluster::rejoin(identity, &cluster_id)?,
+            ControlRequest::Invite { .. } => {
                 let why = format!("this node belongs to cluster {cluster} already");
                 return Err(Refusal::new(RefusalReason::WrongCluster, why));
             }
-            Question::Admit { cluster_id, .. }
-            | Question::Promote { cluster_id, .. }
-            | Question::HandOver { cluster_id, .. }
-            | Question::Standing { cluster_id, .. }
-            | Question::Room { cluster_id }
-            | Question::Acknowledged { cluster_id, .. }
-            | Question::GoOnWithout { cluster_id, .. }
+            ControlRequest::Admit { cluster_id, .. }
+            | ControlRequest::Promote { cluster_id, .. }
+            | ControlRequest::HandOver { cluster_id, .. }
+            | ControlRequest::Standing { cluster_id, .. }
+            | ControlRequest::Room { cluster_id }
+            | ControlRequest::Acknowledged { cluster_id, .. }
+            | ControlRequest::GoOnWithout { cluster_id, .. }
                 if cluster_id != cluster =>
             {
                 let why = format!("this node belongs to cluster {cluster}, not {cluster_id}");
                 return Err(Refusal::new(RefusalReason::WrongCluster, why));
             }
-            Question::Admit { raft_id, node, url, .. } => {
+            ControlRequest::Admit { raft_id, node, url, .. } => {
                 let malformed = |why| Refusal::new(RefusalReason::Malformed, why);
                 let name: NodeName = node.parse().map_err(malformed)?;
                 let url: NodeUrl = url.parse().map_err(malformed)?;
@@ -74,23 +66,27 @@ impl Cluster {
                 }
                 self.admit(RaftId::new(raft_id), &name, &url, known).await
             }
-            Question::Promote { raft_id, .. } => self.let_vote(RaftId::new(raft_id), known).await,
-            Question::HandOver { raft_id, .. } => self.hand_over(RaftId::new(raft_id), known).await,
-            Question::Standing { raft_id, joined_at, at, .. } => {
+            ControlRequest::Promote { raft_id, .. } => {
+                self.let_vote(RaftId::new(raft_id), known).await
+            }
+            ControlRequest::HandOver { raft_id, .. } => {
+                self.hand_over(RaftId::new(raft_id), known).await
+            }
+            ControlRequest::Standing { raft_id, joined_at, at, .. } => {
                 let (node, joined_at) = (RaftId::new(raft_id), Index::new(joined_at));
                 self.answer_standing(node, joined_at, at, known).await
             }
-            Question::Room { .. } => {
+            ControlRequest::Room { .. } => {
                 let wall_unix_ms = Some(self.inner.raft.context().os.clock.wall_unix_ms());
-                PeerAnswer { disk: Some(self.inner.disks.own()), wall_unix_ms, ..known }
+                ControlResponse { disk: Some(self.inner.disks.own()), wall_unix_ms, ..known }
             }
-            Question::Acknowledged { known: told, .. } => {
+            ControlRequest::Acknowledged { known: told, .. } => {
                 self.hear(&told).await;
-                PeerAnswer { known: Some(self.told()), ..known }
+                ControlResponse { known: Some(self.told()), ..known }
             }
-            Question::GoOnWithout { raft_id, term, index, .. } => {
+            ControlRequest::GoOnWithout { raft_id, term, index, .. } => {
                 let wait = self.goes_on_without(RaftId::new(raft_id), term, index).await.err();
-                PeerAnswer {
+                ControlResponse {
                     wait,
                     leader: self.other_leader(),
                     standing: Some(self.standing(RaftId::new(raft_id), Index::default())),
@@ -100,7 +96,21 @@ impl Cluster {
                 }
             }
         };
-        questions::encode(&answer)
+        control::encode(&answer)
+    }
+
+    /// The fields that every response of this node has.
+    fn own_response(&self) -> ControlResponse {
+        // From the log itself: the status is empty until openraft's first report.
+        let bounds = self.inner.raft.wal().bounds();
+        let begun = bounds.last.or(bounds.purged).is_some();
+        let identity = &self.inner.identity;
+        let cluster = identity.cluster.to_string();
+        ControlResponse {
+            raft_id: Some(identity.node.get()),
+            instance: Some(self.inner.home.instance.get()),
+            ..ControlResponse::of(&identity.name, Some(cluster), begun)
+        }
     }
 
     async fn admit(
@@ -108,40 +118,40 @@ impl Cluster {
         node: RaftId,
         name: &NodeName,
         url: &NodeUrl,
-        known: PeerAnswer,
-    ) -> PeerAnswer {
-        let until = Instant::now() + RETRIED_WITHIN;
-        if self.standing(node, Index::new(u64::MAX)) != Standing::Member {
+        known: ControlResponse,
+    ) -> ControlResponse {
+        let deadline = Instant::now() + RETRIED_WITHIN;
+        if self.standing(node, Index::new(u64::MAX)) != MembershipStatus::Member {
             if let Some(wait) = self.hidden_from(url) {
-                return PeerAnswer { wait: Some(wait), ..known };
+                return ControlResponse { wait: Some(wait), ..known };
             }
             let format = match self.visit(name, url).await {
                 Ok(format) => format,
-                Err(wait) => return PeerAnswer { wait: Some(wait), ..known },
+                Err(wait) => return ControlResponse { wait: Some(wait), ..known },
             };
             let is_taken = |m: &&Arc<Member>| m.url == *url && m.name != *name;
             if let Some(other) = self.inner.raft.members().iter().find(is_taken) {
                 let (url, name) = (&other.url, &other.name);
                 let wait = Some(format!("{url} is the address of {name}; remove {name} first"));
-                return PeerAnswer { wait, ..known };
+                return ControlResponse { wait, ..known };
             }
             let member = MemberNode::new(name.clone(), url.clone());
-            if let Err(error) = self.admit_learner(node, member, format, until).await {
+            if let Err(error) = self.admit_learner(node, member, format, deadline).await {
                 return self.not_yet(&error, known);
             }
         }
         // The leader has committed the admission, but this node may not have applied it yet.
-        while self.standing(node, Index::new(u64::MAX)) != Standing::Member {
-            if Instant::now() >= until {
-                return PeerAnswer {
+        while self.standing(node, Index::new(u64::MAX)) != MembershipStatus::Member {
+            if Instant::now() >= deadline {
+                return ControlResponse {
                     wait: Some("the admission is not applied yet".to_owned()),
                     ..known
                 };
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         let joined_at = self.inner.raft.committed_membership().log_id().map(|at| at.index);
-        PeerAnswer { joined_at, members: self.written_members(), ..known }
+        ControlResponse { joined_at, members: self.written_members(), ..known }
     }
 
     /// Why a node at `url` would not find all members: one has an address that leads to the machine
@@ -171,11 +181,11 @@ impl Cluster {
         }
     }
 
-    async fn let_vote(&self, node: RaftId, known: PeerAnswer) -> PeerAnswer {
+    async fn let_vote(&self, node: RaftId, known: ControlResponse) -> ControlResponse {
         let status = self.inner.raft.status();
         let Some(member) = status.member(node) else {
             let wait = Some("the leader does not know this node as a member".to_owned());
-            return PeerAnswer { wait, ..known };
+            return ControlResponse { wait, ..known };
         };
         if member.is_voter {
             return known;
@@ -188,15 +198,15 @@ impl Cluster {
     }
 
     /// Sets `wait` only if the attempt has not disturbed any client, so that it may be repeated.
-    async fn hand_over(&self, to: RaftId, known: PeerAnswer) -> PeerAnswer {
+    async fn hand_over(&self, to: RaftId, known: ControlResponse) -> ControlResponse {
         match self.inner.leadership.hand_over(Some(to), Instant::now() + RETRIED_WITHIN).await {
             Ok(_) | Err(HandOverError::Late | HandOverError::ElectedAgain) => known,
-            Err(error) => PeerAnswer { wait: Some(error.to_string()), ..known },
+            Err(error) => ControlResponse { wait: Some(error.to_string()), ..known },
         }
     }
 
-    fn not_yet(&self, error: &ChangeError, known: PeerAnswer) -> PeerAnswer {
-        PeerAnswer { leader: self.other_leader(), wait: Some(error.to_string()), ..known }
+    fn not_yet(&self, error: &ChangeError, known: ControlResponse) -> ControlResponse {
+        ControlResponse { leader: self.other_leader(), wait: Some(error.to_string()), ..known }
     }
 
     /// The leader's URL, if another node leads.
@@ -210,7 +220,7 @@ impl Cluster {
         let members = self.inner.raft.members();
         let written = members.iter().map(|member| {
             let (node, name, url) = (member.node, member.name.clone(), member.url.clone());
-            MemberRecord::from(&FoundingMember { node, name, url })
+            MemberRecord::from(&InitialMember { node, name, url })
         });
         written.collect()
     }

@@ -6,16 +6,16 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use super::Cluster;
-use crate::consensus::questions::{Question, ask};
+use crate::consensus::control::{ControlRequest, ask};
 use crate::consensus::raft::error::StartError;
-use crate::consensus::raft::{LOOK_AGAIN, MemberNode};
+use crate::consensus::raft::{MemberNode, POLL_INTERVAL};
 use crate::peer::PeerError;
 use crate::tasks::OnError;
 use crate::types::{Index, NodeName, NodeUrl, RaftId};
 
 /// A node that belongs to no cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Visitor {
+pub struct UnjoinedNode {
     /// Its name.
     pub name: NodeName,
     /// Its URL.
@@ -65,14 +65,14 @@ pub enum InviteError {
 
 impl Cluster {
     /// Asks a node that is not a member for its name.
-    pub async fn visitor(&self, url: &NodeUrl) -> Result<Visitor, InviteError> {
-        let answer = ask(&*self.inner.raft.context().transport, url, &Question::Hello).await;
+    pub async fn visitor(&self, url: &NodeUrl) -> Result<UnjoinedNode, InviteError> {
+        let answer = ask(&*self.inner.raft.context().transport, url, &ControlRequest::Hello).await;
         let silent = |error| InviteError::Silent { url: url.clone(), error };
         let answer = answer.map_err(silent)?;
         let name = answer.node.parse::<NodeName>();
         let name = name.map_err(|why| silent(PeerError::Broken(why.to_string())))?;
         match answer.cluster_id {
-            None => Ok(Visitor { name, url: url.clone() }),
+            None => Ok(UnjoinedNode { name, url: url.clone() }),
             Some(cluster) if cluster == self.inner.identity.cluster.to_string() => {
                 Err(InviteError::Member(name))
             }
@@ -84,16 +84,16 @@ impl Cluster {
     /// index of a membership that contains it.
     pub async fn invite(
         &self,
-        visitor: &Visitor,
+        visitor: &UnjoinedNode,
         is_learner: bool,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<Index, InviteError> {
         if let Some(why) = self.hidden_from(&visitor.url) {
             return Err(InviteError::Hidden(why));
         }
         let members = self.inner.raft.members();
         let known: BTreeSet<RaftId> = members.iter().map(|member| member.node).collect();
-        let question = Question::Invite {
+        let question = ControlRequest::Invite {
             cluster_id: self.inner.identity.cluster.to_string(),
             urls: members.iter().map(|member| member.url.to_string()).collect(),
             learner: is_learner,
@@ -110,10 +110,10 @@ impl Cluster {
             if let (true, Some(at)) = (has_come, committed.log_id()) {
                 return Ok(Index::new(at.index));
             }
-            if Instant::now() + LOOK_AGAIN >= until {
+            if Instant::now() + POLL_INTERVAL >= deadline {
                 return Err(InviteError::Late(visitor.name.clone()));
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -134,7 +134,11 @@ impl Cluster {
             let hello = |url: &NodeUrl| {
                 let (this, url) = (this.clone(), url.clone());
                 async move {
-                    (ask(&*this.inner.raft.context().transport, &url, &Question::Hello).await, url)
+                    (
+                        ask(&*this.inner.raft.context().transport, &url, &ControlRequest::Hello)
+                            .await,
+                        url,
+                    )
                 }
             };
             // Cancel-safe: the questions change nothing on any node.

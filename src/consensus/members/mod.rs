@@ -1,10 +1,10 @@
 //! The members of the cluster: how it begins, and how nodes join, move, vote and leave.
 
 mod address_change;
+pub mod addresses;
 pub mod bootstrap;
 pub mod change;
 mod handlers;
-pub mod home;
 pub mod invite;
 pub mod plan;
 mod reconcile;
@@ -17,7 +17,7 @@ use tokio::sync::watch;
 
 pub use self::recovery::disk_state::{DATA_DAMAGED, LostEntries};
 
-use self::home::{Dismissal, Home};
+use self::addresses::{AdvertisedAddresses, RemovalReason};
 use self::recovery::disk_state::OwnDisk;
 use super::disk_space::Disks;
 use super::identity::Identity;
@@ -35,7 +35,7 @@ struct Inner {
     disks: Disks,
     leadership: Leadership,
     identity: Identity,
-    home: Home,
+    home: AdvertisedAddresses,
     own_disk: watch::Sender<OwnDisk>,
     /// False as soon as this process has known another voter.
     may_vote_alone: AtomicBool,
@@ -44,7 +44,7 @@ struct Inner {
     /// What this node waits for while it has no leader, as a text.
     waits_for: watch::Sender<String>,
     /// Set when this node learns that it must end.
-    dismissed: watch::Sender<Option<Dismissal>>,
+    dismissed: watch::Sender<Option<RemovalReason>>,
 }
 
 impl Cluster {
@@ -53,7 +53,7 @@ impl Cluster {
         disks: Disks,
         leadership: Leadership,
         identity: Identity,
-        home: Home,
+        home: AdvertisedAddresses,
     ) -> Self {
         let inner = Inner {
             own_disk: watch::Sender::new(OwnDisk::at_start(&identity)),

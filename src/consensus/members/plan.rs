@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::consensus::followers::{Heard, Room, Seen, Shape};
+use crate::consensus::followers::{ClusterHealth, Liveness, MemberStatus, SpaceLevel};
 use crate::types::{NodeName, RaftId};
 
 /// A learner that lacks more entries than this has not caught up.
@@ -68,9 +68,9 @@ pub struct Plan {
     /// The change, as a text.
     pub change: String,
     /// The cluster before the change.
-    pub before: Shape,
+    pub before: ClusterHealth,
     /// The cluster after the change.
-    pub after: Shape,
+    pub after: ClusterHealth,
     /// Objections to the change.
     pub objections: Vec<Objection>,
     /// Other things that the operator should know.
@@ -116,8 +116,9 @@ pub struct NoSuchMember {
 ///
 /// # Errors
 /// If it names a node that is not a member.
-pub fn plan(change: &Change, members: &[Seen]) -> Result<Plan, NoSuchMember> {
-    let mut plan = Plan { change: describe(change), before: Shape::of(members), ..Plan::default() };
+pub fn plan(change: &Change, members: &[MemberStatus]) -> Result<Plan, NoSuchMember> {
+    let mut plan =
+        Plan { change: describe(change), before: ClusterHealth::of(members), ..Plan::default() };
     let after = match change {
         Change::Admit { name, node } => plan.admit(members, name, *node),
         Change::Add { name, is_learner } => plan.add(members, name, *is_learner),
@@ -125,7 +126,7 @@ pub fn plan(change: &Change, members: &[Seen]) -> Result<Plan, NoSuchMember> {
         Change::Remove { name } => plan.remove(members, name)?,
         Change::Replace { old, new } => plan.replace(members, old, new)?,
     };
-    plan.after = Shape::of(&after);
+    plan.after = ClusterHealth::of(&after);
     plan.judge();
     Ok(plan)
 }
@@ -143,7 +144,10 @@ fn describe(change: &Change) -> String {
     }
 }
 
-fn named<'a>(members: &'a [Seen], name: &NodeName) -> Result<Vec<&'a Seen>, NoSuchMember> {
+fn named<'a>(
+    members: &'a [MemberStatus],
+    name: &NodeName,
+) -> Result<Vec<&'a MemberStatus>, NoSuchMember> {
     let found: Vec<_> = members.iter().filter(|member| member.name == *name).collect();
     if found.is_empty() {
         let members: Vec<_> = members.iter().map(|member| member.name.as_str()).collect();
@@ -153,7 +157,12 @@ fn named<'a>(members: &'a [Seen], name: &NodeName) -> Result<Vec<&'a Seen>, NoSu
 }
 
 impl Plan {
-    fn admit(&mut self, members: &[Seen], name: &NodeName, node: RaftId) -> Vec<Seen> {
+    fn admit(
+        &mut self,
+        members: &[MemberStatus],
+        name: &NodeName,
+        node: RaftId,
+    ) -> Vec<MemberStatus> {
         let mut after = members.to_vec();
         for other in members.iter().filter(|member| member.name == *name && member.node != node) {
             if !other.is_silent() {
@@ -174,7 +183,12 @@ impl Plan {
         after
     }
 
-    fn add(&mut self, members: &[Seen], name: &NodeName, is_learner: bool) -> Vec<Seen> {
+    fn add(
+        &mut self,
+        members: &[MemberStatus],
+        name: &NodeName,
+        is_learner: bool,
+    ) -> Vec<MemberStatus> {
         let mut after = self.admit(members, name, RaftId::new(0));
         after.pop();
         after.retain(|member| member.name != *name);
@@ -182,7 +196,11 @@ impl Plan {
         after
     }
 
-    fn promote(&mut self, members: &[Seen], name: &NodeName) -> Result<Vec<Seen>, NoSuchMember> {
+    fn promote(
+        &mut self,
+        members: &[MemberStatus],
+        name: &NodeName,
+    ) -> Result<Vec<MemberStatus>, NoSuchMember> {
         let found = named(members, name)?;
         let Some(learner) = found.iter().find(|member| !member.is_voter) else {
             self.object(false, format!("{name} is a voter already"));
@@ -205,7 +223,11 @@ impl Plan {
         Ok(self.with_voter(members, learner.node))
     }
 
-    fn remove(&mut self, members: &[Seen], name: &NodeName) -> Result<Vec<Seen>, NoSuchMember> {
+    fn remove(
+        &mut self,
+        members: &[MemberStatus],
+        name: &NodeName,
+    ) -> Result<Vec<MemberStatus>, NoSuchMember> {
         let found = named(members, name)?;
         if found.iter().any(|member| member.is_voter)
             && found.iter().any(|member| !member.is_voter && !member.is_silent())
@@ -230,10 +252,10 @@ impl Plan {
 
     fn replace(
         &mut self,
-        members: &[Seen],
+        members: &[MemberStatus],
         old: &NodeName,
         new: &NodeName,
-    ) -> Result<Vec<Seen>, NoSuchMember> {
+    ) -> Result<Vec<MemberStatus>, NoSuchMember> {
         let (going, coming) = (named(members, old)?, named(members, new)?);
         let voter = going.iter().find(|member| member.is_voter);
         let learner = coming.iter().find(|member| !member.is_voter);
@@ -258,17 +280,17 @@ impl Plan {
         Ok(self.with_voter(members, learner.node))
     }
 
-    fn with_voter(&mut self, members: &[Seen], node: RaftId) -> Vec<Seen> {
+    fn with_voter(&mut self, members: &[MemberStatus], node: RaftId) -> Vec<MemberStatus> {
         self.promoted.insert(node);
-        let stays = |member: &&Seen| !self.removed_voters.contains(&member.node);
-        let vote = |member: &Seen| Seen {
+        let stays = |member: &&MemberStatus| !self.removed_voters.contains(&member.node);
+        let vote = |member: &MemberStatus| MemberStatus {
             is_voter: member.is_voter || member.node == node,
             ..member.clone()
         };
         members.iter().filter(stays).map(vote).collect()
     }
 
-    fn check_caught_up(&mut self, learner: &Seen) {
+    fn check_caught_up(&mut self, learner: &MemberStatus) {
         let name = &learner.name;
         if !learner.answers() {
             self.object(true, format!("{name} does not answer"));
@@ -331,15 +353,15 @@ impl Plan {
 }
 
 /// A node that joins counts as answering, because it has asked to be admitted.
-fn newcomer(name: &NodeName, node: RaftId, is_voter: bool) -> Seen {
-    Seen {
+fn newcomer(name: &NodeName, node: RaftId, is_voter: bool) -> MemberStatus {
+    MemberStatus {
         node,
         name: name.clone(),
         is_voter,
         is_leader: false,
-        heard: Heard::Now,
+        heard: Liveness::Alive,
         silence: None,
-        room: Room::Enough,
+        room: SpaceLevel::Enough,
         matched: None,
         lag_entries: 0,
         lag: Duration::ZERO,
@@ -356,7 +378,7 @@ mod tests {
     }
 
     fn remove(who: &str, of: &str) -> Plan {
-        plan(&Change::Remove { name: name(who) }, &Seen::all(of)).unwrap()
+        plan(&Change::Remove { name: name(who) }, &MemberStatus::all(of)).unwrap()
     }
 
     #[test]
@@ -397,13 +419,14 @@ mod tests {
 
     #[test]
     fn an_unknown_name_is_reported_with_the_names_of_the_members() {
-        let gone = plan(&Change::Remove { name: name("n9") }, &Seen::all("n1* n2 n3")).unwrap_err();
+        let gone = plan(&Change::Remove { name: name("n9") }, &MemberStatus::all("n1* n2 n3"))
+            .unwrap_err();
         assert_eq!(gone.to_string(), "there is no member called n9; the members are n1, n2, n3");
     }
 
     #[test]
     fn a_learner_that_has_caught_up_replaces_the_lost_voter_of_its_name() {
-        let mut seen = Seen::all("n1* n2 n3! +n3");
+        let mut seen = MemberStatus::all("n1* n2 n3! +n3");
         let promote = Change::Promote { name: name("n3") };
         let ready = plan(&promote, &seen).unwrap();
         assert!(ready.is_allowed(false), "{}", ready.why_not());
@@ -420,7 +443,7 @@ mod tests {
     fn a_voter_that_is_not_lost_is_not_replaced_by_a_learner_of_its_name() {
         let promote = Change::Promote { name: name("n3") };
         for of in ["n1* n2 n3 +n3", "n1* n2 n3? +n3", "n1 n2 n3* +n3"] {
-            assert!(!plan(&promote, &Seen::all(of)).unwrap().is_allowed(true), "{of}");
+            assert!(!plan(&promote, &MemberStatus::all(of)).unwrap().is_allowed(true), "{of}");
         }
     }
 
@@ -433,22 +456,22 @@ mod tests {
 
     #[test]
     fn a_voter_that_is_far_behind_does_not_count_for_a_majority() {
-        let mut seen = Seen::all("n1* n2 n3");
+        let mut seen = MemberStatus::all("n1* n2 n3");
         seen[2].lag_entries = VOTER_LAG_MAX_ENTRIES + 1;
         let change = Change::Remove { name: name("n2") };
         assert!(!plan(&change, &seen).unwrap().is_allowed(false));
         seen[2].lag_entries -= 1;
         assert!(plan(&change, &seen).unwrap().is_allowed(false));
-        seen[2].room = Room::Reserve;
+        seen[2].room = SpaceLevel::Reserve;
         assert!(!plan(&change, &seen).unwrap().is_allowed(false), "its disk is full");
     }
 
     #[test]
     fn a_learner_with_a_full_disk_does_not_become_a_voter() {
-        let mut seen = Seen::all("n1* n2 n3 +n4");
+        let mut seen = MemberStatus::all("n1* n2 n3 +n4");
         let promote = Change::Promote { name: name("n4") };
         assert!(plan(&promote, &seen).unwrap().is_allowed(false));
-        seen[3].room = Room::Reserve;
+        seen[3].room = SpaceLevel::Reserve;
         assert!(!plan(&promote, &seen).unwrap().is_allowed(false));
     }
 
@@ -456,7 +479,7 @@ mod tests {
     fn no_node_joins_under_the_name_of_a_member_that_answers() {
         let admit = |of| {
             let change = Change::Admit { name: name("n3"), node: RaftId::new(99) };
-            plan(&change, &Seen::all(of)).unwrap()
+            plan(&change, &MemberStatus::all(of)).unwrap()
         };
         assert!(!admit("n1* n2 n3").is_allowed(true));
         assert!(!admit("n1* n2 n3?").is_allowed(true), "it may still answer");
@@ -469,7 +492,8 @@ mod tests {
     #[test]
     fn a_learner_can_replace_a_voter_in_one_step_and_a_voter_cannot() {
         let replace = |old: &str, new: &str, of: &str| {
-            plan(&Change::Replace { old: name(old), new: name(new) }, &Seen::all(of)).unwrap()
+            plan(&Change::Replace { old: name(old), new: name(new) }, &MemberStatus::all(of))
+                .unwrap()
         };
         let good = replace("n3", "n4", "n1* n2 n3! +n4");
         assert!(good.is_allowed(false), "{}", good.why_not());
@@ -482,7 +506,7 @@ mod tests {
     #[test]
     fn the_plan_for_a_fourth_voter_says_what_it_is_worth() {
         let change = Change::Add { name: name("n4"), is_learner: false };
-        let four = plan(&change, &Seen::all("n1* n2 n3")).unwrap();
+        let four = plan(&change, &MemberStatus::all("n1* n2 n3")).unwrap();
         assert!(four.is_allowed(false));
         assert_eq!((four.after.quorum, four.after.may_fail(), four.before.may_fail()), (3, 1, 1));
         assert!(four.notes.iter().any(|note| note.contains("an odd number")), "{:?}", four.notes);

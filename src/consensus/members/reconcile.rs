@@ -7,8 +7,8 @@ use std::time::Duration;
 use super::Cluster;
 use super::bootstrap::join::why;
 use crate::config::JoinAs;
-use crate::consensus::questions::{PeerAnswer, Question, ask};
-use crate::consensus::raft::Place;
+use crate::consensus::control::{ControlRequest, ControlResponse, ask};
+use crate::consensus::raft::MemberAddress;
 use crate::consensus::raft::error::StartError;
 use crate::consensus::status::{Role, Status};
 use crate::tasks::OnError;
@@ -24,7 +24,7 @@ const NEARLY_ENTRIES: u64 = 1_000;
 const ASK_STANDING: Duration = Duration::from_secs(1);
 
 /// What is kept from one round to the next.
-pub(super) struct Tending {
+pub(super) struct Reconciler {
     began: Duration,
     /// When the others were last asked about this node.
     pub(super) asked: Option<Duration>,
@@ -33,14 +33,14 @@ pub(super) struct Tending {
     /// Another address than this node's own guess that also leads to this node.
     pub(super) leads_here: Option<NodeUrl>,
     /// The address at which all members that answer have found this node.
-    pub(super) agreed: Option<Place>,
+    pub(super) agreed: Option<MemberAddress>,
     /// Why some of them did not find it.
     pub(super) doubts: Option<String>,
     /// Addresses of members that other members have reported.
     pub(super) rumours: BTreeSet<NodeUrl>,
 }
 
-impl Tending {
+impl Reconciler {
     pub(super) fn new(began: Duration) -> Self {
         Self {
             began,
@@ -59,7 +59,7 @@ impl Cluster {
     /// Starts to look after this node's membership.
     pub(super) fn tend(&self) {
         let (this, stop) = (self.clone(), self.inner.raft.context().tasks.stop());
-        let mut tending = Tending::new(self.inner.raft.now());
+        let mut tending = Reconciler::new(self.inner.raft.now());
         let tend = async move {
             while !stop.is_requested() {
                 // Cancel-safe: every step of a round is idempotent.
@@ -74,7 +74,7 @@ impl Cluster {
         self.inner.raft.context().tasks.spawn("membership", OnError::StopNode, tend);
     }
 
-    async fn tend_once(&self, tending: &mut Tending) {
+    async fn tend_once(&self, tending: &mut Reconciler) {
         let status = self.inner.raft.status();
         let now = self.inner.raft.now();
         match status.role {
@@ -104,7 +104,7 @@ impl Cluster {
     }
 
     /// A learner logs its progress, and asks to vote when it has nearly caught up.
-    async fn ask_to_vote(&self, status: &Status, tending: &mut Tending) {
+    async fn ask_to_vote(&self, status: &Status, tending: &mut Reconciler) {
         let identity = &self.inner.identity;
         let Some(leader) = status.leader() else { return };
         let has = status.applied.map_or(0, |applied| applied.next().get());
@@ -123,12 +123,12 @@ impl Cluster {
         if !wants || status.applied.is_none() {
             return;
         }
-        let question = Question::Promote {
+        let question = ControlRequest::Promote {
             cluster_id: identity.cluster.to_string(),
             raft_id: identity.node.get(),
         };
         match ask(&*self.inner.raft.context().transport, &leader.url, &question).await {
-            Ok(PeerAnswer { wait: None, .. }) => {
+            Ok(ControlResponse { wait: None, .. }) => {
                 tracing::info!(event = "promoted", "this node votes from now on");
             }
             answer => {

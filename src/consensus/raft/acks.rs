@@ -58,13 +58,13 @@ impl Raft {
         transcript.log(&Event::Confirmations { index: position.index, count, required });
     }
 
-    /// Waits until `wanted` voters have the entry on disk, at most until `until`. True if they
+    /// Waits until `wanted` voters have the entry on disk, at most until `deadline`. True if they
     /// have.
     pub async fn wait_for_acks(
         &self,
         committed: &Committed,
         wanted: usize,
-        until: Instant,
+        deadline: Instant,
     ) -> bool {
         if wanted == 0 {
             return true;
@@ -82,7 +82,7 @@ impl Raft {
             if term != committed.position.term {
                 return false;
             }
-            let wait = tokio::time::timeout_at(until, changes.changed());
+            let wait = tokio::time::timeout_at(deadline, changes.changed());
             if !matches!(wait.await, Ok(Ok(()))) {
                 return false;
             }

@@ -9,7 +9,7 @@ use super::acks::Ack;
 use super::node::{Committed, Raft};
 use super::phases::Phases;
 use crate::command::Outcome;
-use crate::consensus::followers::{Ballot, LogSync};
+use crate::consensus::followers::{LogSync, VoteRecord};
 use crate::os::lock;
 use crate::types::Position;
 
@@ -33,18 +33,18 @@ impl RecentWrites {
 #[derive(Debug, Clone)]
 pub struct Activity {
     /// The newest writes that it has proposed in its current term.
-    pub writes: Vec<Journey>,
+    pub writes: Vec<WriteTimeline>,
     /// The newest syncs of its own log.
     pub syncs: Vec<LogSync>,
     /// The newest votes that it has asked for.
-    pub ballots: Vec<Ballot>,
+    pub ballots: Vec<VoteRecord>,
     /// Number of heartbeats that it has received.
     pub heartbeats: u64,
 }
 
 /// The way of an applied write to each voter.
 #[derive(Debug, Clone)]
-pub struct Journey {
+pub struct WriteTimeline {
     /// Its place in the log.
     pub position: Position,
     /// When it reached each step on the leader.
@@ -65,7 +65,7 @@ impl Raft {
         let writes = writes.into_iter().filter(|(position, _)| position.term == term);
         let writes = writes.map(|(position, phases)| self.journey(position, phases));
         // After changes of the members, the voters of today may not be those that committed it.
-        let has_majority = |write: &Journey| {
+        let has_majority = |write: &WriteTimeline| {
             write.acks.iter().filter(|(ack, _)| ack.after.is_some()).count() >= write.quorum
         };
         Activity {
@@ -76,12 +76,17 @@ impl Raft {
         }
     }
 
-    fn journey(&self, position: Position, phases: Phases) -> Journey {
+    fn journey(&self, position: Position, phases: Phases) -> WriteTimeline {
         let (acks, quorum) = self.acks(&Committed { position, outcome: Outcome::Nothing, phases });
         let with_sending = |ack: Ack| {
             let sent = ack.after.and(self.inner.followers.sent(ack.member.node, position));
             (ack, sent.map(|at| at.saturating_sub(phases.proposed_at)))
         };
-        Journey { position, phases, acks: acks.into_iter().map(with_sending).collect(), quorum }
+        WriteTimeline {
+            position,
+            phases,
+            acks: acks.into_iter().map(with_sending).collect(),
+            quorum,
+        }
     }
 }

@@ -325,10 +325,10 @@ mod tests {
     use super::super::types::TypeConfig;
     use super::*;
     use crate::consensus::raft::network::messages::{
-        Append, Arrival, NO_QUORUM_YET, SnapshotChunk, decode_append, decode_append_response,
-        decode_arrival, decode_chunk, decode_transfer, decode_vote_request, decode_vote_response,
-        encode_append, encode_append_response, encode_arrival, encode_chunk, encode_transfer,
-        encode_vote_request, encode_vote_response,
+        Append, NO_QUORUM_YET, SnapshotChunk, SnapshotProgress, decode_append,
+        decode_append_response, decode_arrival, decode_chunk, decode_transfer, decode_vote_request,
+        decode_vote_response, encode_append, encode_append_response, encode_arrival, encode_chunk,
+        encode_transfer, encode_vote_request, encode_vote_response,
     };
 
     fn vote(committed: bool) -> Vote {
@@ -392,8 +392,8 @@ mod tests {
             ("vote_response", encode_vote_response(&vote_response)),
             ("transfer", encode_transfer(&transfer)),
             ("snapshot_chunk", encode_chunk(&chunk())),
-            ("snapshot_answer", encode_arrival(&vote(true), Arrival::Next(516))),
-            ("snapshot_decoding", encode_arrival(&vote(true), Arrival::Decoding(300))),
+            ("snapshot_answer", encode_arrival(&vote(true), SnapshotProgress::Next(516))),
+            ("snapshot_decoding", encode_arrival(&vote(true), SnapshotProgress::Decoding(300))),
             ("log_id", encode_log_id(log_id(3, 9))),
             ("vote", encode_vote(&vote(true))),
         ]
@@ -562,7 +562,7 @@ mod tests {
             let read = decode_transfer(encode_transfer(&transfer)).unwrap();
             prop_assert_eq!((read.from_leader(), read.to_node_id()), (&vote, &number));
             prop_assert_eq!(read.last_log_id().copied(), other);
-            for arrival in [Arrival::Next(number), Arrival::Decoding(number)] {
+            for arrival in [SnapshotProgress::Next(number), SnapshotProgress::Decoding(number)] {
                 let read = decode_arrival(encode_arrival(&vote, arrival));
                 prop_assert_eq!(read, Ok((vote, arrival)));
             }

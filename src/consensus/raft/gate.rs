@@ -10,7 +10,7 @@ use crate::os::{LockGuard, lock};
 use crate::types::RaftId;
 
 /// How often [`Gate::settled`] looks again.
-const LOOK_AGAIN: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Admits proposals unless it is shut, and counts those in flight.
 #[derive(Default)]
@@ -69,10 +69,10 @@ impl Gate {
         *self.lock() = None;
     }
 
-    /// Waits until nothing is in flight, or `until`.
-    pub(crate) async fn settled(&self, until: Instant) {
-        while self.in_flight.load(Ordering::SeqCst) > 0 && Instant::now() < until {
-            tokio::time::sleep(LOOK_AGAIN).await;
+    /// Waits until nothing is in flight, or `deadline`.
+    pub(crate) async fn settled(&self, deadline: Instant) {
+        while self.in_flight.load(Ordering::SeqCst) > 0 && Instant::now() < deadline {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }

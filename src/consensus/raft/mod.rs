@@ -23,12 +23,12 @@ mod watch;
 pub(crate) mod fuzzing;
 
 pub use self::acks::Ack;
-pub use self::activity::{Activity, Journey};
+pub use self::activity::{Activity, WriteTimeline};
 pub(crate) use self::codec::{checked_position, decode_snapshot_meta, encode_snapshot_meta};
 pub(crate) use self::election::campaign::would_elect;
-pub(crate) use self::membership::addresses::Place;
+pub(crate) use self::membership::addresses::MemberAddress;
 pub(crate) use self::membership::change::{NotChanged, is_joint};
-pub(crate) use self::node::LOOK_AGAIN;
+pub(crate) use self::node::POLL_INTERVAL;
 pub use self::node::{Backlog, Committed, Raft};
 pub use self::phases::Phases;
 pub(crate) use self::storage::initial_files::{FirstNode, write_files};

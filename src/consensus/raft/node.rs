@@ -44,7 +44,7 @@ use crate::types::{Index, Position, RaftId, Term};
 use crate::wal;
 
 /// How often a waiting task checks for changes that are not announced.
-pub(crate) const LOOK_AGAIN: Duration = Duration::from_millis(10);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How often it checks for a change that is announced, in case it has missed the announcement.
 const LOOK_SELDOM: Duration = Duration::from_millis(500);
 /// The first pause of a waiting task. A new leader often lacks only one answer of a follower.
@@ -132,7 +132,7 @@ impl Raft {
     }
 
     /// Puts encoded proposals into the log, one after the other with nothing between them, each as
-    /// an entry of its own. Waits until they are applied on this node, at most until `until`.
+    /// an entry of its own. Waits until they are applied on this node, at most until `deadline`.
     ///
     /// # Errors
     /// An error of the whole call means the same as in [`Raft::propose`], and no proposal is in the
@@ -140,7 +140,7 @@ impl Raft {
     pub(crate) async fn propose_all(
         &self,
         proposals: Vec<Bytes>,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<Vec<Result<(Position, Outcome), ProposeError>>, ProposeError> {
         let Some(_in_flight) = self.inner.gate.enter() else {
             return Err(ProposeError::handing_over());
@@ -151,7 +151,7 @@ impl Raft {
         let payloads: Vec<_> = proposals.into_iter().map(Payload::from).collect();
         let mut answers = self.inner.openraft.client_write_many(payloads).await?;
         let ended = loop {
-            match tokio::time::timeout_at(until, answers.next()).await {
+            match tokio::time::timeout_at(deadline, answers.next()).await {
                 Ok(Some(Ok(Ok(written)))) => {
                     results.push(Ok((position(written.log_id), written.response)));
                 }
@@ -212,7 +212,7 @@ impl Raft {
     }
 
     /// Looks at the state of this node for a short time. Writes wait meanwhile.
-    pub fn look<T>(&self, look: impl FnOnce(&StateView) -> T) -> T {
+    pub fn with_state<T>(&self, look: impl FnOnce(&StateView) -> T) -> T {
         self.inner.machine.look(look)
     }
 
@@ -270,7 +270,7 @@ impl Raft {
     /// Time since this node's state was known to be up to date. `None`: not known.
     pub fn staleness(&self) -> Option<Duration> {
         let status = self.status();
-        let (applied, now) = (self.look(StateView::applied), self.now());
+        let (applied, now) = (self.with_state(StateView::applied), self.now());
         // A leader, and one that has just stepped down, knows when a majority last followed it. A
         // new leader has all acknowledged entries in its log, but not yet in its state: the time
         // counts only after an entry of its own term is applied.
@@ -287,28 +287,29 @@ impl Raft {
         Some(self.now().saturating_sub(at))
     }
 
-    /// Waits until `wanted` is true of the status, at most until `until`. Returns the last status.
-    pub async fn wait_for(&self, until: Instant, wanted: impl Fn(&Status) -> bool) -> Status {
+    /// Waits until `wanted` is true of the status, at most until `deadline`. Returns the last
+    /// status.
+    pub async fn wait_for(&self, deadline: Instant, wanted: impl Fn(&Status) -> bool) -> Status {
         // Some changes are not announced, for example the answers of a majority.
-        let pauses = [LOOK_SOON, LOOK_SOON * 2, LOOK_SOON * 4, LOOK_AGAIN];
-        self.look_after(&pauses, until, wanted).await
+        let pauses = [LOOK_SOON, LOOK_SOON * 2, LOOK_SOON * 4, POLL_INTERVAL];
+        self.look_after(&pauses, deadline, wanted).await
     }
 
     /// Like [`Raft::wait_for`], but only for changes of term, role and leader. openraft announces
     /// these changes, so this node rarely has to check, and thousands of requests can wait.
     pub async fn wait_for_leader(
         &self,
-        until: Instant,
+        deadline: Instant,
         wanted: impl Fn(&Status) -> bool,
     ) -> Status {
-        self.look_after(&[LOOK_AGAIN, LOOK_SELDOM], until, wanted).await
+        self.look_after(&[POLL_INTERVAL, LOOK_SELDOM], deadline, wanted).await
     }
 
     /// Looks after each of these pauses, and repeats the last one.
     async fn look_after(
         &self,
         pauses: &[Duration],
-        until: Instant,
+        deadline: Instant,
         wanted: impl Fn(&Status) -> bool,
     ) -> Status {
         let status = self.status();
@@ -318,11 +319,11 @@ impl Raft {
         let (mut changes, mut left) = (self.changes(), pauses.iter());
         loop {
             let status = self.status();
-            if wanted(&status) || Instant::now() >= until {
+            if wanted(&status) || Instant::now() >= deadline {
                 return status;
             }
-            let pause = left.next().or(pauses.last()).unwrap_or(&LOOK_AGAIN);
-            let soon = until.min(Instant::now() + *pause);
+            let pause = left.next().or(pauses.last()).unwrap_or(&POLL_INTERVAL);
+            let soon = deadline.min(Instant::now() + *pause);
             let change = tokio::time::timeout_at(soon, changes.next()).await;
             if change == Ok(true) {
                 // openraft announces a change a moment before the status has it.
@@ -442,7 +443,7 @@ impl Raft {
 
     /// The memory that all keys take, roughly.
     pub fn state_bytes(&self) -> u64 {
-        self.look(StateView::bytes)
+        self.with_state(StateView::bytes)
     }
 
     /// Sets the memory that recent changes may take, up to `changes_max_bytes`.
@@ -488,7 +489,7 @@ impl Raft {
                 return "consensus has ended".to_owned();
             }
             // The metrics change with every entry, so it is enough to check them from time to time.
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 

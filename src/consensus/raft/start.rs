@@ -9,7 +9,7 @@ use openraft::SnapshotPolicy;
 
 use super::activity::RecentWrites;
 use super::barrier::Barriers;
-use super::election::heartbeat_stats::OwnBeat;
+use super::election::heartbeat_stats::SentHeartbeats;
 use super::election::leader::Leader;
 use super::error::StartError;
 use super::gate::Gate;
@@ -58,7 +58,7 @@ impl Raft {
             context: context.clone(),
             followers: followers.clone(),
             addresses: addresses.clone(),
-            own_beat: Arc::new(OwnBeat::new(timing.heartbeat_interval)),
+            own_beat: Arc::new(SentHeartbeats::new(timing.heartbeat_interval)),
             append_timeout: APPEND_TIMEOUT_MIN.max(timing.election_timeout_max.saturating_mul(4)),
         });
         let config = Arc::new(openraft_config(&context, may_stand)?);

@@ -1,7 +1,7 @@
 //! Describes a command by its keys, never by its values (TR1).
 
 use crate::command::Command;
-use crate::command::txn::{Step, Txn, TxnKind};
+use crate::command::txn::{Txn, TxnKind, TxnOp};
 use crate::config::Language;
 
 /// A line names at most this many keys.
@@ -35,16 +35,16 @@ fn written_keys(txn: &Txn) -> Vec<&[u8]> {
     let mut written = Vec::new();
     for step in txn.then.iter().chain(&txn.otherwise) {
         match step {
-            Step::Put { key, .. } | Step::Update { key, .. } | Step::Add { key, .. } => {
+            TxnOp::Put { key, .. } | TxnOp::Update { key, .. } | TxnOp::Add { key, .. } => {
                 written.push(key.as_bytes());
             }
-            Step::Delete { keys } => written.push(&keys.start),
-            Step::Txn(txn) | Step::Branch(txn) => written.extend(written_keys(txn)),
-            Step::Get { .. }
-            | Step::List { .. }
-            | Step::Grant { .. }
-            | Step::Revoke { .. }
-            | Step::Compact { .. } => {}
+            TxnOp::Delete { keys } => written.push(&keys.start),
+            TxnOp::Txn(txn) | TxnOp::Branch(txn) => written.extend(written_keys(txn)),
+            TxnOp::Get { .. }
+            | TxnOp::List { .. }
+            | TxnOp::Grant { .. }
+            | TxnOp::Revoke { .. }
+            | TxnOp::Compact { .. } => {}
         }
     }
     written

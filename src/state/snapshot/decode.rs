@@ -12,7 +12,7 @@ use crate::state::kv::{StateView, with_digest};
 use crate::state::leases::Lease;
 use crate::state::tokens::Tokens;
 use crate::state::writes::{KnownWrite, Writes};
-use crate::types::{Entry, Index, Key, LeaseId, Numbers, Position, Term, Value, WriteId};
+use crate::types::{Index, Key, KeyEntry, KeyMetadata, LeaseId, Position, Term, Value, WriteId};
 
 /// At most this much memory is allocated in advance because of a length in the input (SN3).
 const TRUSTED_BYTES: u64 = 64 << 10;
@@ -166,14 +166,14 @@ impl<R: Read> Input<R> {
     fn send_entries(
         &mut self,
         applied: Option<Position>,
-        to: &Sender<Vec<(Key, Entry)>>,
+        to: &Sender<Vec<(Key, KeyEntry)>>,
     ) -> Result<(), SnapshotError> {
         // The empty start value is smaller than every key.
         let (mut last, mut group) = (Vec::new(), Vec::new());
         for left in (0..self.u64("number of entries")?).rev() {
             let (key, entry) = self.entry()?;
-            let is_valid = |entry: &Entry| {
-                let Numbers { create_index, modify_index, .. } = entry.numbers();
+            let is_valid = |entry: &KeyEntry| {
+                let KeyMetadata { create_index, modify_index, .. } = entry.numbers();
                 create_index <= modify_index
                     && applied.is_some_and(|applied| modify_index <= applied.index)
             };
@@ -283,12 +283,12 @@ impl<R: Read> Input<R> {
         let keys = view.iter().map(|(key, entry)| (entry.numbers().modify_index, key, entry));
         let mut newest: Vec<_> = keys.filter(|(index, ..)| *index >= complete_from).collect();
         newest.sort_by_key(|(index, ..)| *index);
-        let mut later: BTreeMap<Key, Entry> = BTreeMap::new();
+        let mut later: BTreeMap<Key, KeyEntry> = BTreeMap::new();
         // In the same order: those of an entry may not be sorted by key (KC1).
         let mut sorted: Vec<_> = changes.iter_mut().collect();
         sorted.sort_by(|one, other| (one.index, &one.key).cmp(&(other.index, &other.key)));
         for change in sorted.into_iter().rev() {
-            let is_last = |(index, key, _): &mut (Index, &Key, &Entry)| {
+            let is_last = |(index, key, _): &mut (Index, &Key, &KeyEntry)| {
                 (*index, *key) == (change.index, &change.key)
             };
             change.after = match newest.pop_if(is_last) {
@@ -310,7 +310,7 @@ impl<R: Read> Input<R> {
     }
 
     /// Reads a key with its entry; `None` if the key did not exist.
-    fn entry(&mut self) -> Result<(Key, Option<Entry>), SnapshotError> {
+    fn entry(&mut self) -> Result<(Key, Option<KeyEntry>), SnapshotError> {
         // Read in one piece, because computing a checksum over many small pieces takes longer than
         // everything else here.
         let mut rest: &[u8] = &self.array::<ENTRY_FIXED>("entry")?;
@@ -332,18 +332,18 @@ impl<R: Read> Input<R> {
             0 => None,
             number => Some(LeaseId::new(number).ok_or_else(invalid)?),
         };
-        let numbers = Numbers { create_index, modify_index, version, lease };
+        let numbers = KeyMetadata { create_index, modify_index, version, lease };
         match version {
-            0 if numbers == Numbers::default() && value == Value::default() => Ok((key, None)),
+            0 if numbers == KeyMetadata::default() && value == Value::default() => Ok((key, None)),
             0 => Err(SnapshotError::Damaged("the numbers of a key are not valid")),
-            _ => Ok((key, Some(Entry::new(value, numbers)))),
+            _ => Ok((key, Some(KeyEntry::new(value, numbers)))),
         }
     }
 }
 
 /// Keys in ascending order would leave each node of the map half full. So every second key waits
 /// until its node gets no others, and fills it.
-fn insert_ascending(view: &mut StateView, entries: impl Iterator<Item = (Key, Entry)>) {
+fn insert_ascending(view: &mut StateView, entries: impl Iterator<Item = (Key, KeyEntry)>) {
     let mut later = VecDeque::new();
     for (number, (key, entry)) in entries.enumerate() {
         let entry = with_digest(&key, entry);

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use super::Severity::Warning;
-use super::{Case, Finding, Patient, Report, Severity, Transfer};
+use super::{DiagnosisInput, Finding, MemberReport, Report, Severity, Transfer};
 use crate::consensus::members::DATA_DAMAGED;
 
 /// While a node is starting, its `waiting_for` begins with this word.
@@ -25,7 +25,7 @@ const SPACE_AMPLE_BYTES: u64 = 10 << 30;
 type Found = Option<Finding>;
 
 /// Findings about a member that answers as the right node.
-const PRESENT: &[fn(&Patient, &Report) -> Found] = &[
+const PRESENT: &[fn(&MemberReport, &Report) -> Found] = &[
     lost_entries,
     set_aside,
     unheard,
@@ -42,7 +42,7 @@ const PRESENT: &[fn(&Patient, &Report) -> Found] = &[
 ];
 
 /// All findings about a member.
-pub(super) fn findings(case: &Case<'_>, patient: &Patient) -> Vec<Finding> {
+pub(super) fn findings(case: &DiagnosisInput<'_>, patient: &MemberReport) -> Vec<Finding> {
     let mut found = match (&patient.report, patient.said(case.cluster)) {
         (_, Some(report)) => PRESENT.iter().filter_map(|find| find(patient, report)).collect(),
         (Ok(report), None) => vec![somebody_else(case, patient, report)],
@@ -54,7 +54,7 @@ pub(super) fn findings(case: &Case<'_>, patient: &Patient) -> Vec<Finding> {
     found
 }
 
-fn silent(case: &Case<'_>, patient: &Patient, why: &str) -> Finding {
+fn silent(case: &DiagnosisInput<'_>, patient: &MemberReport, why: &str) -> Finding {
     if patient.has_other_secret {
         let next = "copy the file of the cluster secret from a node that works to the other one. \
                     It is read again within 2 seconds; a node without the option \
@@ -85,9 +85,9 @@ fn silent(case: &Case<'_>, patient: &Patient, why: &str) -> Finding {
 }
 
 /// Another node answers at its address, or the right one without its disk.
-fn somebody_else(case: &Case<'_>, patient: &Patient, report: &Report) -> Finding {
+fn somebody_else(case: &DiagnosisInput<'_>, patient: &MemberReport, report: &Report) -> Finding {
     let member = &patient.member;
-    let is_successor = |other: &Patient| {
+    let is_successor = |other: &MemberReport| {
         Some(other.member.node.get()) == report.raft_id
             && other.member.name == member.name
             && other.said(case.cluster).is_some()
@@ -124,7 +124,7 @@ fn somebody_else(case: &Case<'_>, patient: &Patient, report: &Report) -> Finding
 }
 
 /// The right node answers at its address, but belongs to no cluster.
-fn waiting(case: &Case<'_>, waits: &str) -> Finding {
+fn waiting(case: &DiagnosisInput<'_>, waits: &str) -> Finding {
     if waits.starts_with(STARTING) {
         let next = "wait: the node takes part when it has read its log";
         return Warning.finding("starting", "the node is starting", next);
@@ -148,7 +148,7 @@ fn waiting(case: &Case<'_>, waits: &str) -> Finding {
     Warning.finding("empty_disk", format!("its disk is empty; the node says: {waits}"), next)
 }
 
-fn lost_entries(_: &Patient, report: &Report) -> Found {
+fn lost_entries(_: &MemberReport, report: &Report) -> Found {
     let lost = report.lost_entries.as_ref()?;
     Some(Warning.finding(
         "entries_lost",
@@ -159,7 +159,7 @@ fn lost_entries(_: &Patient, report: &Report) -> Found {
 }
 
 /// A node rejoins within seconds, so the operator seldom sees [`lost_entries`].
-fn set_aside(_: &Patient, report: &Report) -> Found {
+fn set_aside(_: &MemberReport, report: &Report) -> Found {
     (report.set_aside_bytes > 0).then(|| {
         Severity::Note.finding(
             "set_aside",
@@ -170,7 +170,7 @@ fn set_aside(_: &Patient, report: &Report) -> Found {
     })
 }
 
-fn unheard(patient: &Patient, report: &Report) -> Found {
+fn unheard(patient: &MemberReport, report: &Report) -> Found {
     let is_explained = report.lost_entries.is_some();
     let seen = patient.seen.as_ref().filter(|seen| !seen.answers() && !is_explained)?;
     let since = seen.silence.map_or_else(
@@ -185,7 +185,7 @@ fn unheard(patient: &Patient, report: &Report) -> Found {
     ))
 }
 
-fn unexamined(_: &Patient, report: &Report) -> Found {
+fn unexamined(_: &MemberReport, report: &Report) -> Found {
     let version = &report.version;
     report.clock_unix_ms.is_none().then(|| {
         Warning.finding(
@@ -196,7 +196,7 @@ fn unexamined(_: &Patient, report: &Report) -> Found {
     })
 }
 
-fn faults(patient: &Patient, report: &Report) -> Found {
+fn faults(patient: &MemberReport, report: &Report) -> Found {
     let faults = report.faults.as_ref().filter(|faults| !faults.is_empty())?;
     let member = &patient.member;
     Some(Warning.finding(
@@ -209,7 +209,7 @@ fn faults(patient: &Patient, report: &Report) -> Found {
     ))
 }
 
-fn fault_lab(_: &Patient, report: &Report) -> Found {
+fn fault_lab(_: &MemberReport, report: &Report) -> Found {
     report.faults.as_ref()?;
     Some(Severity::Note.finding(
         "fault_lab",
@@ -219,7 +219,7 @@ fn fault_lab(_: &Patient, report: &Report) -> Found {
 }
 
 /// The node is behind until the snapshot is installed. Only this finding shows the progress.
-fn snapshot(_: &Patient, report: &Report) -> Found {
+fn snapshot(_: &MemberReport, report: &Report) -> Found {
     let Transfer { total, received, decoded, .. } = report.snapshot?;
     let mib = total >> 20;
     let what = if received < total {
@@ -232,7 +232,7 @@ fn snapshot(_: &Patient, report: &Report) -> Found {
 }
 
 /// The node is behind. Names the cause: the disk, the network or the CPU.
-fn behind(patient: &Patient, report: &Report) -> Found {
+fn behind(patient: &MemberReport, report: &Report) -> Found {
     let is_explained = report.snapshot.is_some();
     let seen = patient.seen.as_ref().filter(|seen| !seen.is_near() && !is_explained)?;
     let round_trip = patient.round_trip.as_secs_f64() * 1e3;
@@ -259,7 +259,7 @@ fn behind(patient: &Patient, report: &Report) -> Found {
     Some(Warning.finding("behind", what, next))
 }
 
-fn slow_disk(_: &Patient, report: &Report) -> Found {
+fn slow_disk(_: &MemberReport, report: &Report) -> Found {
     let sync = report.sync_usual_ms.filter(|sync| *sync >= SYNC_SLOW_MS)?;
     Some(Warning.finding(
         "slow_disk",
@@ -268,7 +268,7 @@ fn slow_disk(_: &Patient, report: &Report) -> Found {
     ))
 }
 
-fn disk_full(_: &Patient, report: &Report) -> Found {
+fn disk_full(_: &MemberReport, report: &Report) -> Found {
     let free_mib = report.disk_free_bytes.unwrap_or_default() >> 20;
     report.disk_full.then(|| {
         Severity::Critical.finding(
@@ -280,7 +280,7 @@ fn disk_full(_: &Patient, report: &Report) -> Found {
     })
 }
 
-fn disk_space(_: &Patient, report: &Report) -> Found {
+fn disk_space(_: &MemberReport, report: &Report) -> Found {
     let (size, free) = report.disk_size_bytes.zip(report.disk_free_bytes)?;
     let is_little = free < (size / SPACE_SHARE).min(SPACE_AMPLE_BYTES);
     (is_little && !report.disk_full).then(|| {
@@ -292,7 +292,7 @@ fn disk_space(_: &Patient, report: &Report) -> Found {
     })
 }
 
-fn cpu(_: &Patient, report: &Report) -> Found {
+fn cpu(_: &MemberReport, report: &Report) -> Found {
     let late = report.runtime_late_p95_ms.filter(|late| *late >= LATE_MS)?;
     Some(Warning.finding(
         "cpu",
@@ -301,7 +301,7 @@ fn cpu(_: &Patient, report: &Report) -> Found {
     ))
 }
 
-fn clock(patient: &Patient, _: &Report) -> Found {
+fn clock(patient: &MemberReport, _: &Report) -> Found {
     let ahead = patient.clock_ahead_ms?;
     let apart = ahead.unsigned_abs();
     // The time of the round trip is the uncertainty of the measurement.

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Case, Finding, Severity};
+use super::{DiagnosisInput, Finding, Severity};
 
 /// The options of a node that other nodes depend on.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -23,13 +23,13 @@ pub struct Options {
 }
 
 /// The reported options of each node, with its name.
-fn told<'a>(case: &'a Case<'_>) -> impl Iterator<Item = (&'a str, &'a Options)> {
+fn told<'a>(case: &'a DiagnosisInput<'_>) -> impl Iterator<Item = (&'a str, &'a Options)> {
     let reports = case.patients.iter().filter_map(|patient| patient.said(case.cluster));
     reports.filter_map(|report| Some((report.node.as_str(), report.options.as_ref()?)))
 }
 
 /// One node refuses bodies that another node accepts.
-pub(super) fn bodies(case: &Case<'_>) -> Option<Finding> {
+pub(super) fn bodies(case: &DiagnosisInput<'_>) -> Option<Finding> {
     let (small, least) = told(case).min_by_key(|(_, options)| options.body_max_bytes)?;
     let (large, most) = told(case).max_by_key(|(_, options)| options.body_max_bytes)?;
     let (least, most) = (least.body_max_bytes, most.body_max_bytes);
@@ -49,7 +49,7 @@ pub(super) fn bodies(case: &Case<'_>) -> Option<Finding> {
 }
 
 /// Two nodes have different values of an option of which only the leader's value applies.
-pub(super) fn of_leader(case: &Case<'_>) -> Option<Finding> {
+pub(super) fn of_leader(case: &DiagnosisInput<'_>) -> Option<Finding> {
     // Older releases do not tell these options.
     let (one, known) = told(case).find(|(_, options)| !options.of_leader.is_empty())?;
     let (name, what) = told(case).find_map(|(other, options)| {
@@ -64,7 +64,7 @@ pub(super) fn of_leader(case: &Case<'_>) -> Option<Finding> {
 }
 
 /// As leader, one node sends heartbeats too rarely for the election timeout of another node.
-pub(super) fn times(case: &Case<'_>) -> Option<Finding> {
+pub(super) fn times(case: &DiagnosisInput<'_>) -> Option<Finding> {
     let (slow, rare) = told(case).max_by_key(|(_, options)| options.heartbeat_interval_ms)?;
     let (hasty, short) = told(case).min_by_key(|(_, options)| options.election_timeout_min_ms)?;
     let (rare, short) = (rare.heartbeat_interval_ms, short.election_timeout_min_ms);

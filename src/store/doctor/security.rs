@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Case, Finding, Patient, Severity};
+use super::{DiagnosisInput, Finding, MemberReport, Severity};
 
 /// Who may speak with a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -18,7 +18,7 @@ pub struct Security {
 }
 
 /// What each node says, with its name.
-fn told<'a>(case: &'a Case<'_>) -> impl Iterator<Item = (&'a str, &'a Security)> {
+fn told<'a>(case: &'a DiagnosisInput<'_>) -> impl Iterator<Item = (&'a str, &'a Security)> {
     let reports = case.patients.iter().filter_map(|patient| patient.said(case.cluster));
     reports.filter_map(|report| Some((report.node.as_str(), report.security.as_ref()?)))
 }
@@ -28,7 +28,7 @@ fn names<'a>(nodes: impl Iterator<Item = (&'a str, &'a Security)>) -> String {
 }
 
 /// The node that was asked cannot speak with a majority, because they have another secret.
-pub(super) fn apart(patients: &[Patient]) -> Finding {
+pub(super) fn apart(patients: &[MemberReport]) -> Finding {
     let others = patients.iter().filter(|patient| patient.has_other_secret);
     let others: Vec<_> = others.map(|patient| patient.member.name.as_str()).collect();
     Severity::Critical.finding(
@@ -41,7 +41,7 @@ pub(super) fn apart(patients: &[Patient]) -> Finding {
 }
 
 /// Some nodes let everybody in.
-pub(super) fn insecure(case: &Case<'_>) -> Option<Finding> {
+pub(super) fn insecure(case: &DiagnosisInput<'_>) -> Option<Finding> {
     let open = || told(case).filter(|(_, said)| !said.insecure.is_empty());
     let (_, widest) = open().min_by_key(|(_, said)| &said.insecure)?;
     let (what, severity) = match widest.insecure.as_str() {
@@ -65,7 +65,7 @@ pub(super) fn insecure(case: &Case<'_>) -> Option<Finding> {
 }
 
 /// Not all nodes have the same secret. Says which pass of a change is next.
-pub(super) fn secrets(case: &Case<'_>) -> Option<Finding> {
+pub(super) fn secrets(case: &DiagnosisInput<'_>) -> Option<Finding> {
     let (_, one) = told(case).max_by_key(|(_, said)| said.keys.len())?;
     if one.keys.is_empty()
         || told(case).all(|(_, said)| said.keys == one.keys && one.keys.len() == 1)
@@ -130,7 +130,7 @@ mod tests {
     use crate::types::RaftId;
 
     fn examined(
-        find: fn(&Case<'_>) -> Option<Finding>,
+        find: fn(&DiagnosisInput<'_>) -> Option<Finding>,
         told: [(&str, &[&str]); 3],
     ) -> Option<(&'static str, String)> {
         let patient = |((insecure, keys), id): ((&str, &[&str]), u64)| {
@@ -144,7 +144,7 @@ mod tests {
                 ..Report::default()
             };
             let (node, name) = (RaftId::new(id), name.parse().unwrap());
-            Patient {
+            MemberReport {
                 member: Arc::new(Member {
                     node,
                     name,
@@ -160,7 +160,8 @@ mod tests {
             }
         };
         let patients: Vec<_> = told.into_iter().zip(1..).map(patient).collect();
-        let found = find(&Case { cluster: "c", patients: &patients, takes_writes: true })?;
+        let found =
+            find(&DiagnosisInput { cluster: "c", patients: &patients, takes_writes: true })?;
         Some((found.code, format!("{}. {}", found.what, found.next)))
     }
 

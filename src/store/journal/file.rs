@@ -8,7 +8,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::line;
-use crate::os::disk::{self, Disk, DiskFile, Open, SYNC_EVERY_BYTES};
+use crate::os::disk::{self, Disk, DiskFile, OpenMode, SYNC_EVERY_BYTES};
 use crate::types::Index;
 
 /// A power loss can damage only this many bytes at the end, because the rest was synced.
@@ -50,7 +50,7 @@ impl JournalFile {
             }
         };
         let lock = claim(disk, &path, me)?;
-        let file = disk.open(&path, Open::Write)?;
+        let file = disk.open(&path, OpenMode::Write)?;
         let (length, next) = repair(&*file)?;
         Ok(Self { path, file, length, next, _lock: lock })
     }
@@ -126,7 +126,7 @@ fn owner_name(path: &Path) -> String {
 
 /// `None` if the file has no owner, or if that record is damaged.
 fn read_owner(disk: &dyn Disk, path: &Path) -> io::Result<Option<Owner>> {
-    let file = match disk.open(&path.with_file_name(owner_name(path)), Open::Read) {
+    let file = match disk.open(&path.with_file_name(owner_name(path)), OpenMode::Read) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         file => file?,
     };

@@ -20,7 +20,7 @@ pub(super) enum State {
 
 /// What the register must hold, so that the answer of a step is right.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Demand {
+pub(super) enum Constraint {
     Anything,
     Exactly(State),
     There,
@@ -28,7 +28,7 @@ pub(super) enum Demand {
     Impossible,
 }
 
-impl Demand {
+impl Constraint {
     pub(super) fn holds(self, state: State) -> bool {
         match self {
             Self::Anything => true,
@@ -47,7 +47,7 @@ pub(super) struct Step {
     pub due: u64,
     /// Its number in the history.
     pub number: usize,
-    pub demand: Demand,
+    pub demand: Constraint,
     /// What the register holds after the step; `None` if the step changes nothing.
     pub effect: Option<State>,
 }
@@ -57,7 +57,7 @@ pub(super) struct Step {
 pub(super) struct Spare {
     /// Tells the spares of a register apart.
     pub sort: usize,
-    pub demand: Demand,
+    pub demand: Constraint,
     pub effect: State,
     /// The times of the calls, in order.
     pub calls: Vec<u64>,
@@ -87,7 +87,8 @@ impl<'a> Register<'a> {
         // Removes unknown writes that cannot explain any answer.
         let demands = register.steps.iter().map(|step| step.demand);
         let demands = demands.chain(register.spares.iter().map(|spare| spare.demand));
-        let demands: Vec<Demand> = demands.filter(|demand| *demand != Demand::Anything).collect();
+        let demands: Vec<Constraint> =
+            demands.filter(|demand| *demand != Constraint::Anything).collect();
         register.spares.retain(|spare| demands.iter().any(|demand| demand.holds(spare.effect)));
         register
     }
@@ -124,7 +125,7 @@ impl<'a> Register<'a> {
             (Some(due), effect) => {
                 // A delete of a key that does not exist changes nothing, so it is treated like a
                 // read.
-                let effect = effect.filter(|effect| demand != Demand::Exactly(*effect));
+                let effect = effect.filter(|effect| demand != Constraint::Exactly(*effect));
                 self.steps.push(Step { number, call, due: due.max(call), demand, effect });
             }
             (None, Some(effect)) => {
@@ -145,49 +146,49 @@ impl<'a> Register<'a> {
     }
 
     /// `None` if the operation says nothing about the register.
-    fn demand(&self, operation: &Operation) -> Option<Demand> {
+    fn demand(&self, operation: &Operation) -> Option<Constraint> {
         let condition = || operation.change().map(Change::condition);
         Some(match &operation.outcome {
             Outcome::NotApplied => return None,
             Outcome::Unknown => self.of_condition(condition()?),
             Outcome::Changed { existed, .. } => match (self.of_condition(condition()?), existed) {
-                (Demand::Anything, Some(true)) => Demand::There,
-                (Demand::Anything, Some(false)) => Demand::Exactly(State::Absent),
+                (Constraint::Anything, Some(true)) => Constraint::There,
+                (Constraint::Anything, Some(false)) => Constraint::Exactly(State::Absent),
                 (demand, _) => demand,
             },
-            Outcome::PreconditionFailed { actual: None } => Demand::Exactly(State::Absent),
+            Outcome::PreconditionFailed { actual: None } => Constraint::Exactly(State::Absent),
             Outcome::PreconditionFailed { actual: Some(index) } => self.of_index(*index),
             Outcome::Read { found, .. } => match (operation.read_key()?, found) {
                 ((_, Consistency::Stale), _) => return None,
-                (_, None) => Demand::Exactly(State::Absent),
+                (_, None) => Constraint::Exactly(State::Absent),
                 (_, Some(found)) => match self.facts.writer(&found.value) {
                     Some((number, key)) if key == self.key => self.of_write(number),
-                    _ => Demand::Impossible,
+                    _ => Constraint::Impossible,
                 },
             },
         })
     }
 
-    fn of_condition(&self, condition: Condition) -> Demand {
+    fn of_condition(&self, condition: Condition) -> Constraint {
         match condition {
-            Condition::None => Demand::Anything,
-            Condition::Absent => Demand::Exactly(State::Absent),
-            Condition::Present => Demand::There,
+            Condition::None => Constraint::Anything,
+            Condition::Absent => Constraint::Exactly(State::Absent),
+            Condition::Present => Constraint::There,
             Condition::ModifiedAt(index) => self.of_index(index),
         }
     }
 
     /// The write at an index. If no operation is known to have this index, it is an unknown write
     /// that no operation saw.
-    fn of_index(&self, index: u64) -> Demand {
+    fn of_index(&self, index: u64) -> Constraint {
         let number = self.facts.at(index);
-        number.map_or(Demand::Exactly(State::Unseen), |number| self.of_write(number))
+        number.map_or(Constraint::Exactly(State::Unseen), |number| self.of_write(number))
     }
 
-    fn of_write(&self, number: usize) -> Demand {
+    fn of_write(&self, number: usize) -> Constraint {
         match self.effect(number) {
-            Some(written @ State::Of(_)) => Demand::Exactly(written),
-            _ => Demand::Impossible,
+            Some(written @ State::Of(_)) => Constraint::Exactly(written),
+            _ => Constraint::Impossible,
         }
     }
 

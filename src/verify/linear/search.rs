@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 
 use super::Finding;
-use super::register::{Demand, Register, Spare, State, Step};
+use super::register::{Constraint, Register, Spare, State, Step};
 use crate::verify::history::{Change, Operation};
 use crate::verify::violation::{Rule, Violation, shown};
 
@@ -33,7 +33,7 @@ struct Move<'a> {
 struct Next {
     steps: Vec<Step>,
     /// Unknown writes may be used if they were called before this time.
-    until: u64,
+    deadline: u64,
 }
 
 /// The furthest point that the search has reached.
@@ -128,12 +128,12 @@ impl<'a> Search<'a> {
 
     /// The remaining steps that were called before any remaining step was due.
     fn next(&self) -> Next {
-        let mut next = Next { steps: Vec::new(), until: u64::MAX };
+        let mut next = Next { steps: Vec::new(), deadline: u64::MAX };
         for step in &self.left {
-            if step.call > next.until {
+            if step.call > next.deadline {
                 break;
             }
-            next.until = next.until.min(step.due);
+            next.deadline = next.deadline.min(step.due);
             next.steps.push(*step);
         }
         next
@@ -146,22 +146,28 @@ impl<'a> Search<'a> {
                 if self.may_leave(step.demand) {
                     moves.push(Move { from: self.trail.len(), spares: Vec::new(), step: *step });
                 }
-            } else if self.may_leave(Demand::Anything) {
-                self.detours(next.until, *step, &mut Vec::new(), &mut moves);
+            } else if self.may_leave(Constraint::Anything) {
+                self.detours(next.deadline, *step, &mut Vec::new(), &mut moves);
             }
         }
         moves
     }
 
     /// Whether the state may be replaced, because no other step must still see it.
-    fn may_leave(&self, own: Demand) -> bool {
-        let sees_it = usize::from(own == Demand::Exactly(self.state));
+    fn may_leave(&self, own: Constraint) -> bool {
+        let sees_it = usize::from(own == Constraint::Exactly(self.state));
         !matches!(self.state, State::Of(_))
             || self.wanted.get(&self.state).is_none_or(|wanted| *wanted <= sees_it)
     }
 
     /// Finds the rows of unknown writes that begin with `row` and lead to what the step demands.
-    fn detours(&self, until: u64, step: Step, row: &mut Vec<&'a Spare>, moves: &mut Vec<Move<'a>>) {
+    fn detours(
+        &self,
+        deadline: u64,
+        step: Step,
+        row: &mut Vec<&'a Spare>,
+        moves: &mut Vec<Move<'a>>,
+    ) {
         let state = row.last().map_or(self.state, |spare| spare.effect);
         if !row.is_empty() && step.demand.holds(state) {
             moves.push(Move { from: self.trail.len(), spares: row.clone(), step });
@@ -173,10 +179,10 @@ impl<'a> Search<'a> {
         for spare in &self.register.spares {
             let in_row = row.iter().filter(|other| other.sort == spare.sort).count();
             let call = spare.calls.get(spare.used.get().saturating_add(in_row));
-            let is_called = call.is_some_and(|call| *call <= until);
+            let is_called = call.is_some_and(|call| *call <= deadline);
             if is_called && spare.effect != state && spare.demand.holds(state) {
                 row.push(spare);
-                self.detours(until, step, row, moves);
+                self.detours(deadline, step, row, moves);
                 row.pop();
             }
         }
@@ -184,7 +190,7 @@ impl<'a> Search<'a> {
 
     fn take_step(&mut self, step: Step) {
         self.left.remove(&step);
-        if let Demand::Exactly(state) = step.demand {
+        if let Constraint::Exactly(state) = step.demand {
             *self.wanted.entry(state).or_default() -= 1;
         }
         self.mark ^= mark_of(step.number, 0);
@@ -195,7 +201,7 @@ impl<'a> Search<'a> {
     /// Makes a step one of the remaining steps.
     fn put_back(&mut self, step: Step) {
         self.left.insert(step);
-        if let Demand::Exactly(state) = step.demand {
+        if let Constraint::Exactly(state) = step.demand {
             *self.wanted.entry(state).or_default() += 1;
         }
         self.mark ^= mark_of(step.number, 0);
@@ -240,11 +246,11 @@ impl<'a> Search<'a> {
 
     /// A step that must still see the current state.
     fn waits(&self) -> Option<usize> {
-        if self.may_leave(Demand::Anything) {
+        if self.may_leave(Constraint::Anything) {
             return None;
         }
         let mut left = self.left.iter();
-        left.find(|step| step.demand == Demand::Exactly(self.state)).map(|step| step.number)
+        left.find(|step| step.demand == Constraint::Exactly(self.state)).map(|step| step.number)
     }
 
     /// Explains why the search cannot go on at the furthest point.
@@ -278,11 +284,11 @@ impl<'a> Search<'a> {
             (demand, None) if demand.holds(self.furthest.state) => {
                 format!("#{number} fits, but then no order is possible")
             }
-            (Demand::Exactly(wanted), _) => {
+            (Constraint::Exactly(wanted), _) => {
                 format!("#{number} says that the key {}", self.held(wanted))
             }
-            (Demand::There, _) => format!("#{number} says that the key existed"),
-            (Demand::Anything | Demand::Impossible, _) => {
+            (Constraint::There, _) => format!("#{number} says that the key existed"),
+            (Constraint::Anything | Constraint::Impossible, _) => {
                 format!("#{number} shows a value that the key never had")
             }
         }

@@ -9,7 +9,7 @@ use crate::verify::violation::{Rule, Violation, shown};
 
 /// A key after the entries that were applied so far, or as a node showed it.
 #[derive(Clone, Copy, Default, PartialEq)]
-struct Held<'a> {
+struct KeyState<'a> {
     value: &'a str,
     modified: u64,
     created: u64,
@@ -18,7 +18,7 @@ struct Held<'a> {
 }
 
 #[derive(Default)]
-struct State<'a>(HashMap<&'a str, Held<'a>>);
+struct State<'a>(HashMap<&'a str, KeyState<'a>>);
 
 impl<'a> State<'a> {
     fn modified(&self, key: &str) -> Option<u64> {
@@ -35,7 +35,7 @@ impl<'a> State<'a> {
             if let Some(value) = value {
                 let created = before.map_or(index, |before| before.created);
                 let version = before.map_or(0, |before| before.version).saturating_add(1);
-                self.0.insert(key, Held { value, modified: index, created, version });
+                self.0.insert(key, KeyState { value, modified: index, created, version });
             }
         }
         true
@@ -43,7 +43,7 @@ impl<'a> State<'a> {
 }
 
 /// What must be compared after an index was applied.
-enum Look<'a> {
+enum Checkpoint<'a> {
     Read(usize, &'a str, Option<&'a Found>),
     Scan(&'a Scan),
 }
@@ -81,23 +81,23 @@ pub(super) fn check(
             continue;
         }
         let says = format!("data was read at index {index}, but the log ends at {last}");
-        let read = if let Look::Read(number, ..) = look { Some(number) } else { None };
+        let read = if let Checkpoint::Read(number, ..) = look { Some(number) } else { None };
         out.push(Violation::new(Rule::Replay, read, says));
     }
 }
 
 /// Reads and scans, ordered by their index.
-fn looks(history: &History) -> Vec<(u64, Look<'_>)> {
+fn looks(history: &History) -> Vec<(u64, Checkpoint<'_>)> {
     let reads = history.operations.iter().enumerate().filter_map(|(number, operation)| {
         let (key, _) = operation.read_key()?;
         match &operation.outcome {
             Outcome::Read { index, found } => {
-                Some((*index, Look::Read(number, key, found.as_ref())))
+                Some((*index, Checkpoint::Read(number, key, found.as_ref())))
             }
             _ => None,
         }
     });
-    let scans = history.scans.iter().map(|scan| (scan.index, Look::Scan(scan)));
+    let scans = history.scans.iter().map(|scan| (scan.index, Checkpoint::Scan(scan)));
     let mut looks: Vec<_> = reads.chain(scans).collect();
     looks.sort_by_key(|(index, _)| *index);
     looks
@@ -129,12 +129,17 @@ fn index_text(index: Option<u64>) -> String {
     index.map_or_else(|| "none (no such key)".to_owned(), |index| format!("at {index}"))
 }
 
-fn compare(state: &State<'_>, look: &Look<'_>, coverage: &mut Coverage, out: &mut Vec<Violation>) {
+fn compare(
+    state: &State<'_>,
+    look: &Checkpoint<'_>,
+    coverage: &mut Coverage,
+    out: &mut Vec<Violation>,
+) {
     match look {
-        Look::Read(number, key, found) => {
+        Checkpoint::Read(number, key, found) => {
             coverage.reads += 1;
             let held = state.0.get(key);
-            let read = found.map(|Found { value, modify_index }| Held {
+            let read = found.map(|Found { value, modify_index }| KeyState {
                 value,
                 modified: *modify_index,
                 ..held.copied().unwrap_or_default()
@@ -145,20 +150,20 @@ fn compare(state: &State<'_>, look: &Look<'_>, coverage: &mut Coverage, out: &mu
                 out.push(Violation::new(Rule::Replay, [*number], says).of_key(*key));
             }
         }
-        Look::Scan(scan) => {
+        Checkpoint::Scan(scan) => {
             coverage.scans += 1;
             out.extend(scanned_wrong(state, scan));
         }
     }
 }
 
-fn text(held: Option<&Held<'_>>) -> String {
+fn text(held: Option<&KeyState<'_>>) -> String {
     match held {
         None => "nothing".to_owned(),
-        Some(Held { value, modified, version: 0, .. }) => {
+        Some(KeyState { value, modified, version: 0, .. }) => {
             format!("{}, changed at {modified}", shown(value))
         }
-        Some(Held { value, modified, created, version }) => {
+        Some(KeyState { value, modified, created, version }) => {
             let value = shown(value);
             format!("{value}, changed at {modified}, created at {created}, version {version}")
         }
@@ -167,10 +172,10 @@ fn text(held: Option<&Held<'_>>) -> String {
 
 /// The first key of a scan that differs from the log.
 fn scanned_wrong(state: &State<'_>, scan: &Scan) -> Option<Violation> {
-    let mut there: HashMap<&str, Held<'_>> = HashMap::new();
+    let mut there: HashMap<&str, KeyState<'_>> = HashMap::new();
     for Item { key, value, modify_index, create_index, version } in &scan.items {
         let log = state.0.get(key.as_str()).copied().unwrap_or_default();
-        let held = Held {
+        let held = KeyState {
             value,
             modified: *modify_index,
             created: create_index.unwrap_or(log.created),

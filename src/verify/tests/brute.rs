@@ -98,11 +98,11 @@ impl<'a> Brute<'a> {
         if musts.is_empty() {
             return true;
         }
-        let until = musts.iter().map(|number| self.operations[*number].return_ns).min().unwrap();
+        let deadline = musts.iter().map(|number| self.operations[*number].return_ns).min().unwrap();
         for number in left {
             let operation = &self.operations[number];
             let is_unknown = operation.outcome == Outcome::Unknown && operation.change().is_some();
-            if !(self.must(number) || is_unknown) || operation.call_ns > until {
+            if !(self.must(number) || is_unknown) || operation.call_ns > deadline {
                 continue;
             }
             let (fits, after) = self.after(number, state);

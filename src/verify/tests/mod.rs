@@ -8,7 +8,7 @@ mod world;
 use super::facts::Facts;
 use super::history::{
     Action, Change, Condition, Consistency, Entry, Event, Found, Head, History, Item, NodeLog,
-    Operation, Outcome, Scan, Unreadable, VERSION,
+    Operation, Outcome, ParseError, Scan, VERSION,
 };
 use super::linear::{self, Finding};
 use super::verdict::judge_within;
@@ -133,11 +133,11 @@ fn the_text_form_is_a_contract() {
 
 #[test]
 fn a_text_that_is_no_history_is_refused_with_its_line() {
-    assert!(matches!(History::parse(""), Err(Unreadable::NoHead)));
+    assert!(matches!(History::parse(""), Err(ParseError::NoHead)));
     let newer = "{\"head\":{\"version\":2}}\n";
-    assert!(matches!(History::parse(newer), Err(Unreadable::Version(2))));
+    assert!(matches!(History::parse(newer), Err(ParseError::Version(2))));
     let headless = "{\"event\":{\"at_ns\":1,\"what\":\"x\"}}\n";
-    assert!(matches!(History::parse(headless), Err(Unreadable::NoHead)));
+    assert!(matches!(History::parse(headless), Err(ParseError::NoHead)));
     let damaged = "{\"head\":{\"version\":1}}\n{\"operation\":{}}\n";
     let error = History::parse(damaged).unwrap_err().to_string();
     assert!(error.starts_with("line 2: "), "{error}");

@@ -1,7 +1,8 @@
 //! What a request may do. `admit` finds that out, and handlers ask it about keys.
 //!
 //! # Invariants
-//! - AC1 A handler gets the keys of a request only as [`Asked`], so it cannot forget to check them.
+//! - AC1 A handler gets the keys of a request only as [`RequestedKeys`], so it cannot forget to
+//!   check them.
 //! - AC2 An error says which right is missing, never whether a key exists.
 
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use axum::http::Extensions;
 use crate::api::App;
 use crate::api::common::error::ApiError;
 use crate::command::txn::KeyRange;
-use crate::command::{By, Denied};
+use crate::command::{Denied, Principal};
 use crate::security::secret::KeyId;
 use crate::store::{ErrorCode, StoreError, Token};
 use crate::types::{Key, LeaseId, Right, TokenId, TokenName};
@@ -24,7 +25,7 @@ const LOOK: Duration = Duration::from_millis(500);
 
 /// What an endpoint needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Need {
+pub(crate) enum Permission {
     /// Nothing.
     Nothing,
     /// The right to read metrics.
@@ -61,16 +62,16 @@ impl Access {
     }
 
     /// Whether the client may use an endpoint.
-    pub(crate) fn check(&self, need: Need) -> Result<(), ApiError> {
+    pub(crate) fn check(&self, need: Permission) -> Result<(), ApiError> {
         let missing = match (self, need) {
             (Self::Free | Self::Admin(_) | Self::Node(_), _)
-            | (_, Need::Nothing)
-            | (Self::Of(..), Need::Token) => return Ok(()),
+            | (_, Permission::Nothing)
+            | (Self::Of(..), Permission::Token) => return Ok(()),
             (Self::None, _) => return Err(token_needed("this request needs a token")),
-            (_, Need::AllKeys) => return self.check_keys(Right::Read, &KeyRange::all()),
+            (_, Permission::AllKeys) => return self.check_keys(Right::Read, &KeyRange::all()),
             (Self::Of(_, token), _) if token.rights.admin => return Ok(()),
-            (Self::Of(_, token), Need::Metrics) if token.rights.metrics => return Ok(()),
-            (_, Need::Metrics) => "metrics",
+            (Self::Of(_, token), Permission::Metrics) if token.rights.metrics => return Ok(()),
+            (_, Permission::Metrics) => "metrics",
             (_, _) => "admin",
         };
         let detail = format!("this needs a token with the right {missing}");
@@ -124,11 +125,11 @@ impl Access {
     }
 
     /// The token for the log.
-    pub(crate) fn by(&self) -> Option<By> {
+    pub(crate) fn by(&self) -> Option<Principal> {
         match self {
             Self::Free | Self::None | Self::Node(_) => None,
-            Self::Admin(_) => Some(By { token: TokenId::ADMIN, name: TokenName::admin() }),
-            Self::Of(id, token) => Some(By { token: *id, name: token.name.clone() }),
+            Self::Admin(_) => Some(Principal { token: TokenId::ADMIN, name: TokenName::admin() }),
+            Self::Of(id, token) => Some(Principal { token: *id, name: token.name.clone() }),
         }
     }
 }
@@ -145,9 +146,9 @@ pub(crate) fn token_needed(why: &str) -> ApiError {
 
 /// Keys that a client has named (AC1).
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Asked<T>(pub(crate) T);
+pub(crate) struct RequestedKeys<T>(pub(crate) T);
 
-impl Asked<Key> {
+impl RequestedKeys<Key> {
     /// The key, if the client may read it.
     pub(crate) fn for_reader(self, access: &Access) -> Result<Key, ApiError> {
         access.check_keys(Right::Read, &KeyRange::from(&self.0)).map(|()| self.0)
@@ -159,7 +160,7 @@ impl Asked<Key> {
     }
 }
 
-impl Asked<KeyRange> {
+impl RequestedKeys<KeyRange> {
     /// The keys, if the client may read them.
     pub(crate) fn for_reader(self, access: &Access) -> Result<KeyRange, ApiError> {
         access.check_keys(Right::Read, &self.0).map(|()| self.0)

@@ -6,8 +6,8 @@ use axum::http::{HeaderMap, Request, Uri, header};
 use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::access::{Access, DATA_MAX_AGE, Need, token_needed};
-use super::policy::Guard;
+use super::access::{Access, DATA_MAX_AGE, Permission, token_needed};
+use super::policy::AuthPolicy;
 use crate::api::App;
 use crate::api::common::error::ApiError;
 use crate::api::common::forward::{self, Served};
@@ -22,7 +22,7 @@ use crate::types::TokenId;
 /// How long a node that does not know a token waits for newer data.
 const KNOWN_WITHIN: Duration = Duration::from_secs(2);
 /// Pause before the node looks again.
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// A short answer of the leader, with the index of its newest entry.
 const NEWEST: &str = "/v1/kv?limit=1&prefix=%00";
 
@@ -43,7 +43,7 @@ pub(crate) fn presented(headers: &HeaderMap) -> Result<Option<TokenText>, ApiErr
 }
 
 /// Finds the key of the cluster secret from which this admin token follows.
-pub(crate) fn admin_key(guard: &Guard, text: &TokenText) -> Option<KeyId> {
+pub(crate) fn admin_key(guard: &AuthPolicy, text: &TokenText) -> Option<KeyId> {
     let keys = guard.keyring().map(Keyring::current);
     let keys = keys.as_ref().map_or(&[][..], |tls| tls.secret().keys());
     keys.iter().find(|key| text.has_hash(&key.admin_token().hash())).map(Authority::id)
@@ -52,34 +52,34 @@ pub(crate) fn admin_key(guard: &Guard, text: &TokenText) -> Option<KeyId> {
 /// Finds a token. A request that needs none does not wait: it may be a health check.
 pub(crate) async fn find(
     app: &App,
-    need: Need,
+    need: Permission,
     shown: Result<Option<TokenText>, ApiError>,
 ) -> Result<Access, ApiError> {
     let Some(text) = shown? else { return Ok(Access::None) };
-    let (id, may_wait) = (TokenId::new(text.id()), need != Need::Nothing);
-    let until = Instant::now() + if may_wait { KNOWN_WITHIN } else { Duration::ZERO };
+    let (id, may_wait) = (TokenId::new(text.id()), need != Permission::Nothing);
+    let deadline = Instant::now() + if may_wait { KNOWN_WITHIN } else { Duration::ZERO };
     let unknown = || token_needed("this token is not valid: it has ended, or never was one");
     if id == TokenId::ADMIN {
         return admin_key(&app.guard, &text).map(Access::Admin).ok_or_else(unknown);
     }
     if may_wait && app.store.token(id).is_none() {
-        catch_up(app, until).await.ok_or_else(cut_off)?;
+        catch_up(app, deadline).await.ok_or_else(cut_off)?;
     }
     loop {
         let age = app.store.staleness().unwrap_or(Duration::MAX);
         match app.store.token(id) {
             Some(token) if text.has_hash(&token.hash) => {
                 // Monitoring matters most when there is no leader.
-                if age < DATA_MAX_AGE || need == Need::Metrics {
+                if age < DATA_MAX_AGE || need == Permission::Metrics {
                     return Ok(Access::Of(id, token));
                 }
             }
             _ => return Err(unknown()),
         }
-        if Instant::now() >= until {
+        if Instant::now() >= deadline {
             return Err(cut_off());
         }
-        sleep(LOOK_AGAIN).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -91,21 +91,21 @@ fn cut_off() -> ApiError {
 
 /// Waits until this node knows all tokens that clients have. The leader says how far its log is,
 /// because the age of this node's data does not count the time that a message was on its way.
-async fn catch_up(app: &App, until: Instant) -> Option<()> {
+async fn catch_up(app: &App, deadline: Instant) -> Option<()> {
     // Every client can send wrong tokens. They must keep neither the leader busy nor others
     // waiting, so all requests that came before a question share its answer.
     let arrived = Instant::now();
-    let _turn = timeout_at(until, app.places.strangers.acquire()).await.ok()?;
-    if *lock(&app.places.caught_up) > Some(arrived) {
+    let _turn = timeout_at(deadline, app.limits.strangers.acquire()).await.ok()?;
+    if *lock(&app.limits.caught_up) > Some(arrived) {
         return Some(());
     }
     let (asked, (mut head, ())) = (Instant::now(), Request::new(()).into_parts());
     head.uri = Uri::from_static(NEWEST);
-    let routed = forward::Request::new(&head, Bytes::new(), until, true);
-    let confirm = || app.store.prepare(Consistency::Linearizable, until);
+    let routed = forward::Request::new(&head, Bytes::new(), deadline, true);
+    let confirm = || app.store.read_barrier(Consistency::Linearizable, deadline);
     if let Served::Elsewhere(answer) = forward::on_leader(app, &routed, confirm).await.ok()? {
-        app.store.wait_until_applied(forward::index_of(&answer)?, until).await.ok()?;
+        app.store.wait_until_applied(forward::index_of(&answer)?, deadline).await.ok()?;
     }
-    *lock(&app.places.caught_up) = Some(asked);
+    *lock(&app.limits.caught_up) = Some(asked);
     Some(())
 }

@@ -12,7 +12,7 @@ use crate::types::NodeUrl;
 
 /// How the sender of a request has connected to a node with a cluster secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Via {
+pub enum ConnectionTrust {
     /// Others on the way can read the request.
     Open,
     /// With TLS, or from this machine: a client, or a proxy.
@@ -21,7 +21,7 @@ pub enum Via {
     Node(KeyId),
 }
 
-impl Via {
+impl ConnectionTrust {
     /// How a client without TLS has connected.
     pub(crate) fn of_plain(stream: &TcpStream) -> io::Result<Self> {
         let ends = [stream.peer_addr()?, stream.local_addr()?];
@@ -40,14 +40,14 @@ impl Via {
 
 /// What this node demands of clients and of other nodes.
 #[derive(Clone)]
-pub struct Guard {
+pub struct AuthPolicy {
     keyring: Option<Keyring>,
     insecure: Insecure,
     /// The host names of this node, as far as it knows them.
     hosts: Vec<String>,
 }
 
-impl Guard {
+impl AuthPolicy {
     /// Without keys, a node demands nothing.
     pub fn new(config: &Config, keyring: Option<Keyring>) -> Self {
         let hosts = config.node.hosts().collect();
@@ -84,12 +84,12 @@ impl Guard {
     pub(crate) fn is_node(&self, extensions: &Extensions) -> bool {
         self.keyring.is_none()
             || self.insecure == Insecure::All
-            || matches!(extensions.get(), Some(Via::Node(_)))
+            || matches!(extensions.get(), Some(ConnectionTrust::Node(_)))
     }
 
     /// Whether nobody on the way could read a request.
     pub(crate) fn is_private(extensions: &Extensions) -> bool {
-        extensions.get().is_some_and(|via: &Via| *via != Via::Open)
+        extensions.get().is_some_and(|via: &ConnectionTrust| *via != ConnectionTrust::Open)
     }
 
     /// Whether this is a name of this node, or one that nobody can register in the DNS of the
@@ -108,7 +108,7 @@ impl Guard {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Founding, JoinAs, NodeConfig};
+    use crate::config::{Bootstrap, JoinAs, NodeConfig};
 
     #[test]
     fn a_name_that_anybody_can_register_is_not_one_of_this_node_unless_it_says_so() {
@@ -120,10 +120,10 @@ mod tests {
                 is_advertised: true,
                 advertise_client: None,
                 data_dir: "/data".into(),
-                founding: Founding::Alone,
+                founding: Bootstrap::Alone,
                 join_as: JoinAs::Voter,
             };
-            Guard::new(&Config::new(node), None)
+            AuthPolicy::new(&Config::new(node), None)
         };
         let ours = guard("http://db.example.com:5000");
         for host in [

@@ -6,7 +6,7 @@ use crate::api::etcd::errors::{EtcdError, NO_KEY, UNKNOWN_OPTION};
 use crate::api::etcd::proto::range_request::{SortOrder, SortTarget};
 use crate::api::etcd::proto::{KeyValue, RangeRequest, RangeResponse};
 use crate::command::txn::KeyRange;
-use crate::types::{Entry, Index, Key, LeaseId};
+use crate::types::{Index, Key, KeyEntry, LeaseId};
 
 /// Counted for each key in a response, besides its key and its value.
 const ITEM_BYTES: usize = 160;
@@ -37,7 +37,7 @@ pub(crate) fn at(revision: i64) -> Option<Index> {
 }
 
 /// A key with its numbers.
-pub(crate) fn key_value(key: &Key, entry: &Entry, keys_only: bool) -> KeyValue {
+pub(crate) fn key_value(key: &Key, entry: &KeyEntry, keys_only: bool) -> KeyValue {
     let numbers = entry.numbers();
     let value = if keys_only { Vec::new() } else { entry.value().as_bytes().to_vec() };
     KeyValue {
@@ -52,7 +52,7 @@ pub(crate) fn key_value(key: &Key, entry: &Entry, keys_only: bool) -> KeyValue {
 
 /// What a request wants of a range. Nothing is copied yet.
 pub(crate) struct Selection<'a> {
-    items: Vec<(&'a Key, &'a Entry)>,
+    items: Vec<(&'a Key, &'a KeyEntry)>,
     keys_only: bool,
     more: bool,
     count: i64,
@@ -61,7 +61,7 @@ pub(crate) struct Selection<'a> {
 impl Selection<'_> {
     /// The memory that the response takes, roughly.
     pub(crate) fn bytes(&self) -> usize {
-        let size = |(key, entry): &(&Key, &Entry)| {
+        let size = |(key, entry): &(&Key, &KeyEntry)| {
             let value = if self.keys_only { 0 } else { entry.value().as_bytes().len() };
             key.as_bytes().len().saturating_add(value).saturating_add(ITEM_BYTES)
         };
@@ -95,7 +95,7 @@ impl RangeRequest {
     /// Chooses and sorts some of the keys that were found, which come in order.
     pub(crate) fn select<'a>(
         &self,
-        found: impl Iterator<Item = (&'a Key, &'a Entry)>,
+        found: impl Iterator<Item = (&'a Key, &'a KeyEntry)>,
     ) -> Selection<'a> {
         let limit = usize::try_from(self.limit).ok().filter(|limit| *limit > 0);
         let descends = self.sort_order() == SortOrder::Descend;
@@ -120,7 +120,7 @@ impl RangeRequest {
         Selection { items: selection, keys_only: self.keys_only, more, count: signed(count) }
     }
 
-    fn matches_filters(&self, entry: &Entry) -> bool {
+    fn matches_filters(&self, entry: &KeyEntry) -> bool {
         let numbers = entry.numbers();
         let is_within = |index: Index, least: i64, most: i64| {
             let index = signed(index.get());
@@ -130,7 +130,7 @@ impl RangeRequest {
             && is_within(numbers.create_index, self.min_create_revision, self.max_create_revision)
     }
 
-    fn compare(&self, one: (&Key, &Entry), other: (&Key, &Entry)) -> Ordering {
+    fn compare(&self, one: (&Key, &KeyEntry), other: (&Key, &KeyEntry)) -> Ordering {
         let [first, second] = [one, other].map(|(_, entry)| entry.numbers());
         match self.sort_target() {
             SortTarget::Key => one.0.cmp(other.0),
@@ -150,12 +150,12 @@ pub(crate) fn lease(number: i64) -> Option<LeaseId> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{Numbers, Value};
+    use crate::types::{KeyMetadata, Value};
 
-    fn entry(value: &str, [create, modify, version]: [u64; 3]) -> Entry {
+    fn entry(value: &str, [create, modify, version]: [u64; 3]) -> KeyEntry {
         let (create_index, modify_index) = (Index::new(create), Index::new(modify));
-        let numbers = Numbers { create_index, modify_index, version, lease: None };
-        Entry::new(Value::new(value).unwrap(), numbers)
+        let numbers = KeyMetadata { create_index, modify_index, version, lease: None };
+        KeyEntry::new(Value::new(value).unwrap(), numbers)
     }
 
     fn selection(request: &RangeRequest) -> (String, i64, bool) {

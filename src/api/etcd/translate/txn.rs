@@ -20,10 +20,10 @@ use crate::api::etcd::proto::{
     RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
 use crate::command::txn::{
-    Condition, Done, Field, KeyRange, NESTING_MAX, Operand, Relation, Step, StepResult, Txn,
+    Condition, Field, KeyRange, NESTING_MAX, Operand, Relation, Txn, TxnOp, TxnOpResult, TxnResult,
 };
-use crate::command::{Command, Ends, Precondition};
-use crate::types::{Entry, Invalid, Key, Value};
+use crate::command::{Command, Expiry, Precondition};
+use crate::types::{Invalid, Key, KeyEntry, Value};
 
 /// Maximum length of each list of a transaction. A transaction inside another one has only what the
 /// other one leaves of it.
@@ -47,14 +47,14 @@ pub(crate) enum InvalidRequest {
 
 impl PutRequest {
     /// With `prev_kv`, the first step reads the key.
-    fn steps(&self) -> Result<Vec<Step>, InvalidRequest> {
+    fn steps(&self) -> Result<Vec<TxnOp>, InvalidRequest> {
         let put = self.step()?;
         let key = self.prev_kv.then(|| Key::new(&self.key)).transpose()?;
-        Ok(key.map(|key| Step::Get { key }).into_iter().chain([put]).collect())
+        Ok(key.map(|key| TxnOp::Get { key }).into_iter().chain([put]).collect())
     }
 
     /// The step that sets the key.
-    fn step(&self) -> Result<Step, InvalidRequest> {
+    fn step(&self) -> Result<TxnOp, InvalidRequest> {
         if self.key.is_empty() {
             return Err(NO_KEY.into());
         }
@@ -71,9 +71,9 @@ impl PutRequest {
         };
         Ok(if self.ignore_value || self.ignore_lease {
             let value = (!self.ignore_value).then_some(value);
-            Step::Update { key, value, lease: (!self.ignore_lease).then_some(lease) }
+            TxnOp::Update { key, value, lease: (!self.ignore_lease).then_some(lease) }
         } else {
-            Step::Put { key, value, lease }
+            TxnOp::Put { key, value, lease }
         })
     }
 
@@ -86,8 +86,8 @@ impl PutRequest {
             return Ok(Command::Txn(self.steps()?.into()));
         }
         Ok(match self.step()? {
-            Step::Put { key, value, lease } => {
-                let ends = lease.map_or(Ends::Never, Ends::With);
+            TxnOp::Put { key, value, lease } => {
+                let ends = lease.map_or(Expiry::Never, Expiry::With);
                 Command::Put { key, value, precondition: Precondition::None, ends }
             }
             update => Command::Txn(vec![update].into()),
@@ -95,11 +95,11 @@ impl PutRequest {
     }
 
     /// Takes the results of the steps.
-    pub(crate) fn response(&self, results: &mut Iter<'_, StepResult>) -> PutResponse {
+    pub(crate) fn response(&self, results: &mut Iter<'_, TxnOpResult>) -> PutResponse {
         let read = if self.prev_kv { results.next() } else { None };
         results.next();
         let prev_kv = match read {
-            Some(StepResult::Got(Some((key, entry)))) => Some(key_value(key, entry, false)),
+            Some(TxnOpResult::Got(Some((key, entry)))) => Some(key_value(key, entry, false)),
             _ => None,
         };
         PutResponse { header: None, prev_kv }
@@ -121,17 +121,17 @@ impl DeleteRangeRequest {
     }
 
     /// With `prev_kv`, the first step reads the keys.
-    fn steps(&self) -> Result<Vec<Step>, InvalidRequest> {
+    fn steps(&self) -> Result<Vec<TxnOp>, InvalidRequest> {
         let keys = range::keys(&self.key, &self.range_end)?.checked()?;
-        let read = self.prev_kv.then(|| Step::List { keys: keys.clone(), limit: u32::MAX });
-        Ok(read.into_iter().chain([Step::Delete { keys }]).collect())
+        let read = self.prev_kv.then(|| TxnOp::List { keys: keys.clone(), limit: u32::MAX });
+        Ok(read.into_iter().chain([TxnOp::Delete { keys }]).collect())
     }
 
     /// Takes the results of the steps.
-    pub(crate) fn response(&self, results: &mut Iter<'_, StepResult>) -> DeleteRangeResponse {
+    pub(crate) fn response(&self, results: &mut Iter<'_, TxnOpResult>) -> DeleteRangeResponse {
         let read = if self.prev_kv { results.next() } else { None };
         let deleted = match results.next() {
-            Some(StepResult::Deleted { count }) => signed(*count),
+            Some(TxnOpResult::Deleted { count }) => signed(*count),
             _ => 0,
         };
         let prev_kvs = listed(read).iter().map(|(key, entry)| key_value(key, entry, false));
@@ -139,8 +139,8 @@ impl DeleteRangeRequest {
     }
 }
 
-fn listed(result: Option<&StepResult>) -> &[(Key, Entry)] {
-    if let Some(StepResult::Listed { items, .. }) = result { items } else { &[] }
+fn listed(result: Option<&TxnOpResult>) -> &[(Key, KeyEntry)] {
+    if let Some(TxnOpResult::Listed { items, .. }) = result { items } else { &[] }
 }
 
 impl TxnRequest {
@@ -173,7 +173,7 @@ impl TxnRequest {
         }
         let longest = self.compare.len().max(self.success.len()).max(self.failure.len());
         let left = most.checked_sub(longest).ok_or(TOO_MANY_OPERATIONS)?;
-        let steps = |operations: &[RequestOp]| -> Result<Vec<Step>, InvalidRequest> {
+        let steps = |operations: &[RequestOp]| -> Result<Vec<TxnOp>, InvalidRequest> {
             let mut steps = Vec::new();
             for operation in operations {
                 steps.extend(operation.steps(left, depth)?);
@@ -209,7 +209,7 @@ impl TxnRequest {
 
     /// The ranges at a revision in the branches that were taken. `done` is what the transaction
     /// did, which must only read.
-    pub(crate) fn past(&self, done: &Done) -> Vec<&RangeRequest> {
+    pub(crate) fn past(&self, done: &TxnResult) -> Vec<&RangeRequest> {
         let operations = if done.succeeded { &self.success } else { &self.failure };
         let mut results = done.results.iter();
         operations.iter().flat_map(|one| one.past(&mut results)).collect()
@@ -219,7 +219,7 @@ impl TxnRequest {
     /// or after it. `past` has what was found at old revisions.
     pub(crate) fn response(
         &self,
-        done: &Done,
+        done: &TxnResult,
         [mut now, after]: [i64; 2],
         past: &mut Past,
     ) -> TxnResponse {
@@ -239,16 +239,16 @@ impl TxnRequest {
 pub(crate) type Past = Vec<(RangeRequest, RangeResponse)>;
 
 /// Whether a transaction changed a key.
-pub(crate) fn has_changed(done: &Done) -> bool {
+pub(crate) fn has_changed(done: &TxnResult) -> bool {
     done.results.iter().any(has_changed_a_key)
 }
 
-fn has_changed_a_key(result: &StepResult) -> bool {
+fn has_changed_a_key(result: &TxnOpResult) -> bool {
     match result {
-        StepResult::Put { .. } | StepResult::Added { .. } => true,
-        StepResult::Deleted { count } => *count > 0,
-        StepResult::Revoked { keys } => keys.is_some_and(|keys| keys > 0),
-        StepResult::Txn(done) => has_changed(done),
+        TxnOpResult::Put { .. } | TxnOpResult::Added { .. } => true,
+        TxnOpResult::Deleted { count } => *count > 0,
+        TxnOpResult::Revoked { keys } => keys.is_some_and(|keys| keys > 0),
+        TxnOpResult::Txn(done) => has_changed(done),
         _ => false,
     }
 }
@@ -266,11 +266,11 @@ impl RequestOp {
         if let Some(RequestTxn(txn)) = &self.request { Some(txn) } else { None }
     }
 
-    fn past(&self, results: &mut Iter<'_, StepResult>) -> Vec<&RangeRequest> {
+    fn past(&self, results: &mut Iter<'_, TxnOpResult>) -> Vec<&RangeRequest> {
         match &self.request {
             Some(RequestRange(range)) if range.at().is_some() => vec![range],
             Some(RequestTxn(txn)) => match results.next() {
-                Some(StepResult::Txn(done)) => txn.past(done),
+                Some(TxnOpResult::Txn(done)) => txn.past(done),
                 _ => Vec::new(),
             },
             _ => {
@@ -280,7 +280,7 @@ impl RequestOp {
         }
     }
 
-    fn steps(&self, left: usize, depth: u32) -> Result<Vec<Step>, InvalidRequest> {
+    fn steps(&self, left: usize, depth: u32) -> Result<Vec<TxnOp>, InvalidRequest> {
         match &self.request {
             Some(RequestRange(range)) if range.at().is_some() => Ok(Vec::new()),
             Some(RequestRange(range)) => range.step().map(|step| vec![step]),
@@ -288,14 +288,14 @@ impl RequestOp {
             Some(RequestDeleteRange(delete)) => delete.steps(),
             Some(RequestTxn(txn)) => {
                 let txn = txn.within(left, depth.saturating_add(1))?;
-                Ok(vec![Step::Branch(txn)])
+                Ok(vec![TxnOp::Branch(txn)])
             }
             None => Err(NO_SUCH_KEY.into()),
         }
     }
 
     /// The revision after this operation. `results` begins with the results of this operation.
-    fn revision(&self, results: &Iter<'_, StepResult>, [before, after]: [i64; 2]) -> i64 {
+    fn revision(&self, results: &Iter<'_, TxnOpResult>, [before, after]: [i64; 2]) -> i64 {
         let steps = match &self.request {
             Some(RequestPut(put)) => 1 + usize::from(put.prev_kv),
             Some(RequestDeleteRange(delete)) => 1 + usize::from(delete.prev_kv),
@@ -307,7 +307,7 @@ impl RequestOp {
 
     fn response(
         &self,
-        results: &mut Iter<'_, StepResult>,
+        results: &mut Iter<'_, TxnOpResult>,
         header: Option<ResponseHeader>,
         revisions: [i64; 2],
         past: &mut Past,
@@ -333,7 +333,7 @@ impl RequestOp {
             }
             Some(RequestTxn(txn)) => {
                 let done = match results.next() {
-                    Some(StepResult::Txn(done)) => txn.response(done, revisions, past),
+                    Some(TxnOpResult::Txn(done)) => txn.response(done, revisions, past),
                     _ => TxnResponse::default(),
                 };
                 let header = Some(ResponseHeader::default());
@@ -346,8 +346,8 @@ impl RequestOp {
 
 impl RangeRequest {
     /// Reads the whole range, because its keys are counted.
-    fn step(&self) -> Result<Step, InvalidRequest> {
-        Ok(Step::List { keys: self.keys()?.checked()?, limit: u32::MAX })
+    fn step(&self) -> Result<TxnOp, InvalidRequest> {
+        Ok(TxnOp::List { keys: self.keys()?.checked()?, limit: u32::MAX })
     }
 }
 

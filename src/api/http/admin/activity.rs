@@ -23,7 +23,7 @@ use crate::api::common::fields::to_json;
 use crate::api::common::forward;
 use crate::api::common::receipt::{self, AckJson, rounded_ms};
 use crate::store::doctor::Report;
-use crate::store::{Ack, Ballot, Journey, LogSync, Member, StoreError};
+use crate::store::{Ack, LogSync, Member, StoreError, VoteRecord, WriteTimeline};
 use crate::tasks::OnError;
 use crate::types::NodeName;
 
@@ -92,7 +92,7 @@ fn own(app: &App) -> Activity {
     }
 }
 
-fn write(Journey { position, phases, acks, quorum }: &Journey) -> RecentWrite {
+fn write(WriteTimeline { position, phases, acks, quorum }: &WriteTimeline) -> RecentWrite {
     let after = |at: Duration| rounded_ms(at.saturating_sub(phases.proposed_at));
     let ack = |(ack, sent): &(Ack, Option<Duration>)| AckJson {
         sent_ms: sent.map(rounded_ms),
@@ -112,7 +112,7 @@ fn sync(LogSync { first, last, took }: &LogSync) -> RecentSync {
     RecentSync { first_index: first.get(), last_index: last.get(), ms: rounded_ms(*took) }
 }
 
-fn vote(ballot: &Ballot) -> RecentVote {
+fn vote(ballot: &VoteRecord) -> RecentVote {
     RecentVote {
         term: ballot.term.get(),
         pre_vote: ballot.is_pre_vote,
@@ -142,7 +142,7 @@ struct MemberActivity<'a> {
 
 /// `GET /v1/cluster/activity`: this node asks all members. It needs no leader.
 pub(crate) async fn cluster(State(app): State<App>) -> Result<Response, ApiError> {
-    let shared = tokio::time::timeout(PATIENCE, app.places.activity.clone().lock_owned()).await;
+    let shared = tokio::time::timeout(PATIENCE, app.limits.activity.clone().lock_owned()).await;
     let what = "too many clients wait for the activity of the members";
     let mut shared = shared.map_err(|_| StoreError::Overloaded { what })?;
     if let Some((_, text)) = shared.as_ref().filter(|(made, _)| made.elapsed() < SHARED_FOR) {

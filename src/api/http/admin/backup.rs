@@ -47,15 +47,15 @@ pub(crate) const BACKUP: &[Param] = &[params::CONSISTENCY, params::TIMEOUT];
 pub(crate) async fn backup(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
     let mut params = Params::parse(&head.uri)?;
     let consistency = params.consistency()?;
-    let until = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
+    let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
     params.finish(BACKUP)?;
-    let place = app.places.backups.clone().try_acquire_owned().map_err(|_| {
+    let place = app.limits.backups.clone().try_acquire_owned().map_err(|_| {
         let detail =
             "this node is already sending two backups; ask another node, or try again later";
         ApiError::new(ErrorCode::Overloaded, detail).retry_after(Duration::from_secs(5))
     })?;
     if consistency != Consistency::Stale
-        && let Some(refused) = catch_up(&app, &head, until).await?
+        && let Some(refused) = catch_up(&app, &head, deadline).await?
     {
         return Ok(refused);
     }
@@ -103,19 +103,23 @@ fn allowed(length: u64) -> Duration {
 
 /// Waits until this node has applied everything that was acknowledged before the call. Returns the
 /// leader's answer if the leader refused the read.
-async fn catch_up(app: &App, client: &Parts, until: Instant) -> Result<Option<Response>, ApiError> {
+async fn catch_up(
+    app: &App,
+    client: &Parts,
+    deadline: Instant,
+) -> Result<Option<Response>, ApiError> {
     let head = forward::head(Method::GET, READ_OF_NOTHING, client);
-    let question = forward::Request::new(&head, Bytes::new(), until, true);
+    let question = forward::Request::new(&head, Bytes::new(), deadline, true);
     let question = forward::Request { trace: trace_of(client), ..question };
     loop {
-        let prepare = || app.store.prepare(Consistency::Linearizable, until);
+        let prepare = || app.store.read_barrier(Consistency::Linearizable, deadline);
         let answer = match forward::on_leader(app, &question, prepare).await? {
             Served::Elsewhere(answer) => answer,
             Served::Here(()) => return Ok(None),
         };
         if !answer.status().is_success() {
             let may_pass = answer.status() == StatusCode::SERVICE_UNAVAILABLE;
-            if may_pass && Instant::now() + ASK_AGAIN < until {
+            if may_pass && Instant::now() + ASK_AGAIN < deadline {
                 tokio::time::sleep(ASK_AGAIN).await;
                 continue;
             }
@@ -129,7 +133,7 @@ async fn catch_up(app: &App, client: &Parts, until: Instant) -> Result<Option<Re
         let mut applied = app.store.applied();
         let has_it = applied.wait_for(|applied| *applied >= Some(index));
         // The inner error means that this node is shutting down.
-        return match tokio::time::timeout_at(until, has_it).await {
+        return match tokio::time::timeout_at(deadline, has_it).await {
             Ok(Ok(_)) => Ok(None),
             Ok(Err(_)) => Err(StoreError::ShuttingDown.into()),
             Err(_) => {

@@ -14,8 +14,8 @@ use super::faults::Fault;
 use crate::api::common::error::ApiError;
 use crate::api::common::forward;
 use crate::api::common::params::{self, Param, Params};
-use crate::api::{App, Lab};
-use crate::store::{Member, Role, Room, Seen, Shape, Status, Transfer};
+use crate::api::{App, FaultInjector};
+use crate::store::{ClusterHealth, Member, MemberStatus, Role, SpaceLevel, Status, Transfer};
 use crate::types::{Index, NodeName, whole_ms};
 
 /// Default time that a follower waits for the leader's view before it answers with its own.
@@ -172,12 +172,12 @@ pub(crate) async fn heartbeat(State(app): State<App>) -> axum::Json<Heartbeat> {
         state_hash: Some(state_hash),
         pid: app.me.pid,
         uptime_ms: app.me.uptime_ms(),
-        faults: app.lab.as_ref().map(Lab::document),
+        faults: app.lab.as_ref().map(FaultInjector::document),
         version: env!("CARGO_PKG_VERSION"),
         disk: Some(DiskStatus {
             free_bytes: disk.free,
             reserve_bytes: disk.reserve,
-            short: disk.room != Room::Enough,
+            short: disk.room != SpaceLevel::Enough,
         }),
         waiting_for: None,
     })
@@ -190,8 +190,8 @@ pub(crate) async fn cluster(State(app): State<App>, head: Parts) -> Result<Respo
     let timeout = params.timeout(LEADER_TIMEOUT)?;
     let may_forward = params.flag("forward", true)?;
     params.finish(VIEW)?;
-    let until = Instant::now() + timeout;
-    if let Some(view) = forward::leaders_view(&app, &head, until, may_forward).await {
+    let deadline = Instant::now() + timeout;
+    if let Some(view) = forward::leaders_view(&app, &head, deadline, may_forward).await {
         return Ok(view);
     }
     Ok(axum::Json(own_view(&app)).into_response())
@@ -200,11 +200,11 @@ pub(crate) async fn cluster(State(app): State<App>, head: Parts) -> Result<Respo
 /// The members as this node sees them.
 pub(super) fn own_view(app: &App) -> Cluster {
     let status = app.store.status();
-    let seen = app.store.seen(&status, app.store.lease());
+    let seen = app.store.seen(&status, app.store.leader_lease());
     // Only a leader with a majority has current data. The data of another node may be old.
     let is_confirmed = seen.is_some() && app.store.readiness().is_ok();
     let takes_writes = is_confirmed && !app.store.is_state_full();
-    let shape = seen.as_ref().filter(|_| takes_writes).map(|seen| Shape::of(seen));
+    let shape = seen.as_ref().filter(|_| takes_writes).map(|seen| ClusterHealth::of(seen));
     let of = |member: &Member| seen.iter().flatten().find(|seen| seen.node == member.node);
     let members: Vec<_> = status.members.iter().map(|one| member(app, one, of(one))).collect();
     Cluster {
@@ -213,13 +213,16 @@ pub(super) fn own_view(app: &App) -> Cluster {
         term: status.term.get(),
         asked: app.me.name.clone(),
         view: if is_confirmed { View::Leader } else { View::Own },
-        takes_writes: shape.as_ref().map(Shape::takes_writes).or(is_confirmed.then_some(false)),
+        takes_writes: shape
+            .as_ref()
+            .map(ClusterHealth::takes_writes)
+            .or(is_confirmed.then_some(false)),
         may_fail: shape.map(|shape| shape.may_fail()),
         members,
     }
 }
 
-fn member(app: &App, member: &Member, seen: Option<&Seen>) -> ClusterMember {
+fn member(app: &App, member: &Member, seen: Option<&MemberStatus>) -> ClusterMember {
     // A node knows only its own faults. Other members show theirs in `GET /heartbeat`.
     let lab = app.lab.as_ref().filter(|_| member.name == app.me.name);
     ClusterMember {
@@ -228,12 +231,12 @@ fn member(app: &App, member: &Member, seen: Option<&Seen>) -> ClusterMember {
         url: member.client_url.to_string(),
         peer_url: member.url.to_string(),
         role: MemberRole::of(member),
-        reachable: seen.map(Seen::answers),
-        counts: seen.map(Seen::is_well),
+        reachable: seen.map(MemberStatus::answers),
+        counts: seen.map(MemberStatus::is_well),
         match_index: seen.and_then(|seen| seen.matched).map(Index::get),
-        lag_entries: seen.and_then(Seen::lacks),
+        lag_entries: seen.and_then(MemberStatus::lacks),
         last_ack_ms: seen.and_then(|seen| seen.silence).map(whole_ms),
         snapshot: app.store.snapshot_to(member),
-        faults: lab.map(Lab::document),
+        faults: lab.map(FaultInjector::document),
     }
 }

@@ -20,11 +20,11 @@ use super::cluster::MemberRole;
 use crate::api::common::error::ApiError;
 use crate::api::common::forward;
 use crate::api::common::params::{self, Param, Params};
-use crate::api::{App, Lab};
+use crate::api::{App, FaultInjector};
 use crate::peer::{self, HttpRequest, HttpResponse};
 use crate::security::keyring::Keyring;
-use crate::store::doctor::{self, Finding, Options, Patient, Report, Security, Severity};
-use crate::store::{Member, Room, Seen};
+use crate::store::doctor::{self, Finding, MemberReport, Options, Report, Security, Severity};
+use crate::store::{Member, MemberStatus, SpaceLevel};
 use crate::types::{Index, NodeName, NodeUrl, RaftId, whole_ms};
 
 /// Maximum time for the report of one member.
@@ -39,7 +39,7 @@ const RECENT: Duration = Duration::from_secs(10);
 /// the reports, a follower that forwarded the request still has some of [`DOCTOR_TIMEOUT`] left.
 const HEARD_WITHIN: Duration = Duration::from_millis(1_500);
 /// How often the leader checks for these acknowledgements.
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The findings about the cluster, and the report of each member.
 #[derive(Serialize, JsonSchema)]
@@ -103,7 +103,7 @@ pub(super) fn own_report(app: &App) -> Report {
         clock_unix_ms: Some(app.store.wall_unix_ms()),
         disk_size_bytes: space.map(|space| space.size),
         disk_free_bytes: space.map(|space| space.free),
-        disk_full: app.store.disk_space().room != Room::Enough,
+        disk_full: app.store.disk_space().room != SpaceLevel::Enough,
         state_full: app.store.is_state_full(),
         snapshot: app.store.incoming_snapshot(),
         sync_usual_ms: syncs.map(|pace| ms(pace.usual)),
@@ -116,7 +116,7 @@ pub(super) fn own_report(app: &App) -> Report {
             election_timeout_min_ms: whole_ms(timing.election_timeout_min),
             of_leader: app.config.of_leader(),
         }),
-        faults: app.lab.as_ref().map(Lab::told),
+        faults: app.lab.as_ref().map(FaultInjector::told),
         security: Some(security(app)),
     }
 }
@@ -134,16 +134,16 @@ fn security(app: &App) -> Security {
 /// Without a leader, this node answers with what it can find out.
 pub(crate) async fn doctor(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
     let mut params = Params::parse(&head.uri)?;
-    let until = Instant::now() + params.timeout(DOCTOR_TIMEOUT)?;
+    let deadline = Instant::now() + params.timeout(DOCTOR_TIMEOUT)?;
     let may_forward = params.flag("forward", true)?;
     params.finish(EXAMINATION)?;
     // The time that is left must be enough to ask the members from this node.
-    let left = until.saturating_duration_since(Instant::now());
-    let ask_until = until.checked_sub(MEMBER_TIMEOUT.min(left / 2)).unwrap_or(until);
+    let left = deadline.saturating_duration_since(Instant::now());
+    let ask_until = deadline.checked_sub(MEMBER_TIMEOUT.min(left / 2)).unwrap_or(deadline);
     if let Some(view) = forward::leaders_view(&app, &head, ask_until, may_forward).await {
         return Ok(view);
     }
-    let left = until.saturating_duration_since(Instant::now());
+    let left = deadline.saturating_duration_since(Instant::now());
     Ok(axum::Json(examine(&app, left).await).into_response())
 }
 
@@ -159,7 +159,7 @@ async fn examine(app: &App, left: Duration) -> Diagnosis {
     let answering: Vec<_> = answering.map(|one| one.member.node).collect();
     let seen = hear(app, &answering, began, HEARD_WITHIN.min(patience)).await;
     for patient in &mut patients {
-        let of = |seen: &&Seen| seen.node == patient.member.node;
+        let of = |seen: &&MemberStatus| seen.node == patient.member.node;
         patient.seen = seen.iter().flatten().find(of).cloned();
     }
     // The reports took time, so the current status is judged.
@@ -190,21 +190,21 @@ async fn hear(
     answering: &[RaftId],
     began: Instant,
     within: Duration,
-) -> Option<Vec<Seen>> {
-    let until = began + within;
-    let is_heard = |seen: &Seen| seen.answers() && seen.matched.is_some();
+) -> Option<Vec<MemberStatus>> {
+    let deadline = began + within;
+    let is_heard = |seen: &MemberStatus| seen.answers() && seen.matched.is_some();
     loop {
         let seen = app.store.seen(&app.store.status(), began.elapsed())?;
         let mut expected = seen.iter().filter(|seen| answering.contains(&seen.node));
-        if expected.all(is_heard) || Instant::now() >= until {
+        if expected.all(is_heard) || Instant::now() >= deadline {
             return app.store.readiness().is_ok().then_some(seen);
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Asks a member for its report. This node gets its own report without the network.
-async fn ask_member(app: &App, member: &Arc<Member>, within: Duration) -> Patient {
+async fn ask_member(app: &App, member: &Arc<Member>, within: Duration) -> MemberReport {
     let asked = Instant::now();
     let report = if member.node == app.store.identity().node {
         Ok(own_report(app))
@@ -219,7 +219,7 @@ async fn ask_member(app: &App, member: &Arc<Member>, within: Duration) -> Patien
     let is_foreign =
         |why: &String| [peer::OTHER_SECRET, peer::NO_SECRET].iter().any(|it| why.contains(it));
     let has_other_secret = report.as_ref().is_err_and(is_foreign);
-    Patient { member, seen: None, report, round_trip, clock_ahead_ms, has_other_secret }
+    MemberReport { member, seen: None, report, round_trip, clock_ahead_ms, has_other_secret }
 }
 
 async fn report(app: &App, url: &NodeUrl, within: Duration) -> Result<Report, String> {
@@ -260,18 +260,18 @@ pub(crate) fn read<T: DeserializeOwned>(answer: &HttpResponse) -> Result<T, Stri
     Err(format!("status {}: {detail}", answer.status))
 }
 
-fn patient_document(patient: &Patient, cluster: &str) -> DiagnosedMember {
+fn patient_document(patient: &MemberReport, cluster: &str) -> DiagnosedMember {
     let (member, seen) = (&patient.member, patient.seen.as_ref());
     let is_present = patient.said(cluster).is_some();
     // If another node, or a node that lost its disk, answers at this address, the leader's data is
     // not about that node.
-    let lag = seen.filter(|_| is_present || patient.report.is_err()).and_then(Seen::lacks);
+    let lag = seen.filter(|_| is_present || patient.report.is_err()).and_then(MemberStatus::lacks);
     DiagnosedMember {
         name: member.name.clone(),
         url: member.url.to_string(),
         role: MemberRole::of(member),
         answers: is_present,
-        acknowledges: seen.map(Seen::answers),
+        acknowledges: seen.map(MemberStatus::answers),
         lag_entries: lag,
         last_ack_ms: seen.and_then(|seen| seen.silence).map(ms),
         round_trip_ms: ms(patient.round_trip),

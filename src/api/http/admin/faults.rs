@@ -20,14 +20,15 @@ use crate::api::common::fields::to_json;
 use crate::api::common::forward::{self, Served};
 use crate::api::common::names::HOP;
 use crate::api::common::params::{self, Kind, Param, Params};
-use crate::api::{App, Lab};
+use crate::api::{App, FaultInjector};
 use crate::faults::{
-    Active, Direction, Effect, FaultKind, Faults, Link, Other, PanicSite, Peer as FaultPeer, Way,
+    Active, Direction, Effect, FaultKind, Faults, Link, MessageDirection, PanicSite,
+    Peer as FaultPeer, PeerRef,
 };
 use crate::os::clock::Clock;
 use crate::os::process;
 use crate::peer::PeerError;
-use crate::peer::faulty::Wire;
+use crate::peer::faulty::LinkFaults;
 use crate::store::{ErrorCode, Member, WriteOutcome};
 use crate::tasks::{OnError, Stop};
 use crate::telemetry::FaultMetrics;
@@ -51,16 +52,16 @@ const PERCENT_DEFAULT: u8 = 30;
 /// A process that is going to pause or crash sends its answer within this time.
 const ANSWER_FIRST: Duration = Duration::from_millis(100);
 /// How often a task checks whether its fault was ended early.
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long the sender of a lost request gets no answer. The sender gives up earlier.
 const LOST: Duration = Duration::from_mins(1);
 /// The allowed members of a request.
 const MEMBERS: [&str; 7] = ["kind", "for", "delay", "percent", "peer", "direction", "in"];
 
-impl Lab {
+impl FaultInjector {
     /// Creates a lab for these faults.
     pub fn new(faults: Faults, metrics: FaultMetrics, clock: Arc<dyn Clock>) -> Self {
-        Self { wire: Wire::new(Some(faults.clone())), faults, metrics, clock }
+        Self { wire: LinkFaults::new(Some(faults.clone())), faults, metrics, clock }
     }
 
     /// The active faults, as JSON.
@@ -111,7 +112,7 @@ pub(crate) struct FaultList {
     active: Vec<Fault>,
 }
 
-fn lab(app: &App) -> Result<&Lab, ApiError> {
+fn lab(app: &App) -> Result<&FaultInjector, ApiError> {
     app.lab.as_ref().ok_or_else(|| {
         let detail = "the fault lab of this node is off; to use it, start the node with \
                       --enable-faults or BITACORA_ENABLE_FAULTS=true, but only if its data does \
@@ -126,9 +127,9 @@ async fn route(app: &App, request: Request) -> Result<Served<Bytes>, ApiError> {
     forward::check_addressee(app, &head.headers)?;
     let mut params = Params::parse(&head.uri)?;
     let name = params.text("node")?.filter(|name| name != app.me.name.as_str());
-    let until = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
+    let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
     params.finish(WHERE)?;
-    let body = body::read(incoming, &head, app, until).await?;
+    let body = body::read(incoming, &head, app, deadline).await?;
     let Some(name) = name else { return Ok(Served::Here(body)) };
     let members = app.store.status().members;
     // A node that has lost its disk is a voter under its old id, and runs as a learner.
@@ -137,7 +138,7 @@ async fn route(app: &App, request: Request) -> Result<Served<Bytes>, ApiError> {
         let detail = format!("there is no member called {name}; GET /v1/cluster lists them");
         return Err(ApiError::new(ErrorCode::NoSuchMember, detail));
     };
-    let left = until.saturating_duration_since(Instant::now());
+    let left = deadline.saturating_duration_since(Instant::now());
     let answer = forward::to_member(app, member, (head.method, PATH, body), left).await;
     let answer = answer.map_err(|error| {
         let is_unsent = matches!(error, PeerError::Unreachable(_));
@@ -165,7 +166,7 @@ pub(crate) async fn end(State(app): State<App>, request: Request) -> Result<Resp
         return Ok(response);
     }
     let ended: Vec<_> = lab.faults.end().iter().map(document).collect();
-    tracing::warn!(event = "faults_ended", ended = %to_json(&ended), "the faults of the fault lab were ended");
+    tracing::warn!(event = "faults_ended", ended = %to_json(&ended), "injected faults have ended");
     let name = app.me.name.clone();
     Ok(axum::Json(FaultList { node: name, began: None, ended: Some(ended), active: Vec::new() })
         .into_response())
@@ -180,9 +181,9 @@ pub(crate) async fn begin(State(app): State<App>, request: Request) -> Result<Re
     };
     let body = body::object(&body, r#"{"kind":"disconnect","for":"10s"}"#)?;
     let members = app.store.status().members;
-    let (effect, lasts) = Reading { body, members: &members, me: &app.me.name }.fault()?;
+    let (effect, lasts) = FaultParser { body, members: &members, me: &app.me.name }.fault()?;
     let began = document(&Active { effect: effect.clone(), left: lasts });
-    tracing::warn!(event = "fault_begins", fault = %to_json(&began), "the fault lab starts a fault");
+    tracing::warn!(event = "fault_begins", fault = %to_json(&began), "injecting a fault");
     lab.metrics.start.set_unix_ms(lab.clock.wall_unix_ms());
     play(&app, lab, effect, lasts);
     let (name, active) = (app.me.name.clone(), lab.document());
@@ -191,7 +192,7 @@ pub(crate) async fn begin(State(app): State<App>, request: Request) -> Result<Re
 }
 
 /// Starts a fault. A task pauses or crashes the process if the fault is one of these.
-fn play(app: &App, lab: &Lab, effect: Effect, lasts: Duration) {
+fn play(app: &App, lab: &FaultInjector, effect: Effect, lasts: Duration) {
     let (faults, kind, stop) = (lab.faults.clone(), effect.kind(), app.tasks.stop());
     let until_pause = if kind == FaultKind::Pause { ANSWER_FIRST } else { Duration::ZERO };
     let number = faults.begin(effect, lasts.saturating_add(until_pause));
@@ -225,20 +226,22 @@ fn play(app: &App, lab: &Lab, effect: Effect, lasts: Duration) {
 /// Waits until a fault ends by itself, is replaced, or is ended early.
 async fn wait_for_end(faults: &Faults, number: u64, stop: &Stop) {
     while let Some(left) = faults.left(number)
-        && stop.pause(left.min(LOOK_AGAIN)).await
+        && stop.pause(left.min(POLL_INTERVAL)).await
     {}
 }
 
 /// Serves a request. The fault lab may delay or lose one that another node has forwarded.
 pub(crate) async fn over_the_wire<F: Future<Output = Response>>(
-    lab: &Lab,
+    lab: &FaultInjector,
     request: Request,
     answer: impl FnOnce(Request) -> F,
 ) -> Response {
     let Some(from) = request.headers().get(HOP) else { return answer(request).await };
     let from = from.to_str().unwrap_or_default().to_owned();
     let lost = || ApiError::new(ErrorCode::NotReady, "the fault lab lost this request");
-    let exchange = lab.wire.exchange(Way::In, Other::Name(&from), async { answer(request).await });
+    let exchange = lab
+        .wire
+        .exchange(MessageDirection::In, PeerRef::Name(&from), async { answer(request).await });
     let arrived = tokio::time::timeout(LOST, exchange).await;
     arrived.unwrap_or_else(|_| lost().into_response())
 }
@@ -256,13 +259,13 @@ fn document(Active { effect, left }: &Active) -> Fault {
 }
 
 /// Parses the body of a request and reports all its problems at once.
-pub(crate) struct Reading<'a> {
+pub(crate) struct FaultParser<'a> {
     pub(crate) body: Map<String, Json>,
     pub(crate) members: &'a [Arc<Member>],
     pub(crate) me: &'a NodeName,
 }
 
-impl Reading<'_> {
+impl FaultParser<'_> {
     /// The fault and its duration.
     pub(crate) fn fault(&self) -> Result<(Effect, Duration), ApiError> {
         let mut problems = Vec::new();
@@ -384,7 +387,7 @@ mod tests {
     fn read(body: Json) -> Result<(Effect, Duration), ApiError> {
         let Json::Object(body) = body else { panic!("an object") };
         let members = [member(1), member(2), member(3)];
-        Reading { body, members: &members, me: &members[0].name }.fault()
+        FaultParser { body, members: &members, me: &members[0].name }.fault()
     }
 
     fn problems(body: Json) -> String {

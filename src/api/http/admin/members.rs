@@ -33,15 +33,15 @@ pub(crate) const CHANGE: &[Param] = &[
 ];
 
 /// What a handler gets if the path names a member.
-type Named = (State<App>, Path<String>, Request);
+type MemberPath = (State<App>, Path<String>, Request);
 
 /// The query parameters of a change.
 #[derive(Debug, Clone, Copy)]
-struct Asked {
+struct ChangeParams {
     is_dry: bool,
     is_forced: bool,
     may_forward: bool,
-    until: Instant,
+    deadline: Instant,
 }
 
 /// A completed transfer of leadership.
@@ -56,14 +56,16 @@ pub(crate) struct HandOver {
 }
 
 /// `DELETE /v1/cluster/members/{name}`.
-pub(crate) async fn remove((State(app), Path(name), request): Named) -> Result<Response, ApiError> {
+pub(crate) async fn remove(
+    (State(app), Path(name), request): MemberPath,
+) -> Result<Response, ApiError> {
     let build = |_: &Bytes| Ok(Change::Remove { name: name.parse()? });
     change(&app, request, build).await.map_err(ApiError::of_write)
 }
 
 /// `POST /v1/cluster/members/{name}/promote`.
 pub(crate) async fn promote(
-    (State(app), Path(name), request): Named,
+    (State(app), Path(name), request): MemberPath,
 ) -> Result<Response, ApiError> {
     let build = |_: &Bytes| Ok(Change::Promote { name: name.parse()? });
     change(&app, request, build).await.map_err(ApiError::of_write)
@@ -71,16 +73,16 @@ pub(crate) async fn promote(
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct With {
+struct ReplaceRequest {
     with: String,
 }
 
 /// `POST /v1/cluster/members/{name}/replace` with `{"with":"node4"}`.
 pub(crate) async fn replace(
-    (State(app), Path(name), request): Named,
+    (State(app), Path(name), request): MemberPath,
 ) -> Result<Response, ApiError> {
     let build = |body: &Bytes| {
-        let With { with } = body::object(body, r#"{"with":"node4"}"#)?;
+        let ReplaceRequest { with } = body::object(body, r#"{"with":"node4"}"#)?;
         Ok(Change::Replace { old: name.parse()?, new: with.parse()? })
     };
     change(&app, request, build).await.map_err(ApiError::of_write)
@@ -88,7 +90,7 @@ pub(crate) async fn replace(
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Newcomer {
+struct AddRequest {
     url: String,
     #[serde(default)]
     learner: bool,
@@ -101,27 +103,27 @@ pub(crate) async fn add(State(app): State<App>, request: Request) -> Result<Resp
 
 async fn perform_add(app: &App, request: Request) -> Result<Response, ApiError> {
     let (head, asked, body) = take(app, request).await?;
-    let Newcomer { url, learner } = body::object(&body, r#"{"url":"http://host4:5000"}"#)?;
+    let AddRequest { url, learner } = body::object(&body, r#"{"url":"http://host4:5000"}"#)?;
     let url: NodeUrl = url.parse()?;
     if let Served::Elsewhere(response) = route(app, &head, &body, asked).await? {
         return Ok(response);
     }
     let visitor = app.store.cluster().visitor(&url).await?;
     let change = Change::Add { name: visitor.name.clone(), is_learner: learner };
-    let plan = app.store.cluster().plan(&change, asked.until).await?;
+    let plan = app.store.cluster().plan(&change, asked.deadline).await?;
     if asked.is_dry {
         return Ok(document(&plan, asked, None).into_response());
     }
     if !plan.is_allowed(asked.is_forced) {
         return Err(ChangeError::Refused(Box::new(plan)).into());
     }
-    let index = app.store.cluster().invite(&visitor, learner, asked.until).await?;
+    let index = app.store.cluster().invite(&visitor, learner, asked.deadline).await?;
     Ok(document(&plan, asked, Some(index)).into_response())
 }
 
 #[derive(Deserialize, Default)]
 #[serde(deny_unknown_fields)]
-struct Transfer {
+struct TransferRequest {
     to: Option<String>,
 }
 
@@ -136,7 +138,7 @@ pub(crate) async fn transfer(
 async fn perform_transfer(app: &App, request: Request) -> Result<Response, ApiError> {
     let (head, asked, body) = take(app, request).await?;
     let to = if body.is_empty() {
-        Transfer::default()
+        TransferRequest::default()
     } else {
         body::object(&body, r#"{"to":"node2"}"#)?
     };
@@ -172,7 +174,7 @@ async fn perform_transfer(app: &App, request: Request) -> Result<Response, ApiEr
     if to.as_ref() == Some(&from) {
         return Ok(handed_over(&from, &from, status.term.get()).into_response());
     }
-    match app.store.hand_over(target, asked.until).await {
+    match app.store.hand_over(target, asked.deadline).await {
         Ok(next) => {
             let status = app.store.status();
             let next = status.member(next).map_or(&from, |member| &member.name);
@@ -226,13 +228,14 @@ async fn change(
             Err(error) => return Err(error),
         }
         let done = if asked.is_dry {
-            let plan = app.store.cluster().plan(&change, asked.until).await;
+            let plan = app.store.cluster().plan(&change, asked.deadline).await;
             plan.map(|plan| document(&plan, asked, None))
         } else {
-            let changed = app.store.cluster().change(&change, asked.is_forced, asked.until).await;
+            let changed =
+                app.store.cluster().change(&change, asked.is_forced, asked.deadline).await;
             changed.map(|changed| document(&changed.plan, asked, Some(changed.index)))
         };
-        let is_in_time = Instant::now() + forward::RETRY < asked.until;
+        let is_in_time = Instant::now() + forward::RETRY < asked.deadline;
         match done {
             // This node may have handed over because the change removes it. The next leader
             // decides.
@@ -247,20 +250,20 @@ async fn change(
 }
 
 /// Parses the query of a change and reads its body.
-async fn take(app: &App, request: Request) -> Result<(Parts, Asked, Bytes), ApiError> {
+async fn take(app: &App, request: Request) -> Result<(Parts, ChangeParams, Bytes), ApiError> {
     let (head, incoming) = request.into_parts();
     let why = "not possible for a change of the members or the leader. If an answer is lost, GET \
                /v1/cluster/members shows whether the change was made";
     params::no_write_id(&head.headers, why)?;
     let mut params = Params::parse(&head.uri)?;
-    let asked = Asked {
-        until: Instant::now() + params.timeout(CHANGE_TIMEOUT)?,
+    let asked = ChangeParams {
+        deadline: Instant::now() + params.timeout(CHANGE_TIMEOUT)?,
         is_dry: params.flag("dry_run", false)?,
         is_forced: params.flag("force", false)?,
         may_forward: params.flag("forward", true)?,
     };
     params.finish(CHANGE)?;
-    let body = body::read(incoming, &head, app, asked.until).await?;
+    let body = body::read(incoming, &head, app, asked.deadline).await?;
     Ok((head, asked, body))
 }
 
@@ -269,13 +272,13 @@ async fn route(
     app: &App,
     head: &Parts,
     body: &Bytes,
-    asked: Asked,
+    asked: ChangeParams,
 ) -> Result<Served<()>, ApiError> {
-    let routed = forward::Request::new(head, body.clone(), asked.until, asked.may_forward);
+    let routed = forward::Request::new(head, body.clone(), asked.deadline, asked.may_forward);
     forward::route(app, &routed).await
 }
 
-fn document(plan: &Plan, asked: Asked, done: Option<Index>) -> axum::Json<PlanJson> {
+fn document(plan: &Plan, asked: ChangeParams, done: Option<Index>) -> axum::Json<PlanJson> {
     axum::Json(plan::to_json(plan, asked.is_dry, asked.is_forced, done))
 }
 

@@ -35,7 +35,7 @@ const TOKENS: &str = "/v1/tokens/";
 /// What an administrator sends.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Wanted {
+struct CreateTokenRequest {
     name: String,
     #[serde(default)]
     read: Vec<TokenPrefix>,
@@ -149,7 +149,8 @@ pub(crate) async fn create(State(app): State<App>, request: Request) -> Result<R
 
 fn build(app: &App, body: &Bytes) -> Result<(NewToken, TokenText), ApiError> {
     let example = "{\"name\":\"ci\",\"write\":[\"app/\"]}";
-    let Wanted { name, read, write, metrics, admin, ttl } = body::object(body, example)?;
+    let CreateTokenRequest { name, read, write, metrics, admin, ttl } =
+        body::object(body, example)?;
     let prefixes = |written: Vec<TokenPrefix>| -> Result<Vec<Prefix>, ApiError> {
         written.into_iter().map(TokenPrefix::read).collect()
     };
@@ -223,14 +224,14 @@ pub(crate) async fn revoke(State(app): State<App>, head: Parts) -> Result<Respon
                still there";
     params::no_write_id(&head.headers, why)?;
     let mut params = Params::parse(&head.uri)?;
-    let until = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
+    let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
     let may_forward = params.flag("forward", true)?;
     params.finish(leases::ONE)?;
-    let routed = forward::Request::new(&head, Bytes::new(), until, may_forward);
+    let routed = forward::Request::new(&head, Bytes::new(), deadline, may_forward);
     let by = Access::of(&app, &head.extensions).by();
     let revoke = async || {
-        app.store.prepare(Consistency::Linearizable, until).await?;
-        app.store.revoke_token(&name, by.clone(), until).await
+        app.store.read_barrier(Consistency::Linearizable, deadline).await?;
+        app.store.revoke_token(&name, by.clone(), deadline).await
     };
     match forward::on_leader(&app, &routed, revoke).await.map_err(ApiError::of_write)? {
         Served::Elsewhere(response) => Ok(response),

@@ -31,7 +31,7 @@ pub(crate) async fn batch(State(app): State<App>, request: Request) -> Response 
 /// The JSON form of an operation.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Document<'a> {
+struct OperationJson<'a> {
     #[serde(default)]
     op: Op,
     #[serde(borrow)]
@@ -87,11 +87,11 @@ pub(crate) fn operation(line: &[u8]) -> Result<Operation, ApiError> {
     checked(document)
 }
 
-fn checked(document: Document<'_>) -> Result<Operation, ApiError> {
+fn checked(document: OperationJson<'_>) -> Result<Operation, ApiError> {
     let precondition = precondition(document.if_match, document.if_none_match)?;
     let key = parse::key(document.key, document.key_base64)?;
     let key = key.ok_or_else(|| bad("an operation needs a \"key\""))?;
-    let Document { op, value, value_base64, content_type, .. } = document;
+    let OperationJson { op, value, value_base64, content_type, .. } = document;
     let value = match (op, value, &value_base64, &content_type) {
         (Op::Delete, None, None, None) => None,
         (Op::Delete, ..) => {
@@ -128,7 +128,7 @@ fn precondition(
 fn operations(body: &Bytes) -> Result<Vec<Operation>, ApiError> {
     let is_array = body.trim_ascii_start().first() == Some(&b'[');
     let operations: Vec<Operation> = if is_array {
-        let documents: Vec<Document<'_>> =
+        let documents: Vec<OperationJson<'_>> =
             serde_json::from_slice(body).map_err(|error| not_an_operation(&error))?;
         documents.into_iter().map(checked).collect::<Result<_, _>>()?
     } else {

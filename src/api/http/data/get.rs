@@ -93,7 +93,7 @@ const ENCODE_HERE_MAX_BYTES: usize = 64 << 10;
 
 /// How fresh the answer must be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Wanted {
+pub(crate) struct ReadOptions {
     pub consistency: Consistency,
     /// Maximum age of the state for a stale read.
     max_staleness: Option<Duration>,
@@ -103,15 +103,15 @@ pub(crate) struct Wanted {
     /// gives the same answer.
     pub at: Option<Index>,
     /// The deadline of the client.
-    pub until: Instant,
+    pub deadline: Instant,
     may_forward: bool,
 }
 
-impl Wanted {
+impl ReadOptions {
     /// Takes the parameters that all reads have. The handler takes its own ones afterwards.
     pub(crate) fn of(app: &App, head: &Parts) -> Result<(Params, Self), ApiError> {
         let mut params = Params::parse(&head.uri)?;
-        let until = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
+        let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
         let consistency = params.consistency()?;
         let max_staleness = params.duration("max_staleness")?;
         let min_index = params.number("min_index", 0, u64::MAX)?.map(Index::new);
@@ -122,7 +122,7 @@ impl Wanted {
         }
         let at = params.number("at", 0, u64::MAX)?.map(Index::new);
         let may_forward = params.flag("forward", true)?;
-        Ok((params, Self { consistency, max_staleness, min_index, at, until, may_forward }))
+        Ok((params, Self { consistency, max_staleness, min_index, at, deadline, may_forward }))
     }
 }
 
@@ -152,7 +152,7 @@ async fn value(app: &App, head: &Parts) -> Result<Response, ApiError> {
     let key = params::key(&head.uri, KEYS)?.for_reader(&access)?;
     let waited = wait(app, head, &key).await?;
     let started = started + waited;
-    let (mut params, wanted) = Wanted::of(app, head)?;
+    let (mut params, wanted) = ReadOptions::of(app, head)?;
     // `wait` has read this parameter.
     params.duration("wait")?;
     params.finish(READ)?;
@@ -163,7 +163,7 @@ async fn value(app: &App, head: &Parts) -> Result<Response, ApiError> {
     let read = match wanted.at {
         None => app.store.get(&key, wanted.consistency),
         Some(at) => {
-            let page = page_at(app, KeyRange::from(&key), 1, at, wanted.until).await?;
+            let page = page_at(app, KeyRange::from(&key), 1, at, wanted.deadline).await?;
             let read = Read { value: None, index: Some(at), staleness: None };
             Read { value: page.items.into_iter().next().map(|(_, entry)| entry), ..read }
         }
@@ -206,7 +206,7 @@ async fn wait(app: &App, head: &Parts, key: &Key) -> Result<Duration, ApiError> 
     if wait > TIMEOUT_MAX {
         return Err(params::bad("wait", "must be at most 60s; then ask again"));
     }
-    let (_place, began) = (feed::take_place(app)?, Instant::now());
+    let (_place, began) = (feed::acquire_permit(app)?, Instant::now());
     let known = params::etag(&head.headers);
     let (mut applied, stop) = (app.store.applied(), app.tasks.stop());
     let is_new = |applied: Option<Index>| {
@@ -245,20 +245,20 @@ async fn until_new(
 /// `GET /v1/kv`.
 pub(crate) async fn list(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
     let started = Instant::now();
-    let (mut params, wanted) = Wanted::of(&app, &head)?;
+    let (mut params, wanted) = ReadOptions::of(&app, &head)?;
     let cursor = params.bytes("cursor").unwrap_or_default();
     let keys = params.keys()?.for_reader(&Access::of(&app, &head.extensions))?;
     let keys = keys.within(parse::first_key(cursor)?, None);
     let (limit, keys_only) = (params.limit()?, params.flag("keys_only", false)?);
     params.finish(LIST)?;
-    let Wanted { consistency, at, until, .. } = match prepare(&app, &head, wanted).await? {
+    let ReadOptions { consistency, at, deadline, .. } = match prepare(&app, &head, wanted).await? {
         Served::Here(wanted) => wanted,
         Served::Elsewhere(response) => return Ok(response),
     };
     let read = match at {
         None => app.store.list(&keys, limit, consistency),
         Some(at) => {
-            let value = page_at(&app, keys, limit, at, until).await?;
+            let value = page_at(&app, keys, limit, at, deadline).await?;
             Read { value, index: Some(at), staleness: None }
         }
     };
@@ -331,17 +331,17 @@ fn lines(read: &Read<ListPage>, keys_only: bool) -> String {
 pub(crate) async fn prepare(
     app: &App,
     head: &Parts,
-    wanted: Wanted,
-) -> Result<Served<Wanted>, ApiError> {
+    wanted: ReadOptions,
+) -> Result<Served<ReadOptions>, ApiError> {
     let abandoned = OnDrop::new(|| {
         app.metrics.api.reads.increment(read::metric_label(wanted.consistency), ReadResult::Error);
     });
-    let routed = forward::Request::new(head, Bytes::new(), wanted.until, wanted.may_forward);
+    let routed = forward::Request::new(head, Bytes::new(), wanted.deadline, wanted.may_forward);
     // Also for `HEAD`: axum drops the body of the answer.
     let routed = forward::Request { method: &Method::GET, ..routed };
     let prepared = bring(app, &routed, wanted).await;
     // The token may have ended before this node was up to date.
-    let check = |_: &Served<Wanted>| Access::of(app, &head.extensions).check_again(app);
+    let check = |_: &Served<ReadOptions>| Access::of(app, &head.extensions).check_again(app);
     let prepared = prepared.and_then(|prepared| Ok(check(&prepared).map(|()| prepared)?));
     abandoned.disarm();
     if prepared.is_err() {
@@ -354,11 +354,11 @@ pub(crate) async fn prepare(
 async fn bring(
     app: &App,
     request: &forward::Request<'_>,
-    wanted: Wanted,
-) -> Result<Served<Wanted>, ApiError> {
+    wanted: ReadOptions,
+) -> Result<Served<ReadOptions>, ApiError> {
     if let Some(at) = wanted.at {
         let needed = at.max(wanted.min_index.unwrap_or_default());
-        app.store.wait_until_applied(needed, request.until).await?;
+        app.store.wait_until_applied(needed, request.deadline).await?;
         return Ok(Served::Here(wanted));
     }
     let mut consistency = wanted.consistency;
@@ -366,26 +366,30 @@ async fn bring(
         let is_fresh = || app.store.is_fresh(wanted.max_staleness);
         // A forwarded read needs the leader's state, not that of any fresh node.
         if is_fresh() && !request.headers.contains_key(HOP) {
-            wait_for_index(app, wanted, request.until).await?;
+            wait_for_index(app, wanted, request.deadline).await?;
             if is_fresh() {
                 return Ok(Served::Here(wanted));
             }
         }
         consistency = Consistency::Linearizable;
     }
-    let prepare = || app.store.prepare(consistency, request.until);
+    let prepare = || app.store.read_barrier(consistency, request.deadline);
     match forward::on_leader(app, request, prepare).await? {
         Served::Elsewhere(response) => Ok(Served::Elsewhere(response)),
         Served::Here(()) => {
-            wait_for_index(app, wanted, request.until).await?;
-            Ok(Served::Here(Wanted { consistency, ..wanted }))
+            wait_for_index(app, wanted, request.deadline).await?;
+            Ok(Served::Here(ReadOptions { consistency, ..wanted }))
         }
     }
 }
 
-async fn wait_for_index(app: &App, wanted: Wanted, until: Instant) -> Result<(), StoreError> {
+async fn wait_for_index(
+    app: &App,
+    wanted: ReadOptions,
+    deadline: Instant,
+) -> Result<(), StoreError> {
     match wanted.min_index {
-        Some(index) => app.store.wait_until_applied(index, until).await,
+        Some(index) => app.store.wait_until_applied(index, deadline).await,
         None => Ok(()),
     }
 }
@@ -396,7 +400,7 @@ pub(super) async fn page_at(
     keys: KeyRange,
     limit: usize,
     at: Index,
-    until: Instant,
+    deadline: Instant,
 ) -> Result<ListPage, StoreError> {
-    read::blocking(app, until, move |store| store.list_at(&keys, limit, at)).await?
+    read::blocking(app, deadline, move |store| store.list_at(&keys, limit, at)).await?
 }

@@ -50,7 +50,7 @@ pub(crate) struct HistoryEntry {
 /// `GET /v1/history/{key}`: the newest changes first.
 pub(crate) async fn history(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
     let key = params::key(&head.uri, HISTORY)?.for_reader(&Access::of(&app, &head.extensions))?;
-    let (mut params, wanted) = get::Wanted::of(&app, &head)?;
+    let (mut params, wanted) = get::ReadOptions::of(&app, &head)?;
     let limit = params.limit()?;
     let before = params.number("before", 0, u64::MAX)?.map(Index::new);
     params.finish(CHANGES)?;
@@ -68,7 +68,7 @@ pub(crate) async fn history(State(app): State<App>, head: Parts) -> Result<Respo
             complete_from: history.complete_from.get(),
         })
     };
-    Ok(receipt::json(read::blocking(&app, wanted.until, read).await?))
+    Ok(receipt::json(read::blocking(&app, wanted.deadline, read).await?))
 }
 
 fn entry(change: &KeyChange) -> HistoryEntry {

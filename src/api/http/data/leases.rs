@@ -18,7 +18,7 @@ use crate::api::common::forward::{self, Served};
 use crate::api::common::names::LEASES;
 use crate::api::common::params::{self, Kind, Param, Params};
 use crate::api::common::{body, read, receipt};
-use crate::command::txn::{Step, StepResult};
+use crate::command::txn::{TxnOp, TxnOpResult};
 use crate::command::{Command, Outcome};
 use crate::store::{LeaseReport, StoreError};
 use crate::types::{LeaseId, parse_duration, whole_ms};
@@ -37,7 +37,7 @@ pub(crate) const ONE: &[Param] = &[params::TIMEOUT, params::FORWARD];
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Wanted {
+struct GrantRequest {
     ttl: String,
     lease: Option<String>,
 }
@@ -64,10 +64,10 @@ pub(crate) struct Leases {
 pub(crate) async fn grant(State(app): State<App>, request: Request) -> Response {
     let build = |head: &Parts, body: Bytes, _: &mut Params| {
         params::no_precondition(&head.headers)?;
-        let Wanted { ttl, lease } = body::object(&body, "{\"ttl\":\"10s\"}")?;
+        let GrantRequest { ttl, lease } = body::object(&body, "{\"ttl\":\"10s\"}")?;
         let ttl_ms = params::check_ttl(parse_duration(&ttl)?)?;
         let lease = lease.map(|lease| lease.parse()).transpose()?;
-        Ok(Command::Txn(vec![Step::Grant { lease, ttl_ms }].into()))
+        Ok(Command::Txn(vec![TxnOp::Grant { lease, ttl_ms }].into()))
     };
     write(&app, request, build).await
 }
@@ -76,7 +76,7 @@ pub(crate) async fn grant(State(app): State<App>, request: Request) -> Response 
 pub(crate) async fn revoke(State(app): State<App>, request: Request) -> Response {
     let build = |head: &Parts, _: Bytes, _: &mut Params| {
         params::no_precondition(&head.headers)?;
-        Ok(Command::Txn(vec![Step::Revoke { lease: id_of(head)?, granted: None }].into()))
+        Ok(Command::Txn(vec![TxnOp::Revoke { lease: id_of(head)?, granted: None }].into()))
     };
     write(&app, request, build).await
 }
@@ -96,16 +96,16 @@ async fn write(
     let result = if let Outcome::Txn(txn) = &done.outcome { txn.results.first() } else { None };
     let gone = match (result, id) {
         // The first answer was lost, and the lease may have ended since then.
-        (Some(StepResult::Granted { lease }), _)
+        (Some(TxnOpResult::Granted { lease }), _)
             if done.is_repeated
                 && matches!(app.store.keep_alive(*lease), Err(StoreError::NoSuchLease(_))) =>
         {
             *lease
         }
-        (Some(StepResult::Granted { lease }), _) => {
+        (Some(TxnOpResult::Granted { lease }), _) => {
             return receipt::with_lease(&done, &lease.to_string());
         }
-        (Some(StepResult::Revoked { keys: None }), Some(id)) => id,
+        (Some(TxnOpResult::Revoked { keys: None }), Some(id)) => id,
         _ => return receipt::response(&done, false),
     };
     ApiError::from(StoreError::NoSuchLease(gone)).of_write().into_response()
@@ -164,11 +164,11 @@ pub(crate) async fn lead<T: Clone, R: Serialize>(
     find: impl Fn(T) -> Result<R, StoreError>,
 ) -> Result<Response, ApiError> {
     let mut params = Params::parse(&head.uri)?;
-    let until = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
+    let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
     let may_forward = params.flag("forward", true)?;
     let taken = take(&mut params)?;
     params.finish(known)?;
-    let routed = forward::Request::new(head, Bytes::new(), until, may_forward);
+    let routed = forward::Request::new(head, Bytes::new(), deadline, may_forward);
     // A keep-alive may come twice.
     let routed = forward::Request { is_repeatable: true, ..routed };
     let access = Access::of(app, &head.extensions);

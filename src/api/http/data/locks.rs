@@ -28,9 +28,9 @@ use crate::api::common::traced::trace_of;
 use crate::api::common::{body, receipt};
 use crate::command::LOCK_VALUE_MAX_BYTES;
 use crate::command::txn::KeyRange;
-use crate::store::{ErrorCode, How, StoreError, Wish, below};
+use crate::store::{ErrorCode, LockRequest, StoreError, WriteOptions, below};
 use crate::tasks::{OnError, Stop};
-use crate::types::{Entry, Key, LeaseId, Right, Value};
+use crate::types::{Key, KeyEntry, LeaseId, Right, Value};
 
 const SLOTS_MAX: u64 = 1000;
 const TTL_DEFAULT_MS: u64 = 10_000;
@@ -92,19 +92,19 @@ pub(crate) async fn take(State(app): State<App>, request: Request) -> Result<Res
     }
     let ttl_ms = params.duration("ttl")?.map(params::check_ttl).transpose()?;
     let slots = params.number("slots", 1, SLOTS_MAX)?.unwrap_or(1);
-    let until = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
+    let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
     let may_forward = params.flag("forward", true)?;
     params.finish(LOCK)?;
     if lease.is_some() && ttl_ms.is_some() && !head.headers.contains_key(HOP) {
         return Err(params::bad("ttl", "use lease or ttl, not both"));
     }
-    let body = body::read(incoming, &head, &app, until).await?;
+    let body = body::read(incoming, &head, &app, deadline).await?;
     if body.len() > LOCK_VALUE_MAX_BYTES {
         let detail = format!("the body of a lock may have at most {LOCK_VALUE_MAX_BYTES} bytes");
         return Err(ApiError::new(ErrorCode::ValueTooLarge, detail));
     }
     let ttl_ms = ttl_ms.or(lease.is_none().then_some(TTL_DEFAULT_MS));
-    let wish = Wish {
+    let wish = LockRequest {
         name,
         value: Value::typed(&body, content_type(&head.headers)?)?,
         lease: lease.unwrap_or_else(|| app.store.new_lease_id()),
@@ -112,11 +112,11 @@ pub(crate) async fn take(State(app): State<App>, request: Request) -> Result<Res
         slots: usize::try_from(slots).unwrap_or(usize::MAX),
     };
     let place = acquire_waiter_permit(&app)?;
-    let how = How { by: access.by(), acks: None, trace: trace_of(&head), until };
+    let how = WriteOptions { by: access.by(), acks: None, trace: trace_of(&head), deadline };
     // With the same lease, the next leader finds the client in the line.
     let with_lease = lease.is_none() && may_forward;
     let uri = if with_lease { uri_of(&wish) } else { head.uri.clone() };
-    let routed = forward::Request::new(&head, body, until, may_forward);
+    let routed = forward::Request::new(&head, body, deadline, may_forward);
     let routed = forward::Request { uri: &uri, is_repeatable: true, ..routed };
     // A client that disconnects or does not get the lock leaves the line, unless it has a lease of
     // its own. The leader leaves this to the node that has chosen the lease: a late copy of the
@@ -129,7 +129,7 @@ pub(crate) async fn take(State(app): State<App>, request: Request) -> Result<Res
     });
     let stand_and_wait = async || {
         stand_in_line(&app, wish.clone(), how.clone()).await?;
-        app.store.wait_in_line(&wish, until).await
+        app.store.wait_in_line(&wish, deadline).await
     };
     // Cancel-safe: the client leaves the line.
     let response = tokio::select! {
@@ -153,7 +153,7 @@ async fn must_end(stop: Stop) {
 }
 
 /// Puts the client in line, even if its request is cancelled meanwhile.
-async fn stand_in_line(app: &App, wish: Wish, how: How) -> Result<(), StoreError> {
+async fn stand_in_line(app: &App, wish: LockRequest, how: WriteOptions) -> Result<(), StoreError> {
     let (store, stop, (tell, told)) = (app.store.clone(), app.tasks.stop(), oneshot::channel());
     let stand = async move {
         // Cancel-safe: the caller ends at the same time.
@@ -178,18 +178,18 @@ async fn leave_line(
     let head = forward::head(Method::DELETE, &format!("{LEASES}{lease}"), &client);
     let is_stopping = app.tasks.stop().is_requested();
     let left = if is_stopping { SHUTDOWN_GRACE } else { app.config.limits.request_timeout };
-    let until = Instant::now() + left;
+    let deadline = Instant::now() + left;
     let by = Access::of(&app, &head.extensions).by();
-    let how = How { by, acks: None, trace: None, until };
-    let routed = forward::Request::new(&head, Bytes::new(), until, true);
+    let how = WriteOptions { by, acks: None, trace: None, deadline };
+    let routed = forward::Request::new(&head, Bytes::new(), deadline, true);
     let routed = forward::Request { is_repeatable: true, ..routed };
     let _ = forward::on_leader(&app, &routed, || app.store.leave_line(lease, how.clone())).await;
     Ok(())
 }
 
 /// The request with the lease that this node has chosen.
-fn uri_of(wish: &Wish) -> Uri {
-    let Wish { name, lease, ttl_ms, slots, .. } = wish;
+fn uri_of(wish: &LockRequest) -> Uri {
+    let LockRequest { name, lease, ttl_ms, slots, .. } = wish;
     let name = percent_encode(name.as_bytes(), NON_ALPHANUMERIC);
     let ttl_ms = ttl_ms.unwrap_or(TTL_DEFAULT_MS);
     let uri = format!("{LOCKS}{name}?lease={lease}&ttl={ttl_ms}ms&slots={slots}");
@@ -202,7 +202,7 @@ pub(crate) async fn line(State(app): State<App>, head: Parts) -> Result<Response
     Access::of(&app, &head.extensions).check_keys(Right::Read, &below)?;
     let find = |()| {
         let mut bytes = 0_usize;
-        let fits = |(_, entry): &&(Key, Entry)| {
+        let fits = |(_, entry): &&(Key, KeyEntry)| {
             bytes = bytes.saturating_add(entry.value().stored().len());
             bytes <= SHOWN_MAX_BYTES
         };
@@ -222,6 +222,6 @@ fn name_of(uri: &Uri) -> Result<(Key, KeyRange), ApiError> {
     Ok((name, below))
 }
 
-fn lock_client((key, entry): &(Key, Entry)) -> LockClient {
+fn lock_client((key, entry): &(Key, KeyEntry)) -> LockClient {
     LockClient { item: item(key, entry, false), token: entry.numbers().create_index.get() }
 }

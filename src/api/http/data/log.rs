@@ -50,10 +50,10 @@ pub(crate) async fn log(State(app): State<App>, request: Request) -> Result<Resp
     let access = Access::of(&app, request.extensions());
     let framing = Framing::of(request.headers());
     let from = feed::resume_after(request.headers())?.or(from);
-    let place = if follow { Some(feed::take_place(&app)?) } else { None };
+    let place = if follow { Some(feed::acquire_permit(&app)?) } else { None };
     let staleness = app.store.staleness();
     let name = format!("log {keys:?} {framing:?}");
-    let entries = Entries { store: app.store.clone(), name, keys, framing };
+    let entries = LogFeed { store: app.store.clone(), name, keys, framing };
     let (first, next) = entries.page(from, if follow { FOLLOW_PAGE } else { limit }).await?;
     let mut response = match place {
         None => {
@@ -70,7 +70,7 @@ pub(crate) async fn log(State(app): State<App>, request: Request) -> Result<Resp
     Ok(response)
 }
 
-struct Entries {
+struct LogFeed {
     store: Store,
     name: String,
     /// Only entries that write one of these keys.
@@ -78,7 +78,7 @@ struct Entries {
     framing: Framing,
 }
 
-impl Entries {
+impl LogFeed {
     /// A text with at most `limit` entries, and the index to continue at.
     async fn page(
         &self,
@@ -125,7 +125,7 @@ fn writes(entry: &LogEntry, keys: &KeyRange) -> bool {
     }
 }
 
-impl Feed for Entries {
+impl Feed for LogFeed {
     fn media(&self) -> HeaderValue {
         self.framing.media()
     }
@@ -172,13 +172,13 @@ mod tests {
     use serde_json::{Value as Json, json};
 
     use super::*;
-    use crate::command::{By, Command, EndReason, NewToken, Proposal, TokenChange};
+    use crate::command::{Command, EndReason, NewToken, Principal, Proposal, TokenChange};
     use crate::types::{Position, Rights, Term, TokenId, TokenName};
 
     #[test]
     fn an_entry_names_its_token_and_a_new_token_shows_no_hash() {
         let line = |change| {
-            let by = Some(By { token: TokenId::ADMIN, name: TokenName::admin() });
+            let by = Some(Principal { token: TokenId::ADMIN, name: TokenName::admin() });
             let (origin, command) = ("node1".parse().unwrap(), Command::Token(change));
             let proposal = Proposal { wall_unix_ms: 1, origin, by, command };
             let position = Position { term: Term::new(1), index: Index::new(2) };

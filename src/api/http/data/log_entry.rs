@@ -6,8 +6,8 @@ use serde::Serialize;
 use serde_with::skip_serializing_none;
 
 use crate::api::common::fields::{KeyFields, ValueFields, text_or_base64};
-use crate::command::txn::{Condition, Field, KeyRange, Operand, Relation, Step, Txn, TxnKind};
-use crate::command::{Command, EndReason, Ends, NewToken, Operation, Precondition, TokenChange};
+use crate::command::txn::{Condition, Field, KeyRange, Operand, Relation, Txn, TxnKind, TxnOp};
+use crate::command::{Command, EndReason, Expiry, NewToken, Operation, Precondition, TokenChange};
 use crate::store::{EntryKind, LogEntry};
 use crate::types::{Key, LeaseId, NodeName, TokenName, Value};
 
@@ -159,9 +159,9 @@ impl From<&Command> for LogEntryJson {
             Command::Put { key, value, precondition, ends } => {
                 let mut change = LoggedChange::new(key, Some(value), *precondition);
                 match ends {
-                    Ends::Never => {}
-                    Ends::With(lease) => change.lease = Some(lease.to_string()),
-                    Ends::After { ttl_ms } => change.ttl_ms = Some(*ttl_ms),
+                    Expiry::Never => {}
+                    Expiry::With(lease) => change.lease = Some(lease.to_string()),
+                    Expiry::After { ttl_ms } => change.ttl_ms = Some(*ttl_ms),
                 }
                 Self { change, ..new(Kind::Put) }
             }
@@ -238,31 +238,31 @@ impl From<&Condition> for LoggedCondition {
     }
 }
 
-impl From<&Step> for LoggedOperation {
-    fn from(step: &Step) -> Self {
+impl From<&TxnOp> for LoggedOperation {
+    fn from(step: &TxnOp) -> Self {
         let new = |op| Self { op, ..Self::default() };
         let on = |op, keys: &KeyRange| Self { keys: keys.into(), ..new(op) };
         let id = |lease: LeaseId| lease.to_string();
         match step {
-            Step::Put { key, value, lease } => {
+            TxnOp::Put { key, value, lease } => {
                 Self { value: Some(value.into()), lease: lease.map(id), ..on("put", &key.into()) }
             }
-            Step::Update { key, value, lease } => Self {
+            TxnOp::Update { key, value, lease } => Self {
                 value: value.as_ref().map(Into::into),
                 lease: lease.map(id_or_zero),
                 ..on("update", &key.into())
             },
-            Step::Add { key, amount } => Self { amount: Some(*amount), ..on("add", &key.into()) },
-            Step::Delete { keys } => on("delete", keys),
-            Step::Get { key } => on("get", &key.into()),
-            Step::List { keys, limit } => Self { limit: Some(*limit), ..on("list", keys) },
-            Step::Grant { lease, ttl_ms } => {
+            TxnOp::Add { key, amount } => Self { amount: Some(*amount), ..on("add", &key.into()) },
+            TxnOp::Delete { keys } => on("delete", keys),
+            TxnOp::Get { key } => on("get", &key.into()),
+            TxnOp::List { keys, limit } => Self { limit: Some(*limit), ..on("list", keys) },
+            TxnOp::Grant { lease, ttl_ms } => {
                 Self { lease: lease.map(id), ttl: Some(format!("{ttl_ms}ms")), ..new("grant") }
             }
-            Step::Revoke { lease, .. } => Self { lease: Some(id(*lease)), ..new("revoke") },
-            Step::Compact { before } => Self { index: Some(before.get()), ..new("compact") },
-            Step::Txn(txn) => Self { txn: Some(txn.into()), ..new("txn") },
-            Step::Branch(txn) => Self { txn: Some(txn.into()), ..new("branch") },
+            TxnOp::Revoke { lease, .. } => Self { lease: Some(id(*lease)), ..new("revoke") },
+            TxnOp::Compact { before } => Self { index: Some(before.get()), ..new("compact") },
+            TxnOp::Txn(txn) => Self { txn: Some(txn.into()), ..new("txn") },
+            TxnOp::Branch(txn) => Self { txn: Some(txn.into()), ..new("branch") },
         }
     }
 }

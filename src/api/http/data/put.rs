@@ -22,7 +22,7 @@ use crate::api::common::forward::{self, Served};
 use crate::api::common::names::{HOP, KEYS};
 use crate::api::common::params::{self, Param, Params};
 use crate::api::common::traced::trace_of;
-use crate::api::common::write::{Written, counter, submit};
+use crate::api::common::write::{ServedWrite, counter, submit};
 use crate::api::common::{body, receipt};
 use crate::command::Command;
 use crate::store::{Acks, ErrorCode};
@@ -122,7 +122,7 @@ pub(crate) async fn perform_write(
     kind: WriteKind,
     request: Request,
     build: impl FnOnce(&Parts, Bytes, &mut Params) -> Result<Command, ApiError>,
-) -> Written {
+) -> ServedWrite {
     let (head, body) = request.into_parts();
     let count = counter(app, kind.op, trace_of(&head));
     count(write_inner(app, &kind, &head, body, build).await)
@@ -134,16 +134,16 @@ async fn write_inner(
     head: &Parts,
     body: Body,
     build: impl FnOnce(&Parts, Bytes, &mut Params) -> Result<Command, ApiError>,
-) -> Written {
+) -> ServedWrite {
     let mut params = Params::parse(&head.uri)?;
     let acks = kind.acks.or(params.acks()?);
-    let until = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
+    let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
     let may_forward = params.flag("forward", true)?;
     let may_forward = kind.may_forward.unwrap_or(may_forward);
-    let body = body::read(body, head, app, until).await?;
+    let body = body::read(body, head, app, deadline).await?;
     let command = build(head, body.clone(), &mut params)?;
     params.finish(kind.query)?;
-    let routed = forward::Request::new(head, body, until, may_forward);
+    let routed = forward::Request::new(head, body, deadline, may_forward);
     submit(app, &routed, &Access::of(app, &head.extensions), &command, acks).await
 }
 

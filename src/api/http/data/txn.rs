@@ -19,7 +19,7 @@ use crate::api::common::error::ApiError;
 use crate::api::common::names::KEYS;
 use crate::api::common::params::{self, Kind, Param, Params};
 use crate::command::Command;
-use crate::command::txn::{Condition, Field, KeyRange, NESTING_MAX, Operand, Relation, Step, Txn};
+use crate::command::txn::{Condition, Field, KeyRange, NESTING_MAX, Operand, Relation, Txn, TxnOp};
 use crate::store::ErrorCode;
 use crate::types::{Index, Key, LeaseId, parse_duration};
 
@@ -69,7 +69,7 @@ pub(crate) async fn add(State(app): State<App>, request: Request) -> Response {
             let detail = "the body must be a whole number from -2^63 to 2^63-1, like 1 or -5";
             return Err(ApiError::new(ErrorCode::BadRequest, detail));
         };
-        Ok(Command::Txn(vec![Step::Add { key, amount }].into()))
+        Ok(Command::Txn(vec![TxnOp::Add { key, amount }].into()))
     };
     let kind = WriteKind { query: ADD, ..WriteKind::default() };
     put::respond_to_write(app, kind, request, build).await
@@ -78,7 +78,7 @@ pub(crate) async fn add(State(app): State<App>, request: Request) -> Response {
 /// A transaction as JSON. Its parts are parsed one by one, after they were counted.
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-struct Document<'a> {
+struct TxnJson<'a> {
     #[serde(borrow, rename = "if")]
     conditions: Vec<&'a RawValue>,
     #[serde(borrow)]
@@ -219,7 +219,7 @@ fn parse_within(json: &[u8], depth: u32, parts_left: &mut usize) -> Result<Txn, 
     if json.trim_ascii_start().first() != Some(&b'{') {
         return Err(not_a_txn(&"it is not a JSON object"));
     }
-    let Document { conditions, then, otherwise } =
+    let TxnJson { conditions, then, otherwise } =
         serde_json::from_slice(json).map_err(|error| not_a_txn(&error))?;
     let parts = [conditions.len(), then.len(), otherwise.len()].into_iter().sum();
     let Some(left) = parts_left.checked_sub(parts) else {
@@ -344,7 +344,7 @@ fn check_members(document: &StepDocument<'_>) -> Result<(), ApiError> {
     }
 }
 
-fn step(document: StepDocument<'_>, depth: u32, parts_left: &mut usize) -> Result<Step, ApiError> {
+fn step(document: StepDocument<'_>, depth: u32, parts_left: &mut usize) -> Result<TxnOp, ApiError> {
     check_members(&document)?;
     let op = document.op;
     // `update` takes a key out of its lease with 0.
@@ -362,7 +362,7 @@ fn step(document: StepDocument<'_>, depth: u32, parts_left: &mut usize) -> Resul
         Op::Put => {
             let StepDocument { value, value_base64, content_type, .. } = document;
             let value = parse::value(value, value_base64, content_type.as_deref())?;
-            Step::Put { key: of_key(keys.key)?, value, lease }
+            TxnOp::Put { key: of_key(keys.key)?, value, lease }
         }
         Op::Update => {
             let StepDocument { value, value_base64, content_type, .. } = document;
@@ -372,15 +372,15 @@ fn step(document: StepDocument<'_>, depth: u32, parts_left: &mut usize) -> Resul
             }
             let value = || parse::value(value, value_base64, content_type.as_deref());
             let value = if has_value { Some(value()?) } else { None };
-            Step::Update { key: of_key(keys.key)?, value, lease: has_lease.then_some(lease) }
+            TxnOp::Update { key: of_key(keys.key)?, value, lease: has_lease.then_some(lease) }
         }
         Op::Compact => {
             let before = document.index.ok_or_else(|| bad("this op needs an \"index\""))?;
-            Step::Compact { before: Index::new(before) }
+            TxnOp::Compact { before: Index::new(before) }
         }
-        Op::Add => Step::Add { key: of_key(keys.key)?, amount: document.amount.unwrap_or(1) },
-        Op::Get => Step::Get { key: of_key(keys.key)? },
-        Op::Delete => Step::Delete { keys: keys.range()? },
+        Op::Add => TxnOp::Add { key: of_key(keys.key)?, amount: document.amount.unwrap_or(1) },
+        Op::Get => TxnOp::Get { key: of_key(keys.key)? },
+        Op::Delete => TxnOp::Delete { keys: keys.range()? },
         Op::List => {
             let limit = document.limit.unwrap_or(LIMIT_MAX);
             if !(1..=LIMIT_MAX).contains(&limit) {
@@ -388,20 +388,20 @@ fn step(document: StepDocument<'_>, depth: u32, parts_left: &mut usize) -> Resul
             }
             let cursor = document.cursor.unwrap_or_default().into_owned().into_bytes();
             let keys = keys.range()?.within(parse::first_key(cursor)?, None);
-            Step::List { keys: keys.checked()?, limit }
+            TxnOp::List { keys: keys.checked()?, limit }
         }
         Op::Grant => {
             let ttl = document.ttl.ok_or_else(|| bad("this op needs a \"ttl\" like \"10s\""))?;
-            Step::Grant { lease, ttl_ms: params::check_ttl(parse_duration(&ttl)?)? }
+            TxnOp::Grant { lease, ttl_ms: params::check_ttl(parse_duration(&ttl)?)? }
         }
         Op::Revoke => {
             let lease = lease.ok_or_else(|| bad("this op needs a \"lease\""))?;
-            Step::Revoke { lease, granted: None }
+            TxnOp::Revoke { lease, granted: None }
         }
         Op::Txn => match document.txn {
             Some(txn) => {
                 let json = txn.get().as_bytes();
-                Step::Txn(parse_within(json, depth.saturating_add(1), parts_left)?)
+                TxnOp::Txn(parse_within(json, depth.saturating_add(1), parts_left)?)
             }
             None => return Err(bad("this op needs a \"txn\" with then, and perhaps if and else")),
         },

@@ -104,13 +104,13 @@ pub(crate) async fn watch(State(app): State<App>, request: Request) -> Result<Re
     // A browser connects again with the same URL, and says where it was.
     let from = feed::resume_after(request.headers())?.or(from);
     let framing = Framing::of(request.headers());
-    let (place, staleness) = (feed::take_place(&app)?, app.store.staleness());
+    let (place, staleness) = (feed::acquire_permit(&app)?, app.store.staleness());
     let name = format!("{keys:?} {with_prev} {framing:?}");
     let (next, state) = match from {
         Some(from) => (from, None),
         None if with_state => {
             let (next, pages) = app.store.pages(keys.clone(), STATE_LINE_KEYS);
-            let beginning: Beginning = (Box::new(pages), Instant::now() + STATE_WITHIN);
+            let beginning: InitialState = (Box::new(pages), Instant::now() + STATE_WITHIN);
             (next, Some(beginning))
         }
         None => (app.store.next_index(), None),
@@ -129,11 +129,11 @@ struct Watch {
     with_prev: bool,
     framing: Framing,
     /// The pages of the first state that were not sent yet.
-    state: Option<Beginning>,
+    state: Option<InitialState>,
 }
 
 /// Pages, and when the client must have read them.
-type Beginning = (Box<dyn Iterator<Item = ListPage> + Send + Sync>, Instant);
+type InitialState = (Box<dyn Iterator<Item = ListPage> + Send + Sync>, Instant);
 
 impl Feed for Watch {
     fn media(&self) -> HeaderValue {
@@ -153,8 +153,8 @@ impl Feed for Watch {
     }
 
     async fn read(&mut self, next: Index) -> Result<(Chunks, Index), StoreError> {
-        if let Some((pages, until)) = &mut self.state {
-            if Instant::now() > *until {
+        if let Some((pages, deadline)) = &mut self.state {
+            if Instant::now() > *deadline {
                 let why = "the client reads the current keys too slowly".to_owned();
                 return Err(StoreError::ReadTimeout { why });
             }

@@ -12,14 +12,14 @@ use serde_with::skip_serializing_none;
 use super::get;
 use super::put::{self, WriteKind};
 use crate::api::App;
-use crate::api::common::auth::access::{Access, Need};
+use crate::api::common::auth::access::{Access, Permission};
 use crate::api::common::error::{ApiError, InlineError};
 use crate::api::common::fields::to_json;
 use crate::api::common::forward::Served;
 use crate::api::common::names::WRITES;
 use crate::api::common::params::{self, Param, Params};
 use crate::api::common::receipt::{self, AckJson, Effect};
-use crate::command::txn::StepResult;
+use crate::command::txn::TxnOpResult;
 use crate::command::{Command, Outcome};
 use crate::store::{ErrorCode, Role, rejection};
 use crate::types::{Index, Position, WriteId};
@@ -64,7 +64,7 @@ pub(crate) struct Durability {
 pub(crate) async fn find(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
     let id: WriteId = params::rest(&head.uri, WRITES).parse()?;
     let access = Access::of(&app, &head.extensions);
-    let (params, wanted) = get::Wanted::of(&app, &head)?;
+    let (params, wanted) = get::ReadOptions::of(&app, &head)?;
     params.finish(FIND)?;
     if let Served::Elsewhere(response) = get::prepare(&app, &head, wanted).await? {
         return Ok(response);
@@ -107,8 +107,8 @@ pub(crate) async fn cancel(State(app): State<App>, request: Request) -> Response
 
 fn respond(app: &App, access: &Access, position: Position, mut outcome: Outcome) -> Response {
     // Another client may have sent the write, and the results of a transaction have values.
-    if let (Outcome::Txn(done), Err(_)) = (&mut outcome, access.check(Need::AllKeys)) {
-        done.results = vec![StepResult::Forgotten];
+    if let (Outcome::Txn(done), Err(_)) = (&mut outcome, access.check(Permission::AllKeys)) {
+        done.results = vec![TxnOpResult::Forgotten];
     }
     let (state, acks, error) = match rejection(&outcome, true) {
         _ if outcome == Outcome::Cancelled => (WriteState::Cancelled, None, None),
@@ -126,8 +126,8 @@ fn respond(app: &App, access: &Access, position: Position, mut outcome: Outcome)
     }))
 }
 
-/// Which voters have an applied write on disk, as in its receipt. `None` if this node does not lead:
-/// only the leader knows this.
+/// Which voters have an applied write on disk, as in its receipt. `None` if this node does not
+/// lead: only the leader knows this.
 fn acks(app: &App, index: Index) -> Option<Durability> {
     let status = app.store.status();
     if status.role != Role::Leader {

@@ -41,7 +41,7 @@ use crate::api::common::names::HOP;
 use crate::api::common::params::{self, Kind, Param, Params};
 use crate::api::common::write::write_result;
 use crate::command::Operation;
-use crate::store::{Admitted, ErrorCode, StoreError, WriteOutcome};
+use crate::store::{AdmissionPermit, ErrorCode, StoreError, WriteOutcome};
 use crate::tasks::Stop;
 use crate::telemetry::metrics::{WriteOp, WriteResult};
 use crate::types::Position;
@@ -95,30 +95,31 @@ async fn begin(app: App, request: Request) -> Result<Response, ApiError> {
     params::no_precondition(request.headers())?;
     params::no_write_id(request.headers(), "not possible for a stream")?;
     let (head, body) = request.into_parts();
-    let until = Instant::now() + timeout;
+    let deadline = Instant::now() + timeout;
     if head.headers.contains_key(HOP) {
-        let lines = body::read(body, &head, &app, until).await?;
-        let group = Group { app: &app, head: &head, lines, first, until };
+        let lines = body::read(body, &head, &app, deadline).await?;
+        let group = Group { app: &app, head: &head, lines, first, deadline };
         return Ok(match group.done().await {
             Ok(answers) => answers.into_response(),
             Err(refused) => refused.into_response(),
         });
     }
     if !may_forward {
-        let here = forward::Request::new(&head, Bytes::new(), until, may_forward);
+        let here = forward::Request::new(&head, Bytes::new(), deadline, may_forward);
         forward::route(&app, &here).await?;
     }
-    let place = app.places.streams.clone().try_acquire_owned().map_err(|_| {
+    let place = app.limits.streams.clone().try_acquire_owned().map_err(|_| {
         let detail = format!(
             "all streams of this node are in use (at most {STREAMS_MAX}); use another node"
         );
         ApiError::new(ErrorCode::Overloaded, detail).retry_after(Duration::from_secs(1))
     })?;
     let line_max_bytes = usize::try_from(app.config.limits.body_max_bytes).unwrap_or(usize::MAX);
-    let feed = Feed { body, buffer: BytesMut::new(), searched: 0, ends: None, line_max_bytes };
+    let feed =
+        LineReader { body, buffer: BytesMut::new(), searched: 0, ends: None, line_max_bytes };
     let stop = app.tasks.stop();
     let client = forward::head(Method::POST, "", &head);
-    let talk = Talk { app, client, feed, next: first, timeout, stop, _place: place };
+    let talk = WriteStream { app, client, feed, next: first, timeout, stop, _place: place };
     let answers = stream::unfold(Some(talk), |talk| async move {
         let (answers, talk) = Box::pin(talk?.go_on()).await?;
         Some((Ok::<_, Infallible>(answers), talk))
@@ -143,7 +144,7 @@ enum End {
 }
 
 /// Splits the body of the request into lines.
-struct Feed {
+struct LineReader {
     body: Body,
     buffer: BytesMut,
     /// This many bytes at the start of `buffer` contain no line end.
@@ -152,7 +153,7 @@ struct Feed {
     line_max_bytes: usize,
 }
 
-impl Feed {
+impl LineReader {
     /// Waits for the next part of the body and adds it to the buffer. Cancel-safe.
     async fn take_in(&mut self) {
         match self.body.frame().await {
@@ -203,11 +204,11 @@ impl Feed {
 }
 
 /// The state of a stream between two answers.
-struct Talk {
+struct WriteStream {
     app: App,
     /// The token of the client.
     client: Parts,
-    feed: Feed,
+    feed: LineReader,
     /// The number of the next line.
     next: u64,
     timeout: Duration,
@@ -215,7 +216,7 @@ struct Talk {
     _place: OwnedSemaphorePermit,
 }
 
-impl Talk {
+impl WriteStream {
     /// Processes the next group and returns its answers; `None` at the end.
     async fn go_on(mut self) -> Option<(Bytes, Option<Self>)> {
         let lines = match self.lines().await {
@@ -223,7 +224,7 @@ impl Talk {
             Err(None) => return None,
             Err(Some(why)) => {
                 // This line and all after it were not accepted.
-                let mut answers = Answers::default();
+                let mut answers = ResponseLines::default();
                 answers.refused(self.next, &why.of_write().inline());
                 return Some((answers.text.into(), None));
             }
@@ -261,13 +262,13 @@ impl Talk {
     }
 
     /// Processes a group and reads more lines meanwhile.
-    async fn answer(&mut self, lines: Bytes) -> Answers {
+    async fn answer(&mut self, lines: Bytes) -> ResponseLines {
         let first = self.next;
         self.next = first.saturating_add(count(&lines));
-        let until = Instant::now() + self.timeout;
+        let deadline = Instant::now() + self.timeout;
         let head =
             forward::head(Method::POST, &format!("/v1/stream?first_line={first}"), &self.client);
-        let group = Group { app: &self.app, head: &head, lines, first, until };
+        let group = Group { app: &self.app, head: &head, lines, first, deadline };
         let mut answered = pin!(group.answered());
         loop {
             // Both branches are cancel-safe: `answered` is polled again, and input stays in the
@@ -292,19 +293,19 @@ struct Group<'a> {
     lines: Bytes,
     /// The number of the first line.
     first: u64,
-    until: Instant,
+    deadline: Instant,
 }
 
 impl Group<'_> {
     /// Processes the group. If all of it fails, each line gets the same error.
-    async fn answered(&self) -> Answers {
+    async fn answered(&self) -> ResponseLines {
         let refused = match self.done().await {
             Ok(answers) => return answers,
             Err(refused) => refused,
         };
         let result = refused.result();
         let error = refused.inline().await;
-        let mut answers = Answers { is_last: true, ..Answers::default() };
+        let mut answers = ResponseLines { is_last: true, ..ResponseLines::default() };
         for (number, _) in self.numbered() {
             answers.refused(number, &error);
             // The leader has counted what it refused.
@@ -322,37 +323,37 @@ impl Group<'_> {
     }
 
     /// Processes the group on this node or on the leader.
-    async fn done(&self) -> Result<Answers, Refused> {
+    async fn done(&self) -> Result<ResponseLines, GroupError> {
         Access::of(self.app, &self.head.extensions).check_again(self.app)?;
-        let request = forward::Request::new(self.head, self.lines.clone(), self.until, true);
+        let request = forward::Request::new(self.head, self.lines.clone(), self.deadline, true);
         let request = forward::Request { is_of_stream: true, ..request };
         match forward::on_leader(self.app, &request, || self.done_here()).await? {
             Served::Here(answers) => Ok(answers),
-            Served::Elsewhere(response) => Answers::of_leader(response).await,
+            Served::Elsewhere(response) => ResponseLines::of_leader(response).await,
         }
     }
 
     /// Waits for permission to write: a stream is slowed down, not refused. Only the node that
     /// writes does this. If forwarding nodes held permits too, two nodes could wait for each other
     /// without end.
-    async fn admitted(&self) -> Result<Admitted<'_>, StoreError> {
+    async fn admitted(&self) -> Result<AdmissionPermit<'_>, StoreError> {
         let count = usize::try_from(count(&self.lines)).unwrap_or(usize::MAX);
-        self.app.store.admit_in_turn(count, self.lines.len(), self.until).await
+        self.app.store.admit_in_turn(count, self.lines.len(), self.deadline).await
     }
 
     async fn decided(
         &self,
-        admitted: &Admitted<'_>,
+        admitted: &AdmissionPermit<'_>,
         operations: Vec<Operation>,
     ) -> Result<Vec<Result<Position, StoreError>>, StoreError> {
         if operations.is_empty() {
             return Ok(Vec::new());
         }
         let by = Access::of(self.app, &self.head.extensions).by();
-        self.app.store.write_each(admitted, operations, by, self.until).await
+        self.app.store.write_each(admitted, operations, by, self.deadline).await
     }
 
-    async fn done_here(&self) -> Result<Answers, StoreError> {
+    async fn done_here(&self) -> Result<ResponseLines, StoreError> {
         let admitted = self.admitted().await?;
         let began = Instant::now();
         let mut operations = Vec::new();
@@ -371,7 +372,7 @@ impl Group<'_> {
         };
         let lines: Vec<(u64, Result<WriteOp, ApiError>)> = self.numbered().map(take).collect();
         let mut decided = self.decided(&admitted, operations).await?.into_iter();
-        let mut answers = Answers::with_room_for(lines.len());
+        let mut answers = ResponseLines::with_room_for(lines.len());
         let metrics = &self.app.metrics;
         for (number, line) in lines {
             let (op, answer) = match line {
@@ -407,20 +408,20 @@ fn forgotten() -> StoreError {
 }
 
 /// The error of a whole group.
-enum Refused {
+enum GroupError {
     /// From this node.
     Here(ApiError),
     /// From the leader.
     There(Response),
 }
 
-impl<T: Into<ApiError>> From<T> for Refused {
+impl<T: Into<ApiError>> From<T> for GroupError {
     fn from(error: T) -> Self {
         Self::Here(error.into())
     }
 }
 
-impl Refused {
+impl GroupError {
     /// How to count it; `None` if the leader has counted it.
     fn result(&self) -> Option<WriteResult> {
         match self {
@@ -460,13 +461,13 @@ impl Refused {
 
 /// The answers to a group, one per line.
 #[derive(Default)]
-struct Answers {
+struct ResponseLines {
     text: String,
     /// The stream ends after these answers.
     is_last: bool,
 }
 
-impl Answers {
+impl ResponseLines {
     fn with_room_for(lines: usize) -> Self {
         Self { text: String::with_capacity(lines.saturating_mul(40)), is_last: false }
     }
@@ -485,9 +486,9 @@ impl Answers {
     }
 
     /// Takes the leader's answers to the same lines.
-    async fn of_leader(response: Response) -> Result<Self, Refused> {
+    async fn of_leader(response: Response) -> Result<Self, GroupError> {
         if response.status() != StatusCode::OK {
-            return Err(Refused::There(response));
+            return Err(GroupError::There(response));
         }
         let is_last = response.headers().contains_key(LAST);
         let body = response.into_body().collect().await.map(|body| body.to_bytes().to_vec());

@@ -5,28 +5,28 @@
 //! by its address: `localhost`, `127.0.0.1` and the name of the machine may all lead to the same
 //! node.
 
-use crate::config::{Founding, Peer};
+use crate::config::{Bootstrap, Peer};
+use crate::consensus::control::{BootstrapMode, ControlResponse};
 use crate::consensus::identity::MemberRecord;
-use crate::consensus::questions::{Aim, PeerAnswer};
 use crate::peer::PeerError;
 use crate::types::{Instance, NodeName, NodeUrl};
 
-impl From<&Founding> for Aim {
-    fn from(founding: &Founding) -> Self {
+impl From<&Bootstrap> for BootstrapMode {
+    fn from(founding: &Bootstrap) -> Self {
         match founding {
-            Founding::Static { members, .. } => {
+            Bootstrap::Static { members, .. } => {
                 let mut names: Vec<_> = members.iter().map(|one| one.name.to_string()).collect();
                 names.sort();
                 Self::Peers(names)
             }
-            Founding::Alone | Founding::Leader(_) => Self::Lead,
-            Founding::Follower(url) => Self::Follow(url.to_string()),
-            Founding::Join(_) => Self::Join,
+            Bootstrap::Alone | Bootstrap::Leader(_) => Self::Lead,
+            Bootstrap::Follower(url) => Self::Follow(url.to_string()),
+            Bootstrap::Join(_) => Self::Join,
         }
     }
 }
 
-impl Aim {
+impl BootstrapMode {
     /// The option with the addresses of the other nodes.
     pub(crate) const fn option(&self) -> &'static str {
         match self {
@@ -81,29 +81,29 @@ impl Aim {
 }
 
 /// This node, as the others see it.
-pub(crate) struct Myself {
+pub(crate) struct LocalNode {
     pub(crate) name: NodeName,
     pub(crate) url: NodeUrl,
     pub(crate) instance: Instance,
-    pub(super) aim: Aim,
+    pub(super) aim: BootstrapMode,
     /// Whether this node founds the cluster.
     pub(super) founds: bool,
 }
 
 /// Another node that should take part.
-pub(super) struct Other {
+pub(super) struct ExpectedPeer {
     pub(crate) url: NodeUrl,
     /// Its name, if that is known.
     pub(crate) name: Option<NodeName>,
 }
 
-impl From<&Peer> for Other {
+impl From<&Peer> for ExpectedPeer {
     fn from(peer: &Peer) -> Self {
         Self { url: peer.url.clone(), name: Some(peer.name.clone()) }
     }
 }
 
-impl From<&NodeUrl> for Other {
+impl From<&NodeUrl> for ExpectedPeer {
     fn from(url: &NodeUrl) -> Self {
         Self { url: url.clone(), name: None }
     }
@@ -111,7 +111,7 @@ impl From<&NodeUrl> for Other {
 
 /// A node without a cluster that is ready for the founder.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Free {
+pub(super) struct ReadyPeer {
     pub(crate) name: NodeName,
     pub(crate) url: NodeUrl,
     instance: Option<u64>,
@@ -120,7 +120,7 @@ pub(super) struct Free {
 /// The answers of one round of questions.
 #[derive(Default)]
 pub(super) struct Round {
-    pub(super) free: Vec<Free>,
+    pub(super) free: Vec<ReadyPeer>,
     /// Nodes that are missing, each with the reason.
     pub(super) absent: Vec<String>,
     /// Nodes that answer but cannot take part, each with the reason and what to change.
@@ -138,9 +138,9 @@ pub(super) struct Round {
 impl Round {
     pub(crate) fn note(
         &mut self,
-        me: &Myself,
-        other: &Other,
-        answer: Result<PeerAnswer, PeerError>,
+        me: &LocalNode,
+        other: &ExpectedPeer,
+        answer: Result<ControlResponse, PeerError>,
     ) {
         let url = &other.url;
         let answer = match answer {
@@ -164,7 +164,13 @@ impl Round {
         }
     }
 
-    fn note_free(&mut self, me: &Myself, name: NodeName, url: &NodeUrl, answer: &PeerAnswer) {
+    fn note_free(
+        &mut self,
+        me: &LocalNode,
+        name: NodeName,
+        url: &NodeUrl,
+        answer: &ControlResponse,
+    ) {
         if let Some(aim) = &answer.aim {
             if let Some(why) = me.aim.against(aim) {
                 return self.unfit.push(format!("{name} at {url} {why}"));
@@ -173,16 +179,17 @@ impl Round {
             // it knows.
             if me.founds && answer.founder != Some(me.instance.get()) {
                 let at = match aim {
-                    Aim::Follow(url) => format!("its URL_LIDER, {url}"),
+                    BootstrapMode::Follow(url) => format!("its URL_LIDER, {url}"),
                     _ => format!("the URL of {} in its peers", me.name),
                 };
                 return self.absent.push(format!("{url} ({name} does not find this node at {at})"));
             }
         }
         // Several addresses may lead to the same node.
-        let is_it = |other: &Free| other.instance.is_some() && other.instance == answer.instance;
+        let is_it =
+            |other: &ReadyPeer| other.instance.is_some() && other.instance == answer.instance;
         if !self.free.iter().any(is_it) {
-            self.free.push(Free { name, url: url.clone(), instance: answer.instance });
+            self.free.push(ReadyPeer { name, url: url.clone(), instance: answer.instance });
         }
     }
 
@@ -193,11 +200,12 @@ impl Round {
     pub(super) fn note_begun(
         &mut self,
         url: &NodeUrl,
-        answer: Result<PeerAnswer, PeerError>,
-        others: &[Other],
-        me: &Myself,
+        answer: Result<ControlResponse, PeerError>,
+        others: &[ExpectedPeer],
+        me: &LocalNode,
     ) {
-        let Ok(PeerAnswer { begun: true, cluster_id: Some(cluster), members, .. }) = answer else {
+        let Ok(ControlResponse { begun: true, cluster_id: Some(cluster), members, .. }) = answer
+        else {
             return;
         };
         let founders = others.iter().map(|other| (other.name.as_ref(), &other.url));
@@ -238,7 +246,7 @@ impl Round {
     }
 
     /// Why the cluster cannot be founded yet, and which option to correct. `None` if it can.
-    pub(crate) fn lacks(&self, aim: &Aim) -> Option<String> {
+    pub(crate) fn lacks(&self, aim: &BootstrapMode) -> Option<String> {
         let absent = match self.absent.as_slice() {
             [] => None,
             absent => Some(format!(
@@ -261,23 +269,23 @@ mod tests {
         format!("http://localhost:{}", 5000 + node).parse().unwrap()
     }
 
-    fn me() -> Myself {
-        Myself {
+    fn me() -> LocalNode {
+        LocalNode {
             name: "node2".parse().unwrap(),
             url: url(2),
             instance: Instance::new(2),
-            aim: Aim::Peers(vec!["node1".to_owned(), "node2".to_owned()]),
+            aim: BootstrapMode::Peers(vec!["node1".to_owned(), "node2".to_owned()]),
             founds: true,
         }
     }
 
-    fn other(node: u16) -> Other {
-        Other::from(&url(node))
+    fn other(node: u16) -> ExpectedPeer {
+        ExpectedPeer::from(&url(node))
     }
 
-    fn answer(cluster: Option<&str>, begun: bool) -> PeerAnswer {
+    fn answer(cluster: Option<&str>, begun: bool) -> ControlResponse {
         let cluster_id = cluster.map(str::to_owned);
-        PeerAnswer::of(&"node1".parse().unwrap(), cluster_id, begun)
+        ControlResponse::of(&"node1".parse().unwrap(), cluster_id, begun)
     }
 
     #[test]
@@ -303,7 +311,7 @@ mod tests {
             url: "http://localhost:7000".to_owned(),
         };
         let members = members.iter().map(member).collect();
-        let answer = PeerAnswer { members, ..answer(Some(cluster), true) };
+        let answer = ControlResponse { members, ..answer(Some(cluster), true) };
         round.note_begun(&url(5), Ok(answer), &[other(1)], &me());
     }
 
@@ -323,11 +331,11 @@ mod tests {
     #[test]
     fn a_node_with_the_address_of_a_member_but_another_name_is_not_that_member() {
         let mut round = Round::default();
-        let expected = Other { name: Some("node3".parse().unwrap()), ..other(3) };
+        let expected = ExpectedPeer { name: Some("node3".parse().unwrap()), ..other(3) };
         round.note(&me(), &expected, Ok(answer(Some("b"), true)));
         assert_eq!(round.cluster().unwrap(), None);
         assert!(round.absent[0].contains("it is node1, not node3"), "{:?}", round.absent);
-        let itself = PeerAnswer { instance: Some(2), ..answer(None, false) };
+        let itself = ControlResponse { instance: Some(2), ..answer(None, false) };
         round.note(&me(), &expected, Ok(itself));
         assert!(round.absent[1].contains("it is this node itself"), "{:?}", round.absent);
     }
@@ -337,7 +345,7 @@ mod tests {
         let mut round = Round::default();
         for at in [1, 3, 4] {
             let instance = Some(if at == 4 { 4 } else { 1 });
-            round.note(&me(), &other(at), Ok(PeerAnswer { instance, ..answer(None, false) }));
+            round.note(&me(), &other(at), Ok(ControlResponse { instance, ..answer(None, false) }));
         }
         assert_eq!(round.free.len(), 2);
     }

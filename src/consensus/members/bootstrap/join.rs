@@ -11,19 +11,19 @@
 
 use futures_util::future::join_all;
 
-use super::new_cluster::{Founder, FoundingError, Invitation, RETRY};
-use crate::config::{Founding, JoinAs};
-use crate::consensus::identity::{FoundingMember, Identity, Joined};
-use crate::consensus::questions::{PeerAnswer, Question, ask};
+use super::new_cluster::{BootstrapError, Bootstrapper, Invitation, RETRY};
+use crate::config::{Bootstrap, JoinAs};
+use crate::consensus::control::{ControlRequest, ControlResponse, ask};
+use crate::consensus::identity::{Identity, InitialMember, Joined};
 use crate::peer::{PeerError, Refusal, RefusalReason};
 use crate::types::{ClusterId, Index, NodeUrl};
 
-impl Founder {
+impl Bootstrapper {
     /// Waits for an existing cluster at one of these addresses, or for an invitation.
     pub(super) async fn wait_to_join(
         &self,
         urls: &[NodeUrl],
-    ) -> Result<Option<Identity>, FoundingError> {
+    ) -> Result<Option<Identity>, BootstrapError> {
         let names: Vec<_> = urls.iter().map(NodeUrl::as_str).collect();
         self.say(&match names.as_slice() {
             [] => "waiting for an invitation: run bitacora cluster add with the URL of this node"
@@ -50,7 +50,7 @@ impl Founder {
             for (url, answer) in urls.iter().zip(self.hello(urls).await) {
                 match answer {
                     Ok(answer) if self.is_me(&answer) => own.push(url.clone()),
-                    Ok(PeerAnswer { begun: true, cluster_id: Some(cluster), .. }) => {
+                    Ok(ControlResponse { begun: true, cluster_id: Some(cluster), .. }) => {
                         match self.back_to.filter(|mine| mine.to_string() != cluster) {
                             None => return self.join(&cluster, urls).await,
                             Some(mine) => {
@@ -82,7 +82,7 @@ impl Founder {
         &self,
         cluster: &str,
         urls: &[NodeUrl],
-    ) -> Result<Option<Identity>, FoundingError> {
+    ) -> Result<Option<Identity>, BootstrapError> {
         self.join_as(cluster, urls, self.config.join_as).await
     }
 
@@ -91,7 +91,7 @@ impl Founder {
         cluster: &str,
         urls: &[NodeUrl],
         join_as: JoinAs,
-    ) -> Result<Option<Identity>, FoundingError> {
+    ) -> Result<Option<Identity>, BootstrapError> {
         let node = self.drawn;
         tracing::info!(
             event = "joining",
@@ -99,7 +99,7 @@ impl Founder {
             raft_id = node.get(),
             "this disk is empty and the cluster exists: joining it under a new id"
         );
-        let question = Question::Admit {
+        let question = ControlRequest::Admit {
             cluster_id: cluster.to_owned(),
             raft_id: node.get(),
             node: self.config.name.to_string(),
@@ -138,14 +138,14 @@ impl Founder {
     }
 
     /// Whether this node has asked itself.
-    fn is_me(&self, answer: &PeerAnswer) -> bool {
+    fn is_me(&self, answer: &ControlResponse) -> bool {
         answer.instance == Some(self.me.instance.get())
     }
 
     /// Asks all nodes at the same time who they are, so that a silent one does not delay the
     /// others.
-    async fn hello(&self, urls: &[NodeUrl]) -> Vec<Result<PeerAnswer, PeerError>> {
-        join_all(urls.iter().map(|url| ask(&*self.transport, url, &Question::Hello))).await
+    async fn hello(&self, urls: &[NodeUrl]) -> Vec<Result<ControlResponse, PeerError>> {
+        join_all(urls.iter().map(|url| ask(&*self.transport, url, &ControlRequest::Hello))).await
     }
 
     /// Those of `urls` at which another node answers. If there are none: those without an answer.
@@ -156,7 +156,7 @@ impl Founder {
     fn others_among(
         &self,
         urls: &[NodeUrl],
-        answers: &[Result<PeerAnswer, PeerError>],
+        answers: &[Result<ControlResponse, PeerError>],
     ) -> Vec<NodeUrl> {
         let (mut there, mut silent) = (Vec::new(), Vec::new());
         for (url, answer) in urls.iter().zip(answers) {
@@ -173,8 +173,8 @@ impl Founder {
     pub(crate) async fn ask_leader(
         &self,
         url: &NodeUrl,
-        question: &Question,
-    ) -> Result<PeerAnswer, PeerError> {
+        question: &ControlRequest,
+    ) -> Result<ControlResponse, PeerError> {
         let answer = ask(&*self.transport, url, question).await?;
         match answer.leader.as_ref().and_then(|leader| leader.parse::<NodeUrl>().ok()) {
             Some(leader) => ask(&*self.transport, &leader, question).await,
@@ -185,12 +185,12 @@ impl Founder {
     fn joined_identity(
         &self,
         cluster: &str,
-        answer: &PeerAnswer,
+        answer: &ControlResponse,
         at: Index,
         join_as: JoinAs,
-    ) -> Result<Identity, FoundingError> {
-        let not_ours = |_| FoundingError::BadAnswer { cluster: cluster.to_owned() };
-        let members = answer.members.iter().cloned().map(FoundingMember::try_from);
+    ) -> Result<Identity, BootstrapError> {
+        let not_ours = |_| BootstrapError::BadAnswer { cluster: cluster.to_owned() };
+        let members = answer.members.iter().cloned().map(InitialMember::try_from);
         Ok(Identity {
             cluster: cluster.parse::<ClusterId>().map_err(not_ours)?,
             name: self.config.name.clone(),
@@ -209,7 +209,7 @@ impl Founder {
         urls: &[String],
         is_learner: bool,
     ) -> Result<(), Refusal> {
-        if !matches!(&self.config.founding, Founding::Join(urls) if urls.is_empty()) {
+        if !matches!(&self.config.founding, Bootstrap::Join(urls) if urls.is_empty()) {
             let why = "this node does not wait for an invitation; start it with --join wait";
             return Err(Refusal::new(RefusalReason::WrongCluster, why));
         }
@@ -222,12 +222,12 @@ impl Founder {
 }
 
 /// Whether all nodes have answered, and none of them belongs to the cluster any more.
-fn is_gone(cluster: &str, answers: &[Result<PeerAnswer, PeerError>]) -> bool {
-    let has_left = |answer: &PeerAnswer| answer.cluster_id.as_deref() != Some(cluster);
+fn is_gone(cluster: &str, answers: &[Result<ControlResponse, PeerError>]) -> bool {
+    let has_left = |answer: &ControlResponse| answer.cluster_id.as_deref() != Some(cluster);
     answers.iter().all(|answer| answer.as_ref().is_ok_and(has_left))
 }
 
-pub(crate) fn why(answer: &Result<PeerAnswer, PeerError>) -> String {
+pub(crate) fn why(answer: &Result<ControlResponse, PeerError>) -> String {
     match answer {
         Ok(answer) => answer.wait.clone().unwrap_or_else(|| "it has no leader now".to_owned()),
         Err(error) => error.to_string(),

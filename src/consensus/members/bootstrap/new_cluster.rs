@@ -21,12 +21,12 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::sync::watch;
 
-use super::discovery::{Free, Myself, Other, Round};
-use crate::config::{Founding, JoinAs, NodeConfig};
+use super::discovery::{ExpectedPeer, LocalNode, ReadyPeer, Round};
+use crate::config::{Bootstrap, JoinAs, NodeConfig};
+use crate::consensus::control::{self, BootstrapMode, ControlRequest, ControlResponse, ask};
 use crate::consensus::identity::{
-    self, FoundingMember, Identity, IdentityError, MemberRecord, draw_id,
+    self, Identity, IdentityError, InitialMember, MemberRecord, draw_id,
 };
-use crate::consensus::questions::{self, Aim, PeerAnswer, Question, ask};
 use crate::os::{Os, lock};
 use crate::peer::{BoxFuture, Handler, Message, Refusal, RefusalReason, Transport};
 use crate::types::{ClusterId, Instance, NodeName, NodeUrl, RaftId};
@@ -35,7 +35,7 @@ use crate::types::{ClusterId, Instance, NodeName, NodeUrl, RaftId};
 pub(super) const RETRY: Duration = Duration::from_millis(100);
 /// Why this node cannot get into a cluster. Waiting does not help.
 #[derive(Debug, thiserror::Error)]
-pub enum FoundingError {
+pub enum BootstrapError {
     /// A founding was interrupted, and the founder has lost its disk.
     #[error(
         "{url} belongs to cluster {cluster}, whose founding was interrupted and whose founder has \
@@ -85,7 +85,7 @@ pub(crate) struct Invitation {
 }
 
 /// A node without an identity, until it gets one.
-pub struct Founder {
+pub struct Bootstrapper {
     pub(crate) config: NodeConfig,
     pub(crate) os: Os,
     pub(crate) transport: Arc<dyn Transport>,
@@ -95,7 +95,7 @@ pub struct Founder {
     /// The id of this disk if it joins a cluster. Drawn once, so that a repeated request has the
     /// same id.
     pub(super) drawn: RaftId,
-    pub(crate) me: Myself,
+    pub(crate) me: LocalNode,
     /// The process that answered at the founder's address.
     sought: Mutex<Option<u64>>,
     /// The cluster that this node was a member of before its data was set aside.
@@ -114,7 +114,7 @@ async fn given(joined: &mut watch::Receiver<Option<Identity>>) -> Identity {
     }
 }
 
-impl Founder {
+impl Bootstrapper {
     /// For a node whose data directory has no identity. If `back_to` is set, the node joins no
     /// other cluster.
     pub fn new(
@@ -124,17 +124,19 @@ impl Founder {
         transport: Arc<dyn Transport>,
         instance: Instance,
     ) -> Arc<Self> {
-        let aim = Aim::from(&config.founding);
+        let aim = BootstrapMode::from(&config.founding);
         let (name, url) = (config.name.clone(), config.advertise.clone());
         let founds = match &aim {
             // The names are sorted.
-            Aim::Peers(names) => names.first().is_some_and(|first| first == name.as_str()),
-            Aim::Lead => true,
-            Aim::Follow(_) | Aim::Join => false,
+            BootstrapMode::Peers(names) => {
+                names.first().is_some_and(|first| first == name.as_str())
+            }
+            BootstrapMode::Lead => true,
+            BootstrapMode::Follow(_) | BootstrapMode::Join => false,
         };
         Arc::new(Self {
             drawn: draw_id(&os.random),
-            me: Myself { name, url, instance, aim, founds },
+            me: LocalNode { name, url, instance, aim, founds },
             sought: Mutex::default(),
             back_to,
             config,
@@ -154,7 +156,7 @@ impl Founder {
 
     /// Waits until this node has an identity: from its own founding, from a founder, or from
     /// joining.
-    pub async fn identity(&self) -> Result<Identity, FoundingError> {
+    pub async fn identity(&self) -> Result<Identity, BootstrapError> {
         let mut joined = self.joined.subscribe();
         // All branches are cancel-safe: what `find_cluster` has done is on disk or can be repeated,
         // and `wait_for` has no side effects.
@@ -164,7 +166,7 @@ impl Founder {
         }
     }
 
-    async fn find_cluster(&self) -> Result<Identity, FoundingError> {
+    async fn find_cluster(&self) -> Result<Identity, BootstrapError> {
         loop {
             if let Some(identity) = self.found_or_join().await? {
                 return Ok(identity);
@@ -174,17 +176,17 @@ impl Founder {
     }
 
     /// `None` if the cluster that this node was joining is gone.
-    async fn found_or_join(&self) -> Result<Option<Identity>, FoundingError> {
+    async fn found_or_join(&self) -> Result<Option<Identity>, BootstrapError> {
         let me = (self.config.name.clone(), self.config.advertise.clone());
         let members = match &self.config.founding {
-            Founding::Alone => vec![me],
-            Founding::Static { members, ask } => {
+            Bootstrap::Alone => vec![me],
+            Bootstrap::Static { members, ask } => {
                 let others = members.iter().filter(|member| member.name != self.config.name);
-                let others: Vec<_> = others.map(Other::from).collect();
+                let others: Vec<_> = others.map(ExpectedPeer::from).collect();
                 if !self.me.founds {
                     return self.wait_for_founder(&others, ask).await;
                 }
-                if let Gathered::Begun(cluster) = self.gather(&others, ask).await? {
+                if let DiscoveryResult::Begun(cluster) = self.gather(&others, ask).await? {
                     return self.join(&cluster, &all_of(&others, ask)).await;
                 }
                 let mut members: Vec<_> =
@@ -192,25 +194,25 @@ impl Founder {
                 members.sort();
                 members
             }
-            Founding::Leader(urls) => {
+            Bootstrap::Leader(urls) => {
                 let mut members = vec![me];
-                let others: Vec<_> = urls.iter().map(Other::from).collect();
+                let others: Vec<_> = urls.iter().map(ExpectedPeer::from).collect();
                 let free = match self.gather(&others, &[]).await? {
-                    Gathered::Begun(cluster) => return self.join(&cluster, urls).await,
-                    Gathered::Free(free) => free,
+                    DiscoveryResult::Begun(cluster) => return self.join(&cluster, urls).await,
+                    DiscoveryResult::Free(free) => free,
                 };
-                for Free { name, url, .. } in free {
+                for ReadyPeer { name, url, .. } in free {
                     if members.iter().any(|(other, _)| *other == name) {
-                        return Err(FoundingError::SameName(name));
+                        return Err(BootstrapError::SameName(name));
                     }
                     members.push((name, url));
                 }
                 members
             }
-            Founding::Follower(url) => {
-                return self.wait_for_founder(&[Other::from(url)], &[]).await;
+            Bootstrap::Follower(url) => {
+                return self.wait_for_founder(&[ExpectedPeer::from(url)], &[]).await;
             }
-            Founding::Join(urls) => return self.wait_to_join(urls).await,
+            Bootstrap::Join(urls) => return self.wait_to_join(urls).await,
         };
         let identity = self.draw(members);
         self.keep(&identity)?;
@@ -218,7 +220,7 @@ impl Founder {
     }
 
     fn draw(&self, members: Vec<(NodeName, NodeUrl)>) -> Identity {
-        let members = (1..).zip(members).map(|(id, (name, url))| FoundingMember {
+        let members = (1..).zip(members).map(|(id, (name, url))| InitialMember {
             node: RaftId::new(id),
             name,
             url,
@@ -247,9 +249,9 @@ impl Founder {
     /// Waits for the founder. If the cluster has begun without this node's disk, joins it.
     async fn wait_for_founder(
         &self,
-        others: &[Other],
+        others: &[ExpectedPeer],
         ask_too: &[NodeUrl],
-    ) -> Result<Option<Identity>, FoundingError> {
+    ) -> Result<Option<Identity>, BootstrapError> {
         let names: Vec<_> = others.iter().map(|other| other.url.as_str()).collect();
         let waiting = format!("waiting for the founding of a cluster with {}", names.join(", "));
         loop {
@@ -272,25 +274,25 @@ impl Founder {
     }
 
     /// The error for a node that was given only its own addresses.
-    pub(crate) fn itself(&self, own: &[NodeUrl]) -> FoundingError {
+    pub(crate) fn itself(&self, own: &[NodeUrl]) -> BootstrapError {
         let url = own.first().unwrap_or(&self.config.advertise).clone();
-        FoundingError::Itself { url, option: self.me.aim.option() }
+        BootstrapError::Itself { url, option: self.me.aim.option() }
     }
 
     /// Where this node expects its founder.
     fn founder_url(&self) -> Option<&NodeUrl> {
         match &self.config.founding {
-            Founding::Static { members, .. } => {
+            Bootstrap::Static { members, .. } => {
                 members.iter().min_by_key(|member| &member.name).map(|first| &first.url)
             }
-            Founding::Follower(url) => Some(url),
-            Founding::Alone | Founding::Leader(_) | Founding::Join(_) => None,
+            Bootstrap::Follower(url) => Some(url),
+            Bootstrap::Alone | Bootstrap::Leader(_) | Bootstrap::Join(_) => None,
         }
     }
 
     /// Asks all nodes at the same time, so that a silent one does not delay the others.
-    async fn ask_round(&self, others: &[Other], ask_too: &[NodeUrl]) -> Round {
-        let hello = |url| ask(&*self.transport, url, &Question::Hello);
+    async fn ask_round(&self, others: &[ExpectedPeer], ask_too: &[NodeUrl]) -> Round {
+        let hello = |url| ask(&*self.transport, url, &ControlRequest::Hello);
         let (others_say, more_say) = tokio::join!(
             join_all(others.iter().map(|other| hello(&other.url))),
             join_all(ask_too.iter().map(hello)),
@@ -314,13 +316,13 @@ impl Founder {
     /// new one may be founded.
     async fn gather(
         &self,
-        others: &[Other],
+        others: &[ExpectedPeer],
         ask_too: &[NodeUrl],
-    ) -> Result<Gathered, FoundingError> {
+    ) -> Result<DiscoveryResult, BootstrapError> {
         loop {
             let round = self.ask_round(others, ask_too).await;
             match round.cluster() {
-                Ok(Some(cluster)) => return Ok(Gathered::Begun(cluster)),
+                Ok(Some(cluster)) => return Ok(DiscoveryResult::Begun(cluster)),
                 Ok(None) => {}
                 // Nothing was written yet, so it is safe to wait until an operator has corrected
                 // this.
@@ -334,8 +336,8 @@ impl Founder {
                 // Only after all nodes have answered is it known that none of them belongs to an
                 // existing cluster.
                 return match round.orphan {
-                    Some((url, cluster)) => Err(FoundingError::Orphaned { url, cluster }),
-                    None => Ok(Gathered::Free(round.free)),
+                    Some((url, cluster)) => Err(BootstrapError::Orphaned { url, cluster }),
+                    None => Ok(DiscoveryResult::Free(round.free)),
                 };
             };
             self.say(&format!("a new cluster begins when all its members are present: {lacks}"));
@@ -355,28 +357,28 @@ impl Founder {
         }
     }
 
-    async fn take(&self, question: &Bytes) -> Result<PeerAnswer, Refusal> {
-        let question = questions::parse(question)?;
-        let answer = PeerAnswer {
+    async fn take(&self, question: &Bytes) -> Result<ControlResponse, Refusal> {
+        let question = control::parse(question)?;
+        let answer = ControlResponse {
             instance: Some(self.me.instance.get()),
             aim: Some(self.me.aim.clone()),
             founder: *lock(&self.sought),
-            ..PeerAnswer::of(&self.config.name, None, false)
+            ..ControlResponse::of(&self.config.name, None, false)
         };
         let (cluster_id, members, you) = match question {
-            Question::Hello => return Ok(answer),
-            Question::Join { cluster_id, members, you, .. } => (cluster_id, members, you),
-            Question::Invite { cluster_id, urls, learner } => {
+            ControlRequest::Hello => return Ok(answer),
+            ControlRequest::Join { cluster_id, members, you, .. } => (cluster_id, members, you),
+            ControlRequest::Invite { cluster_id, urls, learner } => {
                 self.invited(cluster_id, &urls, learner)?;
                 return Ok(answer);
             }
-            Question::Admit { .. }
-            | Question::Promote { .. }
-            | Question::HandOver { .. }
-            | Question::Standing { .. }
-            | Question::Room { .. }
-            | Question::Acknowledged { .. }
-            | Question::GoOnWithout { .. } => {
+            ControlRequest::Admit { .. }
+            | ControlRequest::Promote { .. }
+            | ControlRequest::HandOver { .. }
+            | ControlRequest::Standing { .. }
+            | ControlRequest::Room { .. }
+            | ControlRequest::Acknowledged { .. }
+            | ControlRequest::GoOnWithout { .. } => {
                 let why = "this node belongs to no cluster yet";
                 return Err(Refusal::new(RefusalReason::NotReady, why));
             }
@@ -387,7 +389,7 @@ impl Founder {
         let identity = self.accept(&cluster_id, members, you).await?;
         self.keep(&identity).map_err(|e| Refusal::new(RefusalReason::NotReady, e))?;
         self.joined.send_replace(Some(identity));
-        Ok(PeerAnswer { cluster_id: Some(cluster_id), ..answer })
+        Ok(ControlResponse { cluster_id: Some(cluster_id), ..answer })
     }
 
     /// Checks the identity that a founder offers against this node's options.
@@ -399,7 +401,7 @@ impl Founder {
     ) -> Result<Identity, Refusal> {
         let malformed = |why: &dyn std::fmt::Display| Refusal::new(RefusalReason::Malformed, why);
         let not_ours = |why: String| Refusal::new(RefusalReason::WrongCluster, why);
-        let members = members.into_iter().map(FoundingMember::try_from);
+        let members = members.into_iter().map(InitialMember::try_from);
         let members: Vec<_> = members.collect::<Result<_, _>>().map_err(|e| malformed(&e))?;
         let node = RaftId::new(you);
         let me = members.iter().find(|member| member.node == node);
@@ -412,7 +414,7 @@ impl Founder {
         let Some(founder) = self.founder_url().filter(|_| !self.me.founds) else {
             return Err(not_ours("this node does not wait for a founder".to_owned()));
         };
-        if let Aim::Peers(expected) = &self.me.aim {
+        if let BootstrapMode::Peers(expected) = &self.me.aim {
             let mut offered: Vec<_> = members.iter().map(|one| one.name.to_string()).collect();
             offered.sort();
             if *expected != offered {
@@ -423,7 +425,7 @@ impl Founder {
         }
         // The founder's address may be written in several ways. What counts is that its cluster
         // answers at the address that this node knows.
-        let answer = ask(&*self.transport, founder, &Question::Hello).await;
+        let answer = ask(&*self.transport, founder, &ControlRequest::Hello).await;
         let answer = answer.map_err(|error| {
             let why = format!("this node expects its founder at {founder}: {error}");
             Refusal::new(RefusalReason::NotReady, why)
@@ -447,19 +449,19 @@ impl Founder {
 }
 
 /// The addresses of all nodes that may admit this one.
-fn all_of(others: &[Other], ask_too: &[NodeUrl]) -> Vec<NodeUrl> {
+fn all_of(others: &[ExpectedPeer], ask_too: &[NodeUrl]) -> Vec<NodeUrl> {
     others.iter().map(|other| &other.url).chain(ask_too).cloned().collect()
 }
 
 /// What is known after all nodes were asked.
-enum Gathered {
+enum DiscoveryResult {
     /// Some of them belong to an existing cluster; its id.
     Begun(String),
     /// None of them belongs to a cluster.
-    Free(Vec<Free>),
+    Free(Vec<ReadyPeer>),
 }
 
-impl Handler for Arc<Founder> {
+impl Handler for Arc<Bootstrapper> {
     fn handle(&self, _: RaftId, _: Message) -> BoxFuture<Result<Bytes, Refusal>> {
         let refusal = Refusal::new(RefusalReason::NotReady, "this node belongs to no cluster yet");
         Box::pin(std::future::ready(Err(refusal)))
@@ -467,18 +469,18 @@ impl Handler for Arc<Founder> {
 
     fn found(&self, body: Bytes) -> BoxFuture<Result<Bytes, Refusal>> {
         let this = self.clone();
-        Box::pin(async move { questions::encode(&this.take(&body).await?) })
+        Box::pin(async move { control::encode(&this.take(&body).await?) })
     }
 }
 
 /// What a node with an identity answers to a founder.
-pub(crate) fn rejoin(identity: &Identity, offered: &str) -> Result<PeerAnswer, Refusal> {
+pub(crate) fn rejoin(identity: &Identity, offered: &str) -> Result<ControlResponse, Refusal> {
     let cluster = identity.cluster.to_string();
     if cluster != offered {
         let why = format!("this node belongs to cluster {cluster} already");
         return Err(Refusal::new(RefusalReason::WrongCluster, why));
     }
-    Ok(PeerAnswer::of(&identity.name, Some(cluster), false))
+    Ok(ControlResponse::of(&identity.name, Some(cluster), false))
 }
 
 #[cfg(test)]
@@ -503,7 +505,7 @@ mod tests {
         }
 
         /// A node with an empty disk.
-        fn empty(&self, node: u16, founding: Founding) -> Arc<Founder> {
+        fn empty(&self, node: u16, founding: Bootstrap) -> Arc<Bootstrapper> {
             let config = NodeConfig {
                 name: name(node),
                 listen: format!("127.0.0.1:{}", 5000 + node).parse().unwrap(),
@@ -517,17 +519,17 @@ mod tests {
             let random = Random::from_seed(u64::from(node));
             let instance = Instance::new(random.next_u64());
             let os = Os { disk: Arc::new(MemDisk::new()), random, ..Os::system() };
-            let founder = Founder::new(config, None, os, Arc::new(self.clone()), instance);
+            let founder = Bootstrapper::new(config, None, os, Arc::new(self.clone()), instance);
             self.settle(5000 + node, founder.clone());
             founder
         }
 
         /// Starts one node for each entry of `ways`, waits for their identities, and completes the
         /// founding as a node does after it has opened its log.
-        async fn found(&self, ways: Vec<Founding>) -> Vec<Identity> {
+        async fn found(&self, ways: Vec<Bootstrap>) -> Vec<Identity> {
             let nodes: Vec<_> =
                 (1..).zip(ways).map(|(at, way)| (at, self.empty(at, way))).collect();
-            let start = |(at, node): (u16, Arc<Founder>)| async move {
+            let start = |(at, node): (u16, Arc<Bootstrapper>)| async move {
                 let identity = node.identity().await.unwrap();
                 self.settle(5000 + at, Founded(identity.clone(), node.me.instance));
                 if identity.founder {
@@ -572,15 +574,15 @@ mod tests {
 
         fn found(&self, body: Bytes) -> BoxFuture<Result<Bytes, Refusal>> {
             let Self(identity, instance) = self;
-            let question = questions::parse(&body).unwrap();
-            let answer = if let Question::Join { cluster_id, .. } = question {
+            let question = control::parse(&body).unwrap();
+            let answer = if let ControlRequest::Join { cluster_id, .. } = question {
                 rejoin(identity, &cluster_id)
             } else {
                 let cluster = Some(identity.cluster.to_string());
-                let known = PeerAnswer::of(&identity.name, cluster, false);
-                Ok(PeerAnswer { instance: Some(instance.get()), ..known })
+                let known = ControlResponse::of(&identity.name, cluster, false);
+                Ok(ControlResponse { instance: Some(instance.get()), ..known })
             };
-            Box::pin(std::future::ready(answer.and_then(|answer| questions::encode(&answer))))
+            Box::pin(std::future::ready(answer.and_then(|answer| control::encode(&answer))))
         }
     }
 
@@ -609,9 +611,9 @@ mod tests {
         format!("{spelling}{}/", 5000 + node).parse().unwrap()
     }
 
-    fn peers(spelling: &str) -> Founding {
+    fn peers(spelling: &str) -> Bootstrap {
         let members = (1..=3).map(|n| Peer { name: name(n), url: spelt(spelling, n) }).collect();
-        Founding::Static { members, ask: Vec::new() }
+        Bootstrap::Static { members, ask: Vec::new() }
     }
 
     fn one_cluster(all: &[Identity], how: &str) {
@@ -626,8 +628,8 @@ mod tests {
         for here in SPELLINGS {
             for there in SPELLINGS {
                 let how = format!("{here} and {there}");
-                let leader = Founding::Leader(vec![spelt(here, 2), spelt(there, 3)]);
-                let follower = |spelling| Founding::Follower(spelt(spelling, 1));
+                let leader = Bootstrap::Leader(vec![spelt(here, 2), spelt(there, 3)]);
+                let follower = |spelling| Bootstrap::Follower(spelt(spelling, 1));
                 let seed = vec![leader, follower(there), follower(here)];
                 one_cluster(&Town::default().found(seed).await, &how);
                 let lists = vec![peers(here), peers(there), peers(SPELLINGS[0])];
@@ -640,7 +642,8 @@ mod tests {
     async fn a_node_that_was_given_only_its_own_address_says_so_and_ends() {
         for spelling in SPELLINGS {
             let own = spelt(spelling, 2);
-            for way in [Founding::Follower(own.clone()), Founding::Join(vec![own.clone(), url(2)])]
+            for way in
+                [Bootstrap::Follower(own.clone()), Bootstrap::Join(vec![own.clone(), url(2)])]
             {
                 let node = Town::default().empty(2, way);
                 let refused = node.identity().await.unwrap_err().to_string();
@@ -648,8 +651,8 @@ mod tests {
             }
             // If there are other addresses too, its own address does no harm.
             let all = vec![spelt(spelling, 1), url(2), url(3)];
-            let follower = Founding::Follower(url(1));
-            let seed = vec![Founding::Leader(all), follower.clone(), follower];
+            let follower = Bootstrap::Follower(url(1));
+            let seed = vec![Bootstrap::Leader(all), follower.clone(), follower];
             one_cluster(&Town::default().found(seed).await, spelling);
         }
     }
@@ -658,13 +661,17 @@ mod tests {
     async fn nothing_is_written_before_all_nodes_agree_and_each_one_says_what_to_change() {
         let two = |names: [u16; 2]| {
             let members = names.map(|n| Peer { name: name(n), url: url(n) }).to_vec();
-            Founding::Static { members, ask: Vec::new() }
+            Bootstrap::Static { members, ask: Vec::new() }
         };
-        let lead = |node| Founding::Leader(vec![url(node)]);
-        let wrong = Founding::Follower(url(9));
+        let lead = |node| Bootstrap::Leader(vec![url(node)]);
+        let wrong = Bootstrap::Follower(url(9));
         for (ways, first, second) in [
             ([peers("http://localhost:"), two([1, 2])], "the same peers", "the same peers"),
-            ([two([1, 2]), Founding::Join(vec![url(1)])], "the same peers", "node1 is waiting too"),
+            (
+                [two([1, 2]), Bootstrap::Join(vec![url(1)])],
+                "the same peers",
+                "node1 is waiting too",
+            ),
             ([lead(2), lead(1)], "with ES_LIDER=0", "with ES_LIDER=0"),
             ([lead(2), wrong], "its URL_LIDER, http://localhost:5009", "or correct URL_LIDER"),
         ] {
@@ -682,16 +689,16 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_node_that_waits_for_an_invitation_accepts_one() {
-        let invitation = serde_json::to_vec(&Question::Invite {
+        let invitation = serde_json::to_vec(&ControlRequest::Invite {
             cluster_id: ClusterId::from_bytes([7; 16]).to_string(),
             urls: vec![url(1).to_string()],
             learner: false,
         });
         let invitation = Bytes::from(invitation.unwrap());
         for (founding, takes_it) in [
-            (Founding::Join(Vec::new()), true),
-            (Founding::Join(vec![url(3)]), false),
-            (Founding::Alone, false),
+            (Bootstrap::Join(Vec::new()), true),
+            (Bootstrap::Join(vec![url(3)]), false),
+            (Bootstrap::Alone, false),
         ] {
             let node = Town::default().empty(2, founding);
             assert_eq!(node.found(invitation.clone()).await.is_ok(), takes_it);
@@ -699,10 +706,10 @@ mod tests {
     }
 
     /// A node that waits for its founder. The founder has drawn the cluster with this id.
-    fn waiting(cluster: u8) -> Arc<Founder> {
+    fn waiting(cluster: u8) -> Arc<Bootstrapper> {
         let town = Town::default();
         let members = [1, 2].map(|n| Peer { name: name(n), url: url(n) }).to_vec();
-        let node = town.empty(2, Founding::Static { members, ask: Vec::new() });
+        let node = town.empty(2, Bootstrap::Static { members, ask: Vec::new() });
         let identity = Identity {
             cluster: ClusterId::from_bytes([cluster; 16]),
             name: name(1),
@@ -723,7 +730,7 @@ mod tests {
             name: name.to_owned(),
             url: url(id).to_string(),
         };
-        let question = Question::Join {
+        let question = ControlRequest::Join {
             cluster_id: cluster.to_string(),
             founder: url(1).to_string(),
             members: vec![member(1, names[0]), member(2, names[1])],
@@ -734,7 +741,7 @@ mod tests {
 
     const NAMES: [&str; 2] = ["node1", "node2"];
 
-    fn on_disk(node: &Founder) -> Option<Identity> {
+    fn on_disk(node: &Bootstrapper) -> Option<Identity> {
         identity::load(&*node.os.disk, &node.config.data_dir).unwrap()
     }
 

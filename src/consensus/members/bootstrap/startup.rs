@@ -7,11 +7,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::new_cluster::RETRY;
+use crate::consensus::control::{ControlRequest, ask};
 use crate::consensus::identity::{Identity, MemberRecord};
 use crate::consensus::members::Cluster;
-use crate::consensus::questions::{Question, ask};
 use crate::consensus::raft::error::StartError;
-use crate::consensus::raft::{LOOK_AGAIN, MemberNode, would_elect};
+use crate::consensus::raft::{MemberNode, POLL_INTERVAL, would_elect};
 use crate::consensus::status::Status;
 use crate::peer::{Message, Rpc, Transport, envelope};
 use crate::tasks::OnError;
@@ -57,29 +57,29 @@ impl Cluster {
         }
         let this = self.clone();
         raft.context().tasks.spawn("lead-again", OnError::Log, async move {
-            let until = Instant::now() + this.inner.raft.lease().saturating_mul(2);
-            if !this.turns_out_whole(until).await {
+            let deadline = Instant::now() + this.inner.raft.lease().saturating_mul(2);
+            if !this.turns_out_whole(deadline).await {
                 return Ok(());
             }
             if is_alone {
                 // An error means that consensus has ended, which `failed` reports.
                 let _ = this.inner.raft.elect(false).await;
             } else if let Some(term) = term {
-                this.stand_until_led(term, until).await;
+                this.stand_until_led(term, deadline).await;
             }
             Ok::<(), StartError>(())
         });
     }
 
     /// Asks for votes repeatedly, because the other members may still be starting.
-    async fn stand_until_led(&self, term: Term, until: Instant) {
+    async fn stand_until_led(&self, term: Term, deadline: Instant) {
         let raft = &self.inner.raft;
         let timing = &raft.context().timing;
         // Long enough for the answers.
         let pause = timing.election_timeout_min / 8;
         let stop = raft.context().tasks.stop();
         let is_led = |status: &Status| status.leader.is_some() || status.term != term;
-        while Instant::now() < until && !stop.is_requested() {
+        while Instant::now() < deadline && !stop.is_requested() {
             // A newer term means that an election is under way, which must not start again.
             if raft.term_now().await.is_some_and(|now| now != term)
                 || raft.elect(true).await.is_err()
@@ -95,16 +95,16 @@ impl Cluster {
     async fn wait_for_voters(&self) {
         let (context, identity) = (self.inner.raft.context(), &self.inner.identity);
         let question = would_elect(identity.node);
-        let until = Instant::now() + VOTERS_WAIT;
+        let deadline = Instant::now() + VOTERS_WAIT;
         for member in identity.members.iter().filter(|member| member.node != identity.node) {
             loop {
                 let sealed = envelope::seal(context.me, member.node, &question);
                 let message = Message::new(Rpc::PreVote, sealed);
                 let answer = context.transport.call(&member.url, message, VOTERS_WAIT).await;
-                if answer.is_ok() || Instant::now() >= until {
+                if answer.is_ok() || Instant::now() >= deadline {
                     break;
                 }
-                tokio::time::sleep(LOOK_AGAIN).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
     }
@@ -119,7 +119,7 @@ pub(super) async fn hand_out(identity: &Identity, transport: &dyn Transport, say
     loop {
         let mut failed = None;
         for member in identity.members.iter().filter(|member| member.node != identity.node) {
-            let question = Question::Join {
+            let question = ControlRequest::Join {
                 cluster_id: identity.cluster.to_string(),
                 founder: founder.clone(),
                 members: identity.members.iter().map(MemberRecord::from).collect(),

@@ -24,9 +24,11 @@ use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::disk_state::{LostEntries, OwnDisk, Voters};
+use crate::consensus::control::{
+    Acknowledgement, ControlRequest, ControlResponse, DurabilityReport, Elected, ask,
+};
 use crate::consensus::members::Cluster;
-use crate::consensus::members::home::Dismissal;
-use crate::consensus::questions::{Acknowledgement, Elected, PeerAnswer, Question, Told, ask};
+use crate::consensus::members::addresses::RemovalReason;
 use crate::consensus::raft::checked_position;
 use crate::consensus::raft::error::StartError;
 use crate::consensus::status::Role;
@@ -53,11 +55,11 @@ impl Cluster {
         }
     }
 
-    /// Waits until this node knows its own disk, at most until `until`. True if nothing is lost.
-    pub(crate) async fn turns_out_whole(&self, until: Instant) -> bool {
+    /// Waits until this node knows its own disk, at most until `deadline`. True if nothing is lost.
+    pub(crate) async fn turns_out_whole(&self, deadline: Instant) -> bool {
         let mut disk = self.inner.own_disk.subscribe();
         let is_known = |disk: &OwnDisk| !matches!(disk, OwnDisk::Unconfirmed(_));
-        let known = timeout_at(until, disk.wait_for(is_known)).await;
+        let known = timeout_at(deadline, disk.wait_for(is_known)).await;
         matches!(known, Ok(Ok(disk)) if *disk == OwnDisk::Whole)
     }
 
@@ -143,13 +145,13 @@ impl Cluster {
     /// Waits at most `silence` for the answers.
     async fn exchange(&self, silence: Duration) {
         let (cluster_id, known) = (self.inner.identity.cluster.to_string(), self.told());
-        let question = &Question::Acknowledged { cluster_id, known };
+        let question = &ControlRequest::Acknowledged { cluster_id, known };
         let ask =
             async |url: NodeUrl| ask(&*self.inner.raft.context().transport, &url, question).await;
         let mut answers: FuturesUnordered<_> = self.others().into_iter().map(ask).collect();
-        let until = Instant::now() + silence;
-        while let Ok(Some(answer)) = timeout_at(until, answers.next()).await {
-            if let Ok(PeerAnswer { known: Some(known), .. }) = answer {
+        let deadline = Instant::now() + silence;
+        while let Ok(Some(answer)) = timeout_at(deadline, answers.next()).await {
+            if let Ok(ControlResponse { known: Some(known), .. }) = answer {
                 self.hear(&known).await;
             }
         }
@@ -163,7 +165,7 @@ impl Cluster {
     }
 
     /// What this node knows about all disks.
-    pub(crate) fn told(&self) -> Told {
+    pub(crate) fn told(&self) -> DurabilityReport {
         let raft = &self.inner.raft;
         let ids = |voters: BTreeSet<RaftId>| voters.into_iter().map(RaftId::get).collect();
         let elected = |(term, node): (crate::types::Term, RaftId)| Elected {
@@ -175,7 +177,7 @@ impl Cluster {
             term: upto.term.get(),
             index: upto.index.get(),
         };
-        Told {
+        DurabilityReport {
             raft_id: self.inner.identity.node.get(),
             url: self.inner.home.url().to_string(),
             voters: raft.voter_sets().into_iter().map(ids).collect(),
@@ -185,7 +187,7 @@ impl Cluster {
     }
 
     /// Records what another member knows, and checks this node's disk against it.
-    pub(crate) async fn hear(&self, told: &Told) {
+    pub(crate) async fn hear(&self, told: &DurabilityReport) {
         let (raft, me) = (&self.inner.raft, self.inner.identity.node);
         let committed = raft.committed();
         let acknowledged = told.acknowledged.iter().filter_map(|it| {
@@ -244,7 +246,7 @@ impl Cluster {
         });
     }
 
-    fn has_lost(&self, upto: Position, told: &Told) {
+    fn has_lost(&self, upto: Position, told: &DurabilityReport) {
         let raft = &self.inner.raft;
         raft.followers().learn([(self.inner.identity.node, upto)]);
         // An old copy may be from a time when this node was the only member: then it knows no other
@@ -273,7 +275,7 @@ impl Cluster {
         if matches!(status.role, Role::Leader | Role::Candidate) && status.members.len() > 1 {
             // Members that lost the same entries elected it. It must send nothing more. After a
             // restart it takes part only as far as this module allows.
-            self.inner.dismissed.send_replace(Some(Dismissal::Elected));
+            self.inner.dismissed.send_replace(Some(RemovalReason::Elected));
         }
         raft.context().metrics.wal.lost_entries.set(lost.count());
         tracing::error!(

@@ -15,12 +15,12 @@ use futures_util::stream::FuturesUnordered;
 
 use super::disk_state::{DATA_DAMAGED, LostEntries};
 use crate::config::JoinAs;
+use crate::consensus::control::{ControlRequest, ControlResponse, MembershipStatus, ask};
 use crate::consensus::identity::{Identity, MemberRecord};
 use crate::consensus::members::Cluster;
+use crate::consensus::members::addresses::{RejoinPlan, RemovalReason, others_of};
 use crate::consensus::members::bootstrap::join::why;
-use crate::consensus::members::bootstrap::new_cluster::Founder;
-use crate::consensus::members::home::{Dismissal, Return, others_of};
-use crate::consensus::questions::{PeerAnswer, Question, Standing, ask};
+use crate::consensus::members::bootstrap::new_cluster::Bootstrapper;
 use crate::consensus::raft::checked_position;
 use crate::consensus::status::Role;
 use crate::types::{NodeUrl, Position, RaftId};
@@ -29,10 +29,10 @@ use crate::types::{NodeUrl, Position, RaftId};
 const FIRST: Duration = Duration::from_millis(100);
 const LONGEST: Duration = Duration::from_secs(2);
 
-impl Founder {
+impl Bootstrapper {
     /// For a member that cannot start because its data is damaged. Waits until the cluster works
     /// without it, and returns how it goes on. `None` if it knows no other member.
-    pub async fn way_back(&self, identity: &Identity, damage: &str) -> Option<Dismissal> {
+    pub async fn way_back(&self, identity: &Identity, damage: &str) -> Option<RemovalReason> {
         let met = identity.members.iter().filter(|member| member.node != identity.node);
         let urls = met.map(|member| member.url.clone()).chain(others_of(&self.config));
         let urls: Vec<_> = urls.collect::<BTreeSet<_>>().into_iter().collect();
@@ -48,20 +48,24 @@ impl Founder {
             for url in self.others_at(&urls).await {
                 let answer = self.ask_leader(&url, &question).await;
                 let reason = match &answer {
-                    Ok(PeerAnswer {
-                        wait: None, standing: Some(standing), known, members, ..
+                    Ok(ControlResponse {
+                        wait: None,
+                        standing: Some(standing),
+                        known,
+                        members,
+                        ..
                     }) => {
                         let is_back = is_replaced(identity, members, &self.config.advertise);
-                        if *standing == Standing::Removed && !is_back {
+                        if *standing == MembershipStatus::Removed && !is_back {
                             let cluster = format!("{} (as {url} says)", identity.cluster);
-                            return Some(Dismissal::Removed { cluster });
+                            return Some(RemovalReason::Removed { cluster });
                         }
                         let id = identity.node.get();
                         let voters = known.iter().flat_map(|known| &known.voters);
                         let votes = voters.into_iter().any(|voters| voters.contains(&id));
                         return Some(anew(identity, damage.to_owned(), members, votes));
                     }
-                    Ok(PeerAnswer { begun: false, .. }) => {
+                    Ok(ControlResponse { begun: false, .. }) => {
                         "it has no entry of the cluster. If the cluster has never begun, move the \
                          data directory of this node away"
                             .to_owned()
@@ -93,9 +97,11 @@ impl Cluster {
             .map(|url| async move { ask(&*raft.context().transport, url, question).await })
             .collect();
         while let Some(answer) = answers.next().await {
-            let Ok(PeerAnswer { wait: None, standing, members, .. }) = answer else { continue };
+            let Ok(ControlResponse { wait: None, standing, members, .. }) = answer else {
+                continue;
+            };
             // A node that was removed learns this from `moving`.
-            if standing != Some(Standing::Removed) {
+            if standing != Some(MembershipStatus::Removed) {
                 let anew = self.anew(lost.to_string(), &members);
                 self.inner.dismissed.send_replace(Some(anew));
                 return;
@@ -104,7 +110,7 @@ impl Cluster {
     }
 
     /// How this node joins again through `members`.
-    pub(crate) fn anew(&self, why: String, members: &[MemberRecord]) -> Dismissal {
+    pub(crate) fn anew(&self, why: String, members: &[MemberRecord]) -> RemovalReason {
         let (status, identity) = (self.inner.raft.status(), &self.inner.identity);
         let votes = status.member(identity.node).is_some_and(|me| me.is_voter);
         anew(identity, why, members, votes)
@@ -148,8 +154,8 @@ impl Cluster {
 
 /// Does the cluster work without this member? `upto`: the last entry that the member had
 /// acknowledged, if that is known.
-fn go_on_without(identity: &Identity, upto: Option<Position>) -> Question {
-    Question::GoOnWithout {
+fn go_on_without(identity: &Identity, upto: Option<Position>) -> ControlRequest {
+    ControlRequest::GoOnWithout {
         cluster_id: identity.cluster.to_string(),
         raft_id: identity.node.get(),
         term: upto.map_or(0, |upto| upto.term.get()),
@@ -158,11 +164,15 @@ fn go_on_without(identity: &Identity, upto: Option<Position>) -> Question {
 }
 
 /// How a member joins again through `members`, and why: its data is set aside.
-fn anew(identity: &Identity, why: String, members: &[MemberRecord], votes: bool) -> Dismissal {
+fn anew(identity: &Identity, why: String, members: &[MemberRecord], votes: bool) -> RemovalReason {
     let others = members.iter().filter(|member| member.raft_id != identity.node.get());
     let urls = others.filter_map(|member| member.url.parse::<NodeUrl>().ok()).collect();
     let wanted = identity.joined.map_or(JoinAs::Voter, |joined| joined.join_as);
-    Dismissal::Anew(Return { why, urls, join_as: if votes { JoinAs::Voter } else { wanted } })
+    RemovalReason::Anew(RejoinPlan {
+        why,
+        urls,
+        join_as: if votes { JoinAs::Voter } else { wanted },
+    })
 }
 
 /// Whether a member with this node's name has this node's address. Then the node had joined again,

@@ -13,13 +13,13 @@ use crate::types::{RaftId, Term};
 use crate::wal::Slot;
 
 /// openraft has ended, which [`Raft::failed`] reports.
-pub(crate) struct Ended;
+pub(crate) struct RaftStopped;
 
 impl Raft {
     /// Begins an election. With `ask_first` this node first asks whether it would be elected, which
     /// raises no term.
-    pub(crate) async fn elect(&self, ask_first: bool) -> Result<(), Ended> {
-        self.inner.openraft.trigger().elect(ask_first).await.map_err(|_| Ended)
+    pub(crate) async fn elect(&self, ask_first: bool) -> Result<(), RaftStopped> {
+        self.inner.openraft.trigger().elect(ask_first).await.map_err(|_| RaftStopped)
     }
 
     /// Sets whether this node may stand for election.
@@ -35,8 +35,8 @@ impl Raft {
 
     /// Asks `to` to stand for election, and all others to vote for it although this leader is
     /// alive.
-    pub(crate) async fn transfer_leadership(&self, to: RaftId) -> Result<(), Ended> {
-        self.inner.openraft.trigger().transfer_leader(to.get()).await.map_err(|_| Ended)
+    pub(crate) async fn transfer_leadership(&self, to: RaftId) -> Result<(), RaftStopped> {
+        self.inner.openraft.trigger().transfer_leader(to.get()).await.map_err(|_| RaftStopped)
     }
 
     /// Takes back the vote for `leader` in `term`, so that this node can vote for another node at

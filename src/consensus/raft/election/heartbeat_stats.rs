@@ -10,10 +10,10 @@ use crate::types::Term;
 
 /// The leader's heartbeats, as this node gets them.
 #[derive(Default)]
-pub(crate) struct Pulse(Mutex<Heard>);
+pub(crate) struct HeartbeatStats(Mutex<ReceivedHeartbeats>);
 
 #[derive(Debug, Clone, Copy, Default)]
-struct Heard {
+struct ReceivedHeartbeats {
     /// When the last message of a leader came, of any kind.
     sign: Option<Duration>,
     /// When the last heartbeat came.
@@ -26,8 +26,8 @@ struct Heard {
     count: u64,
 }
 
-impl Pulse {
-    fn lock(&self) -> LockGuard<'_, Heard> {
+impl HeartbeatStats {
+    fn lock(&self) -> LockGuard<'_, ReceivedHeartbeats> {
         lock(&self.0)
     }
 
@@ -42,7 +42,7 @@ impl Pulse {
         let mut heard = self.lock();
         let (before, missed) = (heard.heartbeat, heard.newly_missed(now, interval));
         let (now, count) = (Some(now), heard.count.saturating_add(1));
-        *heard = Heard { sign: now, heartbeat: now, due_from: now, missed: 0, count };
+        *heard = ReceivedHeartbeats { sign: now, heartbeat: now, due_from: now, missed: 0, count };
         (now.zip(before).map(|(now, before)| now.saturating_sub(before)), missed)
     }
 
@@ -52,7 +52,8 @@ impl Pulse {
     pub(crate) fn leads(&self, now: Duration, sign: Option<Duration>) {
         let mut heard = self.lock();
         let sign = heard.sign.max(sign);
-        *heard = Heard { sign, heartbeat: None, due_from: Some(now), missed: 0, ..*heard };
+        *heard =
+            ReceivedHeartbeats { sign, heartbeat: None, due_from: Some(now), missed: 0, ..*heard };
     }
 
     /// Number of heartbeats that this node has received.
@@ -72,7 +73,7 @@ impl Pulse {
     }
 }
 
-impl Heard {
+impl ReceivedHeartbeats {
     fn newly_missed(&mut self, now: Duration, interval: Duration) -> u64 {
         let Some(due_from) = self.due_from else { return 0 };
         let silence = now.saturating_sub(due_from).as_nanos();
@@ -85,12 +86,12 @@ impl Heard {
 }
 
 /// The heartbeats that this leader sends, to any follower.
-pub(crate) struct OwnBeat {
+pub(crate) struct SentHeartbeats {
     interval: Duration,
     last: Mutex<Option<(Term, Duration)>>,
 }
 
-impl OwnBeat {
+impl SentHeartbeats {
     /// With the interval at which they should be sent.
     pub(crate) fn new(interval: Duration) -> Self {
         Self { interval, last: Mutex::default() }
@@ -116,7 +117,7 @@ mod tests {
 
     #[test]
     fn each_missed_heartbeat_is_counted_once() {
-        let pulse = Pulse::default();
+        let pulse = HeartbeatStats::default();
         assert_eq!(pulse.newly_missed(ms(900), INTERVAL), 0, "there never was a leader");
         assert_eq!(pulse.heartbeat(ms(1000), INTERVAL), (None, 0));
         assert_eq!(pulse.newly_missed(ms(1099), INTERVAL), 0, "it may still be on its way");
@@ -131,7 +132,7 @@ mod tests {
 
     #[test]
     fn a_leader_misses_no_heartbeat_and_a_deposed_leader_counts_from_its_end() {
-        let pulse = Pulse::default();
+        let pulse = HeartbeatStats::default();
         pulse.heartbeat(ms(0), INTERVAL);
         pulse.leads(ms(5000), Some(ms(4990)));
         assert_eq!(pulse.last_sign(), Some(ms(4990)));
@@ -147,7 +148,7 @@ mod tests {
 
     #[test]
     fn a_leaders_heartbeat_is_late_after_two_intervals_of_one_term() {
-        let (beat, term) = (OwnBeat::new(INTERVAL), Term::new(3));
+        let (beat, term) = (SentHeartbeats::new(INTERVAL), Term::new(3));
         assert!(!beat.is_late(term, ms(0)));
         assert!(!beat.is_late(term, ms(1)), "the same heartbeat to another follower");
         assert!(!beat.is_late(term, ms(101)));

@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use super::heartbeat_stats::Pulse;
+use super::heartbeat_stats::HeartbeatStats;
 use crate::consensus::raft::types::Vote;
 use crate::os::lock;
 use crate::types::Index;
@@ -18,7 +18,7 @@ const LAST_WORDS: Duration = Duration::from_millis(100);
 pub(crate) struct Leader {
     /// Whether this node may stand for election itself.
     pub(crate) may_stand: AtomicBool,
-    pub(crate) pulse: Pulse,
+    pub(crate) pulse: HeartbeatStats,
     pub(crate) freshness: Freshness,
     pub(crate) taken_back: TakenBack,
 }
@@ -29,10 +29,10 @@ pub(crate) struct Leader {
 /// Once this node has applied that index, its state was the newest one at that time. The figure
 /// does not contain the time that the message travelled: clocks of two nodes are never compared.
 #[derive(Default)]
-pub(crate) struct Freshness(Mutex<Seen>);
+pub(crate) struct Freshness(Mutex<CommitReports>);
 
 #[derive(Default)]
-struct Seen {
+struct CommitReports {
     /// The newest message: the commit index, and the time at which it was true.
     reported: Option<(Option<Index>, Duration)>,
     /// The newest time whose commits are all applied on this node.
@@ -61,7 +61,7 @@ impl Freshness {
     }
 }
 
-impl Seen {
+impl CommitReports {
     fn settle(&mut self, applied: Option<Index>) {
         if let Some((committed, as_of)) = self.reported
             && applied >= committed

@@ -17,7 +17,7 @@ use crate::types::{NodeUrl, RaftId};
 
 /// The addresses that a member reports for itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct MemberAddress {
     /// For other nodes.
     pub(crate) url: NodeUrl,
     /// For clients, if it is another one.
@@ -35,7 +35,7 @@ struct Known {
     /// The addresses at which members have answered since then.
     seen: BTreeMap<u64, NodeUrl>,
     /// The addresses that members have reported since then, and that were found to be true.
-    told: BTreeMap<u64, Place>,
+    told: BTreeMap<u64, MemberAddress>,
 }
 
 impl Addresses {
@@ -78,14 +78,14 @@ impl Addresses {
     }
 
     /// Records the addresses that a member has reported, after they were found to be true.
-    pub(crate) fn tell(&self, member: RaftId, place: Place) {
+    pub(crate) fn tell(&self, member: RaftId, place: MemberAddress) {
         self.known().told.insert(member.get(), place);
     }
 
     /// The reported addresses that the newest membership does not have yet.
     pub(crate) fn unrecorded(&self) -> BTreeMap<u64, MemberNode> {
         let known = self.known();
-        let changed = |(id, place): (&u64, &Place)| {
+        let changed = |(id, place): (&u64, &MemberAddress)| {
             let before = known.recorded.get(id)?;
             let (url, client_url) = (place.url.clone(), place.client_url.clone());
             let after = MemberNode { url, client_url, ..before.clone() };
@@ -131,7 +131,7 @@ mod tests {
     fn reported_addresses_are_unrecorded_until_the_membership_has_them() {
         let addresses = Addresses::default();
         addresses.record(&members([1, 2]));
-        let place = |port, client_url| Place { url: url(port), client_url };
+        let place = |port, client_url| MemberAddress { url: url(port), client_url };
         addresses.tell(RaftId::new(1), place(1, None));
         addresses.tell(RaftId::new(3), place(3, None));
         assert!(addresses.unrecorded().is_empty(), "unchanged, and not a member");

@@ -20,19 +20,19 @@ pub(crate) enum NotChanged {
 }
 
 impl Raft {
-    /// Changes the membership `from`. Waits at most until `until`, and returns the index of the
+    /// Changes the membership `from`. Waits at most until `deadline`, and returns the index of the
     /// last entry of the change. If the membership is no longer `from`, nothing is proposed.
     pub(crate) async fn change_members(
         &self,
         change: ChangeMembers,
         from: &StoredMembership,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<Index, NotChanged> {
         let of_these = Precondition::LastMembershipLogId { last_membership_log_id: *from.log_id() };
         // A change that is dropped at the deadline may leave a joint membership. The leader
         // finishes it later.
         let changing = self.inner.openraft.change_membership_if(change, false, [of_these]);
-        let error = match tokio::time::timeout_at(until, changing).await {
+        let error = match tokio::time::timeout_at(deadline, changing).await {
             Ok(Ok(done)) => return Ok(Index::new(done.log_id.index)),
             Ok(Err(error)) => error,
             Err(_) => {

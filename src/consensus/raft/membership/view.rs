@@ -18,19 +18,19 @@ fn quorum(membership: &StoredMembership) -> usize {
 
 /// The newest membership, committed or not, and the one before it.
 pub(crate) struct Memberships {
-    known: Mutex<VecDeque<Deciders>>,
+    known: Mutex<VecDeque<QuorumSet>>,
     pub(crate) addresses: Arc<Addresses>,
 }
 
 /// The members of one membership, and how many voters are a majority.
 #[derive(Clone)]
-pub(crate) struct Deciders {
+pub(crate) struct QuorumSet {
     membership: Arc<StoredMembership>,
     pub(crate) members: Members,
     pub(crate) quorum: usize,
 }
 
-impl Deciders {
+impl QuorumSet {
     fn of(membership: &Arc<StoredMembership>, addresses: &Addresses) -> Self {
         let (members, quorum) = (members(membership, addresses), quorum(membership));
         Self { membership: membership.clone(), members, quorum }
@@ -89,13 +89,13 @@ impl Memberships {
         }
     }
 
-    fn now(&self, membership: &Arc<StoredMembership>) -> Deciders {
+    fn now(&self, membership: &Arc<StoredMembership>) -> QuorumSet {
         let mut known = lock(&self.known);
         match known.back() {
             Some(newest) if Arc::ptr_eq(&newest.membership, membership) => newest.clone(),
             _ => {
                 self.addresses.record(membership);
-                let newest = Deciders::of(membership, &self.addresses);
+                let newest = QuorumSet::of(membership, &self.addresses);
                 known.push_back(newest.clone());
                 if known.len() > 2 {
                     known.pop_front();
@@ -113,7 +113,7 @@ impl Memberships {
         &self,
         membership: &Arc<StoredMembership>,
         has: impl Fn(RaftId) -> bool,
-    ) -> Deciders {
+    ) -> QuorumSet {
         let newest = self.now(membership);
         if newest.has_majority(&has) {
             return newest;

@@ -212,7 +212,7 @@ pub(crate) fn decode_chunk(mut bytes: Bytes) -> Result<SnapshotChunk> {
 
 /// How much of a snapshot has arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Arrival {
+pub(crate) enum SnapshotProgress {
     /// The next part should begin at this offset. If that is the end, the snapshot is installed.
     Next(u64),
     /// All parts have arrived, and this many bytes are decoded. The sender must ask again.
@@ -220,10 +220,10 @@ pub(crate) enum Arrival {
 }
 
 /// The answer to a part of a snapshot, with the receiver's vote.
-pub(crate) fn encode_arrival(vote: &Vote, arrival: Arrival) -> Bytes {
+pub(crate) fn encode_arrival(vote: &Vote, arrival: SnapshotProgress) -> Bytes {
     let (is_decoding, number) = match arrival {
-        Arrival::Next(offset) => (false, offset),
-        Arrival::Decoding(bytes) => (true, bytes),
+        SnapshotProgress::Next(offset) => (false, offset),
+        SnapshotProgress::Decoding(bytes) => (true, bytes),
     };
     let mut out = versioned(32);
     out.put_u8(u8::from(is_decoding));
@@ -232,10 +232,13 @@ pub(crate) fn encode_arrival(vote: &Vote, arrival: Arrival) -> Bytes {
     out.freeze()
 }
 
-pub(crate) fn decode_arrival(mut bytes: Bytes) -> Result<(Vote, Arrival)> {
+pub(crate) fn decode_arrival(mut bytes: Bytes) -> Result<(Vote, SnapshotProgress)> {
     check_version(&mut bytes)?;
-    let arrival =
-        if flag(&mut bytes, "the decoding flag")? { Arrival::Decoding } else { Arrival::Next };
+    let arrival = if flag(&mut bytes, "the decoding flag")? {
+        SnapshotProgress::Decoding
+    } else {
+        SnapshotProgress::Next
+    };
     let vote = get_vote(&mut bytes)?;
     let number = bytes.try_get_u64_le()?;
     finish(&bytes, (vote, arrival(number)))

@@ -21,9 +21,9 @@ use openraft::{AnyError, OptionalSend};
 use super::pacing::Pacing;
 use super::{commit_notify, messages};
 use crate::consensus::context::Context;
-use crate::consensus::followers::{Ballot, Followers, Transfer};
+use crate::consensus::followers::{Followers, Transfer, VoteRecord};
 use crate::consensus::raft::codec::CodecError;
-use crate::consensus::raft::election::heartbeat_stats::OwnBeat;
+use crate::consensus::raft::election::heartbeat_stats::SentHeartbeats;
 use crate::consensus::raft::membership::addresses::Addresses;
 use crate::consensus::raft::snapshot::files::SnapshotFile;
 use crate::consensus::raft::types::{MemberNode, TypeConfig, Vote, position};
@@ -49,7 +49,7 @@ pub(crate) struct Shared {
     /// changed.
     pub(crate) addresses: Arc<Addresses>,
     /// Checks whether heartbeats are sent in time.
-    pub(crate) own_beat: Arc<OwnBeat>,
+    pub(crate) own_beat: Arc<SentHeartbeats>,
     /// How long a follower may take to answer entries or a part of a snapshot, with its fdatasync.
     pub(crate) append_timeout: Duration,
 }
@@ -329,7 +329,7 @@ impl PeerClient {
         request: &VoteRequest<TypeConfig>,
         timeout: Duration,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let ballot = Ballot {
+        let ballot = VoteRecord {
             term: Term::new(request.vote.leader_id.term),
             is_pre_vote: rpc == Rpc::PreVote,
             voter: self.name.clone(),
@@ -339,7 +339,7 @@ impl PeerClient {
         let ballots = &self.shared.followers.ballots;
         ballots.asked(ballot.clone());
         let answer = self.call(rpc, &messages::encode_vote_request(request), timeout).await;
-        let (&Ballot { term, is_pre_vote, .. }, transcript) =
+        let (&VoteRecord { term, is_pre_vote, .. }, transcript) =
             (&ballot, &self.shared.context.transcript);
         let peer = Peer { node: self.target, name: &self.name, url: &self.url() };
         let answer = read(answer, messages::decode_vote_response).map_err(|error| {

@@ -26,7 +26,7 @@ use crate::consensus::identity::{
 use crate::consensus::raft::codec;
 use crate::consensus::raft::error::StartError;
 use crate::consensus::raft::types::SnapshotMeta;
-use crate::os::disk::{self, Disk, DiskFile, Open};
+use crate::os::disk::{self, Disk, DiskFile, OpenMode};
 use crate::os::{lock, process};
 use crate::state::snapshot::{self, SnapshotError};
 use crate::state::{State, StateView};
@@ -124,7 +124,7 @@ impl SnapshotFile {
 pub(super) type Progress<'a> = &'a dyn Fn(u64) -> io::Result<()>;
 
 /// A snapshot that is received in parts.
-pub(super) struct Growing {
+pub(super) struct PartialSnapshot {
     path: PathBuf,
     file: Arc<dyn DiskFile>,
     length: u64,
@@ -132,7 +132,7 @@ pub(super) struct Growing {
     temporary: Arc<Temporary>,
 }
 
-impl Growing {
+impl PartialSnapshot {
     /// Number of bytes received so far.
     pub(crate) fn length(&self) -> u64 {
         self.length
@@ -251,14 +251,14 @@ impl Snapshots {
 
     /// Creates a file for a snapshot of `total` bytes that is received in parts. `number` must be
     /// new for each file, because the previous file may still be decoded or installed. Blocks.
-    pub(super) fn grow(&self, number: u64, total: u64) -> io::Result<Growing> {
+    pub(super) fn grow(&self, number: u64, total: u64) -> io::Result<PartialSnapshot> {
         disk::look_for_room(&*self.disk, &self.dir, total)?;
         let path = self.dir.join(format!("{INCOMING}-{number}{TEMPORARY}"));
-        let file = self.disk.open(&path, Open::CreateNew)?;
+        let file = self.disk.open(&path, OpenMode::CreateNew)?;
         let (disk, is_kept) = (self.disk.clone(), AtomicBool::new(false));
         let temporary = Arc::new(Temporary { disk, path: path.clone(), is_kept });
         let changes_max_bytes = self.changes_max_bytes;
-        Ok(Growing { path, file, length: 0, changes_max_bytes, temporary })
+        Ok(PartialSnapshot { path, file, length: 0, changes_max_bytes, temporary })
     }
 
     /// Puts a received snapshot in place. Decodes it first if that was not done before. Blocks.
@@ -317,7 +317,7 @@ pub(crate) fn newest(
         return Ok(None);
     };
     let path = dir.join(&newest);
-    let file = disk.open(&path, Open::Read)?;
+    let file = disk.open(&path, OpenMode::Read)?;
     let length = file.len()?;
     Ok(Some((newest, SnapshotFile::new(path, file, length, changes_max_bytes))))
 }
@@ -379,7 +379,7 @@ mod tests {
     fn a_long_file_is_synced_while_it_is_written() {
         let disk = MemDisk::new();
         let path = Path::new("long");
-        let file = disk.open(path, Open::CreateNew).unwrap();
+        let file = disk.open(path, OpenMode::CreateNew).unwrap();
         disk.sync_dir(Path::new("")).unwrap();
         let mut end = 0;
         for length in (0..20).map(|part| [100, 300, 2_000][part % 3] << 10) {

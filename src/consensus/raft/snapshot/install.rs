@@ -19,7 +19,7 @@ use super::files::SnapshotFile;
 use super::receive::{Installation, Received};
 use crate::consensus::followers::Transfer;
 use crate::consensus::raft::network::inbound::{Sender, check_sender, malformed, stopped};
-use crate::consensus::raft::network::messages::{self, Arrival, SnapshotChunk};
+use crate::consensus::raft::network::messages::{self, SnapshotChunk, SnapshotProgress};
 use crate::consensus::raft::node::Raft;
 use crate::consensus::raft::types::{LogId, TypeConfig, Vote};
 use crate::os::process;
@@ -41,14 +41,14 @@ impl Raft {
         let known = self.metrics().vote;
         if vote < known {
             // The sender was deposed. It learns that from this answer and stops.
-            return Ok(messages::encode_arrival(&known, Arrival::Next(total)));
+            return Ok(messages::encode_arrival(&known, SnapshotProgress::Next(total)));
         }
         let last = chunk.meta.last_log_id;
         let arrival = if is_covered(vote, last, self.locally_committed())? {
-            Arrival::Next(total)
+            SnapshotProgress::Next(total)
         } else {
             match self.take_part(chunk).await? {
-                Received::GoOn(next) => Arrival::Next(next),
+                Received::GoOn(next) => SnapshotProgress::Next(next),
                 Received::Complete(_, installation) | Received::Known(installation) => {
                     installation.answer().await?
                 }
@@ -58,7 +58,9 @@ impl Raft {
         // entries in its log that are not on its disk yet: the sender then asks again.
         let is_on_disk = || self.wal().synced() >= last.map(|last| Index::new(last.index));
         let arrival = match arrival {
-            Arrival::Next(next) if next >= total && !is_on_disk() => Arrival::Decoding(total),
+            SnapshotProgress::Next(next) if next >= total && !is_on_disk() => {
+                SnapshotProgress::Decoding(total)
+            }
             arrival => arrival,
         };
         Ok(messages::encode_arrival(&vote, arrival))

@@ -16,9 +16,9 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::files::{Growing, SnapshotFile, Snapshots};
+use super::files::{PartialSnapshot, SnapshotFile, Snapshots};
 use crate::consensus::followers::Transfer;
-use crate::consensus::raft::network::messages::{Arrival, SnapshotChunk};
+use crate::consensus::raft::network::messages::{SnapshotChunk, SnapshotProgress};
 use crate::consensus::raft::types::{SnapshotMeta, Vote};
 use crate::os::{LockGuard, lock};
 use crate::peer::Refusal;
@@ -30,12 +30,12 @@ const PATIENCE: Duration = Duration::from_millis(250);
 
 /// Identifies a snapshot. It has the same bytes on every node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Which {
+pub(super) struct SnapshotId {
     pub(crate) meta: SnapshotMeta,
     total: u64,
 }
 
-impl Which {
+impl SnapshotId {
     fn transfer(&self) -> Transfer {
         Transfer::new(self.meta.last_log_id.map_or(0, |last| last.index), self.total)
     }
@@ -58,7 +58,7 @@ struct Receiving {
 enum Stage {
     Nothing,
     /// Its parts are arriving.
-    Parts(Which, Growing),
+    Parts(SnapshotId, PartialSnapshot),
     /// All parts have arrived.
     Whole(Arc<Installation>),
 }
@@ -101,7 +101,7 @@ impl Incoming {
     /// Removes the received parts if this node has applied everything that they cover. Blocks.
     pub(super) fn forget(&self, applied: Option<Index>) {
         let mut receiving = lock(&self.receiving);
-        let is_covered = |which: &Which| Some(Index::new(which.transfer().upto)) <= applied;
+        let is_covered = |which: &SnapshotId| Some(Index::new(which.transfer().upto)) <= applied;
         if matches!(&receiving.stage, Stage::Parts(which, _) if is_covered(which)) {
             receiving.stage = Stage::Nothing;
             self.progress.send_replace(None);
@@ -115,7 +115,7 @@ impl Receiving {
         chunk: &SnapshotChunk,
         progress: &Arc<watch::Sender<Option<Transfer>>>,
     ) -> io::Result<Received> {
-        let which = Which { meta: chunk.meta.clone(), total: chunk.total };
+        let which = SnapshotId { meta: chunk.meta.clone(), total: chunk.total };
         let is_first = chunk.offset == 0;
         let mut file = match std::mem::replace(&mut self.stage, Stage::Nothing) {
             // After a failure, a sender that starts at the beginning gets another attempt.
@@ -162,7 +162,7 @@ fn give_up(stage: Stage) {
 
 /// A complete snapshot, until it is installed or its installation has failed.
 pub(crate) struct Installation {
-    pub(super) which: Which,
+    pub(super) which: SnapshotId,
     /// The vote of the leader that sent the last message. The snapshot is installed with it.
     vote: Mutex<Vote>,
     decoded: AtomicU64,
@@ -173,7 +173,7 @@ pub(crate) struct Installation {
 }
 
 impl Installation {
-    fn new(which: Which, vote: Vote, progress: Arc<watch::Sender<Option<Transfer>>>) -> Self {
+    fn new(which: SnapshotId, vote: Vote, progress: Arc<watch::Sender<Option<Transfer>>>) -> Self {
         let (decoded, is_superseded) = (AtomicU64::new(0), AtomicBool::new(false));
         let (vote, ended) = (Mutex::new(vote), watch::Sender::new(None));
         Self { which, vote, decoded, is_superseded, ended, progress }
@@ -215,13 +215,13 @@ impl Installation {
 
     /// The answer to the sender: the snapshot is installed, its installation has failed, or it is
     /// still being decoded (IN3).
-    pub(crate) async fn answer(&self) -> Result<Arrival, Refusal> {
+    pub(crate) async fn answer(&self) -> Result<SnapshotProgress, Refusal> {
         let mut ended = self.ended.subscribe();
         let end = tokio::time::timeout(PATIENCE, ended.wait_for(Option::is_some)).await;
         // The inner error cannot happen: the watch channel's sender is in `self`.
         match end.ok().and_then(|end| end.ok()?.clone()) {
-            None => Ok(Arrival::Decoding(self.decoded.load(Ordering::Relaxed))),
-            Some(Ok(())) => Ok(Arrival::Next(self.which.total)),
+            None => Ok(SnapshotProgress::Decoding(self.decoded.load(Ordering::Relaxed))),
+            Some(Ok(())) => Ok(SnapshotProgress::Next(self.which.total)),
             Some(Err(refusal)) => Err(refusal),
         }
     }

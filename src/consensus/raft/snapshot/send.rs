@@ -10,8 +10,8 @@
 
 use std::time::Duration;
 
-use crate::consensus::followers::Sending;
-use crate::consensus::raft::network::messages::{self, Arrival, SnapshotChunk};
+use crate::consensus::followers::TransferGuard;
+use crate::consensus::raft::network::messages::{self, SnapshotChunk, SnapshotProgress};
 use crate::consensus::raft::network::outbound::{PeerClient, Snapshot, broken, read};
 use crate::consensus::raft::network::pacing::SnapshotPacing;
 use crate::consensus::raft::types::Vote;
@@ -35,7 +35,7 @@ impl PeerClient {
         &self,
         vote: Vote,
         snapshot: Snapshot,
-        sending: &Sending<'_>,
+        sending: &TransferGuard<'_>,
     ) -> Result<Vote, PeerError> {
         let (meta, file) = (snapshot.meta, snapshot.snapshot);
         let (shared, total) = (&self.shared, file.length());
@@ -60,12 +60,12 @@ impl PeerClient {
                 Ok((theirs, _)) if *theirs > vote => return Ok(*theirs),
                 Ok((theirs, arrival)) => {
                     let (next, decoded) = match arrival {
-                        Arrival::Next(next) => (*next, 0),
-                        Arrival::Decoding(decoded) => (total, *decoded),
+                        SnapshotProgress::Next(next) => (*next, 0),
+                        SnapshotProgress::Decoding(decoded) => (total, *decoded),
                     };
                     let taken = next.saturating_sub(offset).min(length);
                     shared.context.metrics.state.snapshot_sent_bytes.add(taken);
-                    if matches!(arrival, Arrival::Next(next) if *next >= total) {
+                    if matches!(arrival, SnapshotProgress::Next(next) if *next >= total) {
                         return Ok(*theirs);
                     }
                     restarts += u32::from(next < offset);
@@ -114,7 +114,7 @@ mod tests {
     use crate::consensus::context::Context;
     use crate::consensus::context::tests::context;
     use crate::consensus::followers::{Followers, Transfer};
-    use crate::consensus::raft::election::heartbeat_stats::OwnBeat;
+    use crate::consensus::raft::election::heartbeat_stats::SentHeartbeats;
     use crate::consensus::raft::network::outbound::{Network, Shared};
     use crate::consensus::raft::snapshot::files::Snapshots;
     use crate::consensus::raft::types::{MemberNode, SnapshotMeta, log_id};
@@ -150,7 +150,7 @@ mod tests {
 
     impl<F> Transport for Follower<F>
     where
-        F: FnMut(SnapshotChunk) -> Result<Arrival, PeerError> + Send + 'static,
+        F: FnMut(SnapshotChunk) -> Result<SnapshotProgress, PeerError> + Send + 'static,
     {
         fn call(
             &self,
@@ -176,7 +176,7 @@ mod tests {
         let mut state = State::new();
         for (index, name) in ["a", "b"].into_iter().enumerate() {
             let command = Command::Put {
-                ends: crate::command::Ends::Never,
+                ends: crate::command::Expiry::Never,
                 key: Key::new(name).unwrap(),
                 value: Value::new(vec![7; 512 << 10]).unwrap(),
                 precondition: Precondition::None,
@@ -195,7 +195,7 @@ mod tests {
     /// Sends a snapshot to a follower that answers with `answer`. Also returns how long that took.
     async fn send<F>(answer: F) -> (Result<Vote, PeerError>, Duration)
     where
-        F: FnMut(SnapshotChunk) -> Result<Arrival, PeerError> + Send + 'static,
+        F: FnMut(SnapshotChunk) -> Result<SnapshotProgress, PeerError> + Send + 'static,
     {
         let began = Instant::now();
         let context = Context {
@@ -209,7 +209,7 @@ mod tests {
             context: Arc::new(context),
             followers: followers.clone(),
             addresses: Arc::default(),
-            own_beat: Arc::new(OwnBeat::new(Duration::from_millis(100))),
+            own_beat: Arc::new(SentHeartbeats::new(Duration::from_millis(100))),
             append_timeout: Duration::from_secs(1),
         };
         let client = Network(shared).new_client(FOLLOWER, &MemberNode::default()).await;
@@ -235,7 +235,7 @@ mod tests {
             if turn % 2 == 0 {
                 return Err(PeerError::Timeout(Duration::from_secs(1)));
             }
-            Ok(Arrival::Next(chunk.offset + chunk.bytes.len() as u64))
+            Ok(SnapshotProgress::Next(chunk.offset + chunk.bytes.len() as u64))
         })
         .await;
         assert!(sent.is_ok(), "{sent:?}");
@@ -249,10 +249,14 @@ mod tests {
         let (sent, took) = send(move |chunk| {
             let end = chunk.offset + chunk.bytes.len() as u64;
             if end < chunk.total {
-                return Ok(Arrival::Next(end));
+                return Ok(SnapshotProgress::Next(end));
             }
             decoded += 1;
-            Ok(if decoded < 10_000 { Arrival::Decoding(decoded) } else { Arrival::Next(end) })
+            Ok(if decoded < 10_000 {
+                SnapshotProgress::Decoding(decoded)
+            } else {
+                SnapshotProgress::Next(end)
+            })
         })
         .await;
         assert!(sent.is_ok(), "{sent:?}");
@@ -261,17 +265,17 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn without_progress_a_sender_asks_less_and_less_often_and_gives_up_ou2() {
-        type Behaviour = fn(&SnapshotChunk) -> Result<Arrival, PeerError>;
+        type Behaviour = fn(&SnapshotChunk) -> Result<SnapshotProgress, PeerError>;
         let stuck: [Behaviour; 4] = [
-            |_| Ok(Arrival::Next(0)),
-            |_| Ok(Arrival::Decoding(7)),
+            |_| Ok(SnapshotProgress::Next(0)),
+            |_| Ok(SnapshotProgress::Decoding(7)),
             // The follower is gone after the first part.
             |chunk| match chunk.offset {
-                0 => Ok(Arrival::Next(PART_BYTES)),
+                0 => Ok(SnapshotProgress::Next(PART_BYTES)),
                 _ => Err(PeerError::Unreachable("connection refused".to_owned())),
             },
             // The follower takes the first part, and has lost it when the second one comes.
-            |chunk| Ok(Arrival::Next(if chunk.offset == 0 { PART_BYTES } else { 0 })),
+            |chunk| Ok(SnapshotProgress::Next(if chunk.offset == 0 { PART_BYTES } else { 0 })),
         ];
         for (case, answer) in stuck.into_iter().enumerate() {
             let asked = Arc::new(Mutex::new(0));
@@ -295,13 +299,10 @@ mod tests {
         let damaged = PeerError::Refused { status: 400, code, detail };
         for (error, at) in [(gone, 0), (damaged, PART_BYTES)] {
             let expected = Err(error.clone());
-            let (sent, took) =
-                send(
-                    move |chunk| {
-                        if chunk.offset == at { Err(error.clone()) } else { Ok(Arrival::Next(at)) }
-                    },
-                )
-                .await;
+            let (sent, took) = send(move |chunk| {
+                if chunk.offset == at { Err(error.clone()) } else { Ok(SnapshotProgress::Next(at)) }
+            })
+            .await;
             assert_eq!(sent, expected);
             assert!(took < PAUSE, "{took:?}");
         }

@@ -72,7 +72,7 @@ fn write_log(
     // Nothing frees space here, so a full disk is an error.
     threads.stop_waiting();
     let failed: Arc<Mutex<Option<WalError>>> = Arc::default();
-    let done = || -> wal::Done {
+    let done = || -> wal::Callback {
         let failed = failed.clone();
         Box::new(move |result| {
             if let Err(error) = result {

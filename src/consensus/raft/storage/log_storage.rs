@@ -103,10 +103,10 @@ fn to_io(error: WalError) -> io::Error {
 }
 
 /// A callback for the log, and a future that waits for its call.
-fn signal() -> (wal::Done, impl Future<Output = io::Result<()>>) {
+fn signal() -> (wal::Callback, impl Future<Output = io::Result<()>>) {
     let (sender, receiver) = oneshot::channel();
     // If the receiver is gone, the caller no longer waits.
-    let done: wal::Done = Box::new(move |result| drop(sender.send(result)));
+    let done: wal::Callback = Box::new(move |result| drop(sender.send(result)));
     let wait = async move {
         match receiver.await {
             Ok(result) => result.map_err(to_io),
@@ -196,7 +196,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         let Some(committed) = committed else { return Ok(()) };
         // Only a hint that shortens recovery. Nothing waits for it, and the log may leave it out.
-        let nobody: wal::Done = Box::new(|_| ());
+        let nobody: wal::Callback = Box::new(|_| ());
         let hint = commit_hint::encode(committed, &self.followers.acknowledged());
         match self.wal.save(Slot::Committed, hint, nobody) {
             Ok(()) | Err(WalError::Full) => Ok(()),
@@ -241,7 +241,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
         let last = position(last);
         let (followers, context) = (self.followers.clone(), self.context.clone());
         let came = self.context.os.clock.monotonic();
-        let done: wal::Done = Box::new(move |result| {
+        let done: wal::Callback = Box::new(move |result| {
             if result.is_ok() {
                 followers.durable(context.me.node, last, came, context.os.clock.monotonic());
             }

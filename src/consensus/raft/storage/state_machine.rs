@@ -70,8 +70,8 @@ struct Shared {
     last: Mutex<Applied>,
     applied: watch::Sender<Option<Index>>,
     snapshots: Snapshots,
-    since_snapshot: Mutex<Since>,
-    gaps: Gaps,
+    since_snapshot: Mutex<SinceSnapshot>,
+    gaps: GapPolicy,
     context: Arc<Context>,
 }
 
@@ -81,7 +81,7 @@ const SETTLED_AFTER: Duration = Duration::from_secs(2);
 
 /// The last snapshot, and what was applied since then.
 #[derive(Debug, Clone, Copy)]
-struct Since {
+struct SinceSnapshot {
     /// When it was complete; `None` while it is being written.
     made_at: Option<Duration>,
     /// Keys and recent changes.
@@ -92,7 +92,7 @@ struct Since {
     bytes: u64,
 }
 
-impl Since {
+impl SinceSnapshot {
     /// Starts to count again after a snapshot of `view`.
     fn snapshot(view: &StateView, made_at: Option<Duration>) -> Self {
         let length = snapshot::encoded_len(view, &[]);
@@ -127,7 +127,7 @@ impl Since {
 
 /// What to do with an entry that does not follow the last applied one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Gaps {
+enum GapPolicy {
     /// Stop: entries are missing (SM4).
     Refused,
     /// Apply it: openraft's test suite leaves gaps between its entries.
@@ -136,7 +136,7 @@ enum Gaps {
 }
 
 impl Shared {
-    fn since_snapshot(&self) -> LockGuard<'_, Since> {
+    fn since_snapshot(&self) -> LockGuard<'_, SinceSnapshot> {
         lock(&self.since_snapshot)
     }
 
@@ -177,7 +177,8 @@ impl StateMachine {
             None => (Applied::default(), State::default()),
         };
         state.limit_changes(context.changes_max_bytes);
-        let since_snapshot = Since::snapshot(&state.view(), Some(context.os.clock.monotonic()));
+        let since_snapshot =
+            SinceSnapshot::snapshot(&state.view(), Some(context.os.clock.monotonic()));
         let applied = watch::Sender::new(last.log_id.map(|id| Index::new(id.index)));
         let shared = Shared {
             state: RwLock::new(state),
@@ -185,7 +186,7 @@ impl StateMachine {
             applied,
             snapshots,
             since_snapshot: Mutex::new(since_snapshot),
-            gaps: Gaps::Refused,
+            gaps: GapPolicy::Refused,
             context,
         };
         Self { shared: Arc::new(shared) }
@@ -195,7 +196,7 @@ impl StateMachine {
     #[cfg(test)]
     pub(super) fn tolerating_gaps(mut self) -> Self {
         if let Some(shared) = Arc::get_mut(&mut self.shared) {
-            shared.gaps = Gaps::Tolerated;
+            shared.gaps = GapPolicy::Tolerated;
         }
         self
     }
@@ -235,7 +236,7 @@ impl StateMachine {
 
     fn builder(&self) -> SnapshotBuilder {
         let (view, meta) = self.cut();
-        *self.shared.since_snapshot() = Since::snapshot(&view, None);
+        *self.shared.since_snapshot() = SinceSnapshot::snapshot(&view, None);
         SnapshotBuilder { machine: self.clone(), view, meta }
     }
 
@@ -275,7 +276,7 @@ impl StateMachine {
             EntryPayload::Blank | EntryPayload::Membership(_) => None,
         };
         let mut state = Locked::new(self.shared.state.write());
-        if self.shared.gaps == Gaps::Refused
+        if self.shared.gaps == GapPolicy::Refused
             && let Some(applied) = state.current().applied()
             && at.index != applied.index.next()
         {
@@ -325,7 +326,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             last = Index::new(entry.log_id.index);
             first.get_or_insert(last);
             let outcome = self.apply_entry(entry)?;
-            let is_txn = matches!(outcome, Outcome::Txn(_) | Outcome::Undone(_));
+            let is_txn = matches!(outcome, Outcome::Txn(_) | Outcome::TxnFailed(_));
             if let Some(responder) = responder {
                 responder.send(outcome);
             }
@@ -368,7 +369,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         shared.count_snapshot(SnapshotOp::Install, OkOrError::of(&installed), began);
         let state = installed.inspect_err(|error| shared.note(error))?;
         let now = shared.context.os.clock.monotonic();
-        *shared.since_snapshot() = Since::snapshot(&state.view(), Some(now));
+        *shared.since_snapshot() = SinceSnapshot::snapshot(&state.view(), Some(now));
         let before = {
             let mut current = Locked::new(shared.state.write());
             let (log_id, membership) = (meta.last_log_id, meta.last_membership.clone());
@@ -467,16 +468,17 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::consensus::followers::Room;
+    use crate::consensus::followers::SpaceLevel;
 
     const MIB: u64 = 1 << 20;
 
     /// How many entries of `entry` bytes are applied until the next snapshot is due.
     fn entries_until_due(keys: u64, length: u64, entry: u64, free: u64) -> u64 {
-        let space = DiskSpace { room: Room::Enough, free, reserve: 0, enough: 0 };
+        let space = DiskSpace { room: SpaceLevel::Enough, free, reserve: 0, enough: 0 };
         let due = |entries: &u64| {
             let made_at = Some(Duration::ZERO);
-            let since = Since { made_at, keys, length, entries: *entries, bytes: entries * entry };
+            let since =
+                SinceSnapshot { made_at, keys, length, entries: *entries, bytes: entries * entry };
             since.is_over(&LogConfig::default(), space, SETTLED_AFTER)
         };
         (0..20_000_000).step_by(10_000).find(due).unwrap()
@@ -484,14 +486,14 @@ mod tests {
 
     #[test]
     fn after_a_long_snapshot_the_next_one_waits_until_it_is_worth_its_cost_sm5() {
-        let until = |keys, length, entry| entries_until_due(keys, length, entry, u64::MAX);
-        assert_eq!(until(0, 0, 300), 100_000, "the first one does not wait");
-        assert_eq!(until(1_000, MIB, 300), 100_000, "nor after a short one");
-        assert_eq!(until(10, MIB, 1 << 20), 10_000, "many bytes");
-        assert_eq!(until(100_000, 30 * MIB, 350), 360_000, "four times its length");
-        assert_eq!(until(100_000, 30 * MIB, 20), 400_000, "four times its keys");
-        assert_eq!(until(5_000_000, 2048 * MIB, 20), 5_000_000, "as many as it has keys");
-        assert_eq!(until(5_000_000, 2048 * MIB, 1024), 2_100_000, "as many bytes as it has");
+        let deadline = |keys, length, entry| entries_until_due(keys, length, entry, u64::MAX);
+        assert_eq!(deadline(0, 0, 300), 100_000, "the first one does not wait");
+        assert_eq!(deadline(1_000, MIB, 300), 100_000, "nor after a short one");
+        assert_eq!(deadline(10, MIB, 1 << 20), 10_000, "many bytes");
+        assert_eq!(deadline(100_000, 30 * MIB, 350), 360_000, "four times its length");
+        assert_eq!(deadline(100_000, 30 * MIB, 20), 400_000, "four times its keys");
+        assert_eq!(deadline(5_000_000, 2048 * MIB, 20), 5_000_000, "as many as it has keys");
+        assert_eq!(deadline(5_000_000, 2048 * MIB, 1024), 2_100_000, "as many bytes as it has");
         let room = 2 * 2048 * MIB;
         assert_eq!(
             entries_until_due(5_000_000, 2048 * MIB, 1024, room - 1),

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use crate::consensus::followers::Room;
+use crate::consensus::followers::SpaceLevel;
 use crate::types::{RaftId, Term};
 
 /// What a leader knows about its own disk and those of the other voters.
-pub(super) struct Facts {
+pub(super) struct DiskObservations {
     /// The term in which this node leads.
     pub(super) term: Term,
     /// How long entries take to reach this leader's disk.
@@ -15,9 +15,9 @@ pub(super) struct Facts {
     /// space: they would hand leadership over again at once.
     pub(super) others_took: Vec<(RaftId, Duration)>,
     /// What this leader's disk has space for.
-    pub(super) room: Room,
+    pub(super) room: SpaceLevel,
     /// The voters that can lead next, the best one first, and what their disks have space for.
-    pub(super) successors: Vec<(RaftId, Room)>,
+    pub(super) successors: Vec<(RaftId, SpaceLevel)>,
 }
 
 /// What a leader does because of its disk.

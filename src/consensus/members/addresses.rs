@@ -1,16 +1,16 @@
 //! Where this node is reached, where the other members may be according to its options, and why it
 //! may have to leave.
 
-use crate::config::{Founding, JoinAs, NodeConfig};
-use crate::consensus::raft::Place;
+use crate::config::{Bootstrap, JoinAs, NodeConfig};
+use crate::consensus::raft::MemberAddress;
 use crate::types::{Instance, NodeUrl};
 
 /// What a node knows about addresses from its options.
-pub struct Home {
+pub struct AdvertisedAddresses {
     /// The process of this node.
     pub(super) instance: Instance,
     /// Where this node is reached.
-    pub(super) place: Place,
+    pub(super) place: MemberAddress,
     /// Whether an option gave this address. Otherwise it is a guess.
     pub(super) is_given: bool,
     /// Possible addresses of the other members: `peers` and `join`.
@@ -19,19 +19,19 @@ pub struct Home {
     pub(super) joins_at: Vec<NodeUrl>,
 }
 
-impl Home {
+impl AdvertisedAddresses {
     /// From the options.
     pub fn new(config: &NodeConfig, instance: Instance) -> Self {
         let others = others_of(config);
         let (url, client_url) = (config.advertise.clone(), config.advertise_client.clone());
-        let place = Place { url, client_url };
+        let place = MemberAddress { url, client_url };
         let joins_at = match &config.founding {
-            Founding::Join(urls) => urls.clone(),
-            Founding::Static { members, ask } => {
+            Bootstrap::Join(urls) => urls.clone(),
+            Bootstrap::Static { members, ask } => {
                 let is_peers = |url: &&NodeUrl| members.iter().any(|member| member.url == **url);
                 ask.iter().filter(|url| !is_peers(url)).cloned().collect()
             }
-            Founding::Leader(_) | Founding::Follower(_) | Founding::Alone => Vec::new(),
+            Bootstrap::Leader(_) | Bootstrap::Follower(_) | Bootstrap::Alone => Vec::new(),
         };
         Self { instance, place, is_given: config.is_advertised, others, joins_at }
     }
@@ -45,19 +45,19 @@ impl Home {
 /// The addresses of other members in the options.
 pub fn others_of(config: &NodeConfig) -> Vec<NodeUrl> {
     match &config.founding {
-        Founding::Static { members, ask } => {
+        Bootstrap::Static { members, ask } => {
             let others = members.iter().filter(|member| member.name != config.name);
             others.map(|member| &member.url).chain(ask).cloned().collect()
         }
-        Founding::Leader(urls) | Founding::Join(urls) => urls.clone(),
-        Founding::Follower(url) => vec![url.clone()],
-        Founding::Alone => Vec::new(),
+        Bootstrap::Leader(urls) | Bootstrap::Join(urls) => urls.clone(),
+        Bootstrap::Follower(url) => vec![url.clone()],
+        Bootstrap::Alone => Vec::new(),
     }
 }
 
 /// Why this node no longer takes part.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Dismissal {
+pub enum RemovalReason {
     /// It is no longer a member.
     Removed {
         /// The cluster, and the node that said so.
@@ -69,14 +69,14 @@ pub enum Dismissal {
         at: String,
     },
     /// Its data must be set aside, and it joins again.
-    Anew(Return),
+    Anew(RejoinPlan),
     /// It was elected although its disk has lost entries, so it must restart.
     Elected,
 }
 
 /// How a node joins again after its data was set aside.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Return {
+pub struct RejoinPlan {
     /// What is wrong with its data.
     pub why: String,
     /// The members that may admit it.

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use super::disk::Room;
+use super::disk::SpaceLevel;
 use crate::types::{Index, NodeName, RaftId};
 
 /// A voter that lacks more entries than this cannot acknowledge a new one soon.
@@ -19,18 +19,18 @@ const VOTER_LAG_MAX: Duration = Duration::from_secs(10);
 
 /// Whether a member answers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Heard {
+pub enum Liveness {
     /// It has answered recently.
-    Now,
+    Alive,
     /// It has not answered recently, but has not been silent for long.
-    NotYet,
+    Suspect,
     /// It has been silent for so long that it counts as gone.
-    NoMore,
+    Dead,
 }
 
 /// A member as the leader sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Seen {
+pub struct MemberStatus {
     /// Its id.
     pub node: RaftId,
     /// Its name.
@@ -40,12 +40,12 @@ pub struct Seen {
     /// Whether it leads.
     pub is_leader: bool,
     /// Whether it answers.
-    pub heard: Heard,
+    pub heard: Liveness,
     /// Time since this leader sent the newest message that it has answered. `None`: it has not
     /// answered this leader yet.
     pub silence: Option<Duration>,
     /// What its disk has space for.
-    pub room: Room,
+    pub room: SpaceLevel,
     /// The last index that it is known to have.
     pub matched: Option<Index>,
     /// Number of entries that it is not known to have.
@@ -55,10 +55,10 @@ pub struct Seen {
     pub lag: Duration,
 }
 
-impl Seen {
+impl MemberStatus {
     /// Whether it has answered recently.
     pub fn answers(&self) -> bool {
-        self.heard == Heard::Now
+        self.heard == Liveness::Alive
     }
 
     /// How many entries this member lacks. `None` until the member has answered this leader: the
@@ -69,12 +69,12 @@ impl Seen {
 
     /// Whether it has been silent for so long that it counts as gone.
     pub fn is_silent(&self) -> bool {
-        self.heard == Heard::NoMore
+        self.heard == Liveness::Dead
     }
 
     /// Whether its disk accepts entries.
     pub fn has_room(&self) -> bool {
-        self.room != Room::Reserve
+        self.room != SpaceLevel::Reserve
     }
 
     /// Whether it is nearly up to date.
@@ -90,13 +90,13 @@ impl Seen {
     /// Whether writes can count on it (SE1). A leader refuses writes if no majority has space for
     /// them.
     pub fn is_well(&self) -> bool {
-        self.takes_part() && self.room == Room::Enough
+        self.takes_part() && self.room == SpaceLevel::Enough
     }
 }
 
 /// The state of a cluster, now or after a change.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Shape {
+pub struct ClusterHealth {
     /// Names of the voters.
     pub voters: Vec<NodeName>,
     /// Names of the learners.
@@ -111,9 +111,9 @@ pub struct Shape {
     pub is_leader_well: bool,
 }
 
-impl Shape {
+impl ClusterHealth {
     /// The state of a cluster with these members.
-    pub fn of(members: &[Seen]) -> Self {
+    pub fn of(members: &[MemberStatus]) -> Self {
         let names = |wanted: bool| {
             let chosen = members.iter().filter(move |member| member.is_voter == wanted);
             chosen.map(|member| member.name.clone()).collect::<Vec<_>>()
@@ -141,7 +141,7 @@ impl Shape {
 }
 
 #[cfg(test)]
-impl Seen {
+impl MemberStatus {
     /// Members in short form: `n1*` leads, `n2!` has been silent for long, `n2?` has not answered
     /// yet, `+n4` is a learner.
     pub(crate) fn all(text: &str) -> Vec<Self> {
@@ -151,12 +151,12 @@ impl Seen {
             is_voter: !word.starts_with('+'),
             is_leader: word.ends_with('*'),
             heard: match word.chars().last() {
-                Some('!') => Heard::NoMore,
-                Some('?') => Heard::NotYet,
-                _ => Heard::Now,
+                Some('!') => Liveness::Dead,
+                Some('?') => Liveness::Suspect,
+                _ => Liveness::Alive,
             },
             silence: None,
-            room: Room::Enough,
+            room: SpaceLevel::Enough,
             matched: None,
             lag_entries: 0,
             lag: Duration::ZERO,
@@ -171,12 +171,12 @@ mod tests {
 
     #[test]
     fn a_voter_that_is_silent_far_behind_or_short_of_space_does_not_count_se1() {
-        let may_fail = |members: &[Seen]| Shape::of(members).may_fail();
-        let three = || Seen::all("n1* n2 n3");
+        let may_fail = |members: &[MemberStatus]| ClusterHealth::of(members).may_fail();
+        let three = || MemberStatus::all("n1* n2 n3");
         assert_eq!(may_fail(&three()), 1);
-        assert_eq!(may_fail(&Seen::all("n1* n2 n3?")), 0);
-        assert_eq!(may_fail(&Seen::all("n1* n2 +n3")), 0, "a learner does not count");
-        let changed = |change: fn(&mut Seen)| {
+        assert_eq!(may_fail(&MemberStatus::all("n1* n2 n3?")), 0);
+        assert_eq!(may_fail(&MemberStatus::all("n1* n2 +n3")), 0, "a learner does not count");
+        let changed = |change: fn(&mut MemberStatus)| {
             let mut members = three();
             change(&mut members[2]);
             may_fail(&members)
@@ -184,7 +184,7 @@ mod tests {
         assert_eq!(changed(|seen| seen.lag_entries = VOTER_LAG_MAX_ENTRIES), 1);
         assert_eq!(changed(|seen| seen.lag_entries = VOTER_LAG_MAX_ENTRIES + 1), 0);
         assert_eq!(changed(|seen| seen.lag = VOTER_LAG_MAX * 2), 0, "its disk hangs");
-        for room in [Room::Deletes, Room::Reserve] {
+        for room in [SpaceLevel::Deletes, SpaceLevel::Reserve] {
             let mut members = three();
             members[2].room = room;
             assert_eq!(may_fail(&members), 0, "{room:?}");
@@ -193,19 +193,19 @@ mod tests {
 
     #[test]
     fn what_a_member_lacks_is_unknown_until_it_has_answered_this_leader() {
-        let replaced = Seen { lag_entries: 58, ..Seen::all("n1!").remove(0) };
+        let replaced = MemberStatus { lag_entries: 58, ..MemberStatus::all("n1!").remove(0) };
         assert_eq!(replaced.lacks(), None);
-        assert_eq!(Seen { silence: Some(Duration::ZERO), ..replaced }.lacks(), Some(58));
+        assert_eq!(MemberStatus { silence: Some(Duration::ZERO), ..replaced }.lacks(), Some(58));
     }
 
     #[test]
     fn writes_need_a_healthy_majority_and_a_healthy_leader() {
-        let takes_writes = |members: &[Seen]| Shape::of(members).takes_writes();
-        assert!(takes_writes(&Seen::all("n1*")));
-        assert!(takes_writes(&Seen::all("n1* n2 n3!")));
-        assert!(!takes_writes(&Seen::all("n1* n2! n3!")));
-        let mut short = Seen::all("n1* n2 n3");
-        short[0].room = Room::Deletes;
+        let takes_writes = |members: &[MemberStatus]| ClusterHealth::of(members).takes_writes();
+        assert!(takes_writes(&MemberStatus::all("n1*")));
+        assert!(takes_writes(&MemberStatus::all("n1* n2 n3!")));
+        assert!(!takes_writes(&MemberStatus::all("n1* n2! n3!")));
+        let mut short = MemberStatus::all("n1* n2 n3");
+        short[0].room = SpaceLevel::Deletes;
         assert!(!takes_writes(&short), "this leader refuses writes");
     }
 }

@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU16;
 use std::time::Duration;
 
-use super::validate::Found;
-use super::{DEFAULT_DATA_DIR, DEFAULT_LISTEN, Founding, TimingConfig};
+use super::validate::RawSettings;
+use super::{Bootstrap, DEFAULT_DATA_DIR, DEFAULT_LISTEN, TimingConfig};
 use crate::types::NodeUrl;
 
 /// All variables, each with its text for `bitacora serve --help`.
@@ -35,8 +35,8 @@ pub const VARIABLES: [(&str, &str); 9] = [
 const SECONDS_MAX: f64 = 600.0;
 
 /// Adds the values of the seed's variables, if they are used.
-pub(super) fn gather(environment: &BTreeMap<String, String>, found: &mut Found) {
-    let seed = Seed { environment };
+pub(super) fn gather(environment: &BTreeMap<String, String>, found: &mut RawSettings) {
+    let seed = LegacyEnv { environment };
     match seed.get("ARCHIVO_LOG") {
         Some("") => found.refuse("environment ARCHIVO_LOG", "expected a file name, found nothing"),
         file => found.journal = file.map(Into::into),
@@ -62,16 +62,16 @@ pub(super) fn gather(environment: &BTreeMap<String, String>, found: &mut Found) 
     seed.heartbeats(found);
 }
 
-struct Seed<'a> {
+struct LegacyEnv<'a> {
     environment: &'a BTreeMap<String, String>,
 }
 
-impl<'a> Seed<'a> {
+impl<'a> LegacyEnv<'a> {
     fn get(&self, name: &str) -> Option<&'a str> {
         self.environment.get(name).map(|value| value.trim())
     }
 
-    fn port(&self, found: &mut Found) -> u16 {
+    fn port(&self, found: &mut RawSettings) -> u16 {
         let default = DEFAULT_LISTEN.port();
         let Some(text) = self.get("PUERTO") else {
             return default;
@@ -89,7 +89,7 @@ impl<'a> Seed<'a> {
         port.get()
     }
 
-    fn founding(&self, found: &mut Found) {
+    fn founding(&self, found: &mut RawSettings) {
         let followers = self.followers(found);
         let leader = self.get("URL_LIDER").filter(|text| !text.is_empty());
         let leads = match self.get("ES_LIDER") {
@@ -105,20 +105,20 @@ impl<'a> Seed<'a> {
         };
         found.seed_leads = self.get("ES_LIDER").map(|_| leads);
         found.seed_founding = match (leads, leader) {
-            (true, _) if followers.is_empty() => Some(Founding::Alone),
-            (true, _) => Some(Founding::Leader(followers)),
+            (true, _) if followers.is_empty() => Some(Bootstrap::Alone),
+            (true, _) => Some(Bootstrap::Leader(followers)),
             (false, None) => {
                 let problem = "expected the leader's URL, because ES_LIDER is 0; found none";
                 found.refuse("environment URL_LIDER", problem);
                 None
             }
             (false, Some(text)) => {
-                found.accept("environment URL_LIDER", text.parse()).map(Founding::Follower)
+                found.accept("environment URL_LIDER", text.parse()).map(Bootstrap::Follower)
             }
         };
     }
 
-    fn followers(&self, found: &mut Found) -> Vec<NodeUrl> {
+    fn followers(&self, found: &mut RawSettings) -> Vec<NodeUrl> {
         let place = "environment SEGUIDORES";
         let Some(text) = self.get("SEGUIDORES").filter(|text| !text.is_empty()) else {
             return Vec::new();
@@ -141,7 +141,7 @@ impl<'a> Seed<'a> {
         urls
     }
 
-    fn confirmations(&self, found: &mut Found) {
+    fn confirmations(&self, found: &mut RawSettings) {
         let place = "environment MIN_CONFIRMACIONES_REQUERIDAS";
         let Some(text) = self.get("MIN_CONFIRMACIONES_REQUERIDAS") else {
             return;
@@ -150,7 +150,7 @@ impl<'a> Seed<'a> {
         let needed = needed.map_err(|_| format!("expected a number of followers, found {text:?}"));
         let needed = found.accept(place, needed);
         found.seed_confirmations = needed;
-        if let (Some(needed), Some(Founding::Leader(urls))) = (needed, &found.seed_founding)
+        if let (Some(needed), Some(Bootstrap::Leader(urls))) = (needed, &found.seed_founding)
             && usize::try_from(needed).is_ok_and(|needed| needed > urls.len())
         {
             let most = urls.len();
@@ -158,7 +158,7 @@ impl<'a> Seed<'a> {
         }
     }
 
-    fn heartbeats(&self, found: &mut Found) {
+    fn heartbeats(&self, found: &mut RawSettings) {
         let interval = self.seconds("HEARTBEAT_INTERVAL", found);
         let timeout = self.seconds("HEARTBEAT_TIMEOUT", found);
         let (interval, timeout) = match (interval, timeout) {
@@ -178,7 +178,7 @@ impl<'a> Seed<'a> {
         found.set("election_timeout_max_ms", "environment HEARTBEAT_TIMEOUT", ms(longest));
     }
 
-    fn seconds(&self, name: &str, found: &mut Found) -> Option<Duration> {
+    fn seconds(&self, name: &str, found: &mut RawSettings) -> Option<Duration> {
         let text = self.get(name)?;
         let seconds = text.parse::<f64>().ok().filter(|s| (0.001..=SECONDS_MAX).contains(s));
         let expected = || format!("expected seconds from 0.001 to {SECONDS_MAX}, found {text:?}");

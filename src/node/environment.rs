@@ -1,6 +1,6 @@
 //! What a node needs besides [`crate::os`]: the network and the driver of the log.
 //!
-//! A real node uses sockets and threads ([`Machine`]). A simulation replaces them.
+//! A real node uses sockets and threads ([`SystemEnvironment`]). A simulation replaces them.
 
 use std::io;
 use std::net::SocketAddr;
@@ -13,7 +13,7 @@ use crate::api::Routes;
 use crate::consensus::Consensus;
 use crate::os::socket::notice_dead_clients;
 use crate::peer::client::HttpTransport;
-use crate::peer::proxy::{HttpPassage, Passage};
+use crate::peer::proxy::{Forwarder, HttpForwarder};
 use crate::peer::{BoxFuture, Transport};
 use crate::security::keyring::Keyring;
 use crate::tasks::Worker;
@@ -36,13 +36,13 @@ pub enum Listener {
 }
 
 /// The environment of one node.
-pub trait Outside: Send + Sync + 'static {
+pub trait Environment: Send + Sync + 'static {
     /// Creates the transport for messages to other nodes. They are sent from `thread`, over TLS if
     /// there are keys.
     fn transport(&self, thread: Worker, keyring: Option<&Keyring>) -> Arc<dyn Transport>;
 
     /// Creates the client that forwards requests to the leader, over TLS if there are keys.
-    fn passage(&self, keyring: Option<&Keyring>) -> Arc<dyn Passage>;
+    fn passage(&self, keyring: Option<&Keyring>) -> Arc<dyn Forwarder>;
 
     /// Listens on an address.
     fn listen(&self, at: SocketAddr) -> BoxFuture<io::Result<Listener>>;
@@ -58,15 +58,15 @@ pub trait Outside: Send + Sync + 'static {
 }
 
 /// The environment of a real node.
-pub struct Machine;
+pub struct SystemEnvironment;
 
-impl Outside for Machine {
+impl Environment for SystemEnvironment {
     fn transport(&self, thread: Worker, keyring: Option<&Keyring>) -> Arc<dyn Transport> {
         Arc::new(HttpTransport::new(thread, keyring))
     }
 
-    fn passage(&self, keyring: Option<&Keyring>) -> Arc<dyn Passage> {
-        Arc::new(HttpPassage::new(keyring))
+    fn passage(&self, keyring: Option<&Keyring>) -> Arc<dyn Forwarder> {
+        Arc::new(HttpForwarder::new(keyring))
     }
 
     fn listen(&self, at: SocketAddr) -> BoxFuture<io::Result<Listener>> {

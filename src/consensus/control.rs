@@ -26,7 +26,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A question.
 #[derive(Serialize, Deserialize)]
 #[serde(tag = "ask", rename_all = "snake_case", deny_unknown_fields)]
-pub(crate) enum Question {
+pub(crate) enum ControlRequest {
     /// Which node are you, and which cluster do you belong to?
     Hello,
     /// From a founder to a node without an identity: this is your identity.
@@ -47,13 +47,13 @@ pub(crate) enum Question {
         raft_id: u64,
         joined_at: u64,
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        at: Option<At>,
+        at: Option<ReportedAddress>,
     },
     /// From a leader: how much space does your disk have?
     Room { cluster_id: String },
     /// This is what I know about all disks. What do you know? Asked by a node that has just
     /// started, and regularly by a leader.
-    Acknowledged { cluster_id: String, known: Told },
+    Acknowledged { cluster_id: String, known: DurabilityReport },
     /// From a node whose disk has lost entries; the node had acknowledged all entries up to this
     /// one. Does the cluster work without me, and does it have this entry? Zeros: the node's data
     /// is damaged, and it does not know what it had acknowledged.
@@ -63,7 +63,7 @@ pub(crate) enum Question {
 /// What a node knows about the disks of all members.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Told {
+pub(crate) struct DurabilityReport {
     pub(crate) raft_id: u64,
     pub(crate) url: String,
     /// The voters in its log: one set, or two while the voters change.
@@ -95,7 +95,7 @@ pub(crate) struct Acknowledgement {
 /// Where a member says that it can be reached.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct At {
+pub(crate) struct ReportedAddress {
     /// Its URL for other nodes.
     pub(crate) url: String,
     /// Its URL for clients, if it is another one.
@@ -112,7 +112,7 @@ pub(crate) struct At {
 /// How a node without a cluster is to get into one. It tells this to other nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Aim {
+pub(crate) enum BootstrapMode {
     /// `peers`: founds a cluster together with the nodes of these names.
     Peers(Vec<String>),
     /// `ES_LIDER=1`: founds a cluster with the nodes at the URLs of `SEGUIDORES`.
@@ -123,7 +123,7 @@ pub(crate) enum Aim {
     Join,
 }
 
-impl Question {
+impl ControlRequest {
     fn timeout(&self) -> Duration {
         match self {
             Self::Hello | Self::Join { .. } | Self::Invite { .. } | Self::Standing { .. } => {
@@ -140,7 +140,7 @@ impl Question {
 
 /// An answer. It has only the fields that the question needs.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct PeerAnswer {
+pub(crate) struct ControlResponse {
     /// The node that answers.
     pub(crate) node: String,
     /// Its cluster, if it belongs to one.
@@ -155,7 +155,7 @@ pub(crate) struct PeerAnswer {
     pub(crate) instance: Option<u64>,
     /// From a node without a cluster: how it is to get into one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) aim: Option<Aim>,
+    pub(crate) aim: Option<BootstrapMode>,
     /// From a node that waits for its founder: the process that answered at the founder's URL.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) founder: Option<u64>,
@@ -170,7 +170,7 @@ pub(crate) struct PeerAnswer {
     pub(crate) members: Vec<MemberRecord>,
     /// Whether the node that asked is a member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) standing: Option<Standing>,
+    pub(crate) standing: Option<MembershipStatus>,
     /// The disk space of the node that answers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) disk: Option<DiskSpace>,
@@ -178,16 +178,17 @@ pub(crate) struct PeerAnswer {
     pub(crate) format: u8,
     /// What the node that answers knows about the disks of all members.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) known: Option<Told>,
+    pub(crate) known: Option<DurabilityReport>,
     /// The wall clock of the node that answers, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) wall_unix_ms: Option<u64>,
-    /// Why the request cannot be met yet. With [`Standing::Copied`]: where the other process is.
+    /// Why the request cannot be met yet. With [`MembershipStatus::Copied`]: where the other
+    /// process is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) wait: Option<String>,
 }
 
-impl PeerAnswer {
+impl ControlResponse {
     pub(crate) fn format(&self) -> Format {
         Format::new(self.format)
     }
@@ -218,7 +219,7 @@ impl PeerAnswer {
 /// Whether a node is a member, as far as the node that answers knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Standing {
+pub(crate) enum MembershipStatus {
     /// It is a member.
     Member,
     /// It was a member and was removed.
@@ -233,13 +234,13 @@ pub(crate) enum Standing {
 pub(crate) async fn ask(
     transport: &dyn Transport,
     url: &NodeUrl,
-    question: &Question,
-) -> Result<PeerAnswer, PeerError> {
+    question: &ControlRequest,
+) -> Result<ControlResponse, PeerError> {
     let broken = |error: serde_json::Error| PeerError::Broken(error.to_string());
     let body = Bytes::from(serde_json::to_vec(question).map_err(broken)?);
     let message = Message::new(Rpc::Found, body);
     let answer = transport.call(url, message, question.timeout()).await?;
-    let answer: PeerAnswer = serde_json::from_slice(&answer).map_err(broken)?;
+    let answer: ControlResponse = serde_json::from_slice(&answer).map_err(broken)?;
     if answer.format() < Format::OLDEST {
         let reason = "it runs a build with an older data format; run the same release on all nodes";
         return Err(PeerError::Broken(reason.to_owned()));
@@ -248,12 +249,12 @@ pub(crate) async fn ask(
 }
 
 /// Decodes a question.
-pub(crate) fn parse(body: &Bytes) -> Result<Question, Refusal> {
+pub(crate) fn parse(body: &Bytes) -> Result<ControlRequest, Refusal> {
     serde_json::from_slice(body).map_err(|error| Refusal::new(RefusalReason::Malformed, error))
 }
 
 /// Encodes an answer.
-pub(crate) fn encode(answer: &PeerAnswer) -> Result<Bytes, Refusal> {
+pub(crate) fn encode(answer: &ControlResponse) -> Result<Bytes, Refusal> {
     let bytes = serde_json::to_vec(answer);
     bytes.map(Bytes::from).map_err(|error| Refusal::new(RefusalReason::NotReady, error))
 }

@@ -5,17 +5,17 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 
 use super::pace::Phase;
-use super::report::{Figures, Latencies, Report, as_float};
+use super::report::{Latencies, Report, Summary, as_float};
 
 /// All counters of a run.
 #[derive(Default)]
-pub struct Tally {
+pub struct Counters {
     /// Successful reads.
-    pub reads: Answers,
+    pub reads: ResponseStats,
     /// Successful writes.
-    pub writes: Answers,
+    pub writes: ResponseStats,
     /// Latencies since the last progress line, also during the warm-up.
-    since_line: Times,
+    since_line: Durations,
     errors_since_line: u64,
     /// The report. During the run, it only has the errors.
     pub report: Report,
@@ -23,26 +23,26 @@ pub struct Tally {
 
 /// Successful reads, or successful writes.
 #[derive(Default)]
-pub struct Answers {
+pub struct ResponseStats {
     /// Of all responses after the warm-up. Responses after the end count too, because they are the
     /// slow ones.
-    latencies: Times,
+    latencies: Durations,
     /// The number of responses during the measurement.
     count: u64,
 }
 
 /// Durations in nanoseconds, with three significant digits.
 #[derive(Clone)]
-struct Times(Histogram<u64>);
+struct Durations(Histogram<u64>);
 
-impl Default for Times {
+impl Default for Durations {
     #[expect(clippy::expect_used, reason = "a histogram has up to five digits")]
     fn default() -> Self {
         Self(Histogram::new(3).expect("three digits are possible"))
     }
 }
 
-impl Times {
+impl Durations {
     fn record(&mut self, time: Duration) {
         // Cannot fail, because the histogram grows.
         let _ = self.0.record(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX));
@@ -54,7 +54,7 @@ impl Times {
     }
 }
 
-impl Tally {
+impl Counters {
     /// Counts a successful request. `phase`: when the response came.
     pub fn success(&mut self, is_write: bool, latency: Duration, phase: Phase) {
         self.since_line.record(latency);
@@ -98,22 +98,22 @@ impl Tally {
     }
 
     /// The figures of reads and writes together.
-    pub fn all(&self, measured: Duration, keys: u32) -> Figures {
+    pub fn all(&self, measured: Duration, keys: u32) -> Summary {
         let mut latencies = self.reads.latencies.clone();
         latencies.0 += &self.writes.latencies.0;
         let count = self.reads.count.saturating_add(self.writes.count);
-        Answers { latencies, count }.figures(measured, keys)
+        ResponseStats { latencies, count }.figures(measured, keys)
     }
 }
 
-impl Answers {
+impl ResponseStats {
     /// The figures for requests that each concern `keys` keys.
-    pub fn figures(&self, measured: Duration, keys: u32) -> Figures {
+    pub fn figures(&self, measured: Duration, keys: u32) -> Summary {
         let ops = self.count.saturating_mul(u64::from(keys));
         let rate =
             |count| if measured.is_zero() { 0.0 } else { as_float(count) / measured.as_secs_f64() };
         let times = &self.latencies;
-        Figures {
+        Summary {
             ops,
             ops_per_second: rate(ops),
             requests: self.count,
@@ -136,13 +136,13 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
     const SECOND: Duration = Duration::from_secs(1);
 
-    fn max(figures: &Figures) -> f64 {
+    fn max(figures: &Summary) -> f64 {
         figures.latency_ms.unwrap().max.round()
     }
 
     #[test]
     fn warming_up_shows_in_the_progress_but_not_in_the_figures() {
-        let mut tally = Tally::default();
+        let mut tally = Counters::default();
         tally.success(true, MS, Phase::WarmUp);
         tally.success(true, MS, Phase::Measured);
         tally.error("503 no_leader", Phase::WarmUp);
@@ -158,7 +158,7 @@ mod tests {
 
     #[test]
     fn what_was_answered_after_the_end_is_slow_but_is_no_throughput() {
-        let mut tally = Tally::default();
+        let mut tally = Counters::default();
         tally.success(true, 5 * MS, Phase::After);
         let figures = tally.writes.figures(SECOND, 1);
         assert_eq!((figures.ops, max(&figures)), (0, 5.0));
@@ -166,7 +166,7 @@ mod tests {
 
     #[test]
     fn reads_and_writes_are_apart_and_a_write_of_many_keys_counts_for_each() {
-        let mut tally = Tally::default();
+        let mut tally = Counters::default();
         tally.success(true, 4 * MS, Phase::Measured);
         tally.success(false, MS, Phase::Measured);
         let reads = tally.reads.figures(SECOND, 1);
