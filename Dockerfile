@@ -1,24 +1,27 @@
 # The image of one node. Build: docker build -t bitacora:dev .   More: docs/docker.md
 
+# The manifests, with an empty crate in place of each source directory.
+FROM rust:1.95-slim-bookworm AS manifests
+WORKDIR /bitacora
+COPY . .
+RUN for crate in . clients/rust crates/*; do \
+        rm -rf "$crate/src" "$crate/tests" && mkdir "$crate/src" && touch "$crate/src/lib.rs"; \
+    done \
+    && echo 'fn main() {}' >src/main.rs
+
 FROM rust:1.95-slim-bookworm AS build
 WORKDIR /bitacora
 
-# Builds the dependencies first, with empty crates instead of the source. This layer is built again
-# only when a manifest, the lock file or a vendored crate changes. Cache mounts are not used, because
-# not every builder supports them.
-COPY Cargo.toml Cargo.lock ./
-COPY clients/rust/Cargo.toml clients/rust/
-COPY vendor vendor
-RUN mkdir src clients/rust/src \
-    && touch src/lib.rs clients/rust/src/lib.rs \
-    && echo 'fn main() {}' >src/main.rs \
-    && cargo build --release --locked \
+# Builds the dependencies first, in a layer that a change of the source does not invalidate. Cache
+# mounts are not used, because not every builder supports them.
+COPY --from=manifests /bitacora .
+RUN cargo build --release --locked \
     && rm -rf src target/release/bitacora target/release/deps/*bitacora* target/release/.fingerprint/bitacora-*
 
 # The source revision, for the metric bitacora_build_info.
 ARG BITACORA_REVISION=unknown
 ENV BITACORA_REVISION=$BITACORA_REVISION
-COPY build.rs ./
+COPY crates crates
 COPY clients/rust clients/rust
 COPY src src
 RUN cargo build --release --locked --bin bitacora \

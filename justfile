@@ -5,7 +5,7 @@ _default:
 
 # Runs the checks that must pass before a push. Changes no files.
 check:
-    cargo fmt --check
+    cargo fmt --all --check
     cargo clippy --all-targets --locked -- -D warnings
     RUSTDOCFLAGS="-D warnings" cargo doc --no-deps --locked
     cargo test --locked
@@ -13,7 +13,7 @@ check:
 # Applies all automatic fixes and updates the generated files.
 fix:
     cargo clippy --fix --allow-dirty --allow-staged --all-targets
-    cargo fmt
+    cargo fmt --all
     UPDATE_GENERATED=1 cargo test --locked --test config --test proto --test telemetry
 
 # Runs the tests of plain `cargo test`.

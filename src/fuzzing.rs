@@ -4,7 +4,7 @@
 //! fuzzing has kept. Only compiled with the feature `fuzzing` and in tests. Each function accepts
 //! any bytes and panics if an invariant of its module is broken.
 
-use crate::{api, consensus, wal};
+use crate::api;
 
 #[cfg(test)]
 mod tests;
@@ -15,10 +15,10 @@ pub type Target = fn(&[u8]);
 /// All targets by name. The inputs of a target are in the directory of the same name in
 /// `fuzz/corpus/`.
 pub const TARGETS: &[(&str, Target)] = &[
-    ("wal_records", wal::fuzzing::records),
-    ("wal_recovery", wal::fuzzing::recovery),
-    ("peer_messages", consensus::fuzzing::messages),
-    ("commands", consensus::fuzzing::commands),
-    ("snapshots", consensus::fuzzing::snapshots),
+    ("wal_records", bitacora_wal::fuzzing::records),
+    ("wal_recovery", bitacora_wal::fuzzing::recovery),
+    ("peer_messages", bitacora_consensus::fuzzing::messages),
+    ("commands", bitacora_consensus::fuzzing::commands),
+    ("snapshots", bitacora_consensus::fuzzing::snapshots),
     ("http_inputs", api::fuzzing::inputs),
 ];

@@ -7,25 +7,13 @@
 //!                       │         │         wal    state
 //!                       └─ response ◄── outcome ◄───┘
 //! ```
-//! `ARCHITECTURE.md` follows one write through these modules.
+//! `ARCHITECTURE.md` follows one write through these modules and the libraries in `crates/`. This
+//! library exists for the program and its tests, and has no stable API.
 
 pub mod api;
-pub mod cli;
-pub mod command;
-pub mod config;
-pub mod consensus;
-pub mod faults;
+pub mod cmd;
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod node;
-pub mod os;
-pub mod peer;
-pub mod security;
-pub mod state;
 pub mod store;
-pub mod tasks;
-pub mod telemetry;
-pub mod types;
-pub mod verify;
-pub mod wal;

@@ -13,38 +13,38 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bitacora_config::{Bootstrap, Config};
+use bitacora_consensus::identity::Identity;
+use bitacora_consensus::leadership::hand_over::HandOverError;
+use bitacora_consensus::members::addresses::{AdvertisedAddresses, RejoinPlan, RemovalReason};
+use bitacora_consensus::members::bootstrap::new_cluster::{
+    BootstrapError, BootstrapHandler, Bootstrapper,
+};
+use bitacora_consensus::spans::Spans;
+use bitacora_consensus::{Consensus, ConsensusParts, Role};
+use bitacora_faults::Faults;
+use bitacora_faults::disk::FaultyDisk;
+use bitacora_os::disk::{Disk, DiskHealth, Failure};
+use bitacora_os::{Os, process};
+use bitacora_peer::envelope::Address;
+use bitacora_peer::faulty::{FaultyTransport, LinkFaults};
+use bitacora_peer::inbox::Inbox;
+use bitacora_peer::proxy::Proxy;
+use bitacora_peer::{Handler, NotReadyYet, Transport};
+use bitacora_security::keyring::Keyring;
+use bitacora_tasks::{OnError, Tasks, Worker};
+use bitacora_telemetry::{Metrics, Telemetry, Traces};
+use bitacora_types::Instance;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use self::environment::{Environment, Listener, SystemEnvironment};
+pub use self::error::NodeError;
 use crate::api::server::bootstrap_routes::BootstrapState;
 use crate::api::server::listener::Server;
 use crate::api::server::threads::Threads;
 use crate::api::{self, App, AuthPolicy, FaultInjector, NodeInfo, Routes};
-use crate::config::{Bootstrap, Config};
-use crate::consensus::identity::Identity;
-use crate::consensus::leadership::hand_over::HandOverError;
-use crate::consensus::members::addresses::{AdvertisedAddresses, RejoinPlan, RemovalReason};
-use crate::consensus::members::bootstrap::new_cluster::{BootstrapError, Bootstrapper};
-use crate::consensus::spans::Spans;
-use crate::consensus::{Consensus, ConsensusParts, Role};
-use crate::faults::Faults;
-use crate::faults::disk::FaultyDisk;
-use crate::os::disk::{Disk, DiskHealth, Failure};
-use crate::os::{Os, process};
-use crate::peer::envelope::Address;
-use crate::peer::faulty::{FaultyTransport, LinkFaults};
-use crate::peer::inbox::Inbox;
-use crate::peer::proxy::Proxy;
-use crate::peer::{Handler, NotReadyYet, Transport};
-use crate::security::keyring::Keyring;
 use crate::store::Store;
-use crate::tasks::{OnError, Tasks, Worker};
-use crate::telemetry::{Metrics, Telemetry, Traces};
-use crate::types::Instance;
-use crate::wal;
-
-use self::environment::{Environment, Listener, SystemEnvironment};
-pub use self::error::NodeError;
 
 /// The log's folder inside the data directory.
 pub const LOG_FOLDER: &str = "log";
@@ -166,7 +166,7 @@ struct Node {
 struct Running {
     consensus: Consensus,
     store: Store,
-    log: Box<dyn wal::Driver>,
+    log: Box<dyn bitacora_wal::Driver>,
     _lock: Box<dyn Send + Sync>,
 }
 
@@ -340,7 +340,7 @@ impl Node {
         identity: &Identity,
         founder: &Bootstrapper,
         transport: Arc<dyn Transport>,
-    ) -> Result<(Consensus, Box<dyn wal::Driver>), NodeError> {
+    ) -> Result<(Consensus, Box<dyn bitacora_wal::Driver>), NodeError> {
         founder.say("starting: reading the log");
         let spans = Spans::new(self.traces.clone());
         let (log, driver) = self.open_log(identity, spans.clone()).await?;
@@ -382,8 +382,11 @@ impl Node {
     }
 
     fn waiting(&self, founder: &Arc<Bootstrapper>, is_known: bool, guard: AuthPolicy) -> Routes {
-        let handler: Arc<dyn Handler> =
-            if is_known { Arc::new(NotReadyYet) } else { Arc::new(founder.clone()) };
+        let handler: Arc<dyn Handler> = if is_known {
+            Arc::new(NotReadyYet)
+        } else {
+            Arc::new(BootstrapHandler(founder.clone()))
+        };
         Routes::from(api::server::bootstrap_routes::router(BootstrapState {
             inbox: Inbox::new(None, handler),
             progress: founder.progress(),
@@ -427,7 +430,7 @@ impl Node {
     async fn consensus(
         &self,
         identity: Identity,
-        wal: wal::Handle,
+        wal: bitacora_wal::Handle,
         transport: Arc<dyn Transport>,
         spans: Spans,
     ) -> Result<Consensus, NodeError> {
@@ -504,8 +507,9 @@ impl Running {
 
 #[cfg(test)]
 mod tests {
+    use bitacora_config::{JoinAs, NodeConfig};
+
     use super::*;
-    use crate::config::{JoinAs, NodeConfig};
 
     #[test]
     fn limits_fit_into_the_memory_and_equal_machines_have_equal_ones() {

@@ -1,8 +1,5 @@
-//! Checks the structure of the source: which module may import which, where external libraries and
-//! APIs are used, and sizes.
-//!
-//! The tests read `src/` and the Rust client as text. An import from a higher layer needs another
-//! design. A new external library needs a row in [`DOORS`].
+//! Checks the rules that neither the compiler nor clippy can: imports inside a crate, the files
+//! that may use a library, sizes, and links in the documents. The tests read the source as text.
 
 #![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
@@ -10,86 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-/// The modules that each module may import, besides itself. `main` and `lib` may import all
-/// modules.
-const MAY_IMPORT: &[(&str, &[&str])] = &[
-    ("types", &[]),
-    // Judges what clients saw; knows nothing of how a node works.
-    ("verify", &["types"]),
-    ("command", &["types"]),
-    ("config", &["types"]),
-    ("os", &["types"]),
-    ("security", &["types", "os"]),
-    // `security` for the HTTP client of the trace exporter.
-    ("telemetry", &["types", "config", "os", "security"]),
-    ("faults", &["types", "os"]),
-    // `os` for the processes of a simulation.
-    ("tasks", &["types", "os", "telemetry"]),
-    ("wal", &["types", "os", "telemetry"]),
-    ("state", &["types", "command"]),
-    ("peer", &["types", "os", "security", "telemetry", "faults", "tasks"]),
-    (
-        "consensus",
-        &["types", "command", "config", "os", "telemetry", "tasks", "wal", "state", "peer"],
-    ),
-    ("store", &["types", "command", "config", "os", "telemetry", "tasks", "state", "consensus"]),
-    // `os` for the clock, `peer` because messages between nodes come in over HTTP too.
-    (
-        "api",
-        &[
-            "types",
-            "command",
-            "config",
-            "os",
-            "security",
-            "telemetry",
-            "faults",
-            "tasks",
-            "peer",
-            "store",
-        ],
-    ),
-    (
-        "node",
-        &[
-            "types",
-            "command",
-            "config",
-            "os",
-            "security",
-            "telemetry",
-            "faults",
-            "tasks",
-            "wal",
-            "state",
-            "peer",
-            "consensus",
-            "store",
-            "api",
-        ],
-    ),
-    (
-        "cli",
-        &[
-            "types",
-            "command",
-            "config",
-            "os",
-            "security",
-            "telemetry",
-            "tasks",
-            "wal",
-            "state",
-            "consensus",
-            "store",
-            "api",
-            "node",
-            "verify",
-        ],
-    ),
-    // Not part of the product.
-    ("fuzzing", &["wal", "consensus", "api"]),
-];
+/// The modules in `src/`, in order. Each may import only those before it.
+const NODE_LAYERS: &[&str] = &["store", "api", "node", "cmd"];
 
 /// The submodules of `consensus`, in order. Each may import only those before it.
 const CONSENSUS_LAYERS: &[&str] = &[
@@ -107,88 +26,82 @@ const CONSENSUS_LAYERS: &[&str] = &[
     "archive",
 ];
 
-/// The name under which the files of the Rust client appear here: their paths begin with `..`, seen
-/// from `src/`. The client is a package of its own, so the compiler checks its imports.
-const CLIENT: &str = "..";
-
 /// External names, each with the path prefixes of the files that may use the name.
-const DOORS: &[(&str, &[&str])] = &[
-    ("openraft", &["consensus/raft/"]),
-    ("axum", &["api/"]),
-    ("hyper", &["api/server/listener.rs", "api/server/http2.rs", "cli/bench/"]),
-    ("hyper_util", &["api/server/listener.rs", "api/server/http2.rs", "cli/bench/"]),
-    ("prost", &["api/etcd/"]),
-    ("bitacora_client", &["cli/"]),
-    ("rustls", &["security/", "../clients/rust/src/access.rs"]),
-    ("tokio_rustls", &["security/"]),
-    ("rcgen", &["security/"]),
-    ("ring::", &["security/", "../clients/rust/src/access.rs"]),
-    ("reqwest", &["peer/", "telemetry/traces/otlp.rs", "../clients/rust/src/client.rs"]),
+const RESTRICTED: &[(&str, &[&str])] = &[
+    ("openraft", &["crates/consensus/src/raft/"]),
+    ("axum", &["src/api/"]),
+    ("hyper", &["src/api/server/listener.rs", "src/api/server/http2.rs", "crates/cli/src/bench/"]),
+    (
+        "hyper_util",
+        &["src/api/server/listener.rs", "src/api/server/http2.rs", "crates/cli/src/bench/"],
+    ),
+    ("prost", &["src/api/etcd/"]),
+    (
+        "reqwest",
+        &["crates/peer/src/", "crates/telemetry/src/traces/otlp.rs", "clients/rust/src/client.rs"],
+    ),
     (
         "std::fs",
-        &["os/disk.rs", "os/process.rs", "config/load.rs", "cli/", "../clients/rust/src/access.rs"],
+        &[
+            "crates/os/src/disk.rs",
+            "crates/os/src/process.rs",
+            "crates/config/src/load.rs",
+            "crates/cli/src/",
+            "src/cmd/",
+            "clients/rust/src/access.rs",
+        ],
     ),
-    ("std::env", &["config/load.rs", "cli/", "../clients/rust/src/access.rs"]),
-    ("SystemTime::now", &["os/clock.rs"]),
+    (
+        "std::env",
+        &["crates/config/src/load.rs", "crates/cli/src/", "src/cmd/", "clients/rust/src/access.rs"],
+    ),
+    ("SystemTime::now", &["crates/os/src/clock.rs"]),
     ("std::time::Instant", &[]),
     // `os/process.rs`: the fault lab's process that stands still.
     (
         "std::thread",
         &[
-            "wal/",
-            "telemetry/diagnostics.rs",
-            "telemetry/traces/otlp.rs",
-            "os/process.rs",
-            "tasks/worker.rs",
+            "crates/wal/src/",
+            "crates/telemetry/src/diagnostics.rs",
+            "crates/telemetry/src/traces/otlp.rs",
+            "crates/os/src/process.rs",
+            "crates/tasks/src/worker.rs",
         ],
     ),
-    // `ring` has a module with this name.
-    ("rand", &["os/", "security/"]),
-    ("tokio::spawn", &["os/scope.rs"]),
+    ("tokio::spawn", &["crates/os/src/scope.rs"]),
     ("task::spawn_blocking", &[]),
-    ("metrics_exporter_prometheus", &["telemetry/recorder.rs"]),
+    ("metrics_exporter_prometheus", &["crates/telemetry/src/recorder.rs"]),
     // Our own module of this name is always reached through `super` or `crate`.
-    ("use metrics::", &["telemetry/recorder.rs"]),
-    ("opentelemetry", &["telemetry/context.rs", "telemetry/traces/"]),
-    ("tracing_subscriber", &["telemetry/diagnostics.rs", "telemetry/traces/requests.rs"]),
-    ("clap", &["cli/", "config/load.rs"]),
-    ("clap_complete", &["cli/completions.rs"]),
-    ("clap_mangen", &["cli/completions.rs"]),
-    ("toml", &["config/load.rs"]),
-    ("triomphe", &["types/value.rs"]),
+    ("use metrics::", &["crates/telemetry/src/recorder.rs"]),
+    ("opentelemetry", &["crates/telemetry/src/context.rs", "crates/telemetry/src/traces/"]),
     (
-        "imbl",
-        &[
-            "state/kv.rs",
-            "state/changes.rs",
-            "state/leases.rs",
-            "state/tokens.rs",
-            "state/writes.rs",
-        ],
+        "tracing_subscriber",
+        &["crates/telemetry/src/diagnostics.rs", "crates/telemetry/src/traces/requests.rs"],
     ),
+    ("clap_complete", &["src/cmd/completions.rs"]),
+    ("clap_mangen", &["src/cmd/completions.rs"]),
+    ("triomphe", &["crates/types/src/value.rs"]),
 ];
 
 /// The packages that the project requires, each with a file in which it does its job.
 const REQUIRED_PACKAGES: [(&str, &str); 9] = [
-    ("axum", "api/server/routes.rs"),
-    ("tokio", "tasks.rs"),
-    ("reqwest", "peer/client.rs"),
-    ("serde", "api/common/receipt.rs"),
-    ("opentelemetry", "telemetry/traces/otlp.rs"),
-    ("opentelemetry-otlp", "telemetry/traces/otlp.rs"),
-    ("tracing-opentelemetry", "telemetry/traces/requests.rs"),
-    ("metrics", "telemetry/recorder.rs"),
-    ("metrics-exporter-prometheus", "telemetry/recorder.rs"),
+    ("axum", "src/api/server/routes.rs"),
+    ("tokio", "crates/tasks/src/lib.rs"),
+    ("reqwest", "crates/peer/src/client.rs"),
+    ("serde", "src/api/common/receipt.rs"),
+    ("opentelemetry", "crates/telemetry/src/traces/otlp.rs"),
+    ("opentelemetry-otlp", "crates/telemetry/src/traces/otlp.rs"),
+    ("tracing-opentelemetry", "crates/telemetry/src/traces/requests.rs"),
+    ("metrics", "crates/telemetry/src/recorder.rs"),
+    ("metrics-exporter-prometheus", "crates/telemetry/src/recorder.rs"),
 ];
 
 /// Path prefixes, each with the words that must not appear in the files below it.
 const BANNED: &[(&str, &[&str])] = &[
     (
-        "state/",
+        "crates/state/src/",
         &[
             "async",
-            "tokio",
-            "tracing",
             "HashMap",
             "HashSet",
             "f32",
@@ -197,16 +110,12 @@ const BANNED: &[(&str, &[&str])] = &[
             "SystemTime",
             "std::thread",
             "std::net",
-            "rand",
         ],
     ),
-    ("command", &["async", "tokio", "tracing", "HashMap", "HashSet", "serde"]),
-    ("wal/", &["async", "tokio", "openraft", "Command", "Proposal"]),
-    ("api/", &["openraft", "wal"]),
-    ("api/common/", &["api::server", "api::http", "api::etcd"]),
-    ("api/http/", &["api::server", "api::etcd"]),
-    ("api/etcd/", &["api::server", "api::http"]),
-    ("", &["todo!", "unimplemented!", "dbg!", "println!", "eprintln!"]),
+    ("src/api/", &["bitacora_consensus", "bitacora_wal"]),
+    ("src/api/common/", &["api::server", "api::http", "api::etcd"]),
+    ("src/api/http/", &["api::server", "api::etcd"]),
+    ("src/api/etcd/", &["api::server", "api::http"]),
     ("", &["std::process::exit", "task::spawn_local"]),
 ];
 
@@ -214,12 +123,11 @@ const BANNED: &[(&str, &[&str])] = &[
 /// so that this file contains none.
 const MARKS: &[(&str, &str)] = &[("TO", "DO"), ("FIX", "ME"), ("XX", "X"), ("HA", "CK")];
 
-const FUNCTION_LINES_MAX: usize = 70;
 const FILE_LINES_MAX: usize = 500;
 const COLUMNS_MAX: usize = 100;
 
 struct Source {
-    /// Path relative to `src/`.
+    /// Path relative to the workspace.
     path: String,
     text: String,
     /// The text with comments, string literals and inline tests blanked out, line by line.
@@ -227,11 +135,6 @@ struct Source {
 }
 
 impl Source {
-    /// The first part of the module path: `wal` for `wal/format.rs`, `tasks` for `tasks.rs`.
-    fn module(&self) -> &str {
-        self.path.split('/').next().unwrap_or_default().trim_end_matches(".rs")
-    }
-
     /// Files that contain only tests are not part of the product.
     fn is_test(&self) -> bool {
         self.path.ends_with("/tests.rs") || self.path.contains("/tests/")
@@ -240,15 +143,13 @@ impl Source {
 
 fn sources() -> Vec<Source> {
     let mut paths = Vec::new();
-    collect("", Path::new("clients/rust/src"), "rs", &mut paths);
-    for path in &mut paths {
-        *path = format!("{CLIENT}/{path}");
+    for dir in ["src", "crates", "clients/rust/src"] {
+        collect("", Path::new(dir), "rs", &mut paths);
     }
-    collect("src", Path::new("src"), "rs", &mut paths);
-    paths.retain(|path| !path.contains("/generated/"));
+    paths.retain(|path| !path.contains("/generated/") && path.contains("src/"));
     paths.sort();
     let read = |path: String| {
-        let text = fs::read_to_string(format!("src/{path}")).unwrap();
+        let text = fs::read_to_string(&path).unwrap();
         let code = without_inline_tests(&blanked(&text));
         Source { path, text, code }
     };
@@ -414,61 +315,27 @@ fn names_in_braces(text: &str) -> Vec<String> {
 }
 
 #[test]
-fn imports_go_downward_only() {
+fn libraries_and_system_apis_are_used_only_in_their_files() {
     let mut problems = Vec::new();
-    for source in sources() {
-        let module = source.module();
-        if ["main", "lib", CLIENT].contains(&module) || source.is_test() {
-            continue;
-        }
-        let Some((_, allowed)) = MAY_IMPORT.iter().find(|(name, _)| *name == module) else {
-            problems.push(format!("src/{}: module {module} is not in MAY_IMPORT", source.path));
-            continue;
-        };
-        for (line, name) in imports(&source.code, "crate::") {
-            let known = MAY_IMPORT.iter().any(|(module, _)| *module == name);
-            if known && name != module && !allowed.contains(&name.as_str()) {
-                problems.push(format!(
-                    "src/{}:{line}: {module} must not know {name}; it may know {}",
-                    source.path,
-                    allowed.join(", ")
-                ));
-            }
-        }
-    }
-    check(&problems);
-}
-
-#[test]
-fn the_import_table_has_no_cycle() {
-    for (place, (module, allowed)) in MAY_IMPORT.iter().enumerate() {
-        for name in *allowed {
-            let below = MAY_IMPORT.iter().take(place).any(|(module, _)| module == name);
-            assert!(below, "{module} may know {name}, which does not stand above it in the table");
-        }
-    }
-}
-
-#[test]
-fn every_outside_thing_has_its_doors() {
-    let mut problems = Vec::new();
-    let mut unused: BTreeSet<_> =
-        DOORS.iter().flat_map(|(name, doors)| doors.iter().map(move |door| (name, door))).collect();
+    let mut unused: BTreeSet<_> = RESTRICTED
+        .iter()
+        .flat_map(|(name, allowed)| allowed.iter().map(move |prefix| (name, prefix)))
+        .collect();
     for source in sources().iter().filter(|source| !source.is_test()) {
-        for (name, doors) in DOORS {
-            if let Some(door) = doors.iter().find(|door| source.path.starts_with(**door)) {
+        for (name, allowed) in RESTRICTED {
+            if let Some(prefix) = allowed.iter().find(|prefix| source.path.starts_with(**prefix)) {
                 if !lines_with(&source.code, name).is_empty() {
-                    unused.remove(&(name, door));
+                    unused.remove(&(name, prefix));
                 }
                 continue;
             }
             for line in lines_with(&source.code, name) {
-                let doors = doors.join(", ");
-                problems.push(format!("src/{}:{line}: {name} belongs in {doors}", source.path));
+                let allowed = allowed.join(", ");
+                problems.push(format!("{}:{line}: {name} belongs in {allowed}", source.path));
             }
         }
     }
-    problems.extend(unused.iter().map(|(name, door)| format!("src/{door} does not use {name}")));
+    problems.extend(unused.iter().map(|(name, prefix)| format!("{prefix} does not use {name}")));
     check(&problems);
 }
 
@@ -480,13 +347,13 @@ fn banned_words_stay_out() {
         for (place, word) in rules.flat_map(|(place, words)| words.iter().map(move |w| (place, w)))
         {
             for line in lines_with(&source.code, word) {
-                problems.push(format!("src/{}:{line}: no {word} in {place}", source.path));
+                problems.push(format!("{}:{line}: no {word} in {place}", source.path));
             }
         }
         for (one, other) in MARKS {
             let mark = format!("{one}{other}");
             for line in lines_with(&source.text, &mark) {
-                problems.push(format!("src/{}:{line}: {mark}: do it or drop it", source.path));
+                problems.push(format!("{}:{line}: {mark}: do it or drop it", source.path));
             }
         }
     }
@@ -499,18 +366,17 @@ fn a_file_begins_with_its_purpose_and_is_small_enough_to_read() {
     for source in sources() {
         let path = &source.path;
         if !source.text.starts_with("//! ") {
-            problems.push(format!("src/{path}:1: expected //! and what the file is for"));
+            problems.push(format!("{path}:1: expected //! and what the file is for"));
         }
         let lines = source.code.lines().filter(|line| !line.trim().is_empty()).count();
         if lines > FILE_LINES_MAX && !source.is_test() {
-            problems.push(format!("src/{path}: {lines} lines of code, at most {FILE_LINES_MAX}"));
+            problems.push(format!("{path}: {lines} lines of code, at most {FILE_LINES_MAX}"));
         }
         for (number, line) in source.text.lines().enumerate() {
             let columns = line.chars().count();
             if columns > COLUMNS_MAX {
                 let line = number + 1;
-                problems
-                    .push(format!("src/{path}:{line}: {columns} columns, at most {COLUMNS_MAX}"));
+                problems.push(format!("{path}:{line}: {columns} columns, at most {COLUMNS_MAX}"));
             }
         }
     }
@@ -518,48 +384,18 @@ fn a_file_begins_with_its_purpose_and_is_small_enough_to_read() {
 }
 
 #[test]
-fn a_function_fits_on_a_screen() {
+fn modules_import_only_lower_layers() {
     let mut problems = Vec::new();
-    for source in sources() {
-        let lines: Vec<&str> = source.code.lines().collect();
-        for (start, line) in lines.iter().enumerate() {
-            let indent = line.len() - line.trim_start().len();
-            let head = line.trim_start();
-            if !head.starts_with("fn ") && !head.contains(" fn ") {
-                continue;
-            }
-            let body = lines.iter().skip(start).find(|line| line.contains(['{', ';']));
-            if body.is_none_or(|line| !line.contains('{')) {
-                continue; // Declared in a trait, without a body.
-            }
-            // rustfmt aligns the closing brace of a function with the start of its signature.
-            let end = lines.iter().skip(start).position(|line| {
-                line.trim_end().ends_with('}') && line.len() - line.trim_start().len() == indent
-            });
-            let length = end.map_or(0, |end| end + 1);
-            if length > FUNCTION_LINES_MAX {
-                let (path, line) = (&source.path, start + 1);
-                problems.push(format!(
-                    "src/{path}:{line}: a function of {length} lines, at most {FUNCTION_LINES_MAX}"
-                ));
-            }
-        }
-    }
-    check(&problems);
-}
-
-#[test]
-fn the_layers_of_consensus_import_downward_only() {
-    let place = |name: &str| CONSENSUS_LAYERS.iter().position(|layer| *layer == name);
-    let mut problems = Vec::new();
-    for source in sources() {
-        let Some(path) = source.path.strip_prefix("consensus/") else { continue };
-        let layer = path.split('/').next().unwrap_or_default().trim_end_matches(".rs");
-        let Some(mine) = place(layer).filter(|_| !path.ends_with("fuzzing.rs")) else { continue };
-        for (line, name) in imports(&source.code, "crate::consensus::") {
-            if place(&name).is_none_or(|other| other > mine) {
-                let path = &source.path;
-                problems.push(format!("src/{path}:{line}: {layer} must not know {name}"));
+    for source in sources().iter().filter(|source| !source.path.ends_with("fuzzing.rs")) {
+        for (root, layers) in [("src/", NODE_LAYERS), ("crates/consensus/src/", CONSENSUS_LAYERS)] {
+            let level = |name: &str| layers.iter().position(|layer| *layer == name);
+            let module = leading_word(source.path.strip_prefix(root).unwrap_or_default());
+            let Some(own) = level(&module) else { continue };
+            for (line, name) in imports(&source.code, "crate::") {
+                if level(&name).is_none_or(|other| other > own) {
+                    problems
+                        .push(format!("{}:{line}: {module} must not import {name}", source.path));
+                }
             }
         }
     }
@@ -570,7 +406,7 @@ fn the_layers_of_consensus_import_downward_only() {
 fn the_files_of_api_import_each_other_in_no_circle() {
     let sources = sources();
     let files = sources.iter().filter_map(|source| {
-        let file = source.path.strip_prefix("api/")?.strip_suffix(".rs")?;
+        let file = source.path.strip_prefix("src/api/")?.strip_suffix(".rs")?;
         Some((file, source.code.as_str()))
     });
     let files: BTreeMap<&str, &str> = files.collect();
@@ -605,8 +441,8 @@ fn the_files_of_api_import_each_other_in_no_circle() {
 #[test]
 fn the_pages_for_developers_name_files_that_exist() {
     let mut paths = Vec::new();
-    for root in ["src", "tests"] {
-        collect(root, Path::new(root), "rs", &mut paths);
+    for root in ["src", "crates", "tests"] {
+        collect("", Path::new(root), "rs", &mut paths);
     }
     let mut problems = Vec::new();
     for page in ["ARCHITECTURE.md", "CONTRIBUTING.md"] {
@@ -614,7 +450,6 @@ fn the_pages_for_developers_name_files_that_exist() {
         let is_rust = |word: &str| Path::new(word).extension().is_some_and(|end| end == "rs");
         let named = text.split('`').filter(|word| is_rust(word) && !word.contains(' '));
         for name in named {
-            let name = name.trim_start_matches("src/").trim_start_matches("tests/");
             if !paths.iter().any(|path| *path == name || path.ends_with(&format!("/{name}"))) {
                 problems.push(format!("{page} names {name}, which does not exist"));
             }
@@ -667,14 +502,15 @@ fn the_release_build_is_optimised_and_unwinds() {
 #[test]
 fn every_required_package_is_a_dependency_and_is_used() {
     let manifest = fs::read_to_string("Cargo.toml").unwrap();
-    let dependencies = manifest.split("\n[").find(|it| it.starts_with("dependencies]")).unwrap();
+    let dependencies =
+        manifest.split("\n[").find(|it| it.starts_with("workspace.dependencies]")).unwrap();
     let (contributing, sources) = (fs::read_to_string("CONTRIBUTING.md").unwrap(), sources());
     for (package, used_in) in REQUIRED_PACKAGES {
         assert!(dependencies.contains(&format!("\n{package} = ")), "{package} is no dependency");
         assert!(contributing.contains(&format!("`{package}`")), "{package}: CONTRIBUTING.md");
         let import = format!("use {}::", package.replace('-', "_"));
         let source = sources.iter().find(|source| source.path == used_in).unwrap();
-        assert!(source.code.contains(&import), "src/{used_in} does not use {package}");
+        assert!(source.code.contains(&import), "{used_in} does not use {package}");
     }
 }
 

@@ -6,9 +6,9 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use bitacora::config::load::{ServeArgs, load};
-use bitacora::config::options::OPTIONS;
-use bitacora::config::{
+use bitacora_config::load::{ServeArgs, load};
+use bitacora_config::options::OPTIONS;
+use bitacora_config::{
     Bootstrap, Config, Insecure, LimitsConfig, LogConfig, LogFormat, TelemetryConfig, TimingConfig,
     pages,
 };

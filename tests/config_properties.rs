@@ -6,10 +6,10 @@
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
-use bitacora::config::load::{ServeArgs, from_text, load};
-use bitacora::config::options::{Kind, OPTIONS};
-use bitacora::config::pages::example;
-use bitacora::config::{Bootstrap, Config, JoinAs, LogFormat};
+use bitacora_config::load::{ServeArgs, from_text, load};
+use bitacora_config::options::{Kind, OPTIONS};
+use bitacora_config::pages::example;
+use bitacora_config::{Bootstrap, Config, JoinAs, LogFormat};
 use clap::{Args as _, FromArgMatches as _};
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
@@ -31,14 +31,13 @@ fn printed(config: &Config) -> String {
     text("advertise_client", node.advertise_client.as_ref().map_or("", |url| url.as_str()));
     text("data_dir", node.data_dir.to_str().unwrap());
     text("join_as", if node.join_as == JoinAs::Voter { "voter" } else { "learner" });
-    let listed = |urls: &[bitacora::types::NodeUrl]| {
+    let listed = |urls: &[bitacora_types::NodeUrl]| {
         urls.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
     };
     match &node.founding {
         Bootstrap::Alone => {}
         Bootstrap::Static { members, ask } => {
-            let member =
-                |member: &bitacora::config::Peer| format!("{}={}", member.name, member.url);
+            let member = |member: &bitacora_config::Peer| format!("{}={}", member.name, member.url);
             text("peers", &members.iter().map(member).collect::<Vec<_>>().join(","));
             text("join", &listed(ask));
         }

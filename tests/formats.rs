@@ -8,13 +8,13 @@
 
 use std::path::PathBuf;
 
-use bitacora::command::txn::{Condition, Field, KeyRange, Operand, Relation, Txn, TxnOp};
-use bitacora::command::{
+use bitacora_state::command::txn::{Condition, Field, KeyRange, Operand, Relation, Txn, TxnOp};
+use bitacora_state::command::{
     Command, DecodeError, EndReason, Expiry, Format, NewToken, Operation, Precondition, Principal,
     Proposal, TokenChange, UnsupportedFormat, decode_proposal, encode_proposal,
 };
-use bitacora::state::{State, snapshot};
-use bitacora::types::{Index, Key, LeaseId, NodeName, Position, Rights, Term, TokenId, Value};
+use bitacora_state::{State, snapshot};
+use bitacora_types::{Index, Key, LeaseId, NodeName, Position, Rights, Term, TokenId, Value};
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;

@@ -8,11 +8,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use bitacora::config::TimingConfig;
-use bitacora::telemetry::Metrics;
-use bitacora::telemetry::endpoints::Observed;
-use bitacora::telemetry::metrics::{self, AckResult, METRICS, MetricKind, WriteOp, WriteResult};
-use bitacora::types::{ClusterId, NodeName};
+use bitacora_config::TimingConfig;
+use bitacora_telemetry::Metrics;
+use bitacora_telemetry::endpoints::Observed;
+use bitacora_telemetry::metrics::{self, AckResult, METRICS, MetricKind, WriteOp, WriteResult};
+use bitacora_types::{ClusterId, NodeName};
 
 const KEY: Observed = Observed { method: "GET", route: "/v1/kv/{key}", is_traced: true };
 const LIVEZ: Observed = Observed { method: "GET", route: "/livez", is_traced: false };

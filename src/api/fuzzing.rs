@@ -11,6 +11,9 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderValue, Uri};
+use bitacora_config::load;
+use bitacora_telemetry::TraceContext;
+use bitacora_types::{ClusterId, Key, NodeName, NodeUrl, parse_duration};
 use bytes::{Buf, Bytes};
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 
@@ -20,9 +23,6 @@ use super::http::admin::faults::FaultParser;
 use super::http::data::log_entry::LoggedTxn;
 use super::http::data::{put, txn};
 use super::server::authority;
-use crate::config::load;
-use crate::telemetry::TraceContext;
-use crate::types::{ClusterId, Key, NodeName, NodeUrl, parse_duration};
 
 /// Target `http_inputs`. The first byte selects how the rest is parsed.
 ///

@@ -3,14 +3,15 @@
 use std::io;
 use std::sync::Arc;
 
+use bitacora_consensus::error::StartError;
+use bitacora_consensus::identity::{self, Identity};
+use bitacora_consensus::members::bootstrap::new_cluster::BootstrapError;
+use bitacora_consensus::spans::Spans;
+use bitacora_types::whole_ms;
+use bitacora_wal::Presence;
+
 use super::observer::LogObserver;
 use super::{LOCK_FILE, LOG_FOLDER, Node, NodeError};
-use crate::consensus::error::StartError;
-use crate::consensus::identity::{self, Identity};
-use crate::consensus::members::bootstrap::new_cluster::BootstrapError;
-use crate::consensus::spans::Spans;
-use crate::types::whole_ms;
-use crate::wal::{self, Presence};
 
 impl Node {
     pub(super) fn take_data_dir(&self) -> Result<Box<dyn Send + Sync>, NodeError> {
@@ -49,8 +50,8 @@ impl Node {
         &self,
         identity: &Identity,
         spans: Spans,
-    ) -> Result<(wal::Handle, Box<dyn wal::Driver>), NodeError> {
-        let options = wal::Options {
+    ) -> Result<(bitacora_wal::Handle, Box<dyn bitacora_wal::Driver>), NodeError> {
+        let options = bitacora_wal::Options {
             segment_size_bytes: self.config.log.segment_size_bytes,
             cache_bytes: self.config.log.cache_bytes,
             cluster: identity.cluster,
@@ -67,7 +68,7 @@ impl Node {
         });
         let (disk, clock) = (self.log_disk(), self.os.clock.clone());
         // Not on the runtime: while the node reads a long log, it must still answer requests.
-        let open = move || wal::open(disk, clock, &dir, &options, observer);
+        let open = move || bitacora_wal::open(disk, clock, &dir, &options, observer);
         let opened = self.tasks.spawn_blocking("log-open", open).await;
         let opened = opened.map_err(NodeError::Task)?.map_err(StartError::from)?;
         let (recovered, metrics) = (&opened.recovered, &self.metrics.wal);

@@ -1,4 +1,4 @@
-//! What a node needs besides [`crate::os`]: the network and the driver of the log.
+//! What a node needs besides [`bitacora_os`]: the network and the driver of the log.
 //!
 //! A real node uses sockets and threads ([`SystemEnvironment`]). A simulation replaces them.
 
@@ -6,18 +6,18 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use bitacora_consensus::Consensus;
+use bitacora_os::socket::notice_dead_clients;
+use bitacora_peer::client::HttpTransport;
+use bitacora_peer::proxy::{Forwarder, HttpForwarder};
+use bitacora_peer::{BoxFuture, Transport};
+use bitacora_security::keyring::Keyring;
+use bitacora_tasks::Worker;
+use bitacora_wal::thread;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::watch;
 
 use crate::api::Routes;
-use crate::consensus::Consensus;
-use crate::os::socket::notice_dead_clients;
-use crate::peer::client::HttpTransport;
-use crate::peer::proxy::{Forwarder, HttpForwarder};
-use crate::peer::{BoxFuture, Transport};
-use crate::security::keyring::Keyring;
-use crate::tasks::Worker;
-use crate::wal::{self, thread};
 
 /// How many clients may wait to be accepted, if the system allows so many (`somaxconn`). The kernel
 /// drops packets of further clients, and they try again only after a second.
@@ -51,7 +51,10 @@ pub trait Environment: Send + Sync + 'static {
     ///
     /// # Errors
     /// The system cannot start a thread.
-    fn drive_log(&self, opened: wal::Opened) -> io::Result<(wal::Handle, Box<dyn wal::Driver>)>;
+    fn drive_log(
+        &self,
+        opened: bitacora_wal::Opened,
+    ) -> io::Result<(bitacora_wal::Handle, Box<dyn bitacora_wal::Driver>)>;
 
     /// Receives the node's consensus before it begins. A simulation uses it.
     fn show(&self, _consensus: &Consensus) {}
@@ -73,7 +76,10 @@ impl Environment for SystemEnvironment {
         Box::pin(async move { Ok(Listener::Socket(bind(at)?)) })
     }
 
-    fn drive_log(&self, opened: wal::Opened) -> io::Result<(wal::Handle, Box<dyn wal::Driver>)> {
+    fn drive_log(
+        &self,
+        opened: bitacora_wal::Opened,
+    ) -> io::Result<(bitacora_wal::Handle, Box<dyn bitacora_wal::Driver>)> {
         let (handle, threads) = thread::spawn(opened, thread::Limits::default())?;
         Ok((handle, Box::new(threads)))
     }

@@ -2,13 +2,13 @@
 
 use std::io;
 
-use crate::consensus::error::StartError;
-use crate::consensus::identity::IdentityError;
-use crate::consensus::members::bootstrap::new_cluster::BootstrapError;
-use crate::os::disk;
-use crate::security::keyring::KeyringError;
-use crate::tasks::TaskFailure;
-use crate::wal::WalError;
+use bitacora_consensus::error::StartError;
+use bitacora_consensus::identity::IdentityError;
+use bitacora_consensus::members::bootstrap::new_cluster::BootstrapError;
+use bitacora_os::disk;
+use bitacora_security::keyring::KeyringError;
+use bitacora_tasks::TaskFailure;
+use bitacora_wal::WalError;
 
 /// Why a node could not start or had to stop.
 #[derive(Debug, thiserror::Error)]

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use crate::consensus::spans::Spans;
-use crate::os::clock::Clock;
-use crate::os::disk::DiskHealth;
-use crate::telemetry::Metrics;
-use crate::wal::{self, WalError};
+use bitacora_consensus::spans::Spans;
+use bitacora_os::clock::Clock;
+use bitacora_os::disk::DiskHealth;
+use bitacora_telemetry::Metrics;
+use bitacora_wal::WalError;
 
 pub(super) struct LogObserver {
     pub metrics: Arc<Metrics>,
@@ -15,8 +15,8 @@ pub(super) struct LogObserver {
     pub health: DiskHealth,
 }
 
-impl wal::Observer for LogObserver {
-    fn synced(&self, synced: wal::Synced) {
+impl bitacora_wal::Observer for LogObserver {
+    fn synced(&self, synced: bitacora_wal::Synced) {
         self.metrics.wal.append_duration.observe(synced.write);
         self.metrics.wal.append_entries.add(synced.entries as u64);
         self.metrics.wal.fsync_duration.observe(synced.sync);

@@ -7,18 +7,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bitacora_consensus::identity::{SNAPSHOT_SUFFIX, SNAPSHOTS_FOLDER};
+use bitacora_os::Os;
+use bitacora_os::clock::Clock;
+use bitacora_os::disk::{Disk, FileMetadata};
+use bitacora_os::process;
+use bitacora_tasks::{OnError, TaskFailure, Tasks, Worker};
+use bitacora_telemetry::Metrics;
+use bitacora_telemetry::metrics::StorageComponent;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::{LOG_FOLDER, set_aside};
-use crate::consensus::identity::{SNAPSHOT_SUFFIX, SNAPSHOTS_FOLDER};
-use crate::os::Os;
-use crate::os::clock::Clock;
-use crate::os::disk::{Disk, FileMetadata};
-use crate::os::process;
-use crate::tasks::{OnError, TaskFailure, Tasks, Worker};
-use crate::telemetry::Metrics;
-use crate::telemetry::metrics::StorageComponent;
 
 /// How often the machine and the process are measured.
 const LOOK: Duration = Duration::from_secs(1);
@@ -157,8 +157,9 @@ fn total(files: &[(String, FileMetadata)]) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use bitacora_os::disk::{OpenMode, SystemDisk};
+
     use super::*;
-    use crate::os::disk::{OpenMode, SystemDisk};
 
     fn look(dir: &Path) -> ResourceSampler {
         let metrics = Arc::new(Metrics::new());

@@ -17,14 +17,14 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use bitacora_config::{Bootstrap, JoinAs, NodeConfig};
+use bitacora_consensus::identity::{self, Identity, IdentityError, SNAPSHOTS_FOLDER};
+use bitacora_consensus::members::addresses::{RejoinPlan, others_of};
+use bitacora_os::disk::{self, Disk};
+use bitacora_types::{ClusterId, NodeUrl};
 use serde::{Deserialize, Serialize};
 
 use super::LOG_FOLDER;
-use crate::config::{Bootstrap, JoinAs, NodeConfig};
-use crate::consensus::identity::{self, Identity, IdentityError, SNAPSHOTS_FOLDER};
-use crate::consensus::members::addresses::{RejoinPlan, others_of};
-use crate::os::disk::{self, Disk};
-use crate::types::{ClusterId, NodeUrl};
 
 /// The folder inside the data directory for data that was set aside.
 pub const FOLDER: &str = "set-aside";
@@ -182,10 +182,11 @@ fn move_all(disk: &dyn Disk, names: &[String], from: &Path, to: &Path) -> io::Re
 
 #[cfg(test)]
 mod tests {
+    use bitacora_os::disk::OpenMode;
+    use bitacora_os::fake::{MemDisk, Tear};
+    use bitacora_types::RaftId;
+
     use super::*;
-    use crate::os::disk::OpenMode;
-    use crate::os::fake::{MemDisk, Tear};
-    use crate::types::RaftId;
 
     const DIR: &str = "/data";
 

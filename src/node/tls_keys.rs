@@ -3,12 +3,12 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use crate::config::{Config, Insecure};
-use crate::os::Os;
-use crate::security::keyring::{Files, Keyring, KeyringError, LOOK};
-use crate::security::secret::is_open;
-use crate::tasks::{OnError, Tasks};
-use crate::telemetry::Metrics;
+use bitacora_config::{Config, Insecure};
+use bitacora_os::Os;
+use bitacora_security::keyring::{Files, Keyring, KeyringError, LOOK};
+use bitacora_security::secret::is_open;
+use bitacora_tasks::{OnError, Tasks};
+use bitacora_telemetry::Metrics;
 
 /// Opens the keys; `None` without a cluster secret.
 pub(super) fn open(

@@ -3,11 +3,11 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use bitacora_config::LimitsConfig;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
 use super::error::StoreError;
-use crate::config::LimitsConfig;
 
 /// Permits for writes in flight.
 struct Permits {

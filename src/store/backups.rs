@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::time::Duration;
 
+use bitacora_config::BackupConfig;
+use bitacora_os::disk::{self, Disk};
+use bitacora_tasks::{OnError, Tasks};
+use bitacora_telemetry::metrics::{OkOrError, SnapshotOp};
 use tokio::time::{Instant, timeout};
 
 use super::{Role, Store};
-use crate::config::BackupConfig;
-use crate::os::disk::{self, Disk};
-use crate::tasks::{OnError, Tasks};
-use crate::telemetry::metrics::{OkOrError, SnapshotOp};
 
 /// How often a node looks whether a backup is due.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
@@ -144,8 +144,9 @@ fn put_in_place(disk: &dyn Disk, unfinished: &Path, file: &Path) -> io::Result<(
 
 #[cfg(test)]
 mod tests {
+    use bitacora_os::fake::{MemDisk, Tear};
+
     use super::*;
-    use crate::os::fake::{MemDisk, Tear};
 
     #[test]
     fn a_backup_that_has_its_name_survives_a_power_loss() {

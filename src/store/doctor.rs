@@ -17,13 +17,14 @@ mod security;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bitacora_types::{NodeName, names};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::options::Options;
 pub use self::security::Security;
+
 use super::{ClusterHealth, Liveness, Member, MemberStatus, SpaceLevel, Transfer};
-use crate::types::{NodeName, names};
 
 /// The report of a node about itself. Older versions leave out some fields.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -425,9 +426,10 @@ fn versions(case: &DiagnosisInput<'_>) -> Option<Finding> {
 
 #[cfg(test)]
 mod tests {
+    use bitacora_consensus::followers::VOTER_LAG_MAX_ENTRIES;
+    use bitacora_types::RaftId;
+
     use super::*;
-    use crate::consensus::followers::VOTER_LAG_MAX_ENTRIES;
-    use crate::types::RaftId;
 
     const CLUSTER: &str = "c0ffee";
 
@@ -437,7 +439,7 @@ mod tests {
 
     fn patient(name: &str) -> MemberReport {
         let node = RaftId::new(name.trim_start_matches('n').parse().unwrap());
-        let url: crate::types::NodeUrl = format!("http://{name}:5000").parse().unwrap();
+        let url: bitacora_types::NodeUrl = format!("http://{name}:5000").parse().unwrap();
         let report = Report {
             node: name.to_owned(),
             cluster_id: Some(CLUSTER.to_owned()),

@@ -7,12 +7,13 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bitacora_consensus::error::ProposeError;
+use bitacora_state::Forgotten;
+use bitacora_state::command::Denied;
+use bitacora_state::command::txn::TxnError;
+use bitacora_types::{Index, Key, LeaseId, NodeName, TokenName, names};
+
 use super::{DiskSpace, Receipt};
-use crate::command::Denied;
-use crate::command::txn::TxnError;
-use crate::consensus::error::ProposeError;
-use crate::state::Forgotten;
-use crate::types::{Index, Key, LeaseId, NodeName, TokenName, names};
 
 names! {
     /// What became of a write.

@@ -14,14 +14,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::time::Duration;
 
+use bitacora_consensus::error::ProposeError;
+use bitacora_os::{LockGuard, lock};
+use bitacora_state::command::Command;
+use bitacora_state::command::txn::TxnOp;
+use bitacora_state::{Lease, StateView};
+use bitacora_tasks::{OnError, Stop, Tasks};
+use bitacora_types::{Index, Key, LeaseId, Term};
+
 use super::{Role, Store, StoreError};
-use crate::command::Command;
-use crate::command::txn::TxnOp;
-use crate::consensus::error::ProposeError;
-use crate::os::{LockGuard, lock};
-use crate::state::{Lease, StateView};
-use crate::tasks::{OnError, Stop, Tasks};
-use crate::types::{Index, Key, LeaseId, Term};
 
 /// How often the leader looks for leases that have ended.
 const LOOK: Duration = Duration::from_millis(100);
@@ -277,10 +278,11 @@ impl Store {
 
 #[cfg(test)]
 mod tests {
+    use bitacora_state::State;
+    use bitacora_state::command::Proposal;
+    use bitacora_types::Position;
+
     use super::*;
-    use crate::command::Proposal;
-    use crate::state::State;
-    use crate::types::Position;
 
     const TERM: Term = Term::new(1);
     const HEARTBEAT: Duration = Duration::from_millis(100);

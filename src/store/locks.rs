@@ -11,14 +11,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bitacora_state::command::Command;
+use bitacora_state::command::txn::{
+    Condition, Field, KeyRange, Operand, Relation, Txn, TxnError, TxnKind, TxnOp,
+};
+use bitacora_types::{Index, Key, KeyEntry, LeaseId, Value};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Consistency, Store, StoreError, WriteOptions};
-use crate::command::Command;
-use crate::command::txn::{
-    Condition, Field, KeyRange, Operand, Relation, Txn, TxnError, TxnKind, TxnOp,
-};
-use crate::types::{Index, Key, KeyEntry, LeaseId, Value};
 
 /// Time that is left at the end for the answer.
 const TO_ANSWER: Duration = Duration::from_millis(100);

@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
+use bitacora_consensus::members::Cluster;
+use bitacora_consensus::members::plan::Objection;
+use bitacora_types::RaftId;
 use tokio::time::Instant;
 
 use super::{Role, Status, Store};
-pub use crate::consensus::followers::{ClusterHealth, Liveness, MemberStatus};
-pub use crate::consensus::leadership::hand_over::HandOverError;
-use crate::consensus::members::Cluster;
-pub use crate::consensus::members::change::ChangeError;
-pub use crate::consensus::members::invite::InviteError;
-use crate::consensus::members::plan::Objection;
-pub use crate::consensus::members::plan::{Change, Plan};
-use crate::types::RaftId;
+pub use bitacora_consensus::followers::{ClusterHealth, Liveness, MemberStatus};
+pub use bitacora_consensus::leadership::hand_over::HandOverError;
+pub use bitacora_consensus::members::change::ChangeError;
+pub use bitacora_consensus::members::invite::InviteError;
+pub use bitacora_consensus::members::plan::{Change, Plan};
 
 impl Store {
     /// This node's identity, and changes of the members.

@@ -23,6 +23,12 @@ mod write;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use bitacora_config::{LimitsConfig, TimingConfig};
+use bitacora_consensus::Consensus;
+use bitacora_consensus::identity::Identity;
+use bitacora_os::Os;
+use bitacora_telemetry::Metrics;
+use bitacora_types::{NodeName, RaftId, Term};
 use tokio::time::Instant;
 
 pub use self::error::{ErrorCode, READ_FIRST, Shortage, StoreError, WriteOutcome, is_decided};
@@ -33,22 +39,17 @@ pub use self::members::{
 };
 pub use self::read::{Consistency, ListPage, LogPage, Read};
 pub use self::write::{Acks, Receipt, WriteOptions, rejection};
-pub use crate::consensus::archive::backup::Backup;
-pub use crate::consensus::followers::{DiskSpace, LogSync, SpaceLevel, Transfer, VoteRecord};
-pub use crate::consensus::raft::{Ack, Activity, EntryKind, LogEntry, WriteTimeline};
-pub use crate::consensus::transcript::Event;
-pub use crate::consensus::{Member, Members, Role, Status};
-pub use crate::state::{KeyChange, StateView, Token, UNSORTED_MAX};
+pub use bitacora_consensus::archive::backup::Backup;
+pub use bitacora_consensus::followers::{DiskSpace, LogSync, SpaceLevel, Transfer, VoteRecord};
+pub use bitacora_consensus::raft::{Ack, Activity, EntryKind, LogEntry, WriteTimeline};
+pub use bitacora_consensus::transcript::Event;
+pub use bitacora_consensus::{Member, Members, Role, Status};
+pub use bitacora_state::{KeyChange, StateView, Token, UNSORTED_MAX};
 
 use self::admission::Admission;
 pub use self::admission::AdmissionPermit;
+
 use self::leases::Deadlines;
-use crate::config::{LimitsConfig, TimingConfig};
-use crate::consensus::Consensus;
-use crate::consensus::identity::Identity;
-use crate::os::Os;
-use crate::telemetry::Metrics;
-use crate::types::{NodeName, RaftId, Term};
 
 /// What a node offers to clients. Clones share one store.
 #[derive(Clone)]
@@ -217,7 +218,7 @@ impl Store {
 
     /// Adds an event to the transcript of this node.
     pub fn log_event(&self, event: &Event<'_>) {
-        self.inner.consensus.raft.context().transcript.log(event);
+        self.inner.consensus.raft.transcript().log(event);
     }
 
     /// The identity of this node in its cluster.
@@ -241,7 +242,7 @@ impl Store {
 
     /// The heartbeat interval and the election timeouts of this node.
     pub fn timing(&self) -> &TimingConfig {
-        &self.inner.consensus.raft.context().timing
+        self.inner.consensus.raft.timing()
     }
 
     /// How long a silent member counts as reachable.

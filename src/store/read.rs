@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
+use bitacora_consensus::error::{BarrierError, ReadLogError, WalError};
+use bitacora_state::command::Outcome;
+use bitacora_state::command::txn::KeyRange;
+use bitacora_state::{KeyChange, StateView};
+use bitacora_types::{Index, Key, KeyEntry, Position, Term, WriteId};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::error::StoreError;
 use super::{LogEntry, Member, Store};
-use crate::command::Outcome;
-use crate::command::txn::KeyRange;
-use crate::consensus::error::{BarrierError, ReadLogError, WalError};
-use crate::state::{KeyChange, StateView};
-use crate::types::{Index, Key, KeyEntry, Position, Term, WriteId};
 
 /// A page ends after this many bytes of values, even below its limit. As JSON they may be six times
 /// as large, and a node that forwards the page holds all of it in memory.
@@ -29,8 +29,8 @@ pub enum Consistency {
     #[default]
     Linearizable,
     /// The leader answers without asking other nodes, if a majority has answered it within the
-    /// lease ([`Store::lease`]). For that long there may be another leader that this one does not
-    /// know.
+    /// lease ([`Store::leader_lease`]). For that long there may be another leader that this one
+    /// does not know.
     Lease,
     /// This node answers from its own state. The answer says how old that may be.
     Stale,

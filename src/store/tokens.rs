@@ -10,14 +10,14 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bitacora_consensus::error::ProposeError;
+use bitacora_state::command::{Command, EndReason, Outcome, Principal, TokenChange};
+use bitacora_state::{StateView, Token};
+use bitacora_tasks::{OnError, Tasks};
+use bitacora_types::{Index, LeaseId, Rights, TokenId, TokenName, whole_ms};
 use tokio::time::Instant;
 
 use super::{Member, Role, Store, StoreError};
-use crate::command::{Command, EndReason, Outcome, Principal, TokenChange};
-use crate::consensus::error::ProposeError;
-use crate::state::{StateView, Token};
-use crate::tasks::{OnError, Tasks};
-use crate::types::{Index, LeaseId, Rights, TokenId, TokenName, whole_ms};
 
 /// How often the leader looks for tokens that have expired.
 const LOOK: Duration = Duration::from_secs(1);

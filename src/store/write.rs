@@ -4,18 +4,18 @@
 
 use std::time::Duration;
 
+use bitacora_consensus::error::ProposeError;
+use bitacora_consensus::raft::Committed;
+use bitacora_state::command::{Command, Format, Growth, Operation, Outcome, Principal, Proposal};
+use bitacora_telemetry::metrics::WritePhase;
+use bitacora_telemetry::traces::TraceId;
+use bitacora_telemetry::{Span, TraceContext};
+use bitacora_types::{Position, TokenId};
 use tokio::time::Instant;
 
 use super::admission::AdmissionPermit;
 use super::error::{Shortage, StoreError};
 use super::{Ack, Role, Route, SpaceLevel, Store};
-use crate::command::{Command, Format, Growth, Operation, Outcome, Principal, Proposal};
-use crate::consensus::error::ProposeError;
-use crate::consensus::raft::Committed;
-use crate::telemetry::metrics::WritePhase;
-use crate::telemetry::traces::TraceId;
-use crate::telemetry::{Span, TraceContext};
-use crate::types::{Position, TokenId};
 
 /// Maximum entries that may wait for this node's disk or those of a majority; above it, writes are
 /// refused. Half of what the log's queue holds. `proposals_max_bytes` limits their bytes.
@@ -170,7 +170,7 @@ impl Store {
         let proposal = self.proposal(how.by.clone(), command.clone());
         // The write is in flight until enough voters have it, so a hand-over waits for them.
         let raft = &self.inner.consensus.raft;
-        let _in_flight = (wanted > 0).then(|| raft.gate().stay());
+        let _in_flight = (wanted > 0).then(|| raft.hold_leadership());
         let span = Span::now().context();
         let proposed = self.inner.consensus.propose(&proposal, span);
         let committed = tokio::time::timeout_at(deadline, proposed).await;

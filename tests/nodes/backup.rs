@@ -1,8 +1,6 @@
 //! Tests backups from the outside: taken from a follower under load, verified, and restored into a
 //! new cluster that other nodes join. Damaged backups are refused. Two clusters stay separate.
 
-use crate::support;
-
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{Read, Write as _};
@@ -11,8 +9,10 @@ use std::path::Path;
 use std::process::{Output, Stdio};
 use std::time::Duration;
 
-use bitacora::verify::{Action, Operation, Outcome};
+use bitacora_verify::{Action, Operation, Outcome};
 use serde_json::Value as Json;
+
+use crate::support;
 use support::cluster::{Cluster, Node};
 use support::history::keys;
 use support::http::{get, put};

@@ -1,13 +1,13 @@
 //! Tests bad input: each case has its status and code, changes nothing, and the node keeps running.
 
-use crate::support;
-
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use bitacora::peer::envelope::{self, Address};
-use bitacora::types::{ClusterId, RaftId};
+use bitacora_peer::envelope::{self, Address};
+use bitacora_types::{ClusterId, RaftId};
 use serde_json::{Value as Json, json};
+
+use crate::support;
 use support::cluster::{Cluster, Node};
 use support::http::{Connection, Request, Response, delete, get, post, put};
 use support::{SOON, eventually, throughout};

@@ -1,11 +1,11 @@
 //! Tests slow, idle and numerous clients, and requests in progress when the node is asked to stop.
 
-use crate::support;
-
 use std::time::{Duration, Instant};
 
-use bitacora::os::process::raise_open_files;
-use bitacora::verify::Outcome;
+use bitacora_os::process::raise_open_files;
+use bitacora_verify::Outcome;
+
+use crate::support;
 use support::cluster::Cluster;
 use support::http::{Connection, Tail, get, post, put};
 use support::load::Load;

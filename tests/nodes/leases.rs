@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use crate::support;
-
-use bitacora::os::process::{Termination, send};
+use bitacora_os::process::{Termination, send};
 use serde_json::{Value as Json, json};
+
+use crate::support;
 use support::cluster::{Cluster, Node};
 use support::http::{Request, Response, ask, delete, get, post, put};
 use support::process::{Process, command};

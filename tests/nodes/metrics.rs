@@ -1,10 +1,10 @@
 //! Tests `GET /metrics` of real nodes: every documented row, and what changes when a node dies.
 
-use crate::support;
-
 use std::collections::BTreeSet;
 
-use bitacora::telemetry::metrics::{METRICS, MetricKind};
+use bitacora_telemetry::metrics::{METRICS, MetricKind};
+
+use crate::support;
 use support::cluster::{Cluster, Node};
 use support::http::{delete, get, post, put};
 use support::load::Load;
@@ -21,7 +21,7 @@ fn series(text: &str) -> Vec<&str> {
 /// Returns the full names of the metrics that have a series.
 fn shown(text: &str) -> BTreeSet<&'static str> {
     let lines = series(text);
-    let has = |row: &&bitacora::telemetry::metrics::Row| {
+    let has = |row: &&bitacora_telemetry::metrics::Row| {
         let suffix = if matches!(row.kind, MetricKind::Histogram(_)) { "_count" } else { "" };
         let name = format!("{}{suffix}", row.name);
         lines.iter().any(|l| l.strip_prefix(&name).is_some_and(|l| l.starts_with(['{', ' '])))

@@ -3,8 +3,6 @@
 //!
 //! Needs root: `just partitions`
 
-use crate::support;
-
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,7 +10,9 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use bitacora::verify::{Action, Change, Condition, Consistency, Operation, Outcome};
+use bitacora_verify::{Action, Change, Condition, Consistency, Operation, Outcome};
+
+use crate::support;
 use support::cluster::{Cluster, Reign};
 use support::history::{judge, now_ns, outcome, request};
 use support::http::{Connection, Response, ask, get};

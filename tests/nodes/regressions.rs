@@ -1,13 +1,13 @@
 //! Replays bugs that the program once had. `docs/found-bugs.md` describes each bug.
 
-use crate::support;
-
 use std::time::{Duration, Instant};
 
-use bitacora::peer::envelope::{self, Address};
-use bitacora::state::{State, snapshot};
-use bitacora::types::{ClusterId, Index, Position, RaftId, Term};
+use bitacora_peer::envelope::{self, Address};
+use bitacora_state::{State, snapshot};
+use bitacora_types::{ClusterId, Index, Position, RaftId, Term};
 use serde_json::{Value as Json, json};
+
+use crate::support;
 use support::cluster::{Cluster, Node};
 use support::http::{Connection, Request, Response, delete, get, post, put};
 use support::process::command;

@@ -1,7 +1,5 @@
 //! Tests the Rust client as other programs use it.
 
-use crate::support;
-
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
@@ -9,6 +7,8 @@ use std::time::Duration;
 use bitacora_client::answers::Outcome;
 use bitacora_client::{Client, Error};
 use serde_json::json;
+
+use crate::support;
 use support::cluster::{Cluster, Node};
 use support::{SOON, eventually};
 

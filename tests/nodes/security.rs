@@ -1,17 +1,17 @@
 //! Tests what each token allows on every endpoint, which messages a node accepts from other nodes,
 //! and what a web page can do.
 
-use crate::support;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bitacora::api;
-use bitacora::os::Os;
-use bitacora::peer::Rpc;
-use bitacora::security::keyring::{Files, Keyring};
-use bitacora::security::token::TokenText;
+use bitacora_os::Os;
+use bitacora_peer::Rpc;
+use bitacora_security::keyring::{Files, Keyring};
+use bitacora_security::token::TokenText;
 use serde_json::{Value as Json, json};
+
+use crate::support;
 use support::cluster::{CALM, Cluster, Node};
 use support::http::{
     self, Connection, Next, PATIENCE, Request, Response, Tail, delete, get, post, put,

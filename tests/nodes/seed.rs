@@ -401,7 +401,7 @@ fn one_line_of_the_journal_says_what_a_snapshot_has_skipped_jo1() {
 fn the_help_of_serve_names_the_variables() {
     let help = command(BITACORA).args(["serve", "--help"]).output().unwrap().stdout;
     let help = String::from_utf8(help).unwrap();
-    for (name, _) in bitacora::config::legacy_env::VARIABLES {
+    for (name, _) in bitacora_config::legacy_env::VARIABLES {
         assert!(help.contains(name), "{name}");
     }
 }

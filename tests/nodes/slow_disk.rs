@@ -3,8 +3,6 @@
 //! nodes run in this process, with real files and real connections. The disk of each node can be
 //! slowed down.
 
-use crate::support;
-
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -12,16 +10,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use bitacora::config::{Bootstrap, Config, JoinAs, NodeConfig, Peer};
 use bitacora::node;
-use bitacora::os::Os;
-use bitacora::os::disk::{Disk, DiskFile, FileMetadata, OpenMode, Space, SystemDisk};
-use bitacora::telemetry::{Metrics, Telemetry, Traces};
+use bitacora_config::{Bootstrap, Config, JoinAs, NodeConfig, Peer};
+use bitacora_os::Os;
+use bitacora_os::disk::{Disk, DiskFile, FileMetadata, OpenMode, Space, SystemDisk};
+use bitacora_telemetry::{Metrics, Telemetry, Traces};
+use tokio::sync::oneshot;
+
+use crate::support;
 use support::http::{self, get, put};
 use support::load::Load;
 use support::ports::Ports;
 use support::{SOON, eventually};
-use tokio::sync::oneshot;
 
 /// The limit of each node.
 const IN_FLIGHT_MAX_BYTES: u64 = 8 << 20;

@@ -1,13 +1,13 @@
 //! Tests `bitacora up` and the other commands as a user runs them.
 
-use crate::support;
-
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use bitacora::os::process::{Termination, send};
+use bitacora_os::process::{Termination, send};
 use serde_json::{Value as Json, json};
+
+use crate::support;
 use support::cluster::{BRISK, CALM, Cluster, Node};
 use support::http::{Connection, ask, get, post, put};
 use support::ports::{Ports, is_free};

@@ -4,10 +4,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
-use bitacora::consensus::Role;
-use bitacora::consensus::raft::{Ack, Activity, WriteTimeline};
-use bitacora::types::RaftId;
-use bitacora::wal;
+use bitacora_consensus::Role;
+use bitacora_consensus::raft::{Ack, Activity, WriteTimeline};
+use bitacora_types::RaftId;
 
 use crate::host::{Inside, Process};
 use crate::log::term_of;
@@ -40,14 +39,14 @@ struct Seen {
 }
 
 impl Seen {
-    fn log(&self) -> Option<wal::Handle> {
+    fn log(&self) -> Option<bitacora_wal::Handle> {
         self.inside.as_ref()?.lock().unwrap().log.clone()
     }
 
     /// The last index that this node has on disk.
     fn durable(&self) -> Option<u64> {
         let now = match self.log() {
-            Some(log) => log.synced().map(bitacora::types::Index::get),
+            Some(log) => log.synced().map(bitacora_types::Index::get),
             None => self.durable,
         };
         now.max(self.lost)
@@ -231,7 +230,7 @@ impl State {
         let Some(consensus) = inside.lock().unwrap().consensus.clone() else { return };
         let (status, view) = (consensus.raft.status(), consensus.raft.view());
         let applied = view.applied().map(|at| at.index.get());
-        let committed = status.committed.map(bitacora::types::Index::get);
+        let committed = status.committed.map(bitacora_types::Index::get);
         let term = status.term.get();
         if status.role == Role::Leader {
             let leader = *self.leaders.entry(term).or_insert(node);
@@ -293,11 +292,13 @@ impl State {
         let (Some(a), Some(b)) = (self.seen[one].log(), self.seen[other].log()) else {
             return "one of them does not run".to_owned();
         };
-        let first = |log: &wal::Handle| log.bounds().first.map_or(u64::MAX, |first| first.get());
+        let first =
+            |log: &bitacora_wal::Handle| log.bounds().first.map_or(u64::MAX, |first| first.get());
         let from = first(&a).max(first(&b));
         for index in from..=upto {
-            let at = bitacora::types::Index::new(index);
-            let read = |log: &wal::Handle| log.read(at, at.next(), 1).ok()?.first().cloned();
+            let at = bitacora_types::Index::new(index);
+            let read =
+                |log: &bitacora_wal::Handle| log.read(at, at.next(), 1).ok()?.first().cloned();
             if read(&a) != read(&b) {
                 return format!("they differ at {index}: {:?} and {:?}", read(&a), read(&b));
             }
@@ -305,8 +306,8 @@ impl State {
         format!("their logs are the same from {from}; {:?} and {:?}", a.bounds(), b.bounds())
     }
 
-    fn note_voters(&mut self, status: &bitacora::consensus::Status) {
-        let place = |member: &bitacora::consensus::Member| {
+    fn note_voters(&mut self, status: &bitacora_consensus::Status) {
+        let place = |member: &bitacora_consensus::Member| {
             (0..self.seen.len()).find(|at| Plan::name(*at) == member.name)
         };
         let voters = status.members.iter().filter(|member| member.is_voter);

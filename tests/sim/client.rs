@@ -4,10 +4,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::http::{Method, Request, header};
-use bitacora::types::NodeUrl;
-use bitacora::verify::{
-    Action, Change, Condition, Consistency, Found, History, Operation, Outcome,
-};
+use bitacora_types::NodeUrl;
+use bitacora_verify::{Action, Change, Condition, Consistency, Found, History, Operation, Outcome};
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};

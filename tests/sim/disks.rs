@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use bitacora::consensus::Status;
-use bitacora::consensus::identity::{self, SNAPSHOT_SUFFIX};
 use bitacora::node::NodeError;
-use bitacora::os::fake::{MemDisk, Tear};
-use bitacora::types::RaftId;
+use bitacora_consensus::Status;
+use bitacora_consensus::identity::{self, SNAPSHOT_SUFFIX};
+use bitacora_os::fake::{MemDisk, Tear};
+use bitacora_types::RaftId;
 use rand::RngExt;
 use tokio::time::Instant;
 

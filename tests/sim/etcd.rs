@@ -9,8 +9,8 @@ use bitacora::api::etcd::proto::watch_request::Request::{CreateRequest, Progress
 use bitacora::api::etcd::proto::{
     Empty, Event, KeyValue, WatchCreateRequest, WatchRequest, WatchResponse,
 };
-use bitacora::types::LeaseId;
-use bitacora::verify::{Action, Change, Condition, Consistency, Found, Outcome};
+use bitacora_types::LeaseId;
+use bitacora_verify::{Action, Change, Condition, Consistency, Found, Outcome};
 use bytes::{BufMut, Bytes};
 use prost::Message;
 use serde_json::{Value, json};

@@ -5,10 +5,9 @@
 use std::path::Path;
 use std::time::Duration;
 
-use bitacora::os::disk::Disk;
-use bitacora::os::fake::{MemDisk, Tear};
-use bitacora::types::{Index, RaftId};
-use bitacora::wal;
+use bitacora_os::disk::Disk;
+use bitacora_os::fake::{MemDisk, Tear};
+use bitacora_types::{Index, RaftId};
 use rand::RngExt;
 use tokio::time::Instant;
 
@@ -131,8 +130,8 @@ impl Run {
 
 /// The last index on a disk, in the log or in a snapshot. `None` if the node would refuse to start.
 fn has(disk: &MemDisk) -> Option<Index> {
-    let log = wal::inspect(disk, Path::new(LOG)).ok()?;
-    if matches!(log.verdict, wal::Verdict::Refused(_)) {
+    let log = bitacora_wal::inspect(disk, Path::new(LOG)).ok()?;
+    if matches!(log.verdict, bitacora_wal::Verdict::Refused(_)) {
         return None;
     }
     let snapshots = disk.list(Path::new(SNAPSHOTS)).unwrap();

@@ -7,20 +7,19 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bitacora::consensus::{Consensus, identity};
 use bitacora::node::environment::{Environment, Listener};
 use bitacora::node::{self, NodeError};
-use bitacora::os::Os;
-use bitacora::os::clock::Clock;
-use bitacora::os::fake::{MemDisk, Tear};
-use bitacora::os::random::Random;
-use bitacora::os::scope::Scope;
-use bitacora::peer::proxy::Forwarder;
-use bitacora::peer::{BoxFuture, Transport};
-use bitacora::security::keyring::Keyring;
-use bitacora::tasks::Worker;
-use bitacora::telemetry::{Metrics, Telemetry, Traces};
-use bitacora::wal;
+use bitacora_consensus::{Consensus, identity};
+use bitacora_os::Os;
+use bitacora_os::clock::Clock;
+use bitacora_os::fake::{MemDisk, Tear};
+use bitacora_os::random::Random;
+use bitacora_os::scope::Scope;
+use bitacora_peer::proxy::Forwarder;
+use bitacora_peer::{BoxFuture, Transport};
+use bitacora_security::keyring::Keyring;
+use bitacora_tasks::Worker;
+use bitacora_telemetry::{Metrics, Telemetry, Traces};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::oneshot;
@@ -80,7 +79,7 @@ impl Clock for SimClock {
 #[derive(Default)]
 pub struct Inside {
     pub consensus: Option<Consensus>,
-    pub log: Option<wal::Handle>,
+    pub log: Option<bitacora_wal::Handle>,
     /// See [`Disk::synced_term`].
     pub synced_term: Arc<AtomicU64>,
 }
@@ -260,7 +259,10 @@ impl Environment for SimEnvironment {
         Box::pin(std::future::ready(Ok(Listener::Simulated(Box::new(serve)))))
     }
 
-    fn drive_log(&self, opened: wal::Opened) -> io::Result<(wal::Handle, Box<dyn wal::Driver>)> {
+    fn drive_log(
+        &self,
+        opened: bitacora_wal::Opened,
+    ) -> io::Result<(bitacora_wal::Handle, Box<dyn bitacora_wal::Driver>)> {
         let pace = self.pace.clone();
         let process = Scope::current().unwrap();
         let synced_term = self.inside.lock().unwrap().synced_term.clone();

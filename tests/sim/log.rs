@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bitacora::os::disk::Disk as _;
-use bitacora::os::fake::MemDisk;
-use bitacora::os::scope::Scope;
-use bitacora::wal::{
+use bitacora_os::disk::Disk as _;
+use bitacora_os::fake::MemDisk;
+use bitacora_os::scope::Scope;
+use bitacora_wal::{
     Driver, Handle, Hints, Opened, Queue, Refused, Request, Slot, WalError, Writer,
 };
 use tokio::sync::Notify;

@@ -49,7 +49,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use bitacora::os::process;
+use bitacora_os::process;
+
 use plan::{Fault, Plan, Weights};
 use run::Report;
 

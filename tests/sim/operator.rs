@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use axum::http::Request;
-use bitacora::os::scope::Scope;
+use bitacora_os::scope::Scope;
 use bytes::Bytes;
 use rand::RngExt;
 use tokio::time::Instant;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use bitacora::config::{Bootstrap, Config, JoinAs, NodeConfig, Peer};
-use bitacora::types::{NodeName, NodeUrl};
+use bitacora_config::{Bootstrap, Config, JoinAs, NodeConfig, Peer};
+use bitacora_types::{NodeName, NodeUrl};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 

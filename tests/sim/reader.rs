@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use axum::http::Request;
-use bitacora::verify::{Change, Condition, Entry, NodeLog};
+use bitacora_verify::{Change, Condition, Entry, NodeLog};
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};

@@ -6,14 +6,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::http::Request;
-use bitacora::consensus::{Consensus, Role, Status};
 use bitacora::node::NodeError;
-use bitacora::os::fake::Tear;
-use bitacora::os::scope::Scope;
-use bitacora::state::StateView;
-use bitacora::telemetry::Metrics;
-use bitacora::types::RaftId;
-use bitacora::verify::{
+use bitacora_consensus::{Consensus, Role, Status};
+use bitacora_os::fake::Tear;
+use bitacora_os::scope::Scope;
+use bitacora_state::StateView;
+use bitacora_telemetry::Metrics;
+use bitacora_types::RaftId;
+use bitacora_verify::{
     Action, Change, Condition, Consistency, Found, History, Item, Operation, Outcome, Scan, judge,
 };
 use bytes::Bytes;
@@ -738,7 +738,7 @@ impl Run {
         history.lock().unwrap().logs = joined(parts, last);
         let copy = watcher.read_to(last, &members).await;
         for (at, view) in members.into_iter().zip(views) {
-            let item = |(key, entry): (&bitacora::types::Key, &bitacora::types::KeyEntry)| Item {
+            let item = |(key, entry): (&bitacora_types::Key, &bitacora_types::KeyEntry)| Item {
                 key: key.text().into_owned(),
                 value: String::from_utf8_lossy(entry.value().as_bytes()).into_owned(),
                 modify_index: entry.numbers().modify_index.get(),

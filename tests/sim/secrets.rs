@@ -2,7 +2,7 @@
 //! three passes: all nodes trust the new key, then they show it, then they trust no other one.
 
 use axum::http::HeaderValue;
-use bitacora::security::secret::{KeyId, Secret, generate};
+use bitacora_security::secret::{KeyId, Secret, generate};
 use tokio::time::Instant;
 
 use crate::host::Host;

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use bitacora::command::Format;
-use bitacora::consensus::error::ProposeError;
+use bitacora_consensus::error::ProposeError;
+use bitacora_state::command::Format;
 use tokio::time::Instant;
 
 use crate::run::Run;

@@ -4,7 +4,7 @@
 use std::sync::LazyLock;
 
 use bitacora::api;
-use bitacora::peer::Rpc;
+use bitacora_peer::Rpc;
 use serde_json::Value as Json;
 
 use super::http::{Request, Response};

@@ -1,11 +1,11 @@
 //! Requests of clients, and what clients and nodes report, in the form that the history checker
-//! (`bitacora::verify`) reads.
+//! (`bitacora_verify`) reads.
 
 use std::sync::OnceLock;
 use std::time::Instant;
 
-use bitacora::verify::{
-    self, Action, Change, Condition, Consistency, Entry, Found, History, Item, NodeLog, Operation,
+use bitacora_verify::{
+    Action, Change, Condition, Consistency, Entry, Found, History, Item, NodeLog, Operation,
     Outcome, Scan, Verdict,
 };
 use serde_json::Value as Json;
@@ -94,7 +94,7 @@ pub fn judge(cluster: &Cluster, operations: Vec<Operation>) -> Verdict {
         history.scans = cluster.running().map(|node| keys(node, before.0)).collect();
         (cluster.wait_all_caught_up() == before).then_some(before)
     });
-    let verdict = verify::judge(&history);
+    let verdict = bitacora_verify::judge(&history);
     eprintln!("state {hash} at index {applied} on all nodes\n{verdict}");
     assert!(verdict.violations.is_empty(), "{verdict}");
     assert!(verdict.log.replayed && verdict.log.entries > 0, "{verdict}");

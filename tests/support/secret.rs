@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use bitacora::security::provider;
-use bitacora::security::secret::{Secret, generate};
+use bitacora_security::provider;
+use bitacora_security::secret::{Secret, generate};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, RootCertStore};

@@ -7,14 +7,14 @@
 use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 
-use bitacora::command::{
+use bitacora_os::Os;
+use bitacora_state::command::{
     Command, Expiry, Precondition, Proposal, decode_proposal, encode_proposal,
 };
-use bitacora::os::Os;
-use bitacora::state::{State, snapshot};
-use bitacora::types::{ClusterId, Index, Key, Position, RaftId, Term, Value};
-use bitacora::wal::thread::{Limits, LogThread};
-use bitacora::wal::{self, Handle, NoObserver, Options, Presence};
+use bitacora_state::{State, snapshot};
+use bitacora_types::{ClusterId, Index, Key, Position, RaftId, Term, Value};
+use bitacora_wal::thread::{Limits, LogThread};
+use bitacora_wal::{Handle, NoObserver, Options, Presence};
 use bytes::Bytes;
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 
@@ -88,9 +88,10 @@ impl Log {
             salt_seed: 1,
             presence: Presence::MayBeNew,
         };
-        let opened = wal::open(disk, clock, dir.path(), &options, Arc::new(NoObserver));
+        let opened = bitacora_wal::open(disk, clock, dir.path(), &options, Arc::new(NoObserver));
         let opened = opened.expect("a log");
-        let (handle, thread) = wal::thread::spawn(opened, Limits::default()).expect("threads");
+        let (handle, thread) =
+            bitacora_wal::thread::spawn(opened, Limits::default()).expect("threads");
         Self { handle, next: 1, _thread: thread, _dir: dir }
     }
 

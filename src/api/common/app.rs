@@ -5,23 +5,23 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use axum::http::HeaderValue;
+use bitacora_config::{Config, LimitsConfig};
+use bitacora_faults::Faults;
+use bitacora_os::clock::Clock;
+use bitacora_peer::faulty::LinkFaults;
+use bitacora_peer::inbox::Inbox;
+use bitacora_peer::proxy::Proxy;
+use bitacora_tasks::Tasks;
+use bitacora_telemetry::endpoints::Endpoints;
+use bitacora_telemetry::{FaultMetrics, Metrics, Traces};
+use bitacora_types::{Index, NodeName, whole_ms};
 use bytes::Bytes;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::auth::audit::Audit;
 use super::auth::policy::AuthPolicy;
-use crate::config::{Config, LimitsConfig};
-use crate::faults::Faults;
-use crate::os::clock::Clock;
-use crate::peer::faulty::LinkFaults;
-use crate::peer::inbox::Inbox;
-use crate::peer::proxy::Proxy;
 use crate::store::Store;
-use crate::tasks::Tasks;
-use crate::telemetry::endpoints::Endpoints;
-use crate::telemetry::{FaultMetrics, Metrics, Traces};
-use crate::types::{Index, NodeName, whole_ms};
 
 /// Maximum clients of `POST /v1/stream` at a time. Each holds its connection and its buffers.
 pub(crate) const STREAMS_MAX: usize = 256;

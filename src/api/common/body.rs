@@ -7,6 +7,7 @@ use axum::body::{Body, HttpBody as _};
 use axum::extract::Request;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, Version, header};
+use bitacora_config::BODY_MAX_BYTES;
 use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt as _, stream};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
@@ -18,7 +19,6 @@ use super::error::ApiError;
 use super::names::HOP;
 use super::params;
 use crate::api::App;
-use crate::config::BODY_MAX_BYTES;
 use crate::store::{ErrorCode, StoreError, WriteOutcome};
 
 /// Maximum time for a client to send its body, even if `timeout=` is longer.

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use bitacora_peer::{Refusal, RefusalReason};
+use bitacora_types::{Invalid, NodeName, WriteId, whole_ms};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_with::skip_serializing_none;
@@ -12,9 +14,7 @@ use super::fields::to_json;
 use super::names::WRITES;
 use super::plan::PlanJson;
 use super::receipt::ReceiptJson;
-use crate::peer::{Refusal, RefusalReason};
 use crate::store::{DiskSpace, ErrorCode, READ_FIRST, StoreError, WriteOutcome};
-use crate::types::{Invalid, NodeName, WriteId, whole_ms};
 
 /// The error answer to a request.
 #[derive(Debug, Clone)]
@@ -236,7 +236,7 @@ impl From<StoreError> for ApiError {
         api.0.retry_after = error.retry_after();
         match &error {
             StoreError::PreconditionFailed { operation, actual } => {
-                let actual = actual.map(crate::types::Index::get);
+                let actual = actual.map(bitacora_types::Index::get);
                 let api = api.with(|it| it.actual = Some(actual)).outcome(error.outcome());
                 api.with(|it| it.operation = *operation)
             }

@@ -11,6 +11,10 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
+use bitacora_os::lock;
+use bitacora_tasks::Stop;
+use bitacora_telemetry::GaugeGuard;
+use bitacora_types::{Index, whole_ms};
 use bytes::Bytes;
 use futures_util::future::poll_immediate;
 use futures_util::{StreamExt, stream};
@@ -26,11 +30,7 @@ use super::error::ApiError;
 use super::fields::to_json;
 use super::params::{self, Kind, Param, Params};
 use crate::api::App;
-use crate::os::lock;
 use crate::store::{ErrorCode, Store, StoreError};
-use crate::tasks::Stop;
-use crate::telemetry::GaugeGuard;
-use crate::types::{Index, whole_ms};
 
 /// `max_staleness=` of a stream. A node that is cut off gets no new entries.
 pub(crate) const MAX_STALENESS: Param = Param::new(

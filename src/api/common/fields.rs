@@ -3,11 +3,10 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use bitacora_types::{Key, KeyEntry, KeyMetadata, Value};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_with::skip_serializing_none;
-
-use crate::types::{Key, KeyEntry, KeyMetadata, Value};
 
 /// A cursor that begins with this text continues with a key in base64.
 pub(crate) const BASE64_CURSOR: &str = "base64:";

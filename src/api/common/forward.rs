@@ -12,6 +12,10 @@ use axum::body::Body;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
+use bitacora_peer::{HttpRequest, HttpResponse, PeerError};
+use bitacora_telemetry::metrics::OkOrError;
+use bitacora_telemetry::{Span, TraceContext};
+use bitacora_types::{Index, NodeUrl, RaftId};
 use bytes::Bytes;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use tokio::time::Instant;
@@ -24,13 +28,9 @@ use super::names::{
 };
 use super::traced::trace_of;
 use crate::api::App;
-use crate::peer::{HttpRequest, HttpResponse, PeerError};
 use crate::store::{
     ErrorCode, Leadership, Member, READ_FIRST, Role, Route, StoreError, WriteOutcome, is_decided,
 };
-use crate::telemetry::metrics::OkOrError;
-use crate::telemetry::{Span, TraceContext};
-use crate::types::{Index, NodeUrl, RaftId};
 
 /// Pause before a retry when the leader could not be reached. It doubles each time, up to the
 /// maximum: many clients may be waiting.

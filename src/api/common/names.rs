@@ -1,8 +1,7 @@
 //! Names of headers and paths that several files use.
 
 use axum::http::HeaderName;
-
-use crate::telemetry::traces;
+use bitacora_telemetry::traces;
 
 /// Path prefix of all keys.
 pub(crate) const KEYS: &str = "/v1/kv/";

@@ -5,15 +5,15 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use axum::http::{HeaderMap, Uri, header};
+use bitacora_state::command::txn::KeyRange;
+use bitacora_state::command::{Expiry, Precondition};
+use bitacora_types::{Index, Key, WriteId, parse_duration, whole_ms};
 use percent_encoding::percent_decode_str;
 
 use super::auth::access::RequestedKeys;
 use super::error::ApiError;
 use super::names::{self, GRPC, WRITE_ID};
-use crate::command::txn::KeyRange;
-use crate::command::{Expiry, Precondition};
 use crate::store::{Acks, Consistency, ErrorCode};
-use crate::types::{Index, Key, WriteId, parse_duration, whole_ms};
 
 /// Maximum `timeout=`.
 pub(crate) const TIMEOUT_MAX: Duration = Duration::from_mins(1);

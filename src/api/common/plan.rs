@@ -1,10 +1,10 @@
 //! The JSON form of a planned membership change. An error that refuses the change has it too.
 
+use bitacora_types::{Index, NodeName};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::store::{ClusterHealth, Plan};
-use crate::types::{Index, NodeName};
 
 /// What a change of the members does, and the objections to it.
 #[derive(Debug, Clone, Serialize, JsonSchema)]

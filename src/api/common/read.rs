@@ -3,6 +3,9 @@
 use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
+use bitacora_telemetry::TraceContext;
+use bitacora_telemetry::metrics::{ReadConsistency, ReadResult};
+use bitacora_types::whole_ms;
 use tokio::time::{Instant, timeout_at};
 
 use super::auth::access::Access;
@@ -11,9 +14,6 @@ use super::forward::{self, Served};
 use super::names::INDEX;
 use crate::api::App;
 use crate::store::{Consistency, Read, Store, StoreError};
-use crate::telemetry::TraceContext;
-use crate::telemetry::metrics::{ReadConsistency, ReadResult};
-use crate::types::whole_ms;
 const FRESHNESS: HeaderName = HeaderName::from_static("bitacora-consistency");
 const STALENESS: HeaderName = HeaderName::from_static("bitacora-staleness-ms");
 

@@ -5,16 +5,16 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use bitacora_state::command::Outcome;
+use bitacora_state::command::txn::{TxnOpResult, TxnResult};
+use bitacora_types::NodeName;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_with::skip_serializing_none;
 
 use super::fields::{self, Item, item, to_json};
 use super::names::{INDEX, TERM};
-use crate::command::Outcome;
-use crate::command::txn::{TxnOpResult, TxnResult};
 use crate::store::{Ack, Member, Receipt, Role};
-use crate::types::NodeName;
 
 /// Size of the buffer. A receipt of five nodes is shorter.
 const USUAL_BYTES: usize = 512;

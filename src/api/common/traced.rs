@@ -9,12 +9,12 @@ use std::time::Duration;
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, request::Parts};
 use axum::response::Response;
+use bitacora_telemetry::endpoints::Observed;
+use bitacora_telemetry::traces::{TraceId, open};
+use bitacora_telemetry::{Exemplar, Span, TraceContext, Traces};
+use bitacora_types::whole_ms;
 
 use super::names::{CODE, HOP, REPLICAR, TRACEPARENT};
-use crate::telemetry::endpoints::Observed;
-use crate::telemetry::traces::{TraceId, open};
-use crate::telemetry::{Exemplar, Span, TraceContext, Traces};
-use crate::types::whole_ms;
 
 const TRACE_ID: HeaderName = HeaderName::from_static("trace-id");
 

@@ -1,5 +1,8 @@
 //! The path of a write in both APIs: admits it, proposes or forwards it, and counts its result.
 
+use bitacora_state::command::Command;
+use bitacora_telemetry::TraceContext;
+use bitacora_telemetry::metrics::{WriteOp, WriteResult};
 use tokio::time::Instant;
 
 use super::auth::access::Access;
@@ -8,10 +11,7 @@ use super::forward::{self, Served};
 use super::on_drop::OnDrop;
 use super::params;
 use crate::api::App;
-use crate::command::Command;
 use crate::store::{Acks, ErrorCode, Event, Receipt, WriteOptions, WriteOutcome};
-use crate::telemetry::TraceContext;
-use crate::telemetry::metrics::{WriteOp, WriteResult};
 
 /// The receipt of a write, the answer of the leader, or an error.
 pub(crate) type ServedWrite = Result<Served<Receipt>, ApiError>;

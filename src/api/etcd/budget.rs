@@ -1,5 +1,6 @@
 //! Memory for responses. A client of etcd may ask for all keys at once, and gets one message.
 
+use bitacora_types::Index;
 use bytes::Bytes;
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -10,7 +11,6 @@ use crate::api::App;
 use crate::api::common::error::ApiError;
 use crate::api::common::names::INDEX;
 use crate::store::{ErrorCode, StateView, StoreError};
-use crate::types::Index;
 
 /// A shorter response is not counted: there are at most as many as there can be connections.
 const SMALL_BYTES: usize = 64 << 10;

@@ -4,6 +4,11 @@ use axum::extract::Request;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::request::Parts;
 use axum::http::{self, HeaderMap, HeaderValue, Uri};
+use bitacora_state::command::txn::{TxnOpResult, TxnResult};
+use bitacora_state::command::{Command, Outcome};
+use bitacora_telemetry::TraceContext;
+use bitacora_telemetry::metrics::WriteOp;
+use bitacora_types::Index;
 use bytes::Bytes;
 use tokio::time::Instant;
 
@@ -23,12 +28,7 @@ use crate::api::common::names::{ETCD, HOP, INDEX, TERM};
 use crate::api::common::params::{self, Param, Params};
 use crate::api::common::traced::trace_of;
 use crate::api::common::{body, read, write};
-use crate::command::txn::{TxnOpResult, TxnResult};
-use crate::command::{Command, Outcome};
 use crate::store::{Receipt, StoreError};
-use crate::telemetry::TraceContext;
-use crate::telemetry::metrics::WriteOp;
-use crate::types::Index;
 
 /// The query parameters of all methods.
 pub(crate) const PARAMS: &[Param] = &[params::TIMEOUT];

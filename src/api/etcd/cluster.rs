@@ -4,6 +4,9 @@ use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
+use bitacora_security::token::TokenText;
+use bitacora_state::command::txn::KeyRange;
+use bitacora_types::Index;
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::Instant;
@@ -27,10 +30,7 @@ use crate::api::common::auth::access::{Permission, token_needed};
 use crate::api::common::auth::bearer;
 use crate::api::common::error::ApiError;
 use crate::api::common::{body, read, readiness, receipt};
-use crate::command::txn::KeyRange;
-use crate::security::token::TokenText;
 use crate::store::{Consistency, ErrorCode, SpaceLevel, Store, StoreError};
-use crate::types::Index;
 
 /// The etcd release whose API this is. Clients choose features by it: Kubernetes trusts the
 /// progress of watches from 3.5.13 on.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use axum::extract::Request;
 use axum::http::HeaderValue;
 use axum::response::Response;
+use bitacora_types::{Index, Key, KeyEntry};
 use bytes::Bytes;
 use http_body::Frame;
 
@@ -28,7 +29,6 @@ use crate::api::common::error::ApiError;
 use crate::api::common::feed::{self, Chunks, Feed, MAX_STALENESS_DEFAULT};
 use crate::api::common::forward::Served;
 use crate::store::{StoreError, below};
-use crate::types::{Index, Key, KeyEntry};
 
 pub(super) async fn campaign(
     call: Call,

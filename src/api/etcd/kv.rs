@@ -1,6 +1,10 @@
 //! The KV service: `POST /v3/kv/…`.
 
 use axum::http::HeaderMap;
+use bitacora_state::command::Command;
+use bitacora_state::command::txn::{TxnOp, TxnResult};
+use bitacora_telemetry::metrics::{ReadResult, WriteOp};
+use bitacora_types::Index;
 use tokio::time::Instant;
 
 use super::budget::{self, ResponseBudget};
@@ -17,11 +21,7 @@ use super::translate::txn::{Past, has_changed};
 use crate::api::common::auth::access::RequestedKeys;
 use crate::api::common::forward::{self, Served};
 use crate::api::common::read;
-use crate::command::Command;
-use crate::command::txn::{TxnOp, TxnResult};
 use crate::store::{Consistency, ErrorCode, Read, StateView, StoreError};
-use crate::telemetry::metrics::{ReadResult, WriteOp};
-use crate::types::Index;
 
 /// Ranges with more keys, or with more bytes of values, are read outside of the runtime's thread.
 const SHORT_KEYS: usize = 1000;

@@ -6,6 +6,10 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::Response;
+use bitacora_state::command::Command;
+use bitacora_state::command::txn::{TxnOp, TxnOpResult, TxnResult};
+use bitacora_telemetry::metrics::WriteOp;
+use bitacora_types::LeaseId;
 use futures_util::{StreamExt, stream};
 use http_body::Frame;
 use http_body_util::StreamBody;
@@ -28,11 +32,7 @@ use crate::api::common::auth::access::Permission;
 use crate::api::common::error::ApiError;
 use crate::api::common::forward::Served;
 use crate::api::common::read;
-use crate::command::Command;
-use crate::command::txn::{TxnOp, TxnOpResult, TxnResult};
 use crate::store::{ErrorCode, LeaseReport, Store, StoreError};
-use crate::telemetry::metrics::WriteOp;
-use crate::types::LeaseId;
 
 /// In seconds. etcd grants at least as much.
 const TTL_MIN: i64 = 2;

@@ -9,6 +9,8 @@
 
 use std::convert::Infallible;
 
+use bitacora_tasks::OnError;
+use bitacora_types::{Index, Right};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::Instrument as _;
@@ -28,8 +30,6 @@ use super::{kv, leases};
 use crate::api::common::feed::is_cut_off;
 use crate::api::common::lock::{SHUTDOWN_GRACE, acquire_waiter_permit};
 use crate::store::{WriteOutcome, below};
-use crate::tasks::OnError;
-use crate::types::{Index, Right};
 
 /// The TTL of the lease for a client that names none. Nobody keeps this lease alive.
 const DEFAULT_TTL_S: i64 = 60;

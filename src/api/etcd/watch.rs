@@ -12,6 +12,8 @@ use std::time::Duration;
 use axum::extract::Request;
 use axum::http::HeaderValue;
 use axum::response::Response;
+use bitacora_state::command::txn::KeyRange;
+use bitacora_types::{Index, KeyEntry};
 use bytes::Bytes;
 use http_body::Frame;
 use tokio::sync::OwnedSemaphorePermit;
@@ -36,9 +38,7 @@ use crate::api::App;
 use crate::api::common::auth::access::{Access, RequestedKeys};
 use crate::api::common::error::ApiError;
 use crate::api::common::feed::{self, Chunks, Feed, MAX_STALENESS_DEFAULT};
-use crate::command::txn::KeyRange;
 use crate::store::{ErrorCode, KeyChange, StoreError, UNSORTED_MAX};
-use crate::types::{Index, KeyEntry};
 
 /// Maximum bytes of values in a response. It may take several times as much memory.
 const RESPONSE_MAX_BYTES: usize = 8 << 20;

@@ -7,6 +7,8 @@ use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
+use bitacora_peer::Rpc;
+use bitacora_state::command::Command;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -16,8 +18,6 @@ use crate::api::App;
 use crate::api::common::error::{self, ApiError};
 use crate::api::common::forward::Served;
 use crate::api::common::params::Params;
-use crate::command::Command;
-use crate::peer::Rpc;
 use crate::store::{Acks, ErrorCode, Event, Role};
 
 const WRITTEN: &str = "Datos escritos y replicados exitosamente.";

@@ -3,6 +3,10 @@
 use std::time::Duration;
 
 use axum::extract::Request;
+use bitacora_peer::inbox::Inbox;
+use bitacora_peer::{MESSAGE_MAX_BYTES, Message, Refusal, RefusalReason, Rpc};
+use bitacora_telemetry::Metrics;
+use bitacora_telemetry::metrics::RefusedReason;
 use bytes::Bytes;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -12,11 +16,7 @@ use crate::api::common::auth::policy::AuthPolicy;
 use crate::api::common::body;
 use crate::api::common::error::ApiError;
 use crate::api::common::traced::trace_of;
-use crate::peer::inbox::Inbox;
-use crate::peer::{self, MESSAGE_MAX_BYTES, Message, Refusal, RefusalReason, Rpc};
 use crate::store::ErrorCode;
-use crate::telemetry::Metrics;
-use crate::telemetry::metrics::RefusedReason;
 
 /// Maximum time to receive a message. A large one gets more time.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -56,7 +56,8 @@ pub(crate) async fn answer(
         return Err(ApiError::new(ErrorCode::NoSuchRoute, detail));
     }
     let headers = &parts.headers;
-    let deadline = Instant::now() + MESSAGE_TIMEOUT + peer::travel_time(body::announced(headers));
+    let deadline =
+        Instant::now() + MESSAGE_TIMEOUT + bitacora_peer::travel_time(body::announced(headers));
     let turn = match door.large {
         None => None,
         Some(turns) => body::turn(headers, USUAL_MAX_BYTES, turns, deadline).await?,
@@ -87,11 +88,11 @@ mod tests {
 
     use axum::body::Body;
     use axum::http::header;
+    use bitacora_peer::{BoxFuture, Handler};
+    use bitacora_types::RaftId;
     use futures_util::stream;
 
     use super::*;
-    use crate::peer::{BoxFuture, Handler};
-    use crate::types::RaftId;
 
     /// Answers with the length of the message.
     struct Length;

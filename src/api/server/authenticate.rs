@@ -9,6 +9,7 @@
 
 use axum::extract::Request;
 use axum::http::{Method, header};
+use bitacora_peer::Rpc;
 
 use super::endpoints::ENDPOINTS;
 use crate::api::App;
@@ -18,7 +19,6 @@ use crate::api::common::auth::bearer::{admin_key, find, presented};
 use crate::api::common::auth::policy::{AuthPolicy, ConnectionTrust};
 use crate::api::common::error::ApiError;
 use crate::api::common::names::{ADDRESSEE, HOP};
-use crate::peer::Rpc;
 use crate::store::{ErrorCode, StoreError, WriteOutcome};
 
 /// Lets a request in, and notes what it may do.

@@ -9,6 +9,9 @@ use axum::extract::{Request, State};
 use axum::middleware;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
+use bitacora_peer::Rpc;
+use bitacora_peer::inbox::Inbox;
+use bitacora_telemetry::Metrics;
 use tokio::sync::watch;
 
 use super::authenticate::admit_early;
@@ -23,10 +26,7 @@ use crate::api::http::admin::health;
 use crate::api::http::peers::{self, PeerContext};
 use crate::api::http::{legacy, web_ui};
 use crate::api::{NodeInfo, etcd};
-use crate::peer::Rpc;
-use crate::peer::inbox::Inbox;
 use crate::store::{ErrorCode, Role, WriteOutcome};
-use crate::telemetry::Metrics;
 
 /// Shared state of these handlers.
 #[derive(Clone)]

@@ -1,12 +1,12 @@
 //! An endpoint for clients: a row of the table in `endpoints`.
 
 use axum::routing::{MethodFilter, MethodRouter};
+use bitacora_telemetry::endpoints::Observed;
 
 use crate::api::App;
 use crate::api::common::auth::access::Permission;
 use crate::api::common::params::{IDEMPOTENCY_KEY, PREFER, Param, WRITE};
 use crate::store::ErrorCode;
-use crate::telemetry::endpoints::Observed;
 
 pub(super) const JSON: &str = "application/json";
 /// One JSON document per line. The schema is that of a line.

@@ -8,6 +8,8 @@ use axum::http::header;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use axum::routing::on;
+use bitacora_peer::Rpc;
+use bitacora_telemetry::endpoints::Observed;
 use serde_json::Value as Json;
 
 use super::endpoint::{EVENTS, Endpoint, JSON, LINES, ResponseRow, delete, get, post, put};
@@ -23,7 +25,6 @@ use crate::api::http::data::{
 };
 use crate::api::http::{legacy, web_ui};
 use crate::api::{App, etcd};
-use crate::peer::Rpc;
 use crate::store::ErrorCode::{
     self, BadAcks, BadFault, BadJson, BadKey, BadParameter, BadRequest, BodyTimeout, BodyTooLarge,
     ChangeInProgress, ChangeRefused, ChangesForgotten, DiskFull, FaultsDisabled, Internal,
@@ -32,7 +33,6 @@ use crate::store::ErrorCode::{
     ShuttingDown, StateFull, Timeout, TokenExists, TokenNotFound, TxnFailed, ValueTooLarge,
     WriteCancelled, WriteNotFound, WrongNode,
 };
-use crate::telemetry::endpoints::Observed;
 
 const BYTES: &str = "application/octet-stream";
 /// The media type that the client gave when it stored the value.

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use axum::body::{Body, HttpBody};
 use axum::http::{HeaderValue, Request, Response, header};
+use bitacora_tasks::{OnError, Tasks, Worker};
 use bytes::Bytes;
 use futures_util::future::{FutureExt, poll_immediate};
 use http_body::{Frame, SizeHint};
@@ -26,7 +27,6 @@ use super::routes::{Routes, overloaded};
 use super::timeouts::{LOOKS, Socket, WRITE_TIMEOUT};
 use super::write_coalescing::CoalescingWriter;
 use crate::api::etcd::grpc;
-use crate::tasks::{OnError, Tasks, Worker};
 
 /// How often to ask an idle client whether it is still there. It may have lost power.
 const PING: Duration = Duration::from_secs(30);

@@ -12,6 +12,10 @@ use axum::http::{HeaderName, HeaderValue, Method, Uri};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
+use bitacora_faults::PanicSite;
+use bitacora_os::process;
+use bitacora_peer::Rpc;
+use bitacora_telemetry::traces::TraceId;
 use futures_util::future::{BoxFuture, FutureExt, TryFutureExt};
 use tokio::time::Instant;
 use tower::ServiceExt;
@@ -31,11 +35,7 @@ use crate::api::http::admin::faults;
 use crate::api::http::data::{get, put, txn};
 use crate::api::http::{legacy, peers};
 use crate::api::{App, etcd};
-use crate::faults::PanicSite;
-use crate::os::process;
-use crate::peer::Rpc;
 use crate::store::{ErrorCode, WriteOutcome};
-use crate::telemetry::traces::TraceId;
 
 /// Counted when the client disconnects before its answer. nginx uses the same code.
 const CLIENT_GONE: u16 = 499;

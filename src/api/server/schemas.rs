@@ -3,6 +3,8 @@
 //!
 //! In [`object`] and [`request`], a name that ends with `?` is optional.
 
+use bitacora_faults::{Direction, FaultKind, PanicSite};
+use bitacora_types::{KEY_MAX_BYTES, NODE_NAME_MAX_BYTES, NODE_URL_MAX_BYTES, WRITE_ID_MAX_BYTES};
 use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value as Json, json};
@@ -17,8 +19,6 @@ use crate::api::http::data::{
     get, history, leases, locks, log_entry, watch, write_status, write_stream,
 };
 use crate::api::http::legacy;
-use crate::faults::{Direction, FaultKind, PanicSite};
-use crate::types::{KEY_MAX_BYTES, NODE_NAME_MAX_BYTES, NODE_URL_MAX_BYTES, WRITE_ID_MAX_BYTES};
 
 /// A request has one of these members.
 const KEY: &[&[&str]] = &[&["key"], &["key_base64"]];

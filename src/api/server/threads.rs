@@ -14,12 +14,11 @@
 use std::io;
 use std::sync::Arc;
 
+use bitacora_os::process;
+use bitacora_peer::Rpc;
+use bitacora_security::accept::FIRST_BYTE;
+use bitacora_tasks::Worker;
 use tokio::net::TcpStream;
-
-use crate::os::process;
-use crate::peer::Rpc;
-use crate::security::accept::FIRST_BYTE;
-use crate::tasks::Worker;
 
 /// Cores for the main thread and for the log.
 const CORES_KEPT: u64 = 2;

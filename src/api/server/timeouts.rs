@@ -10,13 +10,12 @@ use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use bitacora_os::socket;
+use bitacora_security::accept::{self, Encrypted};
+use bitacora_telemetry::Metrics;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
-
-use crate::os::socket;
-use crate::security::accept::{self, Encrypted};
-use crate::telemetry::Metrics;
 
 /// How long a client may read nothing of its answer.
 pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -9,12 +9,12 @@ use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 
+use bitacora_os::lock;
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::authority::Received;
 use super::timeouts::Socket;
-use crate::os::lock;
 
 /// With this many bytes gathered, a write waits until they are sent.
 const GATHERED_MAX_BYTES: usize = 64 << 10;

@@ -2,9 +2,10 @@
 
 use std::fmt;
 
+use bitacora_consensus::members::DATA_DAMAGED;
+
 use super::Severity::Warning;
 use super::{DiagnosisInput, Finding, MemberReport, Report, Severity, Transfer};
-use crate::consensus::members::DATA_DAMAGED;
 
 /// While a node is starting, its `waiting_for` begins with this word.
 const STARTING: &str = "starting";

@@ -124,10 +124,11 @@ mod tests {
     use std::sync::Arc;
     use std::time::Duration;
 
+    use bitacora_types::RaftId;
+
     use super::*;
     use crate::store::Member;
     use crate::store::doctor::Report;
-    use crate::types::RaftId;
 
     fn examined(
         find: fn(&DiagnosisInput<'_>) -> Option<Finding>,
@@ -135,7 +136,7 @@ mod tests {
     ) -> Option<(&'static str, String)> {
         let patient = |((insecure, keys), id): ((&str, &[&str]), u64)| {
             let name = format!("n{id}");
-            let url: crate::types::NodeUrl = format!("http://{name}:5000").parse().unwrap();
+            let url: bitacora_types::NodeUrl = format!("http://{name}:5000").parse().unwrap();
             let keys = keys.iter().map(|key| (*key).to_owned()).collect();
             let report = Report {
                 node: name.clone(),

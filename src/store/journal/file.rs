@@ -5,11 +5,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use bitacora_os::disk::{self, Disk, DiskFile, OpenMode, SYNC_EVERY_BYTES};
+use bitacora_types::Index;
 use serde::{Deserialize, Serialize};
 
 use super::line;
-use crate::os::disk::{self, Disk, DiskFile, OpenMode, SYNC_EVERY_BYTES};
-use crate::types::Index;
 
 /// A power loss can damage only this many bytes at the end, because the rest was synced.
 const UNSYNCED_MAX_BYTES: u64 = 2 * SYNC_EVERY_BYTES;
@@ -190,8 +190,9 @@ fn read_tail(file: &dyn DiskFile, synced: u64, length: u64) -> io::Result<(u64, 
 
 #[cfg(test)]
 mod tests {
+    use bitacora_os::fake::{MemDisk, Tear};
+
     use super::*;
-    use crate::os::fake::{MemDisk, Tear};
 
     const PATH: &str = "/registro.log";
 

@@ -6,11 +6,10 @@ use std::ops::Range;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use bitacora_os::clock::rfc3339;
+use bitacora_state::KeyChange;
+use bitacora_types::Index;
 use serde::{Deserialize, Serialize};
-
-use crate::os::clock::rfc3339;
-use crate::state::KeyChange;
-use crate::types::Index;
 
 /// What one entry has changed. `None` is a key that it has deleted.
 #[derive(Serialize)]

@@ -19,12 +19,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bitacora_os::disk::Disk;
+use bitacora_state::StateView;
+use bitacora_state::command::txn::KeyRange;
+use bitacora_tasks::{OnError, TaskFailure, Tasks};
+
 use self::file::{JournalFile, Owner};
 use super::Store;
-use crate::command::txn::KeyRange;
-use crate::os::disk::Disk;
-use crate::state::StateView;
-use crate::tasks::{OnError, TaskFailure, Tasks};
 
 /// Pause after each round, in which the next writes gather.
 const BATCH_DELAY: Duration = Duration::from_millis(20);

@@ -16,16 +16,16 @@ mod logs;
 mod plan;
 mod rig;
 
-use crate::support;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use bitacora::verify::{
+use bitacora_verify::{
     Action, Change, Condition, Consistency, Event, Head, History, Outcome, Rule, Verdict, judge,
 };
 
+use crate::support;
 use clients::Clients;
 use logs::Reader;
 use plan::Fault;

@@ -9,14 +9,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::Extensions;
+use bitacora_security::secret::KeyId;
+use bitacora_state::command::txn::KeyRange;
+use bitacora_state::command::{Denied, Principal};
+use bitacora_types::{Key, LeaseId, Right, TokenId, TokenName};
 
 use crate::api::App;
 use crate::api::common::error::ApiError;
-use crate::command::txn::KeyRange;
-use crate::command::{Denied, Principal};
-use crate::security::secret::KeyId;
 use crate::store::{ErrorCode, StoreError, Token};
-use crate::types::{Key, LeaseId, Right, TokenId, TokenName};
 
 /// If the data of a node is older than this, the node may have missed the end of a token.
 pub(crate) const DATA_MAX_AGE: Duration = Duration::from_secs(10);
@@ -83,7 +83,7 @@ impl Access {
         match self {
             Self::Free | Self::Admin(_) | Self::Node(_) => Ok(()),
             Self::None => Err(token_needed("this request needs a token")),
-            Self::Of(_, token) if token.rights.allows(right, keys) => Ok(()),
+            Self::Of(_, token) if keys.is_allowed(right, &token.rights) => Ok(()),
             Self::Of(..) => {
                 Err(StoreError::NotAllowed(Denied::Keys { right, keys: keys.clone() }).into())
             }

@@ -4,9 +4,8 @@
 use std::sync::Mutex;
 
 use axum::http::Method;
+use bitacora_os::lock;
 use tokio::time::Instant;
-
-use crate::os::lock;
 
 /// Maximum lines about refused requests in a second. Otherwise a stranger could fill the disk.
 const REFUSALS_MAX: u32 = 10;

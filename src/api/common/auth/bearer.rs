@@ -3,6 +3,12 @@
 use std::time::Duration;
 
 use axum::http::{HeaderMap, Request, Uri, header};
+use bitacora_os::lock;
+use bitacora_security::certificates::Authority;
+use bitacora_security::keyring::Keyring;
+use bitacora_security::secret::KeyId;
+use bitacora_security::token::TokenText;
+use bitacora_types::TokenId;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -11,13 +17,7 @@ use super::policy::AuthPolicy;
 use crate::api::App;
 use crate::api::common::error::ApiError;
 use crate::api::common::forward::{self, Served};
-use crate::os::lock;
-use crate::security::certificates::Authority;
-use crate::security::keyring::Keyring;
-use crate::security::secret::KeyId;
-use crate::security::token::TokenText;
 use crate::store::{Consistency, ErrorCode};
-use crate::types::TokenId;
 
 /// How long a node that does not know a token waits for newer data.
 const KNOWN_WITHIN: Duration = Duration::from_secs(2);

@@ -3,12 +3,11 @@
 use std::io;
 
 use axum::http::Extensions;
+use bitacora_config::{Config, Insecure};
+use bitacora_security::keyring::Keyring;
+use bitacora_security::secret::KeyId;
+use bitacora_types::NodeUrl;
 use tokio::net::TcpStream;
-
-use crate::config::{Config, Insecure};
-use crate::security::keyring::Keyring;
-use crate::security::secret::KeyId;
-use crate::types::NodeUrl;
 
 /// How the sender of a request has connected to a node with a cluster secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -107,8 +106,9 @@ impl AuthPolicy {
 
 #[cfg(test)]
 mod tests {
+    use bitacora_config::{Bootstrap, JoinAs, NodeConfig};
+
     use super::*;
-    use crate::config::{Bootstrap, JoinAs, NodeConfig};
 
     #[test]
     fn a_name_that_anybody_can_register_is_not_one_of_this_node_unless_it_says_so() {

@@ -2,11 +2,12 @@
 
 use std::cmp::Ordering;
 
+use bitacora_state::command::txn::KeyRange;
+use bitacora_types::{Index, Key, KeyEntry, LeaseId};
+
 use crate::api::etcd::errors::{EtcdError, NO_KEY, UNKNOWN_OPTION};
 use crate::api::etcd::proto::range_request::{SortOrder, SortTarget};
 use crate::api::etcd::proto::{KeyValue, RangeRequest, RangeResponse};
-use crate::command::txn::KeyRange;
-use crate::types::{Index, Key, KeyEntry, LeaseId};
 
 /// Counted for each key in a response, besides its key and its value.
 const ITEM_BYTES: usize = 160;
@@ -149,8 +150,9 @@ pub(crate) fn lease(number: i64) -> Option<LeaseId> {
 
 #[cfg(test)]
 mod tests {
+    use bitacora_types::{KeyMetadata, Value};
+
     use super::*;
-    use crate::types::{KeyMetadata, Value};
 
     fn entry(value: &str, [create, modify, version]: [u64; 3]) -> KeyEntry {
         let (create_index, modify_index) = (Index::new(create), Index::new(modify));

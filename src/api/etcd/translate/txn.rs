@@ -3,6 +3,12 @@
 use std::collections::BTreeSet;
 use std::slice::Iter;
 
+use bitacora_state::command::txn::{
+    Condition, Field, KeyRange, NESTING_MAX, Operand, Relation, Txn, TxnOp, TxnOpResult, TxnResult,
+};
+use bitacora_state::command::{Command, Expiry, Precondition};
+use bitacora_types::{Invalid, Key, KeyEntry, Value};
+
 use super::range::{self, key_value, signed};
 use crate::api::etcd::errors::{
     DUPLICATE_KEY, EtcdError, LEASE_GIVEN, NO_KEY, NO_LEASE, NO_SUCH_KEY, TOO_MANY_OPERATIONS,
@@ -19,11 +25,6 @@ use crate::api::etcd::proto::{
     Compare, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest,
     RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
-use crate::command::txn::{
-    Condition, Field, KeyRange, NESTING_MAX, Operand, Relation, Txn, TxnOp, TxnOpResult, TxnResult,
-};
-use crate::command::{Command, Expiry, Precondition};
-use crate::types::{Invalid, Key, KeyEntry, Value};
 
 /// Maximum length of each list of a transaction. A transaction inside another one has only what the
 /// other one leaves of it.

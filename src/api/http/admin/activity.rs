@@ -7,6 +7,8 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::http::{HeaderMap, Method};
 use axum::response::Response;
+use bitacora_tasks::OnError;
+use bitacora_types::NodeName;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use schemars::JsonSchema;
@@ -24,8 +26,6 @@ use crate::api::common::forward;
 use crate::api::common::receipt::{self, AckJson, rounded_ms};
 use crate::store::doctor::Report;
 use crate::store::{Ack, LogSync, Member, StoreError, VoteRecord, WriteTimeline};
-use crate::tasks::OnError;
-use crate::types::NodeName;
 
 /// The path at which each member says what it has done.
 pub(crate) const OF_NODE: &str = "/v1/node/activity";

@@ -15,6 +15,7 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderValue, Method, StatusCode, header, request::Parts};
 use axum::response::{IntoResponse, Response};
+use bitacora_types::Index;
 use bytes::Bytes;
 use futures_util::stream;
 use tokio::runtime::Handle;
@@ -28,7 +29,6 @@ use crate::api::common::names::INDEX;
 use crate::api::common::params::{self, Param, Params};
 use crate::api::common::traced::trace_of;
 use crate::store::{Consistency, ErrorCode, StoreError};
-use crate::types::Index;
 
 /// A cheap read. Only the index of its answer is needed.
 const READ_OF_NOTHING: &str = "/v1/kv?prefix=%00&limit=1&keys_only=true";

@@ -5,6 +5,7 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
+use bitacora_types::{Index, NodeName, whole_ms};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Map, Value as Json};
@@ -16,7 +17,6 @@ use crate::api::common::forward;
 use crate::api::common::params::{self, Param, Params};
 use crate::api::{App, FaultInjector};
 use crate::store::{ClusterHealth, Member, MemberStatus, Role, SpaceLevel, Status, Transfer};
-use crate::types::{Index, NodeName, whole_ms};
 
 /// Default time that a follower waits for the leader's view before it answers with its own.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(500);

@@ -8,6 +8,9 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::http::{HeaderMap, Method, request::Parts};
 use axum::response::{IntoResponse, Response};
+use bitacora_peer::{HttpRequest, HttpResponse};
+use bitacora_security::keyring::Keyring;
+use bitacora_types::{Index, NodeName, NodeUrl, RaftId, whole_ms};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use schemars::JsonSchema;
@@ -21,11 +24,8 @@ use crate::api::common::error::ApiError;
 use crate::api::common::forward;
 use crate::api::common::params::{self, Param, Params};
 use crate::api::{App, FaultInjector};
-use crate::peer::{self, HttpRequest, HttpResponse};
-use crate::security::keyring::Keyring;
 use crate::store::doctor::{self, Finding, MemberReport, Options, Report, Security, Severity};
 use crate::store::{Member, MemberStatus, SpaceLevel};
-use crate::types::{Index, NodeName, NodeUrl, RaftId, whole_ms};
 
 /// Maximum time for the report of one member.
 pub(super) const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -216,8 +216,9 @@ async fn ask_member(app: &App, member: &Arc<Member>, within: Duration) -> Member
     let theirs = report.as_ref().ok().and_then(|said| said.clock_unix_ms);
     let ahead = |theirs: u64| theirs.saturating_add(half).checked_signed_diff(ours);
     let (member, clock_ahead_ms) = (member.clone(), theirs.and_then(ahead));
-    let is_foreign =
-        |why: &String| [peer::OTHER_SECRET, peer::NO_SECRET].iter().any(|it| why.contains(it));
+    let is_foreign = |why: &String| {
+        [bitacora_peer::OTHER_SECRET, bitacora_peer::NO_SECRET].iter().any(|it| why.contains(it))
+    };
     let has_other_secret = report.as_ref().is_err_and(is_foreign);
     MemberReport { member, seen: None, report, round_trip, clock_ahead_ms, has_other_secret }
 }

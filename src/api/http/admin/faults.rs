@@ -7,6 +7,18 @@ use std::time::Duration;
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
+use bitacora_faults::{
+    Active, Direction, Effect, FaultKind, Faults, Link, MessageDirection, PanicSite,
+    Peer as FaultPeer, PeerRef,
+};
+use bitacora_os::clock::Clock;
+use bitacora_os::process;
+use bitacora_peer::PeerError;
+use bitacora_peer::faulty::LinkFaults;
+use bitacora_tasks::{OnError, Stop};
+use bitacora_telemetry::FaultMetrics;
+use bitacora_telemetry::metrics::{Label as _, LastingFault};
+use bitacora_types::{NodeName, parse_duration, whole_ms};
 use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -21,19 +33,7 @@ use crate::api::common::forward::{self, Served};
 use crate::api::common::names::HOP;
 use crate::api::common::params::{self, Kind, Param, Params};
 use crate::api::{App, FaultInjector};
-use crate::faults::{
-    Active, Direction, Effect, FaultKind, Faults, Link, MessageDirection, PanicSite,
-    Peer as FaultPeer, PeerRef,
-};
-use crate::os::clock::Clock;
-use crate::os::process;
-use crate::peer::PeerError;
-use crate::peer::faulty::LinkFaults;
 use crate::store::{ErrorCode, Member, WriteOutcome};
-use crate::tasks::{OnError, Stop};
-use crate::telemetry::FaultMetrics;
-use crate::telemetry::metrics::{Label as _, LastingFault};
-use crate::types::{NodeName, parse_duration, whole_ms};
 
 const PATH: &str = "/v1/faults";
 /// Parameters of all requests.
@@ -368,10 +368,10 @@ fn percent(found: &Json) -> Result<u8, String> {
 
 #[cfg(test)]
 mod tests {
+    use bitacora_types::{NodeUrl, RaftId};
     use serde_json::json;
 
     use super::*;
-    use crate::types::{NodeUrl, RaftId};
 
     fn member(number: u64) -> Arc<Member> {
         let url: NodeUrl = format!("http://node{number}:5000").parse().unwrap();

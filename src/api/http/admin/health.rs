@@ -4,12 +4,12 @@ use axum::extract::State;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
+use bitacora_os::process;
+use bitacora_telemetry::Metrics;
 
 use crate::api::App;
 use crate::api::common::error::ApiError;
 use crate::api::common::{params, readiness};
-use crate::os::process;
-use crate::telemetry::Metrics;
 
 const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";

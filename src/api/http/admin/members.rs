@@ -5,6 +5,7 @@ use std::time::Duration;
 use axum::extract::{Path, Request, State};
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
+use bitacora_types::{Index, NodeName, NodeUrl};
 use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -20,7 +21,6 @@ use crate::api::common::plan::{self, PlanJson};
 use crate::store::{
     Change, ChangeError, ErrorCode, HandOverError, InviteError, Plan, StoreError, WriteOutcome,
 };
-use crate::types::{Index, NodeName, NodeUrl};
 
 /// Default `timeout=` of a change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -7,6 +7,9 @@ use axum::http::request::Parts;
 use axum::response::Response;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use bitacora_security::token::TokenText;
+use bitacora_state::command::{Command, NewToken, Outcome, TokenChange, TokenOutcome};
+use bitacora_types::{Prefix, Rights, TokenId, TokenName, parse_duration};
 use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -22,10 +25,7 @@ use crate::api::common::params::{self, Params};
 use crate::api::common::{body, receipt};
 use crate::api::http::data::leases;
 use crate::api::http::data::put::{self, WriteKind};
-use crate::command::{Command, NewToken, Outcome, TokenChange, TokenOutcome};
-use crate::security::token::TokenText;
 use crate::store::{Consistency, ErrorCode, Token, WriteOutcome};
-use crate::types::{Prefix, Rights, TokenId, TokenName, parse_duration};
 
 /// How long a token is valid if its creator does not say it.
 const TTL_DEFAULT: Duration = Duration::from_hours(90 * 24);

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::response::Response;
+use bitacora_state::command::{Command, Operation, Precondition};
 use bytes::Bytes;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer};
@@ -16,7 +17,6 @@ use super::put::{WriteKind, respond_to_write};
 use crate::api::App;
 use crate::api::common::error::ApiError;
 use crate::api::common::params::{self, Params};
-use crate::command::{Command, Operation, Precondition};
 use crate::store::ErrorCode;
 
 /// `POST /v1/batch`: applies all operations or none, as one log entry.
@@ -156,8 +156,9 @@ fn operations(body: &Bytes) -> Result<Vec<Operation>, ApiError> {
 
 #[cfg(test)]
 mod tests {
+    use bitacora_types::{Index, Key, Value};
+
     use super::*;
-    use crate::types::{Index, Key, Value};
 
     fn read(body: &'static str) -> Result<Vec<Operation>, (ErrorCode, String)> {
         let operations = operations(&Bytes::from_static(body.as_bytes()));

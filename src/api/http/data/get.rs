@@ -7,6 +7,9 @@ use axum::extract::State;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use bitacora_state::command::txn::KeyRange;
+use bitacora_telemetry::metrics::ReadResult;
+use bitacora_types::{Index, Key, Value};
 use bytes::Bytes;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use schemars::JsonSchema;
@@ -28,10 +31,7 @@ use crate::api::common::params::{
 use crate::api::common::read::{self, count_read, freshness_headers};
 use crate::api::common::traced::trace_of;
 use crate::api::common::{feed, receipt};
-use crate::command::txn::KeyRange;
 use crate::store::{Consistency, ErrorCode, ListPage, Read, StoreError};
-use crate::telemetry::metrics::ReadResult;
-use crate::types::{Index, Key, Value};
 
 pub(crate) const MAX_STALENESS: Param = Param::new(
     "max_staleness",

@@ -3,6 +3,7 @@
 use axum::extract::State;
 use axum::http::request::Parts;
 use axum::response::Response;
+use bitacora_types::Index;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -17,7 +18,6 @@ use crate::api::common::names::HISTORY;
 use crate::api::common::params::{self, Kind, Param};
 use crate::api::common::{read, receipt};
 use crate::store::{KeyChange, Store};
-use crate::types::Index;
 
 /// Parameters of `GET /v1/history/{key}`.
 pub(crate) const CHANGES: &[Param] = &[

@@ -4,6 +4,9 @@
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
+use bitacora_state::command::txn::{TxnOp, TxnOpResult};
+use bitacora_state::command::{Command, Outcome};
+use bitacora_types::{LeaseId, parse_duration, whole_ms};
 use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -18,10 +21,7 @@ use crate::api::common::forward::{self, Served};
 use crate::api::common::names::LEASES;
 use crate::api::common::params::{self, Kind, Param, Params};
 use crate::api::common::{body, read, receipt};
-use crate::command::txn::{TxnOp, TxnOpResult};
-use crate::command::{Command, Outcome};
 use crate::store::{LeaseReport, StoreError};
-use crate::types::{LeaseId, parse_duration, whole_ms};
 
 /// How many keys of each lease are shown.
 const KEYS_SHOWN: usize = 1000;

@@ -7,6 +7,8 @@ use std::time::Duration;
 use axum::extract::{Request, State};
 use axum::http::HeaderValue;
 use axum::response::Response;
+use bitacora_state::command::txn::KeyRange;
+use bitacora_types::Index;
 use bytes::Bytes;
 use http_body::Frame;
 
@@ -18,9 +20,7 @@ use crate::api::common::feed::{self, Chunks, Feed, Framing};
 use crate::api::common::fields::to_json;
 use crate::api::common::params::{self, Kind, Param, Params};
 use crate::api::common::read;
-use crate::command::txn::KeyRange;
 use crate::store::{EntryKind, LogEntry, LogPage, Store, StoreError};
-use crate::types::Index;
 
 /// Entries in one page of a stream.
 const FOLLOW_PAGE: usize = 256;
@@ -169,11 +169,11 @@ fn frame(entries: &[LogEntry], framing: Framing) -> String {
 
 #[cfg(test)]
 mod tests {
+    use bitacora_state::command::{Command, EndReason, NewToken, Principal, Proposal, TokenChange};
+    use bitacora_types::{Position, Rights, Term, TokenId, TokenName};
     use serde_json::{Value as Json, json};
 
     use super::*;
-    use crate::command::{Command, EndReason, NewToken, Principal, Proposal, TokenChange};
-    use crate::types::{Position, Rights, Term, TokenId, TokenName};
 
     #[test]
     fn an_entry_names_its_token_and_a_new_token_shows_no_hash() {

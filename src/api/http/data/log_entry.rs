@@ -1,15 +1,19 @@
 //! The JSON form of a log entry. Operations have the form that `POST /v1/batch` and `POST /v1/txn`
 //! accept.
 
+use bitacora_state::command::txn::{
+    Condition, Field, KeyRange, Operand, Relation, Txn, TxnKind, TxnOp,
+};
+use bitacora_state::command::{
+    Command, EndReason, Expiry, NewToken, Operation, Precondition, TokenChange,
+};
+use bitacora_types::{Key, LeaseId, NodeName, TokenName, Value};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_with::skip_serializing_none;
 
 use crate::api::common::fields::{KeyFields, ValueFields, text_or_base64};
-use crate::command::txn::{Condition, Field, KeyRange, Operand, Relation, Txn, TxnKind, TxnOp};
-use crate::command::{Command, EndReason, Expiry, NewToken, Operation, Precondition, TokenChange};
 use crate::store::{EntryKind, LogEntry};
-use crate::types::{Key, LeaseId, NodeName, TokenName, Value};
 
 /// A committed entry. `kind` decides which other fields it has.
 #[skip_serializing_none]

@@ -5,13 +5,13 @@ use std::borrow::Cow;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use bitacora_types::{Key, Value};
 use serde_json::value::RawValue;
 
 use crate::api::common::error::ApiError;
 use crate::api::common::fields::BASE64_CURSOR;
 use crate::api::common::params;
 use crate::store::ErrorCode;
-use crate::types::{Key, Value};
 
 /// Maximum keys that a request sets or deletes in one entry of the log. While the entry is applied,
 /// other requests wait.

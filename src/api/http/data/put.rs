@@ -7,6 +7,9 @@ use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
+use bitacora_state::command::Command;
+use bitacora_telemetry::metrics::WriteOp;
+use bitacora_types::{Invalid, Key, Value};
 use bytes::Bytes;
 use serde::de::MapAccess;
 use serde::{Deserialize, Deserializer};
@@ -24,10 +27,7 @@ use crate::api::common::params::{self, Param, Params};
 use crate::api::common::traced::trace_of;
 use crate::api::common::write::{ServedWrite, counter, submit};
 use crate::api::common::{body, receipt};
-use crate::command::Command;
 use crate::store::{Acks, ErrorCode};
-use crate::telemetry::metrics::WriteOp;
-use crate::types::{Invalid, Key, Value};
 
 /// `POST /write`: each member of a JSON object becomes a key, all in one log entry.
 pub(crate) fn write(State(app): State<App>, request: Request) -> impl Future<Output = Response> {

@@ -7,6 +7,11 @@ use std::borrow::Cow;
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::response::Response;
+use bitacora_state::command::Command;
+use bitacora_state::command::txn::{
+    Condition, Field, KeyRange, NESTING_MAX, Operand, Relation, Txn, TxnOp,
+};
+use bitacora_types::{Index, Key, LeaseId, parse_duration};
 use bytes::Bytes;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
@@ -18,10 +23,7 @@ use crate::api::App;
 use crate::api::common::error::ApiError;
 use crate::api::common::names::KEYS;
 use crate::api::common::params::{self, Kind, Param, Params};
-use crate::command::Command;
-use crate::command::txn::{Condition, Field, KeyRange, NESTING_MAX, Operand, Relation, Txn, TxnOp};
 use crate::store::ErrorCode;
-use crate::types::{Index, Key, LeaseId, parse_duration};
 
 /// Maximum conditions and operations in a transaction, those inside others included.
 const PARTS_MAX: usize = 4096;

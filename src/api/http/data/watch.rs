@@ -8,6 +8,8 @@ use std::vec;
 use axum::extract::{Request, State};
 use axum::http::HeaderValue;
 use axum::response::Response;
+use bitacora_state::command::txn::KeyRange;
+use bitacora_types::{Index, whole_ms};
 use bytes::Bytes;
 use http_body::Frame;
 use schemars::JsonSchema;
@@ -22,9 +24,7 @@ use crate::api::common::feed::{self, Chunks, Feed, Framing};
 use crate::api::common::fields::{EntryFields, Item, KeyFields, item, to_json};
 use crate::api::common::params::{self, Kind, Param, Params};
 use crate::api::common::read;
-use crate::command::txn::KeyRange;
 use crate::store::{KeyChange, ListPage, StoreError};
-use crate::types::{Index, whole_ms};
 
 /// Keys in one line of the current state.
 const STATE_LINE_KEYS: usize = 1000;

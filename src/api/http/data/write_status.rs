@@ -4,6 +4,9 @@
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
+use bitacora_state::command::txn::TxnOpResult;
+use bitacora_state::command::{Command, Outcome};
+use bitacora_types::{Index, Position, WriteId};
 use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -19,10 +22,7 @@ use crate::api::common::forward::Served;
 use crate::api::common::names::WRITES;
 use crate::api::common::params::{self, Param, Params};
 use crate::api::common::receipt::{self, AckJson, Effect};
-use crate::command::txn::TxnOpResult;
-use crate::command::{Command, Outcome};
 use crate::store::{ErrorCode, Role, rejection};
-use crate::types::{Index, Position, WriteId};
 
 /// Parameters of `GET /v1/writes/{id}`.
 pub(crate) const FIND: &[Param] =

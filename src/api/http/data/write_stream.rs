@@ -20,6 +20,10 @@ use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::{HeaderName, HeaderValue, Method, StatusCode, Version, header, request::Parts};
 use axum::response::{IntoResponse, Response};
+use bitacora_state::command::Operation;
+use bitacora_tasks::Stop;
+use bitacora_telemetry::metrics::{WriteOp, WriteResult};
+use bitacora_types::Position;
 use bytes::{Bytes, BytesMut};
 use futures_util::stream;
 use http_body_util::{BodyExt, Collected};
@@ -40,11 +44,7 @@ use crate::api::common::forward::{self, Served};
 use crate::api::common::names::HOP;
 use crate::api::common::params::{self, Kind, Param, Params};
 use crate::api::common::write::write_result;
-use crate::command::Operation;
 use crate::store::{AdmissionPermit, ErrorCode, StoreError, WriteOutcome};
-use crate::tasks::Stop;
-use crate::telemetry::metrics::{WriteOp, WriteResult};
-use crate::types::Position;
 
 /// Maximum lines in a group.
 const TOGETHER_MAX: usize = 1024;

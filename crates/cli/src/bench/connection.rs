@@ -1,0 +1,93 @@
+//! One HTTP/1.1 connection. The bench uses no pool, because each client must have exactly one.
+
+use std::convert::Infallible;
+use std::io;
+
+use bitacora_security::connect::ByteStream;
+use bytes::Bytes;
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::Incoming;
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper::{Request, Response};
+use hyper_util::rt::TokioIo;
+use tokio::task::JoinSet;
+
+/// More than the largest value, and than the receipt of any batch.
+const RESPONSE_MAX_BYTES: usize = 32 << 20;
+
+/// The body of a request.
+pub type Body = UnsyncBoxBody<Bytes, Infallible>;
+
+/// Why there is no response.
+#[derive(Debug, thiserror::Error)]
+pub enum ConnectionError {
+    /// The connection failed or was closed.
+    #[error("{0}")]
+    Io(#[from] io::Error),
+    /// The response is not one that this client can read.
+    #[error("the response cannot be read: {0}")]
+    Protocol(&'static str),
+}
+
+impl From<hyper::Error> for ConnectionError {
+    fn from(error: hyper::Error) -> Self {
+        if error.is_parse() {
+            Self::Protocol("it is not HTTP")
+        } else {
+            io::Error::other(error).into()
+        }
+    }
+}
+
+/// A complete response.
+#[derive(Debug)]
+pub struct Reply {
+    /// The HTTP status.
+    pub status: u16,
+    /// The body.
+    pub body: Bytes,
+}
+
+impl Reply {
+    /// Reads the body of a response.
+    pub async fn read(response: Response<Incoming>) -> io::Result<Self> {
+        let status = response.status().as_u16();
+        let body = Limited::new(response.into_body(), RESPONSE_MAX_BYTES).collect().await;
+        Ok(Self { status, body: body.map_err(io::Error::other)?.to_bytes() })
+    }
+}
+
+/// A connection to one node. Dropping it closes the socket.
+pub struct Connection {
+    sender: SendRequest<Body>,
+    _driver: JoinSet<hyper::Result<()>>,
+}
+
+impl Connection {
+    /// Starts HTTP on a connected socket.
+    pub async fn new(stream: Box<dyn ByteStream>) -> io::Result<Self> {
+        let (sender, connection) =
+            http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
+        Ok(Self { sender, _driver: JoinSet::from_iter([connection]) })
+    }
+
+    /// Waits until a request can be sent. False if the server has closed the connection.
+    pub async fn ready(&mut self) -> bool {
+        self.sender.ready().await.is_ok()
+    }
+
+    /// Sends a request. The future returns when the head of the response has arrived.
+    pub fn send(
+        &mut self,
+        request: Request<Body>,
+    ) -> impl Future<Output = hyper::Result<Response<Incoming>>> + use<> {
+        self.sender.send_request(request)
+    }
+
+    /// Sends a request and reads the whole response.
+    pub async fn exchange(&mut self, request: Request<Vec<u8>>) -> Result<Reply, ConnectionError> {
+        let response = self.send(request.map(|body| Full::from(body).boxed_unsync())).await?;
+        Ok(Reply::read(response).await?)
+    }
+}

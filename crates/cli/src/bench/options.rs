@@ -1,0 +1,146 @@
+//! The options of `bitacora bench`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bitacora_types::parse_duration;
+use serde_json::{Value as Json, json};
+
+use super::load::Op;
+use crate::kv::Consistency;
+use crate::options::parse_acks;
+
+const EXAMPLES: &str = "\
+Examples:
+  bitacora bench                                 puts per second, 64 clients
+  bitacora bench --clients 1                     latency of a single put
+  bitacora bench --rate 5000                     latency at 5,000 puts per second
+  bitacora bench --op get --consistency stale    reads of data that may be old
+  bitacora bench --op mixed --reads 90           nine reads for each write
+  bitacora bench --op batch --batch 16           16 keys in each request
+  bitacora bench --op stream --window 1000       up to 1,000 unanswered lines
+
+To see whether a change is faster, save a run before it and compare a run after it:
+  bitacora bench --json > before.json
+  bitacora bench --compare before.json
+
+Without --rate, each client waits for a response before it sends its next request
+(closed loop). This shows how much the cluster can do. With --rate, requests are sent on
+a schedule, as users send them, and latency counts from the scheduled time (open loop).
+This shows how long users wait. If the bench runs on the same machine as the nodes, it
+takes CPU time from them. The report shows how much.";
+
+/// `bitacora bench`.
+#[derive(Debug, Clone, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct BenchArgs {
+    /// Nodes to ask, separated by commas [default: those of `bitacora login`, or else of
+    /// `bitacora up`]
+    #[arg(long = "url", env = "BITACORA_URL", value_name = "URL", value_delimiter = ',')]
+    pub urls: Vec<String>,
+    /// Distribute the clients over all nodes. By default all requests go to the leader
+    #[arg(long)]
+    pub any_node: bool,
+    /// Kind of requests
+    #[arg(long, value_enum, default_value = "put")]
+    pub op: Op,
+    /// Number of concurrent clients, each with one connection
+    #[arg(long, default_value = "64", value_parser = clap::value_parser!(u16).range(1..))]
+    pub clients: u16,
+    /// Requests per second of all clients together, sent on a schedule even if the responses are
+    /// slow; for a stream, lines per second
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    pub rate: Option<u32>,
+    /// Size of each value in bytes
+    #[arg(long, value_name = "BYTES", default_value = "256",
+          value_parser = clap::value_parser!(u32).range(..=524_288))]
+    pub value_size: u32,
+    /// Number of different keys
+    #[arg(long, default_value = "10000", value_parser = clap::value_parser!(u64).range(1..))]
+    pub keys: u64,
+    /// For --op mixed: percentage of requests that are reads
+    #[arg(long, value_name = "PERCENT", default_value = "90",
+          value_parser = clap::value_parser!(u8).range(0..=100))]
+    pub reads: u8,
+    /// For --op write: number of keys in each request
+    #[arg(long, value_name = "KEYS", default_value = "1",
+          value_parser = clap::value_parser!(u32).range(1..=1000))]
+    pub pairs: u32,
+    /// For --op batch: number of operations in each request
+    #[arg(long, value_name = "OPERATIONS", default_value = "16",
+          value_parser = clap::value_parser!(u32).range(1..=1000))]
+    pub batch: u32,
+    /// For --op stream: how many lines of a client may be unanswered at the same time
+    #[arg(long, value_name = "LINES", default_value = "64",
+          value_parser = clap::value_parser!(u16).range(1..))]
+    pub window: u16,
+    /// How long to measure, for example 500ms, 30s or 5m
+    #[arg(long, default_value = "10s", value_parser = parse_duration)]
+    pub duration: Duration,
+    /// How long to run before the measurement begins
+    #[arg(long, default_value = "1s", value_parser = parse_duration)]
+    pub warmup: Duration,
+    /// How long to wait for a response before the connection is closed. With --rate, also how long
+    /// a request may wait for a free client
+    #[arg(long, default_value = "10s", value_parser = parse_duration)]
+    pub timeout: Duration,
+    /// For writes: how many nodes must have the write on disk before the response: quorum (a
+    /// majority), all, or a number that is at least a majority
+    #[arg(long, value_parser = parse_acks)]
+    pub acks: Option<String>,
+    /// For reads: how fresh the data must be
+    #[arg(long, value_enum)]
+    pub consistency: Option<Consistency>,
+    /// For reads: do not write all keys before the run
+    #[arg(long)]
+    pub no_fill: bool,
+    /// Print the report as JSON, with all parameters
+    #[arg(long)]
+    pub json: bool,
+    /// Compare this run with an earlier report that --json printed
+    #[arg(long, value_name = "FILE")]
+    pub compare: Option<PathBuf>,
+}
+
+impl BenchArgs {
+    /// The number of keys in one request.
+    pub const fn keys_per_request(&self) -> u32 {
+        match self.op {
+            Op::Write => self.pairs,
+            Op::Batch => self.batch,
+            Op::Put | Op::Get | Op::Mixed | Op::Stream => 1,
+        }
+    }
+
+    /// Whether all keys are written before the run.
+    pub fn fills(&self) -> bool {
+        matches!(self.op, Op::Get | Op::Mixed) && !self.no_fill
+    }
+
+    /// The run in one line.
+    pub fn title(&self) -> String {
+        let many = match self.op {
+            Op::Write => format!(" of {} keys", self.pairs),
+            Op::Batch => format!(" of {}", self.batch),
+            Op::Mixed => format!(" ({} % reads)", self.reads),
+            Op::Stream => format!(" (up to {} unanswered lines)", self.window),
+            Op::Put | Op::Get => String::new(),
+        };
+        let (op, clients, size) = (self.op.as_str(), self.clients, self.value_size);
+        format!("{op}{many}, {clients} clients, {size} bytes")
+    }
+
+    /// All parameters that decide what is measured.
+    pub fn parameters(&self) -> Json {
+        let consistency = self.consistency.map_or("linearizable", Consistency::as_str);
+        json!({
+            "version": env!("CARGO_PKG_VERSION"), "urls": self.urls, "any_node": self.any_node,
+            "op": self.op.as_str(), "clients": self.clients, "rate": self.rate,
+            "value_size": self.value_size, "keys": self.keys, "reads": self.reads,
+            "pairs": self.pairs, "batch": self.batch, "window": self.window,
+            "duration_s": self.duration.as_secs_f64(), "warmup_s": self.warmup.as_secs_f64(),
+            "timeout_s": self.timeout.as_secs_f64(), "filled": self.fills(),
+            "acks": self.acks.as_deref().unwrap_or("quorum"), "consistency": consistency,
+        })
+    }
+}

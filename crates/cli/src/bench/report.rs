@@ -1,0 +1,252 @@
+//! The report of a bench, as text and as JSON.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value as Json;
+
+use crate::output;
+
+use super::cpu::CpuUse;
+use super::pace::ScheduleStats;
+
+/// The whole report.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Report {
+    /// The options of the run.
+    pub parameters: Json,
+    /// The duration of the measurement, in seconds.
+    pub measured_s: f64,
+    /// The figures of all requests.
+    #[serde(flatten)]
+    pub all: Summary,
+    /// The figures of reads and of writes, if there were both.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub by_op: BTreeMap<String, Summary>,
+    /// For an open loop: whether the rate was reached.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<ScheduleStats>,
+    /// The CPU time during the measurement.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cpu: Option<CpuUse>,
+    /// The CPU time of all nodes for 1,000 operations, in milliseconds.
+    pub server_cpu_ms_per_1000_ops: Option<f64>,
+    /// The number of failed requests, by status and error code.
+    pub errors: BTreeMap<String, u64>,
+    /// How many connections were lost during a request.
+    pub connections_lost: u64,
+    /// How many connections could not be made.
+    pub connects_failed: u64,
+    /// The cause of the last connection error.
+    pub last_connection_error: Option<String>,
+}
+
+/// Throughput and latency.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Summary {
+    /// The number of keys that were read or set. A request with several keys counts for each.
+    pub ops: u64,
+    /// The same per second.
+    pub ops_per_second: f64,
+    /// The number of successful requests or, for a stream, lines.
+    pub requests: u64,
+    /// The same per second.
+    pub requests_per_second: f64,
+    /// The latencies of requests or lines; null if none succeeded.
+    pub latency_ms: Option<Latencies>,
+}
+
+/// Quantiles of the latency, in milliseconds.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+#[expect(missing_docs, reason = "the names are standard")]
+pub struct Latencies {
+    pub p50: f64,
+    pub p90: f64,
+    pub p99: f64,
+    #[serde(rename = "p99.9")]
+    pub p99_9: f64,
+    pub max: f64,
+}
+
+/// A row of a table: its name, and its value for a column.
+type Row = (&'static str, fn(&Summary) -> String);
+
+/// Only shown if one request concerns several keys.
+const REQUESTS: Row = ("requests/s", |f| format!("{:.0}", f.requests_per_second));
+const ROWS: [Row; 7] = [
+    ("ops/s", |f| format!("{:.0}", f.ops_per_second)),
+    ("ops", |f| f.ops.to_string()),
+    ("p50", |f| latency(f, |l| l.p50)),
+    ("p90", |f| latency(f, |l| l.p90)),
+    ("p99", |f| latency(f, |l| l.p99)),
+    ("p99.9", |f| latency(f, |l| l.p99_9)),
+    ("max", |f| latency(f, |l| l.max)),
+];
+
+impl Report {
+    /// The CPU time `seconds` for each 1,000 operations, in milliseconds.
+    pub fn ms_per_1000_ops(&self, seconds: f64) -> Option<f64> {
+        (self.all.ops > 0).then(|| seconds * 1_000_000.0 / as_float(self.all.ops))
+    }
+
+    /// The report as text.
+    pub fn text(&self, title: &str) -> String {
+        let mut head = vec![title, if self.by_op.is_empty() { "" } else { "all" }];
+        head.extend(self.by_op.keys().map(String::as_str));
+        let columns: Vec<&Summary> = [&self.all].into_iter().chain(self.by_op.values()).collect();
+        let row = |(name, cell): &Row| {
+            let cells = columns.iter().map(|figures| cell(figures));
+            [(*name).to_owned()].into_iter().chain(cells).collect()
+        };
+        let requests = Some(&REQUESTS).filter(|_| self.all.ops > self.all.requests);
+        let rows: Vec<Vec<String>> = ROWS.iter().chain(requests).map(row).collect();
+        // The heading of the second table is an empty line.
+        let tables = [output::table(&head, &rows), output::table(&["", ""], &self.others())];
+        format!("{}\n\n{}", tables.join("\n"), self.explanation())
+    }
+
+    /// Errors, and the CPU time of the nodes and of the bench. The bench takes it from nodes on the
+    /// same machine.
+    fn others(&self) -> Vec<Vec<String>> {
+        let row = |name: &str, cell: String| vec![name.to_owned(), cell];
+        let total: u64 = self.errors.values().sum();
+        let mut rows = vec![row("errors", total.to_string())];
+        rows.extend(self.errors.iter().map(|(what, n)| row(&format!("  {what}"), n.to_string())));
+        rows.push(row("connections lost", self.connections_lost.to_string()));
+        rows.push(row("connects failed", self.connects_failed.to_string()));
+        rows.extend(self.last_connection_error.clone().map(|why| row("  last cause", why)));
+        let Some(cpu) = &self.cpu else {
+            return rows;
+        };
+        let cell = |seconds: f64| match self.ms_per_1000_ops(seconds) {
+            Some(each) => format!("{} per 1,000 ops ({seconds:.2} s)", ms(each)),
+            None => format!("{seconds:.2} s"),
+        };
+        let sum = cpu.servers_s().map_or_else(|| "not known for all nodes".to_owned(), cell);
+        rows.push(row("server CPU", sum));
+        let known = cpu.nodes_s.iter().map(|(name, seconds)| (name, cell(*seconds)));
+        let unknown = cpu.not_known.iter().map(|(name, why)| (name, format!("not known: {why}")));
+        rows.extend(known.chain(unknown).map(|(name, cell)| row(&format!("  {name}"), cell)));
+        rows.push(row("bench CPU", cell(cpu.bench_s)));
+        rows
+    }
+
+    /// Explains what the latencies contain.
+    fn explanation(&self) -> String {
+        let Some(kept) = &self.schedule else {
+            return "Closed loop: each client sends its next request when it has its response. \
+                    Latency counts from sending."
+                .to_owned();
+        };
+        let open = format!(
+            "Open loop: {} requests/s were due on a schedule. Latency counts from the time when a \
+             request was due,\nso it contains the wait for a free client.",
+            kept.rate
+        );
+        if kept.is_kept() {
+            return open;
+        }
+        let ScheduleStats { due, never_sent, .. } = kept;
+        format!(
+            "{open}\nThe rate was NOT reached: {never_sent} of {due} requests were never sent and \
+             do not count in the latencies.\nThe queue of waiting requests grew, so a longer run \
+             would show longer latencies. Lower --rate,\nor raise --clients if the nodes were not \
+             busy."
+        )
+    }
+}
+
+fn latency(figures: &Summary, which: fn(&Latencies) -> f64) -> String {
+    output::or_dash(figures.latency_ms.as_ref().map(which).map(ms))
+}
+
+fn ms(value: f64) -> String {
+    format!("{value:.3} ms")
+}
+
+#[expect(clippy::cast_precision_loss, reason = "numbers here are far below 2^52")]
+pub(super) fn as_float(count: u64) -> f64 {
+    count as f64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn figures(ops: u64, requests: u64) -> Summary {
+        let latency_ms = Some(Latencies { p50: 1.0, p99_9: 2.5, ..Latencies::default() });
+        Summary { ops, ops_per_second: 99.6, requests, requests_per_second: 6.2, latency_ms }
+    }
+
+    fn report() -> Report {
+        let cpu = CpuUse {
+            nodes_s: [("node1".to_owned(), 0.5), ("node2".to_owned(), 0.25)].into(),
+            bench_s: 0.1,
+            ..CpuUse::default()
+        };
+        let errors = [("503 no_leader".to_owned(), 2)].into();
+        Report { all: figures(1_600, 1_600), cpu: Some(cpu), errors, ..Report::default() }
+    }
+
+    fn row<'a>(text: &'a str, name: &str) -> Vec<&'a str> {
+        let row = text.lines().find_map(|line| line.strip_prefix(name)).unwrap();
+        row.split("  ").map(str::trim).filter(|cell| !cell.is_empty()).collect()
+    }
+
+    #[test]
+    fn a_report_shows_speed_errors_and_cpu_by_node_and_in_sum() {
+        let text = report().text("put");
+        assert_eq!(row(&text, "ops/s "), ["100"]);
+        assert_eq!(row(&text, "p99.9 "), ["2.500 ms"]);
+        assert_eq!(row(&text, "  503 no_leader "), ["2"]);
+        assert_eq!(row(&text, "server CPU "), ["468.750 ms per 1,000 ops (0.75 s)"]);
+        assert_eq!(row(&text, "  node2 "), ["156.250 ms per 1,000 ops (0.25 s)"]);
+        assert!(text.contains("Closed loop"));
+    }
+
+    #[test]
+    fn a_node_that_could_not_be_asked_is_told_and_not_left_out_of_a_sum() {
+        let mut report = report();
+        let not_known = [("node3".to_owned(), "it is down".to_owned())].into();
+        report.cpu.as_mut().unwrap().not_known = not_known;
+        let text = report.text("put");
+        assert_eq!(row(&text, "server CPU "), ["not known for all nodes"]);
+        assert_eq!(row(&text, "  node3 "), ["not known: it is down"]);
+    }
+
+    #[test]
+    fn reads_and_writes_have_their_columns_and_writes_of_many_keys_their_rows() {
+        let mut mixed = report();
+        mixed.by_op = [("get".to_owned(), figures(9, 9)), ("put".to_owned(), figures(1, 1))].into();
+        let text = mixed.text("mixed");
+        assert_eq!(row(&text, "mixed "), ["all", "get", "put"]);
+        assert_eq!(row(&text, "ops "), ["1600", "9", "1"]);
+        assert_eq!(row(&Report::default().text("put"), "p50 "), ["-"]);
+        let batch = Report { all: figures(1_600, 100), ..Report::default() }.text("batch");
+        assert_eq!(row(&batch, "ops/s "), ["100"]);
+        assert_eq!(row(&batch, "requests/s "), ["6"]);
+    }
+
+    #[test]
+    fn a_rate_that_was_not_reached_is_said() {
+        let of = |never_sent| {
+            let schedule = Some(ScheduleStats { rate: 100, due: 1_000, never_sent });
+            Report { schedule, ..report() }.text("put")
+        };
+        assert!(of(0).contains("100 requests/s were due") && !of(0).contains("NOT reached"));
+        assert!(of(300).contains("NOT reached: 300 of 1000"));
+    }
+
+    #[test]
+    fn a_saved_report_is_read_as_it_was_and_one_of_an_older_version_as_far_as_it_goes() {
+        let report = report();
+        let saved = serde_json::to_string(&report).unwrap();
+        assert_eq!(serde_json::from_str::<Report>(&saved).unwrap(), report);
+        let old = r#"{"ops":5,"ops_per_second":2.5,"latency_ms":{"p50":1.5,"p99.9":3.0}}"#;
+        let old: Report = serde_json::from_str(old).unwrap();
+        assert_eq!((old.all.ops, old.all.latency_ms.unwrap().p99_9, old.cpu), (5, 3.0, None));
+    }
+}

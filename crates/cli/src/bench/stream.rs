@@ -1,0 +1,201 @@
+//! A client of `POST /v1/stream`: sends lines while the responses to earlier lines come in.
+//!
+//! A limited number of lines (`--window`) may be unanswered. All lines that are due are sent
+//! together, and all responses that have come are read together. This keeps the cost of a line low.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+
+use bitacora_client::answers::Problem;
+use bytes::Bytes;
+use futures_util::stream::{self, BoxStream};
+use futures_util::{StreamExt, TryFutureExt, TryStreamExt};
+use http_body_util::{BodyExt, StreamBody};
+use hyper::Response;
+use hyper::body::{Frame, Incoming};
+use serde::Deserialize;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout_at};
+
+use super::Shared;
+use super::connection::{ConnectionError, Reply};
+use super::link::{ConnectionState, Link};
+use crate::failure::Failure;
+
+/// A part of the response.
+enum Event {
+    Data(Bytes),
+    Refused(Reply),
+}
+
+type Events = BoxStream<'static, Result<Event, ConnectionError>>;
+
+/// The response to a line.
+#[derive(Deserialize)]
+struct LineResponse {
+    error: Option<String>,
+}
+
+/// A line without a response.
+struct Sent {
+    /// The start of its latency.
+    from: Instant,
+    /// When it was written.
+    at: Instant,
+}
+
+/// One stream.
+struct StreamClient<'a> {
+    shared: &'a Shared,
+    /// The body of the request; `None` after its end. The window bounds this queue.
+    body: Option<mpsc::UnboundedSender<Bytes>>,
+    response: Events,
+    /// Lines for the next chunk.
+    chunk: Vec<u8>,
+    sent: VecDeque<Sent>,
+    /// The incomplete last line of the response.
+    received: Vec<u8>,
+}
+
+/// Sends lines until the run is over.
+pub async fn client(shared: Arc<Shared>, number: usize) -> Result<(), Failure> {
+    let mut link = Link::new(&shared, number).await;
+    while let Some((mut connection, host)) = link.take().await {
+        let (body, mut chunks) = mpsc::unbounded_channel();
+        let frames = stream::poll_fn(move |cx| chunks.poll_recv(cx)).map(Frame::data).map(Ok);
+        let request = shared.load.stream_request(host, StreamBody::new(frames).boxed_unsync())?;
+        let response =
+            connection.send(request).err_into().and_then(events).try_flatten_stream().boxed();
+        let (chunk, sent, received) = Default::default();
+        let mut stream =
+            StreamClient { shared: &shared, body: Some(body), response, chunk, sent, received };
+        link.go_on(stream.run().await?).await;
+    }
+    Ok(())
+}
+
+async fn events(response: Response<Incoming>) -> Result<Events, ConnectionError> {
+    if !response.status().is_success() {
+        return Ok(stream::iter([Ok(Event::Refused(Reply::read(response).await?))]).boxed());
+    }
+    Ok(response.into_body().into_data_stream().map_ok(Event::Data).err_into().boxed())
+}
+
+impl StreamClient<'_> {
+    /// Sends lines until the run is over or the stream ends.
+    async fn run(&mut self) -> Result<ConnectionState, Failure> {
+        let failed = |error: ConnectionError| Failure::Failed(error.to_string());
+        loop {
+            self.fill();
+            let may_send = !self.is_full() && !self.shared.pace.is_over();
+            // Both branches are cancel-safe.
+            let event = tokio::select! {
+                biased;
+                event = timeout_at(self.deadline(), self.response.next()) => event,
+                due = self.shared.pace.next(), if may_send => {
+                    if let Some(due) = due {
+                        self.ask(due);
+                    }
+                    continue;
+                }
+            };
+            match event {
+                Ok(Some(Ok(Event::Data(data)))) => self.read_answers(&data).map_err(failed)?,
+                Ok(Some(Ok(Event::Refused(reply)))) => return self.refused(&reply),
+                Ok(Some(Err(ConnectionError::Io(error)))) => return Ok(self.lose(&error)),
+                Ok(Some(Err(error))) => return Err(failed(error)),
+                Ok(None) => {
+                    self.give_up("stream ended");
+                    return Ok(if self.body.is_none() {
+                        ConnectionState::Good
+                    } else {
+                        ConnectionState::Busy
+                    });
+                }
+                // No line was due for a long time.
+                Err(_) if self.sent.is_empty() && self.body.is_some() => {}
+                Err(_) => return Ok(self.lose(&io::ErrorKind::TimedOut.into())),
+            }
+        }
+    }
+
+    fn refused(&mut self, Reply { status, body }: &Reply) -> Result<ConnectionState, Failure> {
+        let Problem { code, detail, .. } = serde_json::from_slice(body).unwrap_or_default();
+        if (400..500).contains(status) {
+            return Err(Failure::Failed(format!(
+                "the node refuses POST /v1/stream: {status} {code} {detail}"
+            )));
+        }
+        self.give_up(&format!("{status} {code}"));
+        Ok(ConnectionState::Busy)
+    }
+
+    fn is_full(&self) -> bool {
+        self.sent.len() >= usize::from(self.shared.load.args.window)
+    }
+
+    /// Sends the lines that are due, up to the window. At the end of the run, closes the stream
+    /// when all lines are answered.
+    fn fill(&mut self) {
+        while !self.is_full()
+            && let Some(due) = self.shared.pace.next_now()
+        {
+            self.ask(due);
+        }
+        if let Some(body) = self.body.as_ref().filter(|_| !self.chunk.is_empty()) {
+            // If the connection is lost, the response reports it.
+            let _ = body.send(std::mem::take(&mut self.chunk).into());
+        }
+        if self.sent.is_empty() && self.shared.pace.is_over() {
+            self.body = None;
+        }
+    }
+
+    fn ask(&mut self, due: Instant) {
+        let Shared { load, random, .. } = self.shared;
+        load.line(&mut self.chunk, load.ask(random).key);
+        self.sent.push_back(Sent { from: due, at: Instant::now() });
+    }
+
+    /// The deadline for the response to the oldest line.
+    fn deadline(&self) -> Instant {
+        let oldest = self.sent.front().map_or_else(Instant::now, |sent| sent.at);
+        oldest + self.shared.load.args.timeout
+    }
+
+    fn read_answers(&mut self, data: &[u8]) -> Result<(), ConnectionError> {
+        use ConnectionError::Protocol;
+        self.received.extend_from_slice(data);
+        let end = memchr::memrchr(b'\n', &self.received).map_or(0, |at| at + 1);
+        let lines: Vec<u8> = self.received.drain(..end).collect();
+        let answered = Instant::now();
+        for line in lines.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
+            let answer: LineResponse = serde_json::from_slice(line)
+                .map_err(|_| Protocol("a line of the stream is not a response"))?;
+            let sent = self.sent.pop_front();
+            let sent = sent.ok_or(Protocol("there are more responses than lines"))?;
+            match answer.error {
+                None => self.shared.succeeded(true, sent.from, answered),
+                Some(code) => self.shared.failed(&format!("line {code}"), answered),
+            }
+        }
+        Ok(())
+    }
+
+    /// The connection is lost, and with it all outstanding responses.
+    fn lose(&mut self, error: &io::Error) -> ConnectionState {
+        if self.body.is_none() {
+            return ConnectionState::Good;
+        }
+        self.shared.tally().connection_lost(error.to_string());
+        self.give_up("no answer");
+        ConnectionState::Lost
+    }
+
+    /// Counts all lines without a response as failed.
+    fn give_up(&mut self, what: &str) {
+        let now = Instant::now();
+        self.sent.drain(..).for_each(|_| self.shared.failed(what, now));
+    }
+}

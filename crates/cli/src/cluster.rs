@@ -1,0 +1,337 @@
+//! `bitacora cluster`: shows and changes the members, and hands over leadership.
+
+use std::time::Duration;
+
+use bitacora_client::answers::{Cluster, Heartbeat, ListedMember};
+use bitacora_client::{Asked, Error, Method, Request};
+use bitacora_types::{NodeName, NodeUrl, parse_duration};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::Deserialize;
+use serde_json::json;
+
+use super::exit::Exit;
+use super::failure::Failure;
+use super::options::{ClientArgs, parse_url, show};
+use super::output::{self, Format, or_dash};
+
+/// `bitacora cluster`.
+#[derive(Debug, clap::Args)]
+pub struct ClusterArgs {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Verb {
+    /// List the members, as the leader sees them
+    Members(ClientArgs),
+    /// Add a node that was started with --join wait
+    ///
+    /// The node joins as a learner, and becomes a voter by itself when it has caught up.
+    ///
+    /// Example: bitacora cluster add host4:5000
+    Add {
+        /// The URL of the new node
+        #[arg(value_parser = parse_url)]
+        url: NodeUrl,
+        /// Keep the node a learner until `bitacora cluster promote`
+        #[arg(long)]
+        learner: bool,
+        #[command(flatten)]
+        change: ChangeArgs,
+    },
+    /// Remove a member
+    ///
+    /// The process of the removed member ends by itself, with exit code 76.
+    ///
+    /// Example: bitacora cluster remove node4 --dry-run
+    Remove {
+        /// The name of the member
+        name: NodeName,
+        #[command(flatten)]
+        change: ChangeArgs,
+    },
+    /// Turn a learner into a voter
+    ///
+    /// Only needed for nodes that joined as learners. Other nodes become voters by themselves.
+    Promote {
+        /// The name of the learner
+        name: NodeName,
+        #[command(flatten)]
+        change: ChangeArgs,
+    },
+    /// Replace a voter with a learner, in one step
+    ///
+    /// Example: bitacora cluster replace node2 node5
+    Replace {
+        /// The voter to remove
+        old: NodeName,
+        /// The learner that becomes a voter instead
+        new: NodeName,
+        #[command(flatten)]
+        change: ChangeArgs,
+    },
+    /// Hand leadership to another voter
+    Transfer(TransferArgs),
+}
+
+/// The options of all changes of the members.
+#[derive(Debug, clap::Args)]
+struct ChangeArgs {
+    /// Show what would happen and whether the cluster would still accept writes; change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Make the change even if the cluster may stop accepting writes
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+#[derive(Debug, clap::Args)]
+struct TransferArgs {
+    /// The name of the next leader [default: the follower that is most up to date]
+    to: Option<NodeName>,
+    /// Do nothing if the node that is asked is not the leader
+    #[arg(long)]
+    if_leader: bool,
+    /// Show what would happen; change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// End the command only after this time, also if it failed. For hooks that run before a node
+    /// stops, while clients still send requests to it
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    linger: Option<Duration>,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+/// Runs the chosen subcommand.
+pub async fn cluster(args: ClusterArgs) -> Result<Exit, Failure> {
+    match args.verb {
+        Verb::Members(client) => members(client).await,
+        Verb::Add { url, learner, change } => {
+            let body = json!({"url": url.as_str(), "learner": learner});
+            let request = Request::new(Method::POST, "/v1/cluster/members").body(body.to_string());
+            decide(request, change).await
+        }
+        Verb::Remove { name, change } => {
+            let is_sent = !change.client.curl;
+            let has_secret = is_sent && change.client.client()?.access().token.is_some();
+            let exit = decide(Request::new(Method::DELETE, path(&name, "")), change).await?;
+            if has_secret {
+                output::note(&format!(
+                    "while {name} has the cluster secret, it can come back. Only a new secret \
+                     shuts it out: `bitacora secret add`"
+                ));
+            }
+            Ok(exit)
+        }
+        Verb::Promote { name, change } => {
+            decide(Request::new(Method::POST, path(&name, "/promote")), change).await
+        }
+        Verb::Replace { old, new, change } => {
+            let request = Request::new(Method::POST, path(&old, "/replace"));
+            let body = json!({"with": new.as_str()}).to_string();
+            decide(request.body(body), change).await
+        }
+        Verb::Transfer(args) => {
+            let linger = args.linger.unwrap_or_default();
+            let done = transfer(args).await;
+            tokio::time::sleep(linger).await;
+            done
+        }
+    }
+}
+
+fn path(name: &NodeName, rest: &str) -> String {
+    format!("/v1/cluster/members/{}{rest}", utf8_percent_encode(name.as_str(), NON_ALPHANUMERIC))
+}
+
+async fn members(client: ClientArgs) -> Result<Exit, Failure> {
+    let request = Request::new(Method::GET, "/v1/cluster/members");
+    let Some(cluster) = client.ask(&request, listed).await? else { return Ok(Exit::Ok) };
+    if cluster.view == "leader" {
+        return Ok(Exit::Ok);
+    }
+    output::note(&own_view(&cluster));
+    // Versions without the field `view` may have asked the leader.
+    let is_older = cluster.view.is_empty() && cluster.leader.is_some();
+    Ok(if is_older { Exit::Ok } else { Exit::Error })
+}
+
+fn own_view(cluster: &Cluster) -> String {
+    let who = if cluster.asked.is_empty() { "one node" } else { &cluster.asked };
+    let leader = cluster.leader.as_ref().map_or_else(
+        || "it knows no leader".to_owned(),
+        |leader| format!("its leader is {leader}, which has not confirmed it"),
+    );
+    format!("bitacora: this is the view of {who} alone and may be old: {leader}")
+}
+
+fn listed(cluster: &Cluster) -> String {
+    let leads = |name: &str| cluster.leader.as_deref() == Some(name);
+    let row = |member: &ListedMember| {
+        vec![
+            member.name.clone(),
+            member.url.clone(),
+            member.role.clone(),
+            if leads(&member.name) { "yes" } else { "" }.to_owned(),
+            or_dash(member.lag_entries),
+            or_dash(member.last_ack_ms.map(|ms| format!("{ms:.0} ms ago"))),
+        ]
+    };
+    let rows: Vec<_> = cluster.members.iter().map(row).collect();
+    let head = ["NODE", "URL", "ROLE", "LEADS", "LAG", "LAST ACK"];
+    output::table(&head, &rows)
+}
+
+async fn decide(request: Request, args: ChangeArgs) -> Result<Exit, Failure> {
+    let request = request
+        .asks(Asked::Change)
+        .timeout(args.client.timeout)
+        .query("dry_run", args.dry_run.then_some(true))
+        .query("force", args.force.then_some(true));
+    let plan = args.client.ask(&request, Plan::told).await?;
+    Ok(plan.map_or(Exit::Ok, |plan| plan.exit()))
+}
+
+async fn transfer(args: TransferArgs) -> Result<Exit, Failure> {
+    let mut request = Request::new(Method::POST, "/v1/cluster/transfer")
+        .asks(Asked::Change)
+        .timeout(args.client.timeout)
+        .query("dry_run", args.dry_run.then_some(true))
+        .query("forward", args.if_leader.then_some(false));
+    if let Some(to) = &args.to {
+        request = request.body(json!({"to": to.as_str()}).to_string());
+    }
+    if let Some(exit) = args.client.printed_as_curl(&request)? {
+        return Ok(exit);
+    }
+    let mut client =
+        if args.if_leader { args.client.client_of_one()? } else { args.client.client()? };
+    if args.if_leader {
+        let answer = client.send(&Request::new(Method::GET, "/heartbeat")).await?;
+        let asked: Heartbeat = answer.json()?;
+        client = client.at([answer.url], args.client.timeout)?;
+        if asked.role != "leader" {
+            let why = format!("{} is not the leader: nothing to hand over", asked.node);
+            return Ok(nothing_to_do(&why, args.client.output));
+        }
+    }
+    let answer = match client.send(&request).await {
+        // The node has lost leadership since its heartbeat.
+        Err(Error::Refused { problem, .. }) if args.if_leader && problem.code == "not_leader" => {
+            let why = "the node is no longer the leader: nothing to hand over";
+            return Ok(nothing_to_do(why, args.client.output));
+        }
+        answer => answer?,
+    };
+    let told = |plan: &Plan| {
+        if args.dry_run { plan.told() } else { format!("done: {}", plan.change) }
+    };
+    Ok(show(&answer, args.client.output, told)?.exit())
+}
+
+fn nothing_to_do(why: &str, format: Format) -> Exit {
+    let document = json!({"change": null, "dry_run": false, "done": false, "notes": [why]});
+    match format {
+        Format::Json => output::line(&document.to_string()),
+        Format::Table => output::line(why),
+    };
+    Exit::Ok
+}
+
+/// What the leader reports about a change.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Plan {
+    change: String,
+    done: bool,
+    allowed: bool,
+    objections: Vec<Objection>,
+    notes: Vec<String>,
+    before: ClusterHealth,
+    after: ClusterHealth,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Objection {
+    why: String,
+    may_be_forced: bool,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct ClusterHealth {
+    voters: Vec<String>,
+    learners: Vec<String>,
+    quorum: u64,
+    answering: u64,
+    may_fail: u64,
+}
+
+impl ClusterHealth {
+    fn told(&self) -> String {
+        let learners = match self.learners.as_slice() {
+            [] => String::new(),
+            names => format!("; learners {}", names.join(", ")),
+        };
+        format!(
+            "voters {} ({} answer, a majority is {}, {} more may fail){learners}",
+            self.voters.join(", "),
+            self.answering,
+            self.quorum,
+            self.may_fail
+        )
+    }
+}
+
+impl Plan {
+    fn exit(&self) -> Exit {
+        if self.done || self.allowed { Exit::Ok } else { Exit::Error }
+    }
+
+    fn told(&self) -> String {
+        let verdict = match (self.done, self.allowed) {
+            (true, _) => "done",
+            (false, true) => "would happen",
+            (false, false) => "would be refused",
+        };
+        let mut lines = vec![format!("{verdict}: {}", self.change)];
+        lines.push(format!("  before: {}", self.before.told()));
+        lines.push(format!("  after:  {}", self.after.told()));
+        for Objection { why, may_be_forced } in &self.objections {
+            let hint = if *may_be_forced { " (--force overrides this)" } else { "" };
+            lines.push(format!("  objection: {why}{hint}"));
+        }
+        lines.extend(self.notes.iter().map(|note| format!("  note: {note}")));
+        lines.join("\n")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_plan_is_told_with_what_stands_against_it() {
+        let plan: Plan = serde_json::from_value(json!({
+            "change": "node3 is removed", "done": false, "allowed": false,
+            "objections": [{"why": "writes would stop", "may_be_forced": true}],
+            "notes": ["node3 leads"],
+            "before": {"voters": ["a", "b"], "quorum": 2, "answering": 2, "may_fail": 0},
+            "after": {"voters": ["a"], "learners": ["c"], "quorum": 1, "answering": 1},
+        }))
+        .unwrap();
+        let told = plan.told();
+        assert!(told.starts_with("would be refused: node3 is removed\n"), "{told}");
+        assert!(told.contains("before: voters a, b (2 answer, a majority is 2, 0 more may fail)"));
+        assert!(told.contains("objection: writes would stop (--force overrides this)"));
+        let seen = |text: &str| serde_json::from_str::<Cluster>(text).unwrap();
+        let own = own_view(&seen(r#"{"asked":"n2","leader":"n1","term":3,"view":"own"}"#));
+        assert!(own.contains("the view of n2 alone and may be old: its leader is n1"), "{own}");
+        assert!(told.contains("; learners c") && told.ends_with("note: node3 leads"), "{told}");
+    }
+}

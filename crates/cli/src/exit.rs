@@ -1,0 +1,143 @@
+//! The exit codes of all commands. Scripts rely on them: a number never gets another meaning.
+
+use std::os::unix::process::ExitStatusExt;
+use std::process::{ExitCode, ExitStatus};
+
+use bitacora_os::signal::{StopSignal, stop_requested};
+
+use super::failure::Failure;
+
+/// How a command ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Exit {
+    /// 0: success.
+    Ok,
+    /// 1: an error; a write did not happen.
+    Error,
+    /// 2: it is not known whether the write happened. For `doctor` and `verify`, the worst result.
+    Unknown,
+    /// 3: the key does not exist.
+    NotFound,
+    /// 4: the write happened, but on fewer nodes than `--acks` asked for.
+    Partial,
+    /// 64: wrong command line; nothing was sent.
+    Usage,
+    /// 69: `lock` did not get the lock, or lost it before its command ended.
+    NotRun,
+    /// 74: a damaged data directory or backup.
+    Damaged,
+    /// 75: a disk failed or is full, or stdout cannot be written. A retry may succeed.
+    Disk,
+    /// 76: the node was removed from its cluster.
+    Removed,
+    /// 77: the token is missing, has ended, or does not allow the request.
+    Denied,
+    /// 130: Ctrl-C ended the command.
+    Interrupted,
+    /// 143: SIGTERM ended the command.
+    Terminated,
+    /// The exit code of the command that `lock` has run.
+    Other(u8),
+}
+
+impl Exit {
+    /// The exit code as a number.
+    pub const fn code(self) -> u8 {
+        match self {
+            Self::Ok => 0,
+            Self::Error => 1,
+            Self::Unknown => 2,
+            Self::NotFound => 3,
+            Self::Partial => 4,
+            Self::Usage => 64,
+            Self::NotRun => 69,
+            Self::Damaged => 74,
+            Self::Disk => 75,
+            Self::Removed => 76,
+            Self::Denied => 77,
+            Self::Interrupted => 130,
+            Self::Terminated => 143,
+            Self::Other(code) => code,
+        }
+    }
+
+    /// The exit code of another process, as a shell reports it.
+    pub fn of(ended: ExitStatus) -> Self {
+        let signal = || ended.signal().map_or(1, |signal| signal.saturating_add(128));
+        let code = ended.code().unwrap_or_else(signal);
+        if code == 0 { Self::Ok } else { Self::Other(u8::try_from(code).unwrap_or(1)) }
+    }
+}
+
+impl From<Exit> for ExitCode {
+    fn from(exit: Exit) -> Self {
+        Self::from(exit.code())
+    }
+}
+
+impl From<StopSignal> for Exit {
+    fn from(signal: StopSignal) -> Self {
+        match signal {
+            StopSignal::Interrupt => Self::Interrupted,
+            StopSignal::Terminate => Self::Terminated,
+        }
+    }
+}
+
+/// Runs a command that may take long, until a signal asks it to stop. Then what the command holds
+/// is dropped, such as a temporary file. The first process of a container ends only in this way.
+pub async fn unless_stopped(
+    command: impl Future<Output = Result<Exit, Failure>>,
+) -> Result<Exit, Failure> {
+    // Cancel-safe: the process ends.
+    tokio::select! {
+        done = command => done,
+        Ok(signal) = stop_requested() => Ok(signal.into()),
+    }
+}
+
+/// The table of exit codes in `--help`.
+pub const HELP: &str = "\
+Exit codes:
+  0   success
+  1   error; a write did not happen
+  2   it is not known whether the write happened
+  3   the key does not exist
+  4   the write happened, but on fewer nodes than --acks asked for
+  64  wrong command line
+  69  lock: others have the lock, or it was lost before the command ended
+  74  damaged data directory or backup
+  75  a disk failed or is full, or the output cannot be written
+  76  this node was removed from its cluster
+  77  the token is missing, has ended, or does not allow this
+  130 ended by Ctrl-C
+  134 serve: aborted by a panic, which is a bug
+  143 ended by SIGTERM";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_exit_code_is_in_the_help() {
+        let all = [
+            Exit::Ok,
+            Exit::Error,
+            Exit::Unknown,
+            Exit::NotFound,
+            Exit::Partial,
+            Exit::Usage,
+            Exit::NotRun,
+            Exit::Damaged,
+            Exit::Disk,
+            Exit::Removed,
+            Exit::Denied,
+            Exit::Interrupted,
+            Exit::Terminated,
+        ];
+        for exit in all {
+            let begins = format!("  {} ", exit.code());
+            assert!(HELP.lines().any(|line| line.starts_with(&begins)), "{exit:?}");
+        }
+    }
+}

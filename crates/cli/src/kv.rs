@@ -1,0 +1,405 @@
+//! The commands for keys: `put`, `get`, `del`, `write`, `txn` and `list`.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use bitacora_client::answers::{Item, PAGE_MAX, Page, Receipt};
+use bitacora_client::tools::key_path;
+use bitacora_client::{Method, Request};
+use bitacora_types::{Key, LeaseId};
+use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
+
+use super::curl::{Body, curl_with};
+use super::exit::Exit;
+use super::failure::Failure;
+use super::options::{ClientArgs, parse_acks};
+use super::output::{self, Format, or_dash, shown};
+
+/// `bitacora put`.
+#[derive(Debug, clap::Args)]
+pub struct PutArgs {
+    /// The key. It may contain slashes
+    key: Key,
+    /// The value: text, @FILE for the content of a file, or - for stdin
+    #[arg(default_value = "-", allow_negative_numbers = true, value_name = "VALUE|-|@FILE")]
+    value: String,
+    /// What the value is, for example application/json. `GET` sends it back to browsers and clients
+    #[arg(long, value_name = "TYPE")]
+    content_type: Option<String>,
+    /// Set the key only if its last change has this index, which `bitacora list` shows
+    #[arg(long, value_name = "INDEX", conflicts_with = "if_absent")]
+    if_match: Option<u64>,
+    /// Set the key only if it does not exist
+    #[arg(long)]
+    if_absent: bool,
+    /// Remove the key after this time, unless it is set again: 1s to 365 days
+    #[arg(long, value_name = "DURATION", conflicts_with = "lease")]
+    ttl: Option<String>,
+    /// Remove the key when this lease ends: `bitacora lease grant` prints its id
+    #[arg(long, value_name = "LEASE")]
+    lease: Option<LeaseId>,
+    #[command(flatten)]
+    write: WriteArgs,
+}
+
+/// `bitacora del`.
+#[derive(Debug, clap::Args)]
+pub struct DelArgs {
+    /// The key
+    key: Key,
+    /// Delete the key only if its last change has this index, which `bitacora list` shows
+    #[arg(long, value_name = "INDEX")]
+    if_match: Option<u64>,
+    #[command(flatten)]
+    write: WriteArgs,
+}
+
+/// `bitacora write` and `bitacora txn`.
+#[derive(Debug, clap::Args)]
+pub struct JsonArgs {
+    /// A JSON object, @FILE for the content of a file, or - for stdin
+    #[arg(default_value = "-", value_name = "JSON|-|@FILE")]
+    json: String,
+    #[command(flatten)]
+    write: WriteArgs,
+}
+
+/// The options of all writes.
+#[derive(Debug, clap::Args)]
+pub struct WriteArgs {
+    /// How many nodes must have the write on disk before the command ends: quorum (a majority),
+    /// all, or a number that is at least a majority [default: quorum]
+    #[arg(long, value_parser = parse_acks)]
+    acks: Option<String>,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+/// `bitacora get`.
+#[derive(Debug, clap::Args)]
+pub struct GetArgs {
+    /// The key
+    key: Key,
+    #[command(flatten)]
+    pub(super) read: ReadArgs,
+}
+
+/// `bitacora list`.
+#[derive(Debug, clap::Args)]
+pub struct ListArgs {
+    /// List only keys that begin with this text
+    prefix: Option<String>,
+    /// Begin with this key, or with the next one if it does not exist
+    #[arg(long)]
+    start: Option<String>,
+    /// End before this key
+    #[arg(long)]
+    end: Option<String>,
+    /// List at most this many keys [default: all]
+    #[arg(long)]
+    limit: Option<u64>,
+    /// Print the keys without their values
+    #[arg(long)]
+    keys_only: bool,
+    #[command(flatten)]
+    read: ReadArgs,
+}
+
+/// The options of all reads.
+#[derive(Debug, clap::Args)]
+pub struct ReadArgs {
+    /// How fresh the data must be [default: linearizable]
+    #[arg(long, value_enum)]
+    consistency: Option<Consistency>,
+    /// With --consistency stale: how old the data may be, for example 500ms. If the node's data may
+    /// be older, the leader answers
+    #[arg(long, value_name = "TIME")]
+    max_staleness: Option<String>,
+    /// Wait until the node has applied this index. With the index of your own write you see that
+    /// write on every node
+    #[arg(long, value_name = "INDEX")]
+    min_index: Option<u64>,
+    /// Read what was there after this index of the log
+    #[arg(long, value_name = "INDEX")]
+    at: Option<u64>,
+    #[command(flatten)]
+    pub(super) client: ClientArgs,
+}
+
+impl ReadArgs {
+    fn add_to(&self, request: Request) -> Request {
+        request
+            .query("consistency", self.consistency.map(Consistency::as_str))
+            .query("max_staleness", self.max_staleness.as_ref())
+            .query("min_index", self.min_index)
+            .query("at", self.at)
+            .timeout(self.client.timeout)
+    }
+}
+
+/// How fresh the data of a response must be.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum Consistency {
+    /// Every write that was acknowledged before the request is visible
+    Linearizable,
+    /// The data of the leader, without asking other nodes. May be old if another node has just
+    /// taken over
+    Lease,
+    /// The data of the node that is asked. May be old
+    Stale,
+}
+
+impl Consistency {
+    /// The name in the API.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Linearizable => "linearizable",
+            Self::Lease => "lease",
+            Self::Stale => "stale",
+        }
+    }
+}
+
+/// Sets a key.
+pub async fn put(args: PutArgs) -> Result<Exit, Failure> {
+    let request = Request::new(Method::PUT, path_of(&args.key)?)
+        .header("If-Match", args.if_match.map(etag))
+        .header("If-None-Match", args.if_absent.then_some("*"))
+        .header("Content-Type", args.content_type)
+        .query("ttl", args.ttl)
+        .query("lease", args.lease);
+    write(&args.write, request, Some(Body::parse(&args.value))).await
+}
+
+/// Removes a key.
+pub async fn del(args: DelArgs) -> Result<Exit, Failure> {
+    let request = Request::new(Method::DELETE, path_of(&args.key)?);
+    write(&args.write, request.header("If-Match", args.if_match.map(etag)), None).await
+}
+
+/// Sends a JSON object that changes several keys in one entry of the log.
+pub async fn write_json(path: &str, args: JsonArgs) -> Result<Exit, Failure> {
+    let request = Request::new(Method::POST, path).header("Content-Type", Some("application/json"));
+    write(&args.write, request, Some(Body::parse(&args.json))).await
+}
+
+async fn write(
+    WriteArgs { acks, client }: &WriteArgs,
+    request: Request,
+    body: Option<Body>,
+) -> Result<Exit, Failure> {
+    let mut request = request.query("acks", acks.as_ref()).timeout(client.timeout);
+    if client.curl {
+        output::line(&curl_with(&request, body.as_ref(), &client.client()?));
+        return Ok(Exit::Ok);
+    }
+    if let Some(body) = body {
+        request = request.body(body.read()?);
+    }
+    client.ask(&request, receipt_text).await?;
+    Ok(Exit::Ok)
+}
+
+/// Prints the bytes of a value, unchanged.
+pub async fn get(GetArgs { key, read }: GetArgs) -> Result<Exit, Failure> {
+    let request = read.add_to(Request::new(Method::GET, path_of(&key)?));
+    if let Some(exit) = read.client.printed_as_curl(&request)? {
+        return Ok(exit);
+    }
+    let client = read.client.client()?;
+    if read.client.output == Format::Table {
+        output::raw(&client.send(&request).await?.body);
+        return Ok(Exit::Ok);
+    }
+    // For JSON the whole item is needed. The list returns it, also if the value is not text.
+    let item = Request::new(Method::GET, "/v1/kv")
+        .query("start", Some(key.text()))
+        .query("limit", Some(1));
+    let page: Page = client.send(&read.add_to(item)).await?.json()?;
+    let Some(item) = page.items.first().filter(|item| item["key"] == *key.text()) else {
+        let why = "there is no such key";
+        output::line(&serde_json::json!({"code": "key_not_found", "detail": why}).to_string());
+        output::note(why);
+        return Ok(Exit::NotFound);
+    };
+    output::line(&item.to_string());
+    Ok(Exit::Ok)
+}
+
+/// Lists keys, one page after another.
+pub async fn list(args: ListArgs) -> Result<Exit, Failure> {
+    let options = &args.read.client;
+    let client = options.client()?;
+    let mut left = args.limit.unwrap_or(u64::MAX);
+    let mut cursor = None;
+    while left > 0 {
+        let is_first = cursor.is_none();
+        let request = Request::new(Method::GET, "/v1/kv")
+            .query("prefix", args.prefix.as_ref())
+            .query("start", args.start.as_ref())
+            .query("end", args.end.as_ref())
+            .query("limit", Some(left.min(PAGE_MAX)))
+            .query("cursor", cursor)
+            .query("keys_only", args.keys_only.then_some(true));
+        let request = args.read.add_to(request);
+        if let Some(exit) = options.printed_as_curl(&request)? {
+            return Ok(exit);
+        }
+        let page: Page = client.send(&request).await?.json()?;
+        left = left.saturating_sub(page.items.len() as u64);
+        let text = page_text(&page, options.output, args.keys_only, is_first);
+        if !text.is_empty() && !output::line(&text) {
+            break;
+        }
+        cursor = page.next_cursor;
+        if cursor.is_none() {
+            break;
+        }
+    }
+    Ok(Exit::Ok)
+}
+
+fn page_text(page: &Page, format: Format, keys_only: bool, is_first: bool) -> String {
+    if format == Format::Json {
+        return page.items.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");
+    }
+    let items = page
+        .items
+        .iter()
+        .map(|item| serde_json::from_value::<Item>(item.clone()).unwrap_or_default());
+    if keys_only {
+        return items.map(|item| key_text(&item, usize::MAX)).collect::<Vec<_>>().join("\n");
+    }
+    let rows: Vec<Vec<String>> = items.map(|item| item_row(&item)).collect();
+    let text = output::table(&["KEY", "INDEX", "VERSION", "VALUE"], &rows);
+    let without_head = || text.split_once('\n').map_or("", |(_, rows)| rows).to_owned();
+    if is_first { text } else { without_head() }
+}
+
+fn item_row(item: &Item) -> Vec<String> {
+    vec![
+        key_text(item, 60),
+        or_dash(item.modify_index),
+        or_dash(item.version),
+        value_text(item.value.as_deref(), item.value_base64.as_deref(), 60),
+    ]
+}
+
+/// A key as text. A binary key is shown as in a URL, with which curl can read it.
+pub fn key_text(item: &Item, max: usize) -> String {
+    match item.key_base64.as_ref().map(|text| BASE64.decode(text)) {
+        Some(Ok(bytes)) => shown(&percent_encode(&bytes, NON_ALPHANUMERIC).to_string(), max),
+        _ => shown(&item.key, max),
+    }
+}
+
+/// A value as text. Binary values are shown as their size.
+pub fn value_text(text: Option<&str>, base64: Option<&str>, max: usize) -> String {
+    match (text, base64) {
+        (Some(text), _) => shown(text, max),
+        (None, Some(base64)) => format!("({} bytes, not text)", decoded_length(base64)),
+        (None, None) => "-".to_owned(),
+    }
+}
+
+fn decoded_length(base64: &str) -> usize {
+    let digits = base64.trim_end_matches('=').len();
+    digits.saturating_mul(3) / 4
+}
+
+/// A receipt as a table.
+fn receipt_text(receipt: &Receipt) -> String {
+    let mut first = format!("index {}, term {}", receipt.index, receipt.term);
+    match (receipt.created, receipt.deleted) {
+        (Some(true), _) => first.push_str(", new key"),
+        (_, Some(false)) => first.push_str(", the key did not exist"),
+        _ => {}
+    }
+    if let Some(succeeded) = receipt.succeeded {
+        let branch = if succeeded { "all conditions hold" } else { "a condition does not hold" };
+        first = format!("{first}, {branch}");
+        for result in &receipt.results {
+            first = format!("{first}\n  {}", shown(&result.to_string(), usize::MAX));
+        }
+    }
+    let rows: Vec<Vec<String>> = receipt
+        .acks
+        .iter()
+        .map(|ack| {
+            let ms = or_dash(ack.ms.map(|ms| format!("{ms:.2}")));
+            vec![ack.node.clone(), ack.role.clone(), ack.state.clone(), ms]
+        })
+        .collect();
+    let durable = receipt.acks.iter().filter(|ack| ack.state == "durable").count();
+    let last =
+        format!("on disk on {durable} of {} voters (majority: {})", receipt.voters, receipt.quorum);
+    format!("{first}\n{}\n{last}", output::table(&["NODE", "ROLE", "STATE", "MS"], &rows))
+}
+
+fn etag(index: u64) -> String {
+    format!("\"{index}\"")
+}
+
+fn path_of(key: &Key) -> Result<String, Failure> {
+    key_path(key.as_bytes()).ok_or_else(|| {
+        let why = "the keys . and .. cannot be in a URL; `bitacora write` can set them";
+        Failure::Usage(why.to_owned())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use bitacora_client::answers::Ack;
+
+    use super::*;
+
+    fn ack(node: &str, role: &str, state: &str, ms: Option<f64>) -> Ack {
+        Ack { node: node.into(), role: role.into(), state: state.into(), ms }
+    }
+
+    #[test]
+    fn a_receipt_shows_who_has_the_write_on_disk() {
+        let receipt = Receipt {
+            index: 42,
+            term: 3,
+            acks: vec![
+                ack("node1", "leader", "durable", Some(0.214)),
+                ack("node2", "follower", "durable", Some(0.48)),
+                ack("node3", "follower", "pending", None),
+            ],
+            quorum: 2,
+            voters: 3,
+            created: Some(true),
+            ..Receipt::default()
+        };
+        let expected = "index 42, term 3, new key\n\
+                        NODE   ROLE      STATE    MS\n\
+                        node1  leader    durable  0.21\n\
+                        node2  follower  durable  0.48\n\
+                        node3  follower  pending  -\n\
+                        on disk on 2 of 3 voters (majority: 2)";
+        assert_eq!(receipt_text(&receipt), expected);
+    }
+
+    #[test]
+    fn deleting_what_is_not_there_is_said() {
+        let receipt = Receipt { deleted: Some(false), ..Receipt::default() };
+        assert!(receipt_text(&receipt).starts_with("index 0, term 0, the key did not exist\n"));
+    }
+
+    #[test]
+    fn a_later_page_has_no_head_and_bytes_are_not_thrown_at_the_terminal() {
+        let items = serde_json::json!([
+            {"key": "a", "value": "x\u{1b}", "modify_index": 4, "version": 1},
+            {"key_base64": "Yv8=", "value_base64": "/w==", "modify_index": 5, "version": 2},
+        ]);
+        let page = Page { items: items.as_array().unwrap().clone(), ..Page::default() };
+        let text = page_text(&page, Format::Table, false, false);
+        assert_eq!(
+            text,
+            "a     4      1        x\\u{1b}\nb%FF  5      2        (1 bytes, not text)"
+        );
+        assert!(page_text(&page, Format::Table, false, true).starts_with("KEY"));
+        assert_eq!(page_text(&page, Format::Table, true, true), "a\nb%FF");
+        assert_eq!(page_text(&page, Format::Json, false, true).lines().count(), 2);
+    }
+}

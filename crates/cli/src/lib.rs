@@ -1,0 +1,23 @@
+//! The commands that talk to a cluster over HTTP, with the client in `clients/rust/`. There is one
+//! file for each command. This crate cannot use the code of a node.
+
+pub mod bench;
+pub mod cluster;
+pub mod curl;
+pub mod doctor;
+pub mod exit;
+pub mod failure;
+pub mod fault;
+pub mod kv;
+pub mod lease;
+pub mod lock;
+pub mod log;
+pub mod login;
+pub mod members;
+pub mod options;
+pub mod output;
+pub mod secret;
+pub mod status;
+pub mod token;
+pub mod verify;
+pub mod watch;

@@ -1,0 +1,129 @@
+//! `bitacora lock`: runs a command while no other client has the same lock.
+
+use std::time::Duration;
+
+use bitacora_client::{Error, Lock};
+use bitacora_os::process::{Termination, has_terminal, host_name, send_to_family, send_to_group};
+use bitacora_os::signal::{StopSignal, stop_requested};
+use bitacora_types::{Key, parse_duration};
+use tokio::process::{Child, Command};
+
+use super::exit::{Exit, unless_stopped};
+use super::failure::Failure;
+use super::options::{ClientArgs, parse_within};
+
+/// `bitacora lock`.
+#[derive(Debug, clap::Args)]
+pub struct LockArgs {
+    /// The name of the lock
+    name: Key,
+    /// How long the lock stays taken if this command can no longer be heard
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_ttl)]
+    ttl: Duration,
+    /// Give up if others still have the lock after this time [default: wait for ever]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    wait: Option<Duration>,
+    /// How many clients may have the lock at the same time. All clients must use the same number
+    #[arg(long, value_name = "N", default_value = "1")]
+    slots: u32,
+    #[command(flatten)]
+    client: ClientArgs,
+    /// The command to run. Its environment has a number that grows with each owner:
+    /// `BITACORA_LOCK_TOKEN`
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    command: Vec<String>,
+}
+
+fn parse_ttl(text: &str) -> Result<Duration, String> {
+    parse_within(text, Duration::from_secs(2)..=Duration::from_hours(1))
+}
+
+/// Waits for the lock, runs the command, and gives the lock back.
+pub async fn lock(args: LockArgs) -> Result<Exit, Failure> {
+    if args.client.curl {
+        let why = "a lock takes many requests, so there is no curl command for it";
+        return Err(Failure::Usage(why.to_owned()));
+    }
+    let lock = args.client.client()?.lock(args.name.as_bytes())?;
+    let mut lock = lock.ttl(args.ttl).slots(args.slots).owner(who(&args.command));
+    if let Some(wait) = args.wait {
+        lock = lock.wait(wait);
+    }
+    let mut token = None;
+    let line = async {
+        token = Some(lock.take().await.map_err(|error| not_taken(error, &args.name))?);
+        Ok(Exit::Ok)
+    };
+    let stopped = unless_stopped(line).await;
+    let done = match token {
+        Some(token) => run(&args.command, &lock, token).await,
+        None => stopped,
+    };
+    match lock.release().await {
+        // The command ended before this program noticed the loss.
+        Err(lost) if token.is_some() && done.is_ok() => Err(lost.into()),
+        _ => done,
+    }
+}
+
+/// What others see of this client.
+fn who(command: &[String]) -> String {
+    // Arguments may be secret.
+    let program = command.first().map_or("", String::as_str);
+    format!("{}, pid {}: {program}", host_name(), std::process::id())
+}
+
+fn not_taken(error: Error, name: &Key) -> Failure {
+    match error {
+        Error::Refused { problem, .. } if problem.code == "lock_taken" => {
+            let name = name.text();
+            Failure::NotRun(format!(
+                "others have the lock {name}; the command did not run. `bitacora list {name}/` \
+                 shows them"
+            ))
+        }
+        error => error.into(),
+    }
+}
+
+/// Runs the command. Kills it if the lock is lost.
+async fn run(command: &[String], lock: &Lock, token: u64) -> Result<Exit, Failure> {
+    let Some((program, arguments)) = command.split_first() else {
+        return Ok(Exit::Usage);
+    };
+    let failed = |error| Failure::machine(format!("cannot run {program}"), error);
+    let mut command = Command::new(program);
+    command.args(arguments).env("BITACORA_LOCK_TOKEN", token.to_string()).kill_on_drop(true);
+    // In a process group of its own, the command and its children can be ended together. But a
+    // terminal suspends a command in another group when the command asks for a password.
+    let has_group = !has_terminal();
+    if has_group {
+        command.process_group(0);
+    }
+    let mut child = command.spawn().map_err(failed)?;
+    let mut lost = std::pin::pin!(lock.lost());
+    loop {
+        // All branches are cancel-safe.
+        tokio::select! {
+            ended = child.wait() => return Ok(Exit::of(ended.map_err(failed)?)),
+            why = &mut lost => {
+                ask(&child, has_group, Termination::Kill);
+                let _ = child.wait().await;
+                let why = format!("the lock is lost, so the command was killed: {why}");
+                return Err(Failure::NotRun(why));
+            }
+            // Ctrl-C in a terminal reaches the command too.
+            Ok(signal) = stop_requested() => {
+                if has_group || signal == StopSignal::Terminate {
+                    ask(&child, has_group, Termination::Terminate);
+                }
+            }
+        }
+    }
+}
+
+fn ask(child: &Child, has_group: bool, what: Termination) {
+    let Some(pid) = child.id() else { return };
+    // Fails if the command has just ended, which is fine.
+    let _ = if has_group { send_to_group(pid, what) } else { send_to_family(pid, what) };
+}

@@ -1,0 +1,234 @@
+//! `bitacora token`: creates, lists and ends the tokens of clients.
+
+use bitacora_client::{Asked, Method, Request};
+use bitacora_types::TokenName;
+use serde::Deserialize;
+use serde_json::{Value as Json, json};
+
+use super::exit::Exit;
+use super::failure::Failure;
+use super::options::ClientArgs;
+use super::output::{self, Format, or_dash, shown};
+
+/// The path of all tokens.
+const PATH: &str = "/v1/tokens";
+
+/// `bitacora token`.
+#[derive(Debug, clap::Args)]
+pub struct TokenArgs {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Verb {
+    /// Create a token and print it. It is shown only once
+    ///
+    /// Example: bitacora token create ci --read shared/ --write app/ --ttl 30d
+    Create(CreateArgs),
+    /// List the tokens and what they allow
+    ///
+    /// Example: bitacora token list
+    List(ClientArgs),
+    /// End a token at once
+    ///
+    /// Example: bitacora token revoke ci
+    Revoke {
+        /// The name of the token
+        name: TokenName,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// Show which token this command uses, and what it allows
+    ///
+    /// Example: bitacora token whoami
+    Whoami(ClientArgs),
+}
+
+#[derive(Debug, clap::Args)]
+struct CreateArgs {
+    /// A name for the token. The log shows it with each write
+    name: TokenName,
+    #[command(flatten)]
+    rights: RightsArgs,
+    /// How long the token is valid, for example 12h or 30d, at most 365 days [default: 90d]
+    #[arg(long, value_name = "DURATION")]
+    ttl: Option<String>,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+#[derive(Debug, clap::Args)]
+#[group(required = true, multiple = true)]
+struct RightsArgs {
+    /// Allow reading the keys that begin with this text. May be repeated. '' means all keys
+    #[arg(long, value_name = "PREFIX")]
+    read: Vec<String>,
+    /// Allow changing the keys that begin with this text. May be repeated. Does not include reading
+    #[arg(long, value_name = "PREFIX")]
+    write: Vec<String>,
+    /// Allow reading metrics and the status of the cluster
+    #[arg(long)]
+    metrics: bool,
+    /// Allow everything
+    #[arg(long)]
+    admin: bool,
+}
+
+/// A token, as the nodes describe it.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Token {
+    /// `None`: the nodes need no token.
+    name: Option<String>,
+    /// Texts; a prefix that is not text is an object.
+    read: Vec<Json>,
+    write: Vec<Json>,
+    metrics: bool,
+    admin: bool,
+    expires_ms: Option<u64>,
+    /// Only in the answer to its creation.
+    #[serde(rename = "token")]
+    text: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Tokens {
+    tokens: Vec<Token>,
+}
+
+/// Runs the chosen subcommand.
+pub async fn token(args: TokenArgs) -> Result<Exit, Failure> {
+    match args.verb {
+        Verb::Create(args) => create(args).await?,
+        Verb::List(client) => {
+            let request = Request::new(Method::GET, PATH).timeout(client.timeout);
+            client.ask(&request, |list: &Tokens| table(&list.tokens)).await?;
+        }
+        Verb::Revoke { name, client } => {
+            let request = Request::new(Method::DELETE, format!("{PATH}/{name}"));
+            let request = request.asks(Asked::Token).timeout(client.timeout);
+            client.ask(&request, |_: &Token| format!("{name} has ended")).await?;
+        }
+        Verb::Whoami(client) => {
+            client.ask(&own(), Token::told).await?;
+        }
+    }
+    Ok(Exit::Ok)
+}
+
+/// The request for a description of the client's token.
+pub(super) fn own() -> Request {
+    Request::new(Method::GET, "/v1/token")
+}
+
+async fn create(args: CreateArgs) -> Result<(), Failure> {
+    let RightsArgs { read, write, metrics, admin } = args.rights;
+    let body = json!({
+        "name": args.name.as_str(), "read": read, "write": write, "metrics": metrics,
+        "admin": admin, "ttl": args.ttl.map(in_hours),
+    });
+    let request = Request::new(Method::POST, PATH)
+        .asks(Asked::Token)
+        .header("Content-Type", Some("application/json"))
+        .timeout(args.client.timeout)
+        .body(body.to_string());
+    let created = args.client.ask(&request, |created: &Token| created.text.clone()).await?;
+    if let Some(created) = created.filter(|_| args.client.output == Format::Table) {
+        output::note(&format!(
+            "{}. The token is not shown again. Give it to a program as BITACORA_TOKEN, or to a \
+             person for `bitacora login`",
+            created.told()
+        ));
+    }
+    Ok(())
+}
+
+/// The nodes know no days.
+fn in_hours(ttl: String) -> String {
+    let days = ttl.strip_suffix('d').and_then(|days| days.parse::<u32>().ok());
+    days.map_or(ttl, |days| format!("{}h", u64::from(days) * 24))
+}
+
+impl Token {
+    /// The name, and what the token allows.
+    pub(super) fn told(&self) -> String {
+        let Some(name) = &self.name else {
+            return "these nodes need no token: everybody may do everything".to_owned();
+        };
+        let mut rights = Vec::new();
+        for (verb, prefixes) in [("read", &self.read), ("change", &self.write)] {
+            if !prefixes.is_empty() {
+                rights.push(format!("{verb} {}", keys(prefixes)));
+            }
+        }
+        if self.metrics {
+            rights.push("read metrics".to_owned());
+        }
+        if self.admin {
+            rights = vec!["do everything".to_owned()];
+        }
+        let deadline = self.expires_ms.map(|ms| format!(" until {}", output::utc(ms)));
+        format!("{name} may {}{}", rights.join(", "), deadline.unwrap_or_default())
+    }
+
+    fn row(&self) -> Vec<String> {
+        let also = [("metrics", self.metrics), ("admin", self.admin)];
+        let also: Vec<_> = also.iter().filter(|(_, is_on)| *is_on).map(|(name, _)| *name).collect();
+        let list =
+            |prefixes: &[Json]| or_dash(Some(keys(prefixes)).filter(|keys| !keys.is_empty()));
+        vec![
+            or_dash(self.name.as_ref()),
+            list(&self.read),
+            list(&self.write),
+            or_dash(Some(also.join(", ")).filter(|also| !also.is_empty())),
+            or_dash(self.expires_ms.map(output::utc)),
+        ]
+    }
+}
+
+/// Prefixes with a star for the rest of the key.
+fn keys(prefixes: &[Json]) -> String {
+    let text = |prefix: &Json| {
+        let text = prefix.as_str().map_or_else(|| prefix.to_string(), str::to_owned);
+        format!("{}*", shown(&text, 60))
+    };
+    prefixes.iter().map(text).collect::<Vec<_>>().join(", ")
+}
+
+fn table(tokens: &[Token]) -> String {
+    let rows: Vec<_> = tokens.iter().map(Token::row).collect();
+    output::table(&["NAME", "READ", "WRITE", "ALSO", "EXPIRES"], &rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_is_told_with_what_it_allows() {
+        let of = |json: Json| serde_json::from_value::<Token>(json).unwrap();
+        let ci = of(json!({
+            "name": "ci", "read": ["", {"base64": "/w=="}], "write": ["app/"], "metrics": true,
+            "admin": false, "expires_ms": 0, "created_index": 7,
+        }));
+        assert_eq!(
+            ci.told(),
+            "ci may read *, {\"base64\":\"/w==\"}*, change app/*, read metrics until \
+             1970-01-01 00:00:00Z"
+        );
+        let admin = of(json!({"name": "admin", "admin": true}));
+        assert_eq!(admin.told(), "admin may do everything");
+        assert!(of(json!({"name": null, "admin": true})).told().contains("need no token"));
+        assert_eq!(
+            table(&[admin]),
+            "NAME   READ  WRITE  ALSO   EXPIRES\nadmin  -     -      admin  -"
+        );
+    }
+
+    #[test]
+    fn a_token_may_last_for_days() {
+        assert_eq!(["90d", "12h", "d"].map(|ttl| in_hours(ttl.to_owned())), ["2160h", "12h", "d"]);
+    }
+}

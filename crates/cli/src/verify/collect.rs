@@ -1,0 +1,330 @@
+//! The steps around the traffic: a write before and after it, reading the keys and the log of each
+//! node, and deleting the keys.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bitacora_client::answers::{self, Item, PAGE_MAX, Page};
+use bitacora_client::tools::key_path;
+use bitacora_client::{Client, Error, Method, Request};
+use bitacora_types::Key;
+use bitacora_verify::{Action, Change, Condition, Entry, Item as Kept, NodeLog, Outcome, Scan};
+use serde::Deserialize;
+use serde_json::Value as Json;
+use tokio::time::Instant;
+
+use super::nodes::Node;
+use super::run::Run;
+use crate::failure::Failure;
+use crate::log::page_request;
+use crate::output;
+
+/// How long the cluster may take to accept a write, and the nodes to catch up.
+const PATIENCE: Duration = Duration::from_secs(30);
+/// The pause before a node is asked again.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// How many times the keys of a node are read if other writes interfere.
+const SCANS_MAX: usize = 5;
+
+/// Writes a key until it is acknowledged, and returns its index. A run begins and ends with this,
+/// because a cluster that accepts no writes cannot be verified.
+pub(super) async fn write(run: &Run<'_>) -> Result<u64, Failure> {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        for node in &run.nodes.0 {
+            let key = format!("{}served", run.prefix);
+            let (value, condition) = (run.fresh_value(), Condition::None);
+            let put = Action::Change(Change::Put { key, value, condition });
+            if let Outcome::Changed { index, .. } = run.ask(run.args.clients, node, put).await? {
+                // An earlier attempt may have a lower index. The run still begins at this one.
+                return Ok(index);
+            }
+        }
+        if Instant::now() >= deadline {
+            let why = format!("no node acknowledged a write within {} s", PATIENCE.as_secs());
+            return Err(Failure::Failed(why));
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
+/// Reads the keys and the log of every node that has caught up in time. Returns remarks about what
+/// was not checked.
+pub(super) async fn look(run: &Run<'_>) -> Result<Vec<String>, Failure> {
+    let target = newest(run);
+    let deadline = Instant::now() + PATIENCE;
+    let ready = loop {
+        let mut ready = run.nodes.heartbeats(run.client).await;
+        ready.retain(|(_, heartbeat)| heartbeat.applied_index >= Some(target));
+        if ready.len() == run.nodes.0.len() || Instant::now() >= deadline {
+            break ready;
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    };
+    if ready.is_empty() {
+        return Err(Failure::Failed("no node has applied all acknowledged writes".to_owned()));
+    }
+    let mut notes = Vec::new();
+    for Node { name, .. } in &run.nodes.0 {
+        if ready.iter().all(|(one, _)| one.name != *name) {
+            notes.push(format!("{name} did not catch up: its keys and its log were not checked"));
+        }
+    }
+    let mut upto = target;
+    for (node, _) in &ready {
+        match scan(run, node).await? {
+            Some(scan) => {
+                upto = upto.max(scan.index);
+                run.history.borrow_mut().scans.push(scan);
+            }
+            None => notes.push(format!(
+                "the keys of {} were not checked: other clients wrote at the same time",
+                node.name
+            )),
+        }
+    }
+    let from = run.history.borrow().head.log_from.unwrap_or(0);
+    for (node, _) in ready {
+        let at = run.client.at([&node.url], run.args.timeout)?;
+        let entries = log(&at, from, upto, &run.prefix).await?;
+        run.history.borrow_mut().logs.push(NodeLog { node: node.name, entries });
+    }
+    Ok(notes)
+}
+
+/// The highest index in any response.
+fn newest(run: &Run<'_>) -> u64 {
+    let history = run.history.borrow();
+    let index = |outcome: &Outcome| match outcome {
+        Outcome::Changed { index, .. } | Outcome::Read { index, .. } => Some(*index),
+        _ => None,
+    };
+    history.operations.iter().filter_map(|one| index(&one.outcome)).max().unwrap_or(0)
+}
+
+/// The keys of a node, all read at the same index. `None` if other writes interfered each time.
+async fn scan(run: &Run<'_>, node: &Node) -> Result<Option<Scan>, Failure> {
+    let at = run.client.at([&node.url], run.args.timeout)?;
+    for _ in 0..SCANS_MAX {
+        let mut scan = Scan { node: node.name.clone(), index: 0, items: Vec::new() };
+        let mut indexes = Vec::new();
+        let mut cursor = None;
+        loop {
+            let request = Request::new(Method::GET, "/v1/kv")
+                .query("prefix", Some(&run.prefix))
+                .query("consistency", Some("stale"))
+                .query("limit", Some(PAGE_MAX))
+                .query("cursor", cursor);
+            let page: Page = at.send(&request).await?.json()?;
+            indexes.push(page.index.unwrap_or(0));
+            scan.items.extend(page.items.into_iter().filter_map(kept));
+            cursor = page.next_cursor;
+            if cursor.is_none() {
+                break;
+            }
+        }
+        indexes.dedup();
+        if let [index] = indexes.as_slice() {
+            scan.index = *index;
+            return Ok(Some(scan));
+        }
+    }
+    Ok(None)
+}
+
+fn kept(item: Json) -> Option<Kept> {
+    let item: Item = serde_json::from_value(item).ok()?;
+    Some(Kept {
+        key: item.key,
+        value: item.value.or(item.value_base64)?,
+        modify_index: item.modify_index?,
+        create_index: item.create_index,
+        version: item.version,
+    })
+}
+
+/// The log of a node from one index to another. Begins later if the node has trimmed its log.
+async fn log(at: &Client, mut from: u64, upto: u64, prefix: &str) -> Result<Vec<Entry>, Failure> {
+    let (mut entries, mut ended) = (Vec::new(), BTreeSet::new());
+    while from <= upto {
+        let answer = match at.send(&page_request(Some(from), PAGE_MAX)).await {
+            Ok(answer) => answer,
+            // The log was trimmed after the run began. Starts again at the first entry that is
+            // left.
+            Err(error) => {
+                from = first_left(&error).filter(|first| *first > from).ok_or(error)?;
+                entries.clear();
+                continue;
+            }
+        };
+        let before = entries.len();
+        for line in answer.lines() {
+            let bad = |why| Error::BadAnswer { url: answer.url.clone(), why };
+            let mut entry = entry(line, prefix).map_err(bad)?;
+            if is_denied(line, &mut ended).map_err(bad)? {
+                entry.change = None;
+            }
+            from = entry.index.saturating_add(1);
+            entries.push(entry);
+        }
+        if entries.len() == before {
+            break;
+        }
+    }
+    Ok(entries)
+}
+
+/// The first entry that a node still has, if it refused a request for an older one.
+fn first_left(error: &Error) -> Option<u64> {
+    let Error::Refused { problem, body, .. } = error else { return None };
+    let body: Json = serde_json::from_str(body).ok()?;
+    body.get("first_index")?.as_u64().filter(|_| problem.code == "log_trimmed")
+}
+
+/// Converts an entry for the verdict. Entries of other clients keep only their index and term.
+fn entry(line: &[u8], prefix: &str) -> Result<Entry, String> {
+    let error = |error: serde_json::Error| error.to_string();
+    let entry: answers::Entry = serde_json::from_slice(line).map_err(error)?;
+    let own = entry.key.clone().filter(|key| key.starts_with(prefix));
+    let change = match (entry.kind.as_str(), own) {
+        ("put", Some(key)) => {
+            let value = entry.value.or(entry.value_base64).unwrap_or_default();
+            Some(Change::Put { key, value, condition: condition(line)? })
+        }
+        ("delete", Some(key)) => Some(Change::Delete { key, condition: condition(line)? }),
+        _ => None,
+    };
+    Ok(Entry { index: entry.index, term: entry.term, change })
+}
+
+#[derive(Deserialize)]
+struct OfTokens {
+    token_id: Option<String>,
+    end: Option<String>,
+}
+
+/// Whether the entry has changed nothing, because its token had ended before. Adds the token that
+/// the entry ends to those that have `ended`.
+fn is_denied(line: &[u8], ended: &mut BTreeSet<String>) -> Result<bool, String> {
+    let OfTokens { token_id, end } = serde_json::from_slice(line).map_err(|e| e.to_string())?;
+    let is_denied = token_id.is_some_and(|id| ended.contains(&id));
+    ended.extend(end.filter(|_| !is_denied));
+    Ok(is_denied)
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Guards {
+    if_match: Option<Json>,
+    if_none_match: Option<String>,
+}
+
+fn condition(line: &[u8]) -> Result<Condition, String> {
+    let guards: Guards = serde_json::from_slice(line).map_err(|error| error.to_string())?;
+    Ok(match (guards.if_match, guards.if_none_match) {
+        (Some(index), _) => index.as_u64().map_or(Condition::Present, Condition::ModifiedAt),
+        (None, Some(_)) => Condition::Absent,
+        (None, None) => Condition::None,
+    })
+}
+
+/// Deletes the keys of the run. An error is only printed: the verdict is valid anyway.
+pub(super) async fn remove_keys(run: &Run<'_>) {
+    if let Err(failure) = try_remove_keys(run).await {
+        output::note(&format!("not all keys were deleted: {failure}"));
+        output::note(&format!("to see the remaining keys: bitacora list {}", run.prefix));
+    }
+}
+
+async fn try_remove_keys(run: &Run<'_>) -> Result<(), Failure> {
+    let client = run.client.at(run.nodes.0.iter().map(|node| &node.url), PATIENCE)?;
+    loop {
+        let request = Request::new(Method::GET, "/v1/kv")
+            .query("prefix", Some(&run.prefix))
+            .query("limit", Some(PAGE_MAX))
+            .query("keys_only", Some(true));
+        let page: Page = client.send(&request).await?.json()?;
+        if page.items.is_empty() {
+            return Ok(());
+        }
+        for item in page.items {
+            let key = item.get("key").and_then(Json::as_str).and_then(|key| key.parse().ok());
+            if let Some(path) = key.and_then(|key: Key| key_path(key.as_bytes())) {
+                client.send(&Request::new(Method::DELETE, path)).await?;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::Router;
+    use axum::extract::RawQuery;
+    use axum::http::StatusCode;
+    use axum::response::IntoResponse;
+    use axum::routing::get;
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    /// A log with two entries on each page. After the first page, its first five entries are gone.
+    async fn trims(RawQuery(query): RawQuery) -> impl IntoResponse {
+        let query = query.unwrap_or_default();
+        let from = query.split('&').find_map(|pair| pair.strip_prefix("from="));
+        let from: u64 = from.unwrap().parse().unwrap();
+        let (status, kind, text) = if (3..=5).contains(&from) {
+            let gone = r#"{"code":"log_trimmed","first_index":6}"#;
+            (StatusCode::GONE, "application/problem+json", gone.to_owned())
+        } else {
+            let line = |index| format!("{{\"index\":{index},\"term\":1,\"kind\":\"leader\"}}\n");
+            (StatusCode::OK, "application/x-ndjson", (from..=9).take(2).map(line).collect())
+        };
+        (status, [("content-type", kind), ("bitacora-node", "node1")], text)
+    }
+
+    #[tokio::test]
+    async fn a_log_that_is_trimmed_while_it_is_read_is_what_is_left_of_it() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let client = Client::new([url], PATIENCE).unwrap();
+        let server = axum::serve(listener, Router::new().route("/v1/log", get(trims)));
+        let entries = tokio::select! {
+            _ = async { server.await } => panic!("the server ended"),
+            entries = log(&client, 1, 8, "run/") => entries.unwrap(),
+        };
+        let indexes: Vec<u64> = entries.iter().map(|entry| entry.index).collect();
+        assert_eq!(indexes, [6, 7, 8, 9]);
+    }
+
+    #[test]
+    fn an_entry_of_the_run_is_kept_with_its_condition_and_others_only_by_their_place() {
+        let read = |line: &str| entry(line.as_bytes(), "run/").unwrap();
+        let put = read(
+            r#"{"index":7,"term":2,"time_ms":1,"node":"n","kind":"put","key":"run/k","value":"v",
+                "if_match":5}"#,
+        );
+        let condition = Condition::ModifiedAt(5);
+        let change = Change::Put { key: "run/k".into(), value: "v".into(), condition };
+        assert_eq!(put, Entry { index: 7, term: 2, change: Some(change) });
+        let delete = read(r#"{"index":8,"term":2,"kind":"delete","key":"run/k","if_match":"*"}"#);
+        let change = Change::Delete { key: "run/k".into(), condition: Condition::Present };
+        assert_eq!(delete.change, Some(change));
+        let other = read(r#"{"index":9,"term":2,"kind":"put","key":"their/k","value":"secret"}"#);
+        assert_eq!(other, Entry { index: 9, term: 2, change: None });
+        let leader = read(r#"{"index":9,"term":3,"kind":"leader"}"#);
+        assert_eq!(leader.change, None);
+    }
+
+    #[test]
+    fn an_entry_is_denied_from_the_end_of_its_token_on() {
+        let mut ended = BTreeSet::new();
+        let mut is_denied = |line: &str| is_denied(line.as_bytes(), &mut ended).unwrap();
+        let put = r#"{"index":7,"kind":"put","key":"k","value":"v","token":"ci","token_id":"07"}"#;
+        let end = r#"{"index":8,"kind":"token","end":"07","why":"revoked","token_id":"00"}"#;
+        assert!(!is_denied(put) && !is_denied(end) && is_denied(put));
+        // A token that has ended cannot end another one.
+        assert!(is_denied(r#"{"index":9,"kind":"token","end":"00","token_id":"07"}"#));
+        assert!(!is_denied(r#"{"index":10,"kind":"put","key":"k","value":"v","token_id":"00"}"#));
+        assert!(!is_denied(r#"{"index":11,"kind":"put","key":"k","value":"v"}"#));
+    }
+}

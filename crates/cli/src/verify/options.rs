@@ -1,0 +1,125 @@
+//! The options of `bitacora verify`.
+
+use std::path::PathBuf;
+use std::str::FromStr;
+use std::time::Duration;
+
+use crate::options::{parse_timeout, parse_within};
+use crate::output::Format;
+
+const AFTER_HELP: &str = "\
+Examples:
+  bitacora verify                        half a minute of traffic on keys of its own
+  bitacora verify --for 5m --history run.jsonl
+  bitacora verify --faults               also cut off and pause nodes
+  bitacora verify --faults=crash         also kill a node, which must be restarted
+  bitacora verify --judge run.jsonl      judge a saved history again
+
+Exit codes of this command:
+  0   all checks passed
+  1   it could not run, or it proved nothing: there was too little traffic, or a
+      fault did not happen
+  2   a promise is broken; the history shows how";
+
+/// `bitacora verify`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = AFTER_HELP)]
+pub struct VerifyArgs {
+    /// Judge a history that an earlier run saved
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["faults", "history", "keep"])]
+    pub(super) judge: Option<PathBuf>,
+    /// How long to send traffic, from 1s to 60m. A slow cluster gets up to four times as long
+    #[arg(long = "for", value_name = "DURATION", default_value = "30s", value_parser = parse_lasts)]
+    pub(super) lasts: Duration,
+    /// Number of concurrent clients. Each sends one request after another, to random nodes
+    #[arg(long, value_name = "NUMBER", default_value = "10",
+          value_parser = clap::value_parser!(u16).range(1..=100))]
+    pub(super) clients: u16,
+    /// Number of keys in use at the same time. At most five clients share a key, and new keys
+    /// replace old ones
+    #[arg(long, value_name = "NUMBER", default_value = "20",
+          value_parser = clap::value_parser!(u16).range(1..=1000))]
+    pub(super) keys: u16,
+    /// Largest number of requests per second, of all clients together
+    #[arg(long, value_name = "NUMBER", default_value = "1000",
+          value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    pub(super) rate: u32,
+    /// Beginning of all keys; the id of the run follows
+    #[arg(long, value_name = "TEXT", default_value = "bitacora-verify/")]
+    pub(super) prefix: String,
+    /// Keep the keys of the run. By default they are deleted
+    #[arg(long)]
+    pub(super) keep: bool,
+    /// Save the history in this file [default: a file in this directory, only if something is
+    /// wrong]
+    #[arg(long, value_name = "FILE")]
+    pub(super) history: Option<PathBuf>,
+    /// Inject faults during the run: disconnect, pause, crash. All nodes need --enable-faults
+    /// [without KINDS: disconnect,pause]
+    #[arg(long, value_name = "KINDS", num_args = 0..=1, require_equals = true,
+          default_missing_value = "disconnect,pause")]
+    pub(super) faults: Option<Kinds>,
+    /// Nodes to test, separated by commas. By default, and with only one URL, all members
+    #[arg(long = "url", env = "BITACORA_URL", value_name = "URL", value_delimiter = ',')]
+    pub(super) urls: Vec<String>,
+    /// How long to wait for one response, from 1ms to 60s
+    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = parse_timeout)]
+    pub(super) timeout: Duration,
+    /// Output format
+    #[arg(short, long, value_enum, default_value = "table")]
+    pub output: Format,
+}
+
+fn parse_lasts(text: &str) -> Result<Duration, String> {
+    parse_within(text, Duration::from_secs(1)..=Duration::from_hours(1))
+}
+
+/// The kinds of faults to inject. A crash comes last, because the node may not come back.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Kinds(pub Vec<Kind>);
+
+/// A kind of fault.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Kind {
+    Disconnect,
+    Pause,
+    Crash,
+}
+
+impl Kind {
+    pub(super) const fn as_str(self) -> &'static str {
+        match self {
+            Self::Disconnect => "disconnect",
+            Self::Pause => "pause",
+            Self::Crash => "crash",
+        }
+    }
+}
+
+impl FromStr for Kinds {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let kind = |word: &str| {
+            let mut all = [Kind::Disconnect, Kind::Pause, Kind::Crash].into_iter();
+            let wrong = || format!("expected disconnect, pause or crash, found {word:?}");
+            all.find(|kind| kind.as_str() == word).ok_or_else(wrong)
+        };
+        let mut kinds = text.split(',').map(kind).collect::<Result<Vec<_>, _>>()?;
+        kinds.sort_unstable();
+        kinds.dedup();
+        Ok(Self(kinds))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn kinds_are_read_once_each_and_a_crash_comes_last() {
+        let kinds: Kinds = "crash,pause,crash,disconnect".parse().unwrap();
+        assert_eq!(kinds.0, [Kind::Disconnect, Kind::Pause, Kind::Crash]);
+        assert!("pause,slow".parse::<Kinds>().unwrap_err().contains("\"slow\""));
+    }
+}

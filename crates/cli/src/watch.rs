@@ -1,0 +1,120 @@
+//! `bitacora watch` prints new changes of keys, `bitacora history` the old changes of one key.
+
+use bitacora_client::answers::{Changed, Changes, History, Item};
+use bitacora_client::tools::{Line, key_path};
+use bitacora_client::{Error, Method, Request};
+use bitacora_types::Key;
+
+use super::exit::Exit;
+use super::failure::Failure;
+use super::kv::{key_text, value_text};
+use super::options::ClientArgs;
+use super::output::{self, Format};
+
+/// `bitacora watch`.
+#[derive(Debug, clap::Args)]
+pub struct WatchArgs {
+    /// Watch only keys that begin with this text [default: all keys]
+    prefix: Option<String>,
+    /// Watch only this key
+    #[arg(long, conflicts_with = "prefix")]
+    key: Option<Key>,
+    /// The first index to show changes of [default: the next one]
+    #[arg(long, value_name = "INDEX")]
+    from: Option<u64>,
+    /// First print the keys as they are now
+    #[arg(long, conflicts_with = "from")]
+    state: bool,
+    /// Also print what each key was before the change
+    #[arg(long)]
+    prev: bool,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+/// `bitacora history`.
+#[derive(Debug, clap::Args)]
+pub struct HistoryArgs {
+    /// The key
+    key: Key,
+    /// Show at most this many changes
+    #[arg(long, default_value = "20")]
+    limit: u64,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+/// Prints changes as they are applied.
+pub async fn watch(args: WatchArgs) -> Result<Exit, Failure> {
+    args.client.follow(args.request(), args.from, |line| args.show(line)).await
+}
+
+impl WatchArgs {
+    fn request(&self) -> Request {
+        Request::new(Method::GET, "/v1/watch")
+            .query("prefix", self.prefix.as_ref())
+            .query("key", self.key.as_ref().map(Key::text))
+            .query("state", self.state.then_some(true))
+            .query("prev", self.prev.then_some(true))
+    }
+
+    fn show(&self, Line { url, text }: Line) -> Result<bool, Error> {
+        let line: Changes = serde_json::from_slice(&text)
+            .map_err(|error| Error::BadAnswer { url, why: error.to_string() })?;
+        if line.state.is_empty() && line.changes.is_empty() {
+            return Ok(true);
+        }
+        if self.client.output == Format::Json {
+            return Ok(output::raw(&[&*text, b"\n"].concat()));
+        }
+        let state = line
+            .state
+            .iter()
+            .map(|item| item_text(item.modify_index.unwrap_or_default(), None, item, "is"));
+        let changes = line
+            .changes
+            .iter()
+            .map(|change| change_text(line.index.unwrap_or_default(), line.time_ms, change));
+        Ok(state.chain(changes).all(|line| output::line(&line)))
+    }
+}
+
+/// Prints the changes of a key, the newest first.
+pub async fn history(args: HistoryArgs) -> Result<Exit, Failure> {
+    let Some(path) = key_path(args.key.as_bytes()) else {
+        let why = "HTTP has no path for the keys . and .., so their history cannot be read";
+        return Err(Failure::Failed(why.to_owned()));
+    };
+    let request = Request::new(Method::GET, path.replacen("/v1/kv/", "/v1/history/", 1))
+        .query("limit", Some(args.limit))
+        .timeout(args.client.timeout);
+    args.client.ask(&request, history_text).await?;
+    Ok(Exit::Ok)
+}
+
+fn history_text(history: &History) -> String {
+    let line = |change: &Changed| change_text(change.index, Some(change.time_ms), change);
+    let mut lines: Vec<_> = history.changes.iter().map(line).collect();
+    if lines.is_empty() {
+        lines.push(format!(
+            "no changes since index {}; older ones are forgotten",
+            history.complete_from
+        ));
+    }
+    lines.join("\n")
+}
+
+fn change_text(index: u64, time_ms: Option<u64>, change: &Changed) -> String {
+    let before = change.prev.as_ref().map(|prev| format!("; it was {}", value_of(prev)));
+    item_text(index, time_ms, &change.item, &change.op) + &before.unwrap_or_default()
+}
+
+fn item_text(index: u64, time_ms: Option<u64>, item: &Item, op: &str) -> String {
+    let (key, time) = (key_text(item, 60), output::or_dash(time_ms.map(output::utc)));
+    let what = if op == "delete" { "deleted".to_owned() } else { format!("= {}", value_of(item)) };
+    format!("{index:>8}  {time:<20}  {key} {what}")
+}
+
+fn value_of(item: &Item) -> String {
+    value_text(item.value.as_deref(), item.value_base64.as_deref(), 60)
+}

@@ -1,0 +1,348 @@
+//! The configuration of a node: all options with their defaults.
+//!
+//! An option can be set in three ways: the file key `election_timeout_max_ms`, the variable
+//! `BITACORA_ELECTION_TIMEOUT_MAX_MS` and the flag `--election-timeout-max-ms`. Flags override
+//! variables, variables override the file, and the file overrides the defaults ([`load`]).
+//! [`validate`] reports all errors together. The names, limits and help texts are in one table
+//! ([`options`]).
+
+pub mod legacy_env;
+pub mod load;
+pub mod options;
+pub mod pages;
+pub mod validate;
+
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bitacora_types::{NodeName, NodeUrl};
+use serde::{Deserialize, Serialize};
+
+/// All options of one node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Config {
+    /// This node and the other nodes.
+    pub node: NodeConfig,
+    /// Heartbeats and elections.
+    pub timing: TimingConfig,
+    /// The write-ahead log and its snapshots.
+    pub log: LogConfig,
+    /// Limits for clients.
+    pub limits: LimitsConfig,
+    /// Backups on a schedule.
+    pub backups: BackupConfig,
+    /// Diagnostic output.
+    pub telemetry: TelemetryConfig,
+    /// `MIN_CONFIRMACIONES_REQUERIDAS` of the seed: the number of followers that must have a write
+    /// of `/escribir` on disk before it is answered, not counting the leader. Never less than a
+    /// majority requires.
+    pub seed_confirmations: Option<u32>,
+    /// `ES_LIDER=1`: this node requests leadership when it returns.
+    pub is_preferred_leader: bool,
+    /// `ARCHIVO_LOG`: a text file with one line for each write.
+    pub journal: Option<PathBuf>,
+    /// Who may speak with this node.
+    pub security: SecurityConfig,
+    /// `etcd_listen`: a second address of the HTTP server.
+    pub etcd_listen: Option<SocketAddr>,
+    /// `http_threads`: threads for client connections; 0: as many as the cores allow.
+    pub http_threads: u64,
+    /// `enable_faults`: whether clients may inject faults.
+    pub enable_faults: bool,
+}
+
+impl Config {
+    /// A configuration in which all other options have their defaults.
+    pub fn new(node: NodeConfig) -> Self {
+        Self {
+            node,
+            timing: TimingConfig::default(),
+            log: LogConfig::default(),
+            limits: LimitsConfig::default(),
+            backups: BackupConfig::default(),
+            telemetry: TelemetryConfig::default(),
+            seed_confirmations: None,
+            is_preferred_leader: false,
+            journal: None,
+            security: SecurityConfig::default(),
+            etcd_listen: None,
+            http_threads: 0,
+            enable_faults: false,
+        }
+    }
+
+    /// The options of which only the leader's value applies, with their values.
+    pub fn of_leader(&self) -> BTreeMap<String, String> {
+        let BackupConfig { dir, interval, kept } = &self.backups;
+        // Each node may reach the same directory at another path.
+        let dir = if dir.is_some() { "set" } else { "not set" }.to_owned();
+        let confirmations = self.seed_confirmations.unwrap_or_default();
+        let all = [
+            ("backup_dir", dir),
+            ("backup_interval_ms", interval.as_millis().to_string()),
+            ("backups_kept", kept.to_string()),
+            ("state_max_bytes", self.limits.state_max_bytes.to_string()),
+            ("MIN_CONFIRMACIONES_REQUERIDAS", confirmations.to_string()),
+        ];
+        all.map(|(name, value)| (name.to_owned(), value)).into()
+    }
+}
+
+/// This node and the other nodes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NodeConfig {
+    /// `node_id`: this node's name, unique in the cluster.
+    pub name: NodeName,
+    /// `listen`: the address of the HTTP server.
+    pub listen: SocketAddr,
+    /// `advertise`: the URL at which other nodes reach this node. By default derived from `listen`.
+    pub advertise: NodeUrl,
+    /// Whether `advertise` or `peers` set this URL. If it was derived from `listen`, it is a guess.
+    pub is_advertised: bool,
+    /// `advertise_client`: the URL at which clients reach this node, if it differs.
+    pub advertise_client: Option<NodeUrl>,
+    /// `data_dir`: the directory for all data of this node.
+    pub data_dir: PathBuf,
+    /// `peers`, `join`: how a node with an empty disk gets into a cluster.
+    pub founding: Bootstrap,
+    /// `join_as`: its role in a cluster that it joins.
+    pub join_as: JoinAs,
+}
+
+impl NodeConfig {
+    /// The host names and addresses in the URLs of this node.
+    pub fn hosts(&self) -> impl Iterator<Item = String> {
+        let urls = [Some(&self.advertise), self.advertise_client.as_ref()];
+        urls.into_iter().flatten().map(|url| url.host().to_owned())
+    }
+}
+
+/// The role of a node that joins a cluster.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum JoinAs {
+    /// It votes as soon as it has caught up.
+    #[default]
+    Voter,
+    /// It does not vote until an operator promotes it.
+    Learner,
+}
+
+/// How a node with an empty disk gets into a cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Bootstrap {
+    /// `peers` is empty: this node is a cluster of one.
+    Alone,
+    /// `peers`: the founding members by name, including this node. The same on every node.
+    Static {
+        /// All founding members.
+        members: Vec<Peer>,
+        /// `join`: more nodes to ask for an existing cluster before a new one is founded.
+        ask: Vec<NodeUrl>,
+    },
+    /// The seed's leader (`ES_LIDER=1`): founds a cluster with the nodes at these URLs, whatever
+    /// their names are.
+    Leader(Vec<NodeUrl>),
+    /// The seed's follower (`URL_LIDER`): waits until the node at this URL founds the cluster.
+    Follower(NodeUrl),
+    /// `join`: joins the cluster of the nodes at these URLs. If the list is empty, waits for an
+    /// invitation.
+    Join(Vec<NodeUrl>),
+}
+
+/// A founding member.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Peer {
+    /// Its name.
+    pub name: NodeName,
+    /// The URL at which other nodes reach it.
+    pub url: NodeUrl,
+}
+
+/// Heartbeats and elections.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(missing_docs, reason = "the table of options explains the fields")]
+pub struct TimingConfig {
+    pub heartbeat_interval: Duration,
+    pub election_timeout_min: Duration,
+    pub election_timeout_max: Duration,
+    /// `slow_disk_handover_ms`. Zero: never.
+    pub slow_disk: Duration,
+}
+
+/// The write-ahead log and its snapshots.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(missing_docs, reason = "the table of options explains the fields")]
+pub struct LogConfig {
+    pub segment_size_bytes: u64,
+    /// `log_cache_bytes`.
+    pub cache_bytes: u64,
+    pub snapshot_entries: u64,
+    pub snapshot_log_bytes: u64,
+    /// `log_keep_entries`.
+    pub keep_entries: u64,
+    pub disk_reserve_bytes: u64,
+    pub changes_max_bytes: u64,
+}
+
+/// Limits for clients.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(missing_docs, reason = "the table of options explains the fields")]
+pub struct LimitsConfig {
+    pub body_max_bytes: u64,
+    pub state_max_bytes: u64,
+    pub connections_max: u64,
+    pub proposals_max: u64,
+    pub proposals_max_bytes: u64,
+    pub header_timeout: Duration,
+    pub request_timeout: Duration,
+    pub drain_timeout: Duration,
+}
+
+/// Backups on a schedule.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BackupConfig {
+    /// `backup_dir`. `None`: no backups.
+    pub dir: Option<PathBuf>,
+    /// `backup_interval_ms`.
+    pub interval: Duration,
+    /// `backups_kept`.
+    pub kept: u64,
+}
+
+/// Diagnostic output.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TelemetryConfig {
+    /// A level, or a filter like `info,bitacora_consensus=debug`.
+    pub log_level: String,
+    /// `log_format`.
+    pub log_format: LogFormat,
+    /// Spanish if `ES_LIDER` is set.
+    pub language: Language,
+}
+
+/// The language of the lines about the messages between nodes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Language {
+    /// Most of these lines are at the level `debug`.
+    #[default]
+    English,
+    /// They are at the level `info`, and short.
+    Spanish,
+}
+
+/// Who may speak with this node.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct SecurityConfig {
+    /// `cluster_secret_file`. `None`: the node speaks only plain HTTP.
+    pub secret_file: Option<PathBuf>,
+    /// `insecure`: whether clients need no token, and nodes no secret.
+    pub insecure: Insecure,
+    /// `tls_cert` and `tls_key`: the certificate that clients see. `None`: the node issues its own.
+    pub own_certificate: Option<(PathBuf, PathBuf)>,
+}
+
+/// Who may speak with a node without a proof, over plain HTTP.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Insecure {
+    /// Nobody. On a loopback address without a cluster secret: everybody on this machine.
+    #[default]
+    Nobody,
+    /// Clients. Nodes must prove that they know the cluster secret.
+    Clients,
+    /// Clients and nodes.
+    All,
+}
+
+impl Insecure {
+    /// The value of the option.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Nobody => "",
+            Self::Clients => "clients",
+            Self::All => "all",
+        }
+    }
+}
+
+/// Format of the diagnostic lines.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LogFormat {
+    /// Text on a terminal, JSON otherwise.
+    Auto,
+    /// One JSON object per line.
+    Json,
+    /// Text for people.
+    Text,
+}
+
+impl Default for TimingConfig {
+    fn default() -> Self {
+        Self {
+            heartbeat_interval: Duration::from_millis(100),
+            election_timeout_min: Duration::from_millis(500),
+            election_timeout_max: Duration::from_secs(1),
+            slow_disk: Duration::from_millis(250),
+        }
+    }
+}
+
+impl Default for LogConfig {
+    fn default() -> Self {
+        Self {
+            segment_size_bytes: 32 << 20,
+            cache_bytes: 16 << 20,
+            snapshot_entries: 100_000,
+            snapshot_log_bytes: 256 << 20,
+            keep_entries: 100_000,
+            disk_reserve_bytes: 64 << 20,
+            changes_max_bytes: 256 << 20,
+        }
+    }
+}
+
+impl Default for LimitsConfig {
+    fn default() -> Self {
+        Self {
+            body_max_bytes: 3 << 20,
+            state_max_bytes: 0,
+            connections_max: 4096,
+            proposals_max: 4096,
+            proposals_max_bytes: 64 << 20,
+            header_timeout: Duration::from_secs(10),
+            request_timeout: Duration::from_secs(5),
+            drain_timeout: Duration::from_secs(10),
+        }
+    }
+}
+
+impl Default for BackupConfig {
+    fn default() -> Self {
+        Self { dir: None, interval: Duration::from_hours(1), kept: 24 }
+    }
+}
+
+impl Default for TelemetryConfig {
+    fn default() -> Self {
+        Self {
+            log_level: "info".to_owned(),
+            log_format: LogFormat::Auto,
+            language: Language::English,
+        }
+    }
+}
+
+/// Maximum of `body_max_bytes`.
+pub const BODY_MAX_BYTES: u64 = 64 << 20;
+
+/// Default of `listen`: port 5000, as in the seed, reachable from this machine only.
+pub const DEFAULT_LISTEN: SocketAddr =
+    SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 5000);
+
+/// Default of `data_dir`.
+pub const DEFAULT_DATA_DIR: &str = "bitacora-data";
+
+/// Default name of a node that is a cluster of one.
+pub const DEFAULT_NODE_NAME: &str = "node1";

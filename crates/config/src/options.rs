@@ -1,0 +1,400 @@
+//! The table of all options: their names, limits, help texts, and the field that each one sets.
+//!
+//! The flags, the variables and the pages in `pages` are generated from it.
+//!
+//! # Invariants
+//! - CO1 Every option is one row.
+//! - CO2 The default in a row equals the default in the code. A test compares them.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bitacora_types::{NodeName, NodeUrl};
+
+use self::Kind::{Number, Switch, Text};
+use super::{
+    BODY_MAX_BYTES, BackupConfig, Insecure, JoinAs, LimitsConfig, LogConfig, LogFormat, Peer,
+    TelemetryConfig, TimingConfig,
+};
+
+/// One option.
+pub struct OptionRow {
+    /// The key in the configuration file.
+    pub name: &'static str,
+    /// The default, as written in the file.
+    pub default: &'static str,
+    /// The unit of a number, or the format of another value.
+    pub shape: &'static str,
+    /// The type of the value.
+    pub kind: Kind,
+    /// The help text.
+    pub doc: &'static str,
+}
+
+/// The type of a value, with the function that stores it in the draft.
+pub enum Kind {
+    /// A whole number, with its minimum and maximum.
+    Number(u64, u64, fn(&mut Draft, u64)),
+    /// A string. The function also parses it, or returns an error text.
+    Text(fn(&mut Draft, &str) -> Result<(), String>),
+    /// On or off. The flag without a value means on.
+    Switch(fn(&mut Draft, bool)),
+}
+
+impl OptionRow {
+    /// The flag, without its two dashes.
+    pub fn flag(&self) -> String {
+        self.name.replace('_', "-")
+    }
+
+    /// The environment variable that sets it.
+    pub fn variable(&self) -> String {
+        format!("BITACORA_{}", self.name.to_ascii_uppercase())
+    }
+
+    /// Parses, checks and stores a value, or returns an error text.
+    pub fn set(&self, draft: &mut Draft, text: &str) -> Result<(), String> {
+        let shape = self.shape;
+        match self.kind {
+            Text(set) => return set(draft, text),
+            Switch(set) => {
+                set(draft, text.parse().map_err(|_| format!("expected {shape}, found {text:?}"))?);
+            }
+            Number(min, max, set) => {
+                let expected = format!("a whole number of {shape} from {min} to {max}");
+                let number = text.parse::<u64>().ok().filter(|n| (min..=max).contains(n));
+                set(draft, number.ok_or_else(|| format!("expected {expected}, found {text:?}"))?);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The values of all options, before they are checked against each other.
+#[derive(Debug, Default)]
+#[expect(missing_docs, reason = "`Config` has the same fields")]
+pub struct Draft {
+    pub name: Option<NodeName>,
+    pub listen: Option<SocketAddr>,
+    pub etcd_listen: Option<SocketAddr>,
+    pub advertise: Option<NodeUrl>,
+    pub advertise_client: Option<NodeUrl>,
+    pub peers: Vec<Peer>,
+    /// An empty list means to wait for an invitation.
+    pub join: Option<Vec<NodeUrl>>,
+    pub join_as: JoinAs,
+    pub data_dir: Option<PathBuf>,
+    pub timing: TimingConfig,
+    pub log: LogConfig,
+    pub limits: LimitsConfig,
+    pub backups: BackupConfig,
+    pub telemetry: TelemetryConfig,
+    pub http_threads: u64,
+    pub secret_file: Option<PathBuf>,
+    pub insecure: Insecure,
+    pub tls_cert: Option<PathBuf>,
+    pub tls_key: Option<PathBuf>,
+    pub enable_faults: bool,
+}
+
+/// Value of `join` for a node that waits for an invitation.
+const JOIN_WAIT: &str = "wait";
+const HOUR_MS: u64 = 3_600_000;
+
+const fn row(
+    name: &'static str,
+    default: &'static str,
+    shape: &'static str,
+    kind: Kind,
+    doc: &'static str,
+) -> OptionRow {
+    OptionRow { name, default, shape, kind, doc }
+}
+
+const fn ms(ms: u64) -> Duration {
+    Duration::from_millis(ms)
+}
+
+/// All options, in the order of the reference page.
+#[rustfmt::skip]
+pub const OPTIONS: &[OptionRow] = &[
+    row("node_id", "\"node1\"", "NAME",
+        Text(|draft, text| { draft.name = Some(text.parse()?); Ok(()) }),
+        "Name of this node. Must be unique in the cluster. Required if peers or join is set."),
+    row("listen", "\"127.0.0.1:5000\"", "ADDRESS:PORT", Text(set_listen),
+        "Address and port of the HTTP server. 0.0.0.0:5000 listens on all interfaces."),
+    row("etcd_listen", "\"\"", "ADDRESS:PORT", Text(set_etcd_listen),
+        "A second address and port of the HTTP server, for clients of etcd that expect it at a \
+         port of its own: 127.0.0.1:2379. Both ports speak all that the node knows, gRPC too. \
+         Empty: none."),
+    row("advertise", "\"http://127.0.0.1:5000\"", "URL",
+        Text(|draft, text| { draft.advertise = Some(text.parse()?); Ok(()) }),
+        "URL at which other nodes reach this node, and clients too unless advertise_client is set. \
+         Default: the URL of this node in peers, or else http:// and the value of listen. If a \
+         member starts with a new address, it informs the other members."),
+    row("advertise_client", "\"\"", "URL", Text(set_advertise_client),
+        "URL at which clients reach this node, if it differs from advertise: for example behind a \
+         proxy, or with published container ports. It appears in redirects and in the list of \
+         members. Set it only after all nodes run a version that has this option."),
+    row("peers", "\"\"", "NAME=URL,…", Text(set_peers),
+        "The nodes that found the cluster, including this one. Must be the same on all of them: \
+         node1=http://host1:5000,node2=http://host2:5000. Empty: this node is a cluster of one."),
+    row("join", "\"\"", "URL,…", Text(set_join),
+        "URLs of members of a running cluster. A node with an empty disk joins that cluster. With \
+         the value wait, it waits until bitacora cluster add names it. Ignored if the disk is not \
+         empty. If peers is set too, a node that is listed in peers founds a new cluster if none \
+         of these URLs belongs to a cluster; otherwise it joins. If that cluster knows none of the \
+         peers, the node does not join: it waits and reports this."),
+    row("join_as", "\"voter\"", "voter|learner", Text(set_join_as),
+        "Role of a node that joins. A voter votes as soon as it has caught up. A learner receives \
+         the log but does not vote until bitacora cluster promote."),
+    row("data_dir", "\"bitacora-data\"", "DIRECTORY", Text(set_data_dir),
+        "Directory for all data of this node. Every node needs its own directory. All of it must \
+         be on one file system."),
+    row("cluster_secret_file", "\"\"", "FILE",
+        Text(|draft, text| { draft.secret_file = path(text); Ok(()) }),
+        "File with the secret of the cluster, from bitacora secret new: the same on all nodes. \
+         With it, nodes speak TLS to each other, and clients need TLS and a token. Required if \
+         other machines can reach the node. The node reads it again when it changes."),
+    row("insecure", "\"\"", "clients|all", Text(set_insecure),
+        "Lets clients in without a token. clients: every client that reaches this node can read \
+         and change all data, and nodes still need the secret. all: nodes need no secret either, \
+         so every client can also act as a node. For tests, and while a running cluster gets its \
+         secret."),
+    row("tls_cert", "\"\"", "FILE", Text(|draft, text| { draft.tls_cert = path(text); Ok(()) }),
+        "Certificate that clients see, with its chain, as PEM. Empty: one of the cluster's own \
+         authority. The node reads it again when it changes."),
+    row("tls_key", "\"\"", "FILE", Text(|draft, text| { draft.tls_key = path(text); Ok(()) }),
+        "Private key of tls_cert, as PEM."),
+    row("heartbeat_interval_ms", "100", "milliseconds",
+        Number(1, HOUR_MS, |draft, n| draft.timing.heartbeat_interval = ms(n)),
+        "How often the leader sends a heartbeat to its followers. Must be less than half of \
+         election_timeout_min_ms."),
+    row("election_timeout_min_ms", "500", "milliseconds",
+        Number(1, HOUR_MS, |draft, n| draft.timing.election_timeout_min = ms(n)),
+        "Shortest random time that a follower without a leader waits before it starts an \
+         election."),
+    row("election_timeout_max_ms", "1000", "milliseconds",
+        Number(1, HOUR_MS, |draft, n| draft.timing.election_timeout_max = ms(n)),
+        "Longest random time before an election. Also how long a follower considers a silent \
+         leader alive. A shorter time replaces a hanging leader sooner; if it is too short, a busy \
+         leader is replaced without need."),
+    row("slow_disk_handover_ms", "250", "milliseconds",
+        Number(0, HOUR_MS, |draft, n| draft.timing.slow_disk = ms(n)),
+        "A leader hands leadership over if its entries take this long to reach its disk, and four \
+         times longer than on the fastest follower. 0: never."),
+    row("segment_size_bytes", "33554432", "bytes",
+        Number(64 << 10, 1 << 30, |draft, n| draft.log.segment_size_bytes = n),
+        "Size of a log file. Log files are preallocated. A larger entry gets a file of its own."),
+    row("log_cache_bytes", "16777216", "bytes",
+        Number(1, 64 << 30, |draft, n| draft.log.cache_bytes = n),
+        "How much of the newest log stays in memory. Followers and readers of the log get these \
+         entries without a disk read."),
+    row("snapshot_entries", "100000", "entries",
+        Number(1, u64::MAX, |draft, n| draft.log.snapshot_entries = n),
+        "Make a snapshot after this many entries since the last one. If a snapshot took long, the \
+         next one waits for more entries."),
+    row("snapshot_log_bytes", "268435456", "bytes",
+        Number(1, u64::MAX, |draft, n| draft.log.snapshot_log_bytes = n),
+        "Make a snapshot also after this many bytes of log since the last one."),
+    row("log_keep_entries", "100000", "entries",
+        Number(0, u64::MAX, |draft, n| draft.log.keep_entries = n),
+        "How many entries before the last snapshot to keep, for readers of the log and for slow \
+         followers. A follower that needs older entries receives the snapshot instead."),
+    row("changes_max_bytes", "268435456", "bytes",
+        Number(0, 64 << 30, |draft, n| draft.log.changes_max_bytes = n),
+        "Memory for recent changes of keys. Watches, histories and reads at an old index need \
+         them. Snapshots contain them too. They take at most an eighth of the memory, and of the \
+         free disk space."),
+    row("disk_reserve_bytes", "67108864", "bytes",
+        Number(0, u64::MAX, |draft, n| draft.log.disk_reserve_bytes = n),
+        "Free disk space to keep in reserve. With less free space, writes are refused with 507 \
+         until there is room again. The reserve is larger if two log files and a snapshot need \
+         more."),
+    row("body_max_bytes", "3145728", "bytes",
+        Number(1, BODY_MAX_BYTES, |draft, n| draft.limits.body_max_bytes = n),
+        "Maximum size of a client's request body."),
+    row("state_max_bytes", "0", "bytes",
+        Number(0, u64::MAX, |draft, n| draft.limits.state_max_bytes = n),
+        "Maximum size of all keys and values, with 192 bytes more for each key and lease. At the \
+         limit, writes are refused with 507 until keys are deleted; locks and other \
+         small keys with a lease may take 1/64 more. A node needs this much memory, \
+         and three times changes_max_bytes. 0: the largest power of two that is at most 30 % of \
+         the memory, and at most 8 GiB."),
+    row("connections_max", "4096", "connections",
+        Number(1, 1_000_000, |draft, n| draft.limits.connections_max = n),
+        "Maximum number of open connections. At the limit, a new connection replaces the one that \
+         has been idle longest. The limit is lower if the system allows fewer open files."),
+    row("proposals_max", "4096", "writes",
+        Number(1, 1_000_000, |draft, n| draft.limits.proposals_max = n),
+        "Maximum number of writes in progress on this node. Further writes are refused with 503. \
+         Streams may have half as many in addition, and wait instead."),
+    row("proposals_max_bytes", "67108864", "bytes",
+        Number(1, 64 << 30, |draft, n| draft.limits.proposals_max_bytes = n),
+        "Maximum total size of the writes in progress on this node. Further writes are refused \
+         with 503. A leader refuses all writes while this many bytes wait for the disk. Streams \
+         may have half as many in addition, and wait instead."),
+    row("http_threads", "0", "threads", Number(0, 64, |draft, n| draft.http_threads = n),
+        "Threads that serve the connections of clients. 0: two less than the machine has cores; \
+         with one or two cores, the main thread serves all connections."),
+    row("header_timeout_ms", "10000", "milliseconds",
+        Number(1, HOUR_MS, |draft, n| draft.limits.header_timeout = ms(n)),
+        "Maximum time for a client to send the head of a request."),
+    // The maximum of the parameter `timeout=`.
+    row("request_timeout_ms", "5000", "milliseconds",
+        Number(1, 60_000, |draft, n| draft.limits.request_timeout = ms(n)),
+        "Timeout of a request that has no timeout= parameter."),
+    row("drain_timeout_ms", "10000", "milliseconds",
+        Number(1, HOUR_MS, |draft, n| draft.limits.drain_timeout = ms(n)),
+        "How long requests may continue after SIGTERM, before the node stops."),
+    row("backup_dir", "\"\"", "DIRECTORY", Text(set_backup_dir),
+        "The leader writes backups into this directory. Empty: no backups. Set it on all nodes: to \
+         a shared directory, or to one on another disk than data_dir."),
+    row("backup_interval_ms", "3600000", "milliseconds",
+        Number(1000, 8760 * HOUR_MS, |draft, n| draft.backups.interval = ms(n)),
+        "How often to write a backup, if anything has changed."),
+    row("backups_kept", "24", "backups", Number(1, 1_000_000, |draft, n| draft.backups.kept = n),
+        "How many backups to keep in backup_dir. Older ones of this cluster are deleted."),
+    row("log_level", "\"info\"", "LEVEL", Text(set_log_level),
+        "Least severe level of the diagnostic lines to print: error, warn, info, debug or trace. \
+         A module can have its own level: info,bitacora_consensus=debug."),
+    row("log_format", "\"auto\"", "auto|json|text", Text(set_log_format),
+        "Format of the diagnostic lines, which go to standard error. json prints one JSON object \
+         per line; text is easier for people to read; auto is text on a terminal, json otherwise."),
+    row("enable_faults", "false", "true|false", Switch(|draft, on| draft.enable_faults = on),
+        "Accept POST /v1/faults, with which anyone can cut off, slow down, pause or kill this \
+         node. For tests only: never enable it where the data matters."),
+];
+
+fn address(text: &str) -> Result<SocketAddr, String> {
+    let address = text.parse::<SocketAddr>().ok().filter(|address| address.port() != 0);
+    let expected = "expected an address and a port from 1 to 65535, like 127.0.0.1:5000";
+    address.ok_or_else(|| format!("{expected}, found {text:?}"))
+}
+
+fn set_listen(draft: &mut Draft, text: &str) -> Result<(), String> {
+    draft.listen = Some(address(text)?);
+    Ok(())
+}
+
+fn set_etcd_listen(draft: &mut Draft, text: &str) -> Result<(), String> {
+    draft.etcd_listen = Some(text).filter(|text| !text.is_empty()).map(address).transpose()?;
+    Ok(())
+}
+
+fn set_advertise_client(draft: &mut Draft, text: &str) -> Result<(), String> {
+    let url = Some(text).filter(|text| !text.is_empty()).map(str::parse).transpose();
+    draft.advertise_client = url?;
+    Ok(())
+}
+
+fn set_peers(draft: &mut Draft, text: &str) -> Result<(), String> {
+    let mut peers: Vec<Peer> = Vec::new();
+    for part in text.split(',').map(str::trim).filter(|_| !text.trim().is_empty()) {
+        let Some((name, url)) = part.split_once('=') else {
+            return Err(format!("expected name=http://host:port, found {part:?}"));
+        };
+        let name = name.trim().parse::<NodeName>()?;
+        let url = url.trim().parse::<NodeUrl>()?;
+        if peers.iter().any(|peer| peer.name == name) {
+            return Err(format!("expected every name once, found {:?} twice", name.as_str()));
+        }
+        if peers.iter().any(|peer| peer.url == url) {
+            return Err(format!("expected every URL once, found {url} twice"));
+        }
+        peers.push(Peer { name, url });
+    }
+    // The order of the peers has no meaning.
+    peers.sort();
+    draft.peers = peers;
+    Ok(())
+}
+
+fn set_join(draft: &mut Draft, text: &str) -> Result<(), String> {
+    let text = text.trim();
+    if text.is_empty() {
+        draft.join = None;
+        return Ok(());
+    }
+    let mut urls: Vec<NodeUrl> = Vec::new();
+    for part in text.split(',').map(str::trim).filter(|_| text != JOIN_WAIT) {
+        let url = part.parse::<NodeUrl>()?;
+        if urls.contains(&url) {
+            return Err(format!("expected every URL once, found {url} twice"));
+        }
+        urls.push(url);
+    }
+    draft.join = Some(urls);
+    Ok(())
+}
+
+fn set_join_as(draft: &mut Draft, text: &str) -> Result<(), String> {
+    draft.join_as = match text {
+        "voter" => JoinAs::Voter,
+        "learner" => JoinAs::Learner,
+        other => return Err(format!("expected voter or learner, found {other:?}")),
+    };
+    Ok(())
+}
+
+fn set_data_dir(draft: &mut Draft, text: &str) -> Result<(), String> {
+    if text.is_empty() {
+        return Err("expected the path of a directory, found nothing".to_owned());
+    }
+    draft.data_dir = Some(PathBuf::from(text));
+    Ok(())
+}
+
+/// An empty text is no path.
+fn path(text: &str) -> Option<PathBuf> {
+    Some(text).filter(|text| !text.is_empty()).map(PathBuf::from)
+}
+
+fn set_insecure(draft: &mut Draft, text: &str) -> Result<(), String> {
+    draft.insecure = match text {
+        "" => Insecure::Nobody,
+        "clients" => Insecure::Clients,
+        "all" => Insecure::All,
+        other => return Err(format!("expected clients or all, found {other:?}")),
+    };
+    Ok(())
+}
+
+fn set_backup_dir(draft: &mut Draft, text: &str) -> Result<(), String> {
+    if text.contains('\0') {
+        return Err("expected the path of a directory, found a zero byte".to_owned());
+    }
+    draft.backups.dir = path(text);
+    Ok(())
+}
+
+fn set_log_level(draft: &mut Draft, text: &str) -> Result<(), String> {
+    let is_level = |word: &str| {
+        let levels = ["off", "error", "warn", "info", "debug", "trace"];
+        levels.iter().any(|level| word.eq_ignore_ascii_case(level))
+    };
+    let is_target = |word: &str| {
+        !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "_:-".contains(c))
+    };
+    let valid = text.split(',').map(str::trim).all(|directive| match directive.split_once('=') {
+        Some((target, level)) => is_target(target) && is_level(level),
+        None => is_level(directive),
+    });
+    if !valid {
+        let expected = "error, warn, info, debug or trace, or info,bitacora_consensus=debug";
+        return Err(format!("expected {expected}, found {text:?}"));
+    }
+    text.clone_into(&mut draft.telemetry.log_level);
+    Ok(())
+}
+
+fn set_log_format(draft: &mut Draft, text: &str) -> Result<(), String> {
+    draft.telemetry.log_format = match text {
+        "auto" => LogFormat::Auto,
+        "json" => LogFormat::Json,
+        "text" => LogFormat::Text,
+        _ => return Err(format!("expected auto, json or text, found {text:?}")),
+    };
+    Ok(())
+}

@@ -1,0 +1,267 @@
+//! Builds a [`Config`] from the collected values, or reports all errors together.
+//!
+//! Each error names the source of the value, what was expected and what was found.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bitacora_types::{NodeName, NodeUrl};
+
+use super::options::{Draft, OPTIONS};
+use super::{
+    Bootstrap, Config, DEFAULT_DATA_DIR, DEFAULT_LISTEN, DEFAULT_NODE_NAME, Insecure, Language,
+    NodeConfig, SecurityConfig, TelemetryConfig,
+};
+
+/// The smallest `state_max_bytes`, besides 0.
+const STATE_MIN_BYTES: u64 = 1 << 20;
+
+/// All errors in a configuration.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("the configuration is not valid:\n  - {}", .0.join("\n  - "))]
+pub struct ConfigError(pub Vec<String>);
+
+/// The collected values. Later sources replace earlier ones.
+#[derive(Debug, Default)]
+pub(super) struct RawSettings {
+    /// For each option: the source of its value, and the value.
+    pub(super) settings: BTreeMap<&'static str, (String, String)>,
+    /// Errors found so far.
+    pub(super) errors: Vec<String>,
+    /// How the seed's variables found a cluster. `peers` overrides it.
+    pub(super) seed_founding: Option<Bootstrap>,
+    /// `MIN_CONFIRMACIONES_REQUERIDAS` of the seed.
+    pub(super) seed_confirmations: Option<u32>,
+    /// `ES_LIDER`.
+    pub(super) seed_leads: Option<bool>,
+    /// `ARCHIVO_LOG`.
+    pub(super) journal: Option<PathBuf>,
+}
+
+impl RawSettings {
+    pub(super) fn set(&mut self, name: &'static str, place: &str, text: impl Into<String>) {
+        self.settings.insert(name, (place.to_owned(), text.into()));
+    }
+
+    /// Reports an error. Its place is a line of a file, a variable, a flag, or several options that
+    /// contradict each other.
+    pub(super) fn refuse(&mut self, place: impl fmt::Display, problem: impl fmt::Display) {
+        self.errors.push(format!("{place}: {problem}"));
+    }
+
+    /// Returns the value, or reports why there is none.
+    pub(super) fn accept<T>(
+        &mut self,
+        place: impl fmt::Display,
+        value: Result<T, impl fmt::Display>,
+    ) -> Option<T> {
+        value.map_err(|problem| self.refuse(place, problem)).ok()
+    }
+}
+
+/// Checks every value, and the values against each other.
+pub(super) fn build(found: RawSettings) -> Result<Config, ConfigError> {
+    let mut check = Validator { draft: Draft::default(), found, broken: BTreeSet::new() };
+    check.values();
+    check.timing();
+    check.sizes();
+    let node = check.node();
+    let security = check.security();
+    let Validator { draft, found, .. } = check;
+    let language = found.seed_leads.map_or(Language::English, |_| Language::Spanish);
+    match node {
+        Some(node) if found.errors.is_empty() => Ok(Config {
+            // Several nodes start in one directory, so the default has the node's name.
+            journal: found
+                .journal
+                .or(found.seed_leads.map(|_| format!("registro_{}.log", node.name).into())),
+            is_preferred_leader: found.seed_leads == Some(true),
+            node,
+            timing: draft.timing,
+            log: draft.log,
+            limits: draft.limits,
+            backups: draft.backups,
+            security,
+            telemetry: TelemetryConfig { language, ..draft.telemetry },
+            seed_confirmations: found.seed_confirmations,
+            etcd_listen: draft.etcd_listen,
+            http_threads: draft.http_threads,
+            enable_faults: draft.enable_faults,
+        }),
+        _ => Err(ConfigError(found.errors)),
+    }
+}
+
+struct Validator {
+    draft: Draft,
+    found: RawSettings,
+    /// Options with an invalid value. They are not compared with others.
+    broken: BTreeSet<&'static str>,
+}
+
+impl Validator {
+    fn values(&mut self) {
+        for row in OPTIONS {
+            let Some((place, text)) = self.found.settings.get(row.name).cloned() else { continue };
+            if self.found.accept(place, row.set(&mut self.draft, &text)).is_none() {
+                self.broken.insert(row.name);
+            }
+        }
+    }
+
+    /// The sources of these options' values.
+    fn places(&self, names: &[&str]) -> String {
+        let place = |name: &&str| match self.found.settings.get(*name) {
+            Some((place, _)) => place.clone(),
+            None => format!("{name} (default)"),
+        };
+        names.iter().map(place).collect::<Vec<_>>().join(" and ")
+    }
+
+    fn require(&mut self, holds: bool, names: &[&'static str], problem: impl FnOnce() -> String) {
+        if !holds && !names.iter().any(|name| self.broken.contains(name)) {
+            let places = self.places(names);
+            self.found.refuse(places, problem());
+        }
+    }
+
+    fn timing(&mut self) {
+        let timing = self.draft.timing.clone();
+        let (heartbeat, min, max) =
+            (timing.heartbeat_interval, timing.election_timeout_min, timing.election_timeout_max);
+        let ms = |duration: Duration| format!("{} ms", duration.as_millis());
+        let names = ["heartbeat_interval_ms", "election_timeout_min_ms"];
+        self.require(heartbeat.saturating_mul(2) < min, &names, || {
+            let (heartbeat, min) = (ms(heartbeat), ms(min));
+            format!(
+                "expected an election timeout of more than two heartbeats, so that one lost \
+                 heartbeat does not cause an election; found {heartbeat} and {min}"
+            )
+        });
+        let names = ["election_timeout_min_ms", "election_timeout_max_ms"];
+        self.require(min < max, &names, || {
+            let (min, max) = (ms(min), ms(max));
+            format!(
+                "expected the minimum to be less than the maximum, so that not all nodes start \
+                 an election at the same moment; found {min} and {max}"
+            )
+        });
+    }
+
+    fn sizes(&mut self) {
+        let body = self.draft.limits.body_max_bytes;
+        let in_flight = self.draft.limits.proposals_max_bytes;
+        self.require(in_flight >= body, &["proposals_max_bytes", "body_max_bytes"], || {
+            format!("expected at least body_max_bytes, which is {body}; found {in_flight}")
+        });
+        let state = self.draft.limits.state_max_bytes;
+        self.require(state == 0 || state >= STATE_MIN_BYTES, &["state_max_bytes"], || {
+            format!("expected 0 or at least {STATE_MIN_BYTES}, found {state}")
+        });
+    }
+
+    /// A node that other machines can reach never stands open by accident.
+    fn security(&mut self) -> SecurityConfig {
+        let draft = &mut self.draft;
+        let insecure = draft.insecure;
+        // An address that other machines can reach, if there is one.
+        let listens = [Some(draft.listen.unwrap_or(DEFAULT_LISTEN)), draft.etcd_listen];
+        let open = listens.into_iter().flatten().find(|address| !address.ip().is_loopback());
+        let secret_file = draft.secret_file.take();
+        let own = (draft.tls_cert.take(), draft.tls_key.take());
+        let has_secret = secret_file.is_some();
+        let is_guarded = has_secret || open.is_none() || insecure == Insecure::All;
+        self.require(is_guarded, &["listen", "cluster_secret_file"], || {
+            let open = open.unwrap_or(DEFAULT_LISTEN);
+            format!(
+                "other machines can reach {open}, so this node needs the secret of its cluster. \
+                 Make it once, and give the same file to all nodes:\n      \
+                 bitacora secret new --file cluster.secret\n      \
+                 bitacora serve --cluster-secret-file cluster.secret …\n    \
+                 Or, if everybody on this network may read and change all data: --insecure all"
+            )
+        });
+        let names = ["insecure", "cluster_secret_file"];
+        self.require(has_secret || insecure != Insecure::Clients, &names, || {
+            "expected a cluster secret, with which nodes prove themselves; without one, use all, \
+             or nothing on a loopback address"
+                .to_owned()
+        });
+        let is_whole = own.0.is_some() == own.1.is_some() && (has_secret || own.0.is_none());
+        self.require(is_whole, &["tls_cert", "tls_key", "cluster_secret_file"], || {
+            "expected all three: a certificate, its key, and the cluster secret".to_owned()
+        });
+        SecurityConfig { secret_file, insecure, own_certificate: own.0.zip(own.1) }
+    }
+
+    fn node(&mut self) -> Option<NodeConfig> {
+        let listen = self.draft.listen.unwrap_or(DEFAULT_LISTEN);
+        let peers = std::mem::take(&mut self.draft.peers);
+        let join = self.draft.join.take();
+        let needed_by = [(!peers.is_empty(), "peers"), (join.is_some(), "join")];
+        let needed_by = needed_by.into_iter().find_map(|(is_set, name)| is_set.then_some(name));
+        let name = self.name(needed_by)?;
+        let own = peers.iter().find(|peer| peer.name == name).map(|peer| peer.url.clone());
+        let is_placed = own.is_some() || peers.is_empty() || join.is_some();
+        self.require(is_placed, &["node_id", "peers"], || {
+            let names: Vec<_> = peers.iter().map(|peer| peer.name.as_str()).collect();
+            format!(
+                "expected this node among the peers {}, or the option join to add it to an \
+                 existing cluster; found {name}",
+                names.join(", ")
+            )
+        });
+        let founds = own.is_some();
+        let given = self.draft.advertise.take().or(own);
+        let is_advertised = given.is_some();
+        let advertise = given.or_else(|| self.advertise_from(listen))?;
+        let founding = match (join, self.found.seed_founding.take()) {
+            (join, _) if founds => {
+                Bootstrap::Static { members: peers, ask: join.unwrap_or_default() }
+            }
+            (Some(urls), _) => Bootstrap::Join(urls),
+            (None, Some(founding)) if peers.is_empty() => founding,
+            (None, _) => Bootstrap::Alone,
+        };
+        Some(NodeConfig {
+            name,
+            listen,
+            advertise,
+            is_advertised,
+            advertise_client: self.draft.advertise_client.take(),
+            data_dir: self.draft.data_dir.take().unwrap_or_else(|| DEFAULT_DATA_DIR.into()),
+            founding,
+            join_as: self.draft.join_as,
+        })
+    }
+
+    /// The name of this node. The default is used only if no other option needs a name.
+    fn name(&mut self, needed_by: Option<&'static str>) -> Option<NodeName> {
+        if let Some(name) = self.draft.name.take() {
+            return Some(name);
+        }
+        let Some(option) = needed_by else { return DEFAULT_NODE_NAME.parse().ok() };
+        // With a default name, two nodes could get the same name. If `node_id` is invalid, that was
+        // already reported.
+        self.require(false, &["node_id", option], || {
+            let place = if option == "join" { "the cluster that it joins" } else { option };
+            format!("expected node_id, the name of this node in {place}; found none")
+        });
+        None
+    }
+
+    /// Derives the URL from `listen`. An address that means all interfaces becomes the loopback
+    /// address.
+    fn advertise_from(&mut self, listen: SocketAddr) -> Option<NodeUrl> {
+        let ip = match listen.ip() {
+            IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
+            IpAddr::V6(ip) if ip.is_unspecified() => IpAddr::V6(Ipv6Addr::LOCALHOST),
+            ip => ip,
+        };
+        let url = format!("http://{}", SocketAddr::new(ip, listen.port())).parse();
+        self.found.accept("advertise (from listen)", url)
+    }
+}

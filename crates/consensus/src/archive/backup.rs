@@ -1,0 +1,345 @@
+//! A backup: the state at one applied index, after a head that describes it.
+//!
+//! Any node can create a backup, even without a leader: a view of the state is always consistent.
+//! The head says how old the state was, as far as the node knew.
+//!
+//! ```text
+//! one line of JSON, the head            for people and programs
+//! its CRC-32C as eight hex digits
+//! a snapshot (`state::snapshot`)        with its own checksum at its end
+//! ```
+//!
+//! # Invariants
+//! - BA1 A backup with a flipped, missing or additional byte is refused.
+//! - BA2 The head and the snapshot have the same index, term and number of keys.
+
+use std::io::{self, BufRead, Read};
+use std::time::Duration;
+
+use bitacora_os::process;
+use bitacora_state::command::{Format, UnsupportedFormat};
+use bitacora_state::snapshot;
+use bitacora_state::{State, StateView};
+use bitacora_types::{Position, Term};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::raft::{Raft, SnapshotMeta, decode_snapshot_meta, encode_snapshot_meta};
+use crate::status::{Role, Status};
+pub use bitacora_state::snapshot::SnapshotError;
+
+const FORMAT: &str = "bitacora-backup";
+/// Maximum length of a line of the head.
+const HEAD_MAX_BYTES: u64 = 1 << 20;
+
+/// The head of a backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Head {
+    format: String,
+    version: u8,
+    /// The cluster it was taken from, as in the API.
+    pub cluster_id: String,
+    /// The node it was taken from.
+    pub node: String,
+    /// The last index in the backup.
+    pub index: u64,
+    /// The term of that entry.
+    pub term: u64,
+    /// Number of keys.
+    pub keys: u64,
+    /// Length of the snapshot that follows.
+    pub snapshot_bytes: u64,
+    /// The node's wall clock at that time.
+    pub created_unix_ms: u64,
+    /// Whether the node was in contact with a majority at that time, itself or through its leader.
+    pub current: bool,
+    /// Maximum age of the state at that time. `None`: the node did not know it.
+    pub staleness_ms: Option<u64>,
+    /// Names of the cluster's members.
+    pub members: Vec<String>,
+}
+
+/// The fields with which the head begins in every version.
+#[derive(Deserialize)]
+struct VersionHeader {
+    format: String,
+    version: u64,
+}
+
+/// Why a backup cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum BackupError {
+    /// It cannot be read.
+    #[error("the backup cannot be read: {0}")]
+    Read(#[from] io::Error),
+    /// It is not a backup.
+    #[error("this is not a backup made by bitacora")]
+    NotABackup,
+    /// The head is not valid.
+    #[error("the backup is damaged: {0}")]
+    Head(String),
+    /// This release cannot read its format.
+    #[error("the backup has {0}")]
+    Format(#[from] UnsupportedFormat),
+    /// The snapshot is not valid, or a newer program has made it.
+    #[error("the backup cannot be read: {0}")]
+    Snapshot(#[from] SnapshotError),
+    /// The head and the snapshot are valid, but do not belong together.
+    #[error("the backup is damaged: the {0} in its head does not match its content")]
+    Mismatch(&'static str),
+}
+
+impl BackupError {
+    /// Whether the backup could be read, but is wrong.
+    pub fn is_damage(&self) -> bool {
+        match self {
+            Self::Read(_) | Self::Format(_) => false,
+            Self::Snapshot(error) => {
+                !matches!(error, SnapshotError::Read(_) | SnapshotError::Format(_))
+            }
+            Self::NotABackup | Self::Head(_) | Self::Mismatch(_) => true,
+        }
+    }
+}
+
+/// A backup that is to be written.
+pub struct Backup {
+    /// Its head.
+    pub head: Head,
+    lines: Bytes,
+    view: StateView,
+    extra: Bytes,
+}
+
+impl Backup {
+    fn new(mut head: Head, view: StateView, meta: &SnapshotMeta) -> io::Result<Self> {
+        let (view, extra) = (view.without_changes(), encode_snapshot_meta(meta));
+        head.snapshot_bytes = snapshot::encoded_len(&view, &extra);
+        let line = serde_json::to_string(&head).map_err(io::Error::other)?;
+        let lines = format!("{line}\n{:08x}\n", crc32c::crc32c(line.as_bytes())).into();
+        Ok(Self { head, lines, view, extra })
+    }
+
+    /// Its length in bytes.
+    pub fn length(&self) -> u64 {
+        self.head.snapshot_bytes.saturating_add(self.lines.len() as u64)
+    }
+
+    /// Its bytes, in chunks. Later writes do not change them.
+    pub fn chunks(&self) -> impl Iterator<Item = Bytes> + Send + '_ {
+        std::iter::once(self.lines.clone()).chain(snapshot::encode(&self.view, &self.extra))
+    }
+}
+
+impl Backup {
+    /// A backup of this node's current state. `None` before the first entry is applied.
+    pub fn of(raft: &Raft) -> io::Result<Option<Self>> {
+        // In this order: the state is at least as new as its age says.
+        let (status, staleness) = (raft.status(), raft.staleness());
+        let ((view, meta), context) = (raft.cut(), raft.context());
+        let Some(Position { term, index }) = view.applied() else { return Ok(None) };
+        let ms = |age: Duration| u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+        let head = Head {
+            format: FORMAT.to_owned(),
+            version: view.format().get(),
+            cluster_id: context.me.cluster.to_string(),
+            node: context.name.to_string(),
+            index: index.get(),
+            term: term.get(),
+            keys: view.len() as u64,
+            snapshot_bytes: 0,
+            created_unix_ms: context.os.clock.wall_unix_ms(),
+            current: is_current(&status, term, staleness, raft.lease()),
+            staleness_ms: staleness.map(ms),
+            members: status.members.iter().map(|member| member.name.to_string()).collect(),
+        };
+        Self::new(head, view, &meta).map(Some)
+    }
+}
+
+/// Whether the state is as new as this node can know.
+fn is_current(
+    status: &Status,
+    applied: Term,
+    staleness: Option<Duration>,
+    lease: Duration,
+) -> bool {
+    // The only voter leads at once after its start, before it has applied its whole log.
+    let is_alone = status.role == Role::Leader && status.voters() == 1;
+    (is_alone && applied == status.term)
+        || staleness.is_some_and(|age| age <= lease.saturating_mul(2))
+}
+
+/// A backup that was read and verified.
+pub struct Contents {
+    /// Its head.
+    pub head: Head,
+    /// Its state.
+    pub(crate) state: State,
+    /// Its length in bytes.
+    pub bytes: u64,
+}
+
+impl Contents {
+    /// A fingerprint of the keys, as in `GET /heartbeat`.
+    pub fn state_hash(&self) -> String {
+        self.state.current().hash().to_string()
+    }
+
+    /// Bytes of keys and values.
+    pub fn key_value_bytes(&self) -> u64 {
+        let view = self.state.current();
+        view.key_bytes().saturating_add(view.value_bytes())
+    }
+}
+
+/// Reads and verifies a whole backup.
+pub fn read(mut reader: impl BufRead) -> Result<Contents, BackupError> {
+    let line = read_line(&mut reader)?;
+    if !line.starts_with(format!("{{\"format\":\"{FORMAT}\"").as_bytes()) {
+        return Err(BackupError::NotABackup);
+    }
+    let check = read_line(&mut reader)?;
+    let length = (line.len() as u64).saturating_add(check.len() as u64).saturating_add(2);
+    if check != format!("{:08x}", crc32c::crc32c(&line)).into_bytes() {
+        return Err(BackupError::Head("the checksum of its head does not match".to_owned()));
+    }
+    let damaged = |error: serde_json::Error| BackupError::Head(error.to_string());
+    // The head of a newer version may have unknown fields.
+    let begin: VersionHeader = serde_json::from_slice(&line).map_err(damaged)?;
+    if begin.format != FORMAT {
+        return Err(BackupError::NotABackup);
+    }
+    Format::supported(begin.version)?;
+    let head: Head = serde_json::from_slice(&line).map_err(damaged)?;
+    let (state, extra) = snapshot::decode_with(reader, u64::MAX, process::side_by_side)?;
+    let meta = decode_snapshot_meta(extra.clone().into());
+    let meta = meta.map_err(|error| BackupError::Head(error.to_string()))?;
+    let view = state.current();
+    let at = view.applied().map(|at| (at.term.get(), at.index.get()));
+    let of_meta = meta.last_log_id.map(|id| (id.leader_id.term, id.index));
+    if at != Some((head.term, head.index)) || at != of_meta {
+        return Err(BackupError::Mismatch("index"));
+    }
+    if view.len() as u64 != head.keys {
+        return Err(BackupError::Mismatch("number of keys"));
+    }
+    if snapshot::encoded_len(view, &extra) != head.snapshot_bytes {
+        return Err(BackupError::Mismatch("length"));
+    }
+    let bytes = head.snapshot_bytes.saturating_add(length);
+    Ok(Contents { head, state, bytes })
+}
+
+/// A line without its newline. An error if there is no newline.
+fn read_line(reader: &mut impl BufRead) -> Result<Vec<u8>, BackupError> {
+    let mut line = Vec::new();
+    reader.by_ref().take(HEAD_MAX_BYTES).read_until(b'\n', &mut line)?;
+    match line.pop() {
+        Some(b'\n') => Ok(line),
+        _ if line.starts_with(b"{") => {
+            Err(BackupError::Head("it ends in the middle of its head".to_owned()))
+        }
+        _ => Err(BackupError::NotABackup),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::{BTreeMap, BTreeSet};
+
+    use bitacora_state::command::{Command, Proposal};
+    use bitacora_types::{Index, Key, Value};
+
+    use super::*;
+    use crate::raft::{MemberNode, Membership, StoredMembership, log_id};
+
+    fn sample() -> Vec<u8> {
+        let mut state = State::new();
+        for index in 0..5_u64 {
+            let pairs = [(format!("key{}", index % 3), format!("value {index}"))];
+            let pair = |(key, value): (String, String)| {
+                (Key::new(key).unwrap(), Value::new(value).unwrap())
+            };
+            let proposal = Proposal {
+                wall_unix_ms: 7,
+                origin: "node1".parse().unwrap(),
+                by: None,
+                command: Command::write(pairs.into_iter().map(pair).collect()),
+            };
+            let at = Position { term: Term::new(3), index: Index::new(index) };
+            state.apply(at, Some(proposal));
+        }
+        let url = "http://127.0.0.1:5000".parse().unwrap();
+        let node = MemberNode::new("node1".parse().unwrap(), url);
+        let members = Membership::new(vec![BTreeSet::from([1])], BTreeMap::from([(1, node)]));
+        let last = Some(log_id(3, 4));
+        let meta = SnapshotMeta {
+            last_log_id: last,
+            last_membership: StoredMembership::new(Some(log_id(1, 0)), members.unwrap()),
+        };
+        let head = Head {
+            format: FORMAT.to_owned(),
+            version: Format::OLDEST.get(),
+            cluster_id: "ab".repeat(16),
+            node: "node1".to_owned(),
+            index: 4,
+            term: 3,
+            keys: 3,
+            snapshot_bytes: 0,
+            created_unix_ms: 1_767_225_600_000,
+            current: true,
+            staleness_ms: Some(12),
+            members: vec!["node1".to_owned()],
+        };
+        let backup = Backup::new(head, state.view(), &meta).unwrap();
+        let bytes: Vec<u8> = backup.chunks().flat_map(|chunk| chunk.to_vec()).collect();
+        assert_eq!(bytes.len() as u64, backup.length());
+        bytes
+    }
+
+    #[test]
+    fn a_backup_is_the_golden_file_and_is_read_back() {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/data/formats/backup.bin");
+        let path = std::path::Path::new(path);
+        if !path.exists() && std::env::var_os("UPDATE_GENERATED").is_some() {
+            std::fs::write(path, sample()).unwrap();
+        }
+        let golden = std::fs::read(path).unwrap();
+        assert_eq!(sample(), golden);
+        let contents = read(&golden[..]).unwrap();
+        assert_eq!((contents.head.index, contents.head.keys), (4, 3));
+        assert_eq!(contents.bytes, golden.len() as u64);
+    }
+
+    #[test]
+    fn a_backup_in_an_unsupported_format_is_not_called_damaged() {
+        for (version, advice) in [(300, "Use a newer release"), (2, "Use the build that wrote")] {
+            let line = format!("{{\"format\":\"{FORMAT}\",\"version\":{version},\"later\":[1]}}");
+            let bytes = format!("{line}\n{:08x}\nwhat comes then", crc32c::crc32c(line.as_bytes()));
+            let error = read(bytes.as_bytes()).err().unwrap();
+            assert!(matches!(error, BackupError::Format(_)) && !error.is_damage(), "{error}");
+            assert!(error.to_string().contains(advice), "{error}");
+        }
+    }
+
+    #[test]
+    fn every_flipped_bit_every_cut_and_an_additional_byte_are_refused_as_damage_ba1() {
+        let good = sample();
+        for length in 0..good.len() {
+            let error = read(&good[..length]).err().unwrap();
+            assert!(error.is_damage(), "cut at {length}: {error}");
+        }
+        for at in 0..good.len() {
+            for bit in 0..8 {
+                let mut bad = good.clone();
+                bad[at] ^= 1 << bit;
+                let error = read(&bad[..]).err();
+                assert!(error.is_some_and(|e| e.is_damage()), "bit {bit} of byte {at}");
+            }
+        }
+        let more = [good.as_slice(), b"\n"].concat();
+        assert!(read(&more[..]).err().unwrap().is_damage());
+    }
+}

@@ -1,0 +1,156 @@
+//! Creates a new cluster of one node from a backup.
+//!
+//! The new cluster has an id of its own, so its node and the nodes of the old cluster refuse each
+//! other's messages. Indexes continue where the backup ends, so an index that a client remembers
+//! for a key stays valid. Tokens of the old cluster are not valid in the new one.
+//!
+//! # Invariants
+//! - RS1 The identity is written last, and no node starts with a log or a snapshot but without an
+//!   identity ([`identity::refuse_leftovers`]). So an incomplete directory is never used.
+
+use std::path::Path;
+
+use bitacora_os::Os;
+use bitacora_peer::envelope::Address;
+use bitacora_types::{ClusterId, Index, NodeName, NodeUrl, Position, RaftId, Term};
+
+use super::backup::Contents;
+use crate::identity::{self, Identity, InitialMember};
+use crate::raft::error::StartError;
+use crate::raft::{FirstNode, MemberNode, write_files};
+
+/// The id of the new cluster's first node.
+const NODE: RaftId = RaftId::new(1);
+
+/// The node of the new cluster.
+#[derive(Debug, Clone)]
+pub struct Target<'a> {
+    /// Its data directory, which is empty.
+    pub data_dir: &'a Path,
+    /// The directory of its log.
+    pub log_dir: &'a Path,
+    /// Its name.
+    pub name: NodeName,
+    /// Its URL for other nodes.
+    pub url: NodeUrl,
+}
+
+/// Fills an empty data directory durably.
+pub fn restore(os: &Os, contents: &Contents, target: &Target<'_>) -> Result<Identity, StartError> {
+    let identity = Identity {
+        cluster: ClusterId::from_bytes(os.random.next_bytes16()),
+        name: target.name.clone(),
+        node: NODE,
+        founder: true,
+        has_log: true,
+        joined: None,
+        members: vec![InitialMember {
+            node: NODE,
+            name: target.name.clone(),
+            url: target.url.clone(),
+        }],
+    };
+    let node = FirstNode {
+        data_dir: target.data_dir,
+        log_dir: target.log_dir,
+        address: Address { cluster: identity.cluster, node: NODE },
+        member: MemberNode::new(target.name.clone(), target.url.clone()),
+    };
+    let head = &contents.head;
+    let last = Position { term: Term::new(head.term), index: Index::new(head.index) };
+    let mut state = contents.state.clone();
+    state.forget_tokens();
+    write_files(os, node, last, &state.view())?;
+    identity::save(&*os.disk, target.data_dir, &identity)?;
+    Ok(identity)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use bitacora_os::disk::Disk;
+    use bitacora_os::fake::MemDisk;
+    use bitacora_state::command::{Command, NewToken, Proposal, TokenChange};
+    use bitacora_state::snapshot;
+    use bitacora_types::{Rights, TokenId};
+
+    use super::super::backup;
+    use super::*;
+    use crate::identity::{SNAPSHOT_SUFFIX, SNAPSHOTS_FOLDER};
+
+    const SAMPLE: &[u8] = include_bytes!("../../../../tests/data/formats/backup.bin");
+
+    fn restore_on(disk: &MemDisk, contents: &Contents) -> Result<Identity, StartError> {
+        let os = Os { disk: Arc::new(disk.clone()), ..Os::system() };
+        let target = Target {
+            data_dir: Path::new("/data"),
+            log_dir: Path::new("/data/log"),
+            name: "node1".parse().unwrap(),
+            url: "http://127.0.0.1:5000".parse().unwrap(),
+        };
+        restore(&os, contents, &target)
+    }
+
+    fn snapshots(disk: &MemDisk) -> usize {
+        let names = disk.list(&Path::new("/data").join(SNAPSHOTS_FOLDER)).unwrap();
+        names.iter().filter(|name| name.ends_with(SNAPSHOT_SUFFIX)).count()
+    }
+
+    fn is_refused(disk: &MemDisk) -> bool {
+        let (dir, log) = (Path::new("/data"), Path::new("/data/log"));
+        assert_eq!(identity::load(disk, dir).unwrap(), None);
+        identity::refuse_leftovers(disk, dir, log).is_err()
+    }
+
+    #[test]
+    fn the_new_cluster_has_no_tokens_of_the_old_one() {
+        let (mut contents, disk) = (backup::read(SAMPLE).unwrap(), MemDisk::new());
+        let (id, name) = (TokenId::new(7), "ci".parse().unwrap());
+        let new = NewToken { id, name, hash: [7; 32], rights: Rights::ADMIN, expires_unix_ms: 0 };
+        let (origin, command) =
+            ("node1".parse().unwrap(), Command::Token(TokenChange::Create(new)));
+        let proposal = Proposal { wall_unix_ms: 0, origin, by: None, command };
+        let at = Position { term: Term::new(9), index: Index::new(contents.head.index + 1) };
+        contents.state.apply(at, Some(proposal));
+        assert_eq!(contents.state.current().tokens_len(), 1);
+        restore_on(&disk, &contents).unwrap();
+        let files = disk.contents();
+        let is_snapshot = |path: &Path| path.to_string_lossy().ends_with(SNAPSHOT_SUFFIX);
+        let (_, bytes) = files.iter().find(|(path, _)| is_snapshot(path)).unwrap();
+        let (restored, _) = snapshot::decode(&bytes[..], u64::MAX).unwrap();
+        assert_eq!(restored.current().tokens_len(), 0);
+    }
+
+    #[test]
+    fn no_node_starts_from_an_interrupted_restore_rs1() {
+        let contents = backup::read(SAMPLE).unwrap();
+        // There is no space for the log, so there is no snapshot either.
+        let full = MemDisk::new();
+        full.set_size(1 << 20);
+        restore_on(&full, &contents).unwrap_err();
+        assert_eq!(snapshots(&full), 0);
+
+        let whole = MemDisk::new();
+        restore_on(&whole, &contents).unwrap();
+        assert_eq!(snapshots(&whole), 1);
+        // The files that exist after each step that follows the log.
+        let kinds: [&[&str]; 3] = [&["identity"], &["identity", "snap"], &["identity", "segment"]];
+        for gone in kinds {
+            let disk = MemDisk::new();
+            for (path, _) in whole.contents() {
+                let name = path.to_string_lossy();
+                if !gone.iter().any(|kind| name.contains(kind)) {
+                    disk.put(&path, b"");
+                }
+            }
+            assert!(is_refused(&disk), "without {gone:?}");
+        }
+        // A lock and incomplete files do not count.
+        let disk = MemDisk::new();
+        for path in ["/data/lock", "/data/log/1.tmp", "/data/snapshots/building.tmp"] {
+            disk.put(Path::new(path), b"");
+        }
+        assert!(!is_refused(&disk));
+    }
+}

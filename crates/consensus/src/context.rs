@@ -1,0 +1,78 @@
+//! What all parts of consensus use: identity, clock, disk, transport, tasks and metrics.
+
+use std::sync::Arc;
+
+use bitacora_config::TimingConfig;
+use bitacora_os::Os;
+use bitacora_os::disk::DiskHealth;
+use bitacora_peer::Transport;
+use bitacora_peer::envelope::Address;
+use bitacora_tasks::Tasks;
+use bitacora_telemetry::Metrics;
+use bitacora_types::NodeName;
+
+use super::spans::Spans;
+use super::transcript::Transcript;
+
+/// What the consensus of one node uses.
+pub(crate) struct Context {
+    /// This node's cluster and id.
+    pub(crate) me: Address,
+    pub(crate) name: NodeName,
+    pub(crate) timing: TimingConfig,
+    pub(crate) changes_max_bytes: u64,
+    pub(crate) os: Os,
+    pub(crate) transport: Arc<dyn Transport>,
+    pub(crate) tasks: Tasks,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) spans: Spans,
+    pub(crate) transcript: Transcript,
+    pub(crate) health: DiskHealth,
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use std::time::Duration;
+
+    use bitacora_peer::{BoxFuture, Message, PeerError};
+    use bitacora_telemetry::Traces;
+    use bitacora_types::{ClusterId, NodeUrl, RaftId};
+    use bytes::Bytes;
+
+    use super::*;
+
+    /// A network in which no other node is reachable.
+    struct NoPeers;
+
+    impl Transport for NoPeers {
+        fn call(
+            &self,
+            _: &NodeUrl,
+            _: Message,
+            _: Duration,
+        ) -> BoxFuture<Result<Bytes, PeerError>> {
+            Box::pin(std::future::ready(Err(PeerError::Unreachable("no network".to_owned()))))
+        }
+
+        fn is_refused(&self, _: &NodeUrl, _: Duration) -> BoxFuture<bool> {
+            Box::pin(std::future::ready(false))
+        }
+    }
+
+    /// Node 1 of a cluster, on this machine and without a network.
+    pub(crate) fn context() -> Context {
+        Context {
+            me: Address { cluster: ClusterId::from_bytes([1; 16]), node: RaftId::new(1) },
+            name: "node1".parse().unwrap(),
+            timing: TimingConfig::default(),
+            changes_max_bytes: 1 << 20,
+            os: Os::system(),
+            transport: Arc::new(NoPeers),
+            tasks: Tasks::new(),
+            metrics: Arc::new(Metrics::new()),
+            spans: Spans::new(Traces::off()),
+            transcript: Transcript::new(bitacora_config::Language::English),
+            health: DiskHealth::default(),
+        }
+    }
+}

@@ -1,0 +1,260 @@
+//! Questions that nodes ask each other outside of raft, and their answers: about identities,
+//! memberships, disk space and acknowledged entries.
+//!
+//! They are JSON messages of the kind [`Rpc::Found`], without an envelope: a node that joins has no
+//! identity yet.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bitacora_peer::{Message, PeerError, Refusal, RefusalReason, Rpc, Transport};
+use bitacora_state::command::Format;
+use bitacora_types::{NodeName, NodeUrl};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::followers::DiskSpace;
+use super::identity::MemberRecord;
+
+/// Timeout of a question.
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout of a question that is soon asked again.
+const ROOM_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout of a question that can be answered only after a majority has responded.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A question.
+#[derive(Serialize, Deserialize)]
+#[serde(tag = "ask", rename_all = "snake_case", deny_unknown_fields)]
+pub(crate) enum ControlRequest {
+    /// Which node are you, and which cluster do you belong to?
+    Hello,
+    /// From a founder to a node without an identity: this is your identity.
+    Join { cluster_id: String, founder: String, members: Vec<MemberRecord>, you: u64 },
+    /// From a leader to a node without an identity: ask one of these members to admit you.
+    Invite { cluster_id: String, urls: Vec<String>, learner: bool },
+    /// From a node without an identity: admit me as a learner with this id.
+    Admit { cluster_id: String, raft_id: u64, node: String, url: String },
+    /// From a learner that has caught up: make me a voter.
+    Promote { cluster_id: String, raft_id: u64 },
+    /// From the preferred leader, which has caught up: hand leadership over to me.
+    HandOver { cluster_id: String, raft_id: u64 },
+    /// Am I still a member? Asked by a node that has just started, hears no leader, is being
+    /// removed, or has a new address. `joined_at` is the index of a membership that contains it,
+    /// `at` is its address.
+    Standing {
+        cluster_id: String,
+        raft_id: u64,
+        joined_at: u64,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        at: Option<ReportedAddress>,
+    },
+    /// From a leader: how much space does your disk have?
+    Room { cluster_id: String },
+    /// This is what I know about all disks. What do you know? Asked by a node that has just
+    /// started, and regularly by a leader.
+    Acknowledged { cluster_id: String, known: DurabilityReport },
+    /// From a node whose disk has lost entries; the node had acknowledged all entries up to this
+    /// one. Does the cluster work without me, and does it have this entry? Zeros: the node's data
+    /// is damaged, and it does not know what it had acknowledged.
+    GoOnWithout { cluster_id: String, raft_id: u64, term: u64, index: u64 },
+}
+
+/// What a node knows about the disks of all members.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct DurabilityReport {
+    pub(crate) raft_id: u64,
+    pub(crate) url: String,
+    /// The voters in its log: one set, or two while the voters change.
+    pub(crate) voters: Vec<BTreeSet<u64>>,
+    /// The newest leader that the node has followed. It may be the node itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) leader: Option<Elected>,
+    /// The newest committed entry that each member has acknowledged.
+    pub(crate) acknowledged: Vec<Acknowledgement>,
+}
+
+/// The leader of a term.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Elected {
+    pub(crate) term: u64,
+    pub(crate) raft_id: u64,
+}
+
+/// A committed entry that a member has on its disk, with all entries before it.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Acknowledgement {
+    pub(crate) raft_id: u64,
+    pub(crate) term: u64,
+    pub(crate) index: u64,
+}
+
+/// Where a member says that it can be reached.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ReportedAddress {
+    /// Its URL for other nodes.
+    pub(crate) url: String,
+    /// Its URL for clients, if it is another one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) client_url: Option<String>,
+    /// The process that answers there.
+    pub(crate) instance: u64,
+    /// Whether all members that answered have found it there. Then the leader may record the
+    /// address.
+    #[serde(default)]
+    pub(crate) is_agreed: bool,
+}
+
+/// How a node without a cluster is to get into one. It tells this to other nodes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum BootstrapMode {
+    /// `peers`: founds a cluster together with the nodes of these names.
+    Peers(Vec<String>),
+    /// `ES_LIDER=1`: founds a cluster with the nodes at the URLs of `SEGUIDORES`.
+    Lead,
+    /// `URL_LIDER`: waits until the node at this URL founds a cluster.
+    Follow(String),
+    /// `join`: joins an existing cluster.
+    Join,
+}
+
+impl ControlRequest {
+    fn timeout(&self) -> Duration {
+        match self {
+            Self::Hello | Self::Join { .. } | Self::Invite { .. } | Self::Standing { .. } => {
+                CALL_TIMEOUT
+            }
+            Self::Room { .. } | Self::Acknowledged { .. } => ROOM_TIMEOUT,
+            Self::Admit { .. }
+            | Self::Promote { .. }
+            | Self::HandOver { .. }
+            | Self::GoOnWithout { .. } => CHANGE_TIMEOUT,
+        }
+    }
+}
+
+/// An answer. It has only the fields that the question needs.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ControlResponse {
+    /// The node that answers.
+    pub(crate) node: String,
+    /// Its cluster, if it belongs to one.
+    pub(crate) cluster_id: Option<String>,
+    /// Whether that cluster has begun: its log is not empty.
+    pub(crate) begun: bool,
+    /// Its id in that cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) raft_id: Option<u64>,
+    /// The process that answers. A node that gets its own instance has asked itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) instance: Option<u64>,
+    /// From a node without a cluster: how it is to get into one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) aim: Option<BootstrapMode>,
+    /// From a node that waits for its founder: the process that answered at the founder's URL.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) founder: Option<u64>,
+    /// The leader's URL, if only the leader can do what was asked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) leader: Option<String>,
+    /// Index of a committed membership that contains the node that asked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) joined_at: Option<u64>,
+    /// The members: for a node that was admitted, and for questions about the members.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) members: Vec<MemberRecord>,
+    /// Whether the node that asked is a member.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) standing: Option<MembershipStatus>,
+    /// The disk space of the node that answers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) disk: Option<DiskSpace>,
+    /// The newest format that the responding node reads.
+    pub(crate) format: u8,
+    /// What the node that answers knows about the disks of all members.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) known: Option<DurabilityReport>,
+    /// The wall clock of the node that answers, in milliseconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) wall_unix_ms: Option<u64>,
+    /// Why the request cannot be met yet. With [`MembershipStatus::Copied`]: where the other
+    /// process is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) wait: Option<String>,
+}
+
+impl ControlResponse {
+    pub(crate) fn format(&self) -> Format {
+        Format::new(self.format)
+    }
+
+    /// An answer that says only which node answers, and its cluster.
+    pub(crate) fn of(node: &NodeName, cluster_id: Option<String>, begun: bool) -> Self {
+        Self {
+            node: node.to_string(),
+            cluster_id,
+            begun,
+            raft_id: None,
+            instance: None,
+            aim: None,
+            founder: None,
+            leader: None,
+            joined_at: None,
+            members: Vec::new(),
+            standing: None,
+            disk: None,
+            format: Format::NEWEST.get(),
+            known: None,
+            wall_unix_ms: None,
+            wait: None,
+        }
+    }
+}
+
+/// Whether a node is a member, as far as the node that answers knows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum MembershipStatus {
+    /// It is a member.
+    Member,
+    /// It was a member and was removed.
+    Removed,
+    /// The node that answers does not know yet.
+    Unknown,
+    /// Another process has the same id.
+    Copied,
+}
+
+/// Sends a question and waits for the answer.
+pub(crate) async fn ask(
+    transport: &dyn Transport,
+    url: &NodeUrl,
+    question: &ControlRequest,
+) -> Result<ControlResponse, PeerError> {
+    let broken = |error: serde_json::Error| PeerError::Broken(error.to_string());
+    let body = Bytes::from(serde_json::to_vec(question).map_err(broken)?);
+    let message = Message::new(Rpc::Found, body);
+    let answer = transport.call(url, message, question.timeout()).await?;
+    let answer: ControlResponse = serde_json::from_slice(&answer).map_err(broken)?;
+    if answer.format() < Format::OLDEST {
+        let reason = "it runs a build with an older data format; run the same release on all nodes";
+        return Err(PeerError::Broken(reason.to_owned()));
+    }
+    Ok(answer)
+}
+
+/// Decodes a question.
+pub(crate) fn parse(body: &Bytes) -> Result<ControlRequest, Refusal> {
+    serde_json::from_slice(body).map_err(|error| Refusal::new(RefusalReason::Malformed, error))
+}
+
+/// Encodes an answer.
+pub(crate) fn encode(answer: &ControlResponse) -> Result<Bytes, Refusal> {
+    let bytes = serde_json::to_vec(answer);
+    bytes.map(Bytes::from).map_err(|error| Refusal::new(RefusalReason::NotReady, error))
+}

@@ -1,0 +1,236 @@
+//! How much space this node's disk has, and what a leader may accept with it.
+//!
+//! The log allocates its files before it needs them, and a snapshot needs space of its own. A node
+//! that refuses writes while both still fit never meets a full disk in the middle of a write, and
+//! can free the space of its own log.
+//!
+//! # Invariants
+//! - DS1 Writes are refused while less than the reserve is free. They are accepted again when one
+//!   log file more than the reserve is free, so that the node does not switch back and forth.
+//! - DS2 Entries that no client asks for (votes, a new leader's first entry, memberships, writes
+//!   that were accepted before) are never refused: the reserve is for them.
+//! - DS3 Deletes may use the upper half of the reserve: with them a client frees space.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use bitacora_config::LogConfig;
+use bitacora_os::disk::{Disk, DiskHealth};
+use bitacora_os::lock;
+use bitacora_state::{StateView, snapshot};
+use bitacora_telemetry::Metrics;
+use bitacora_types::NodeName;
+
+use crate::followers::{DiskSpace, SpaceLevel};
+
+/// Log files that must fit beside a snapshot: the next one, and one for entries that were already
+/// accepted.
+const SEGMENTS: u64 = 2;
+/// Log files that must be free beyond the reserve before the log may keep many spare files.
+const SEGMENTS_FOR_SPARES: u64 = 16;
+
+/// What a leader accepts, and which voters are short of space.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WriteCapacity {
+    /// What may be proposed.
+    pub room: SpaceLevel,
+    /// The voters that do not have space for all writes, as far as this node knows.
+    pub short: Arc<[(NodeName, DiskSpace)]>,
+}
+
+/// What this node knows about the space on its disk.
+pub(super) struct Space {
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
+    health: DiskHealth,
+    /// `disk_reserve_bytes`.
+    least: u64,
+    pub(super) segment: u64,
+    /// Entries that are kept although a snapshot covers them.
+    pub(super) kept_entries: u64,
+    seen: Mutex<DiskSpace>,
+    intake: Mutex<WriteCapacity>,
+    /// Bytes needed for the entries that were refused last; 0: entries were accepted since.
+    pub(super) refused: AtomicU64,
+}
+
+impl Space {
+    pub(super) fn new(
+        disk: Arc<dyn Disk>,
+        dir: PathBuf,
+        log: &LogConfig,
+        health: DiskHealth,
+    ) -> Self {
+        let seen = DiskSpace { room: SpaceLevel::Enough, free: u64::MAX, reserve: 0, enough: 0 };
+        let (least, segment) = (log.disk_reserve_bytes, log.segment_size_bytes);
+        Self {
+            disk,
+            dir,
+            health,
+            least,
+            segment,
+            kept_entries: log.keep_entries,
+            seen: Mutex::new(seen),
+            intake: Mutex::new(WriteCapacity { room: SpaceLevel::Enough, short: Arc::default() }),
+            refused: AtomicU64::new(0),
+        }
+    }
+
+    /// The result of the last check.
+    pub(super) fn now(&self) -> DiskSpace {
+        *lock(&self.seen)
+    }
+
+    pub(super) fn intake(&self) -> WriteCapacity {
+        lock(&self.intake).clone()
+    }
+
+    /// Returns what was known before.
+    pub(super) fn set_intake(&self, intake: WriteCapacity) -> WriteCapacity {
+        let mut known = lock(&self.intake);
+        std::mem::replace(&mut *known, intake)
+    }
+
+    /// Checks the disk, and returns the previous and the new result. If the disk does not report
+    /// its free space, the previous result stays. Blocks.
+    pub(super) fn look(
+        &self,
+        view: &StateView,
+        metrics: &Metrics,
+        wal: &bitacora_wal::Handle,
+    ) -> (DiskSpace, DiskSpace) {
+        let snapshot = snapshot::encoded_len(view, &[]);
+        let needed = self.segment.saturating_mul(SEGMENTS).saturating_add(snapshot);
+        let reserve = self.least.max(needed).max(self.refused.load(Ordering::Relaxed));
+        let found = self.free(reserve.saturating_add(self.segment), wal);
+        let mut seen = lock(&self.seen);
+        let before = *seen;
+        if let Ok(free) = found {
+            *seen = judge(before.room, free, reserve, self.segment);
+            if self.health.is_full() {
+                seen.room = SpaceLevel::Reserve;
+            }
+            if seen.room == SpaceLevel::Enough {
+                self.refused.store(0, Ordering::Relaxed);
+            }
+            metrics.machine.disk_reserve.set(reserve);
+            metrics.machine.disk_short.set_bool(seen.room != SpaceLevel::Enough);
+        }
+        (before, *seen)
+    }
+
+    /// The disk's space if it is too small for an entry of `bytes` bytes. An entry that is longer
+    /// than this node's log files needs a file of its own. Other nodes may have longer log files,
+    /// and accept it.
+    pub(super) fn lacks_file_for(&self, bytes: u64) -> Option<DiskSpace> {
+        let enough = bytes.saturating_add(self.segment);
+        let space = (bytes > self.segment).then(|| self.now())?;
+        (space.free < enough).then_some(DiskSpace { enough: enough.max(space.enough), ..space })
+    }
+
+    /// Free bytes. If less than one log file is free beyond `enough`, the log deletes spare files.
+    fn free(&self, enough: u64, wal: &bitacora_wal::Handle) -> io::Result<u64> {
+        let free = self.disk.space(&self.dir)?.free;
+        let beyond = free.saturating_sub(enough);
+        let given = if beyond < self.segment {
+            wal.allow_many_spares(false)
+        } else if beyond >= self.segment.saturating_mul(SEGMENTS_FOR_SPARES) {
+            wal.allow_many_spares(true)
+        } else {
+            // Left as it is, so that files are not created and deleted in turn.
+            return Ok(free);
+        };
+        match given {
+            Ok(false) => Ok(free),
+            Ok(true) => Ok(self.disk.space(&self.dir)?.free),
+            Err(error) => {
+                tracing::warn!(event = "spare_failed", %error, "cannot delete a spare log file");
+                Ok(free)
+            }
+        }
+    }
+}
+
+fn judge(before: SpaceLevel, free: u64, reserve: u64, segment: u64) -> DiskSpace {
+    let enough = reserve.saturating_add(segment);
+    let wanted = if before == SpaceLevel::Enough { reserve } else { enough };
+    let room = match free {
+        free if free >= wanted => SpaceLevel::Enough,
+        free if free >= reserve / 2 => SpaceLevel::Deletes,
+        _ => SpaceLevel::Reserve,
+    };
+    DiskSpace { room, free, reserve, enough }
+}
+
+/// What a leader may accept: what fits on its own disk, and on the disks of enough other voters for
+/// a majority. `None` is a voter that does not answer: it accepts nothing. If too few voters
+/// answer, that does not count as a lack of space.
+pub(super) fn intake(own: SpaceLevel, mut others: Vec<Option<SpaceLevel>>) -> SpaceLevel {
+    let needed = others.len().div_ceil(2);
+    if own == SpaceLevel::Reserve || others.iter().flatten().count() < needed {
+        return own;
+    }
+    // Voters that do not answer come last.
+    others.sort_unstable_by(|a, b| b.cmp(a));
+    let last = needed.checked_sub(1).and_then(|last| others.get(last).copied().flatten());
+    last.unwrap_or(own).min(own)
+}
+
+#[cfg(test)]
+mod tests {
+    use bitacora_os::fake::MemDisk;
+
+    use super::*;
+
+    #[test]
+    fn an_entry_that_is_longer_than_a_log_file_needs_room_for_one_of_its_own() {
+        let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
+        let log = LogConfig { segment_size_bytes: 1000, ..LogConfig::default() };
+        let space = Space::new(disk, PathBuf::new(), &log, DiskHealth::default());
+        assert_eq!(space.lacks_file_for(u64::MAX / 2), None, "the disk was not checked yet");
+        *space.seen.lock().unwrap() = judge(SpaceLevel::Enough, 5000, 100, 1000);
+        assert_eq!(space.lacks_file_for(1000), None, "it fits into a normal log file");
+        assert_eq!(space.lacks_file_for(4000), None);
+        assert_eq!(space.lacks_file_for(4500).unwrap().missing(), 500);
+    }
+
+    #[test]
+    fn writes_stop_at_the_reserve_and_go_on_a_segment_above_it() {
+        let room = |before, free| judge(before, free, 100, 10).room;
+        assert_eq!(room(SpaceLevel::Enough, 100), SpaceLevel::Enough);
+        assert_eq!(room(SpaceLevel::Enough, 99), SpaceLevel::Deletes);
+        assert_eq!(room(SpaceLevel::Deletes, 109), SpaceLevel::Deletes);
+        assert_eq!(room(SpaceLevel::Deletes, 110), SpaceLevel::Enough);
+        assert_eq!(room(SpaceLevel::Deletes, 50), SpaceLevel::Deletes);
+        assert_eq!(room(SpaceLevel::Deletes, 49), SpaceLevel::Reserve);
+        assert_eq!(room(SpaceLevel::Reserve, 60), SpaceLevel::Deletes);
+        assert_eq!(judge(SpaceLevel::Deletes, 70, 100, 10).missing(), 40);
+        assert_eq!(judge(SpaceLevel::Enough, 500, 100, 10).missing(), 0);
+    }
+
+    #[test]
+    fn a_leader_accepts_what_fits_on_the_disks_of_a_majority() {
+        use SpaceLevel::{Deletes, Enough, Reserve};
+        assert_eq!(intake(Enough, vec![]), Enough);
+        assert_eq!(intake(Deletes, vec![]), Deletes);
+        assert_eq!(
+            intake(Enough, vec![Some(Enough), Some(Reserve)]),
+            Enough,
+            "one voter may be full"
+        );
+        assert_eq!(intake(Enough, vec![Some(Deletes), Some(Reserve)]), Deletes);
+        assert_eq!(intake(Enough, vec![None, Some(Reserve)]), Reserve, "this voter is needed");
+        assert_eq!(intake(Enough, vec![None, None]), Enough, "too few voters answer");
+        assert_eq!(intake(Reserve, vec![Some(Enough), Some(Enough)]), Reserve);
+        assert_eq!(intake(Deletes, vec![Some(Enough), Some(Enough)]), Deletes);
+        assert_eq!(intake(Deletes, vec![Some(Reserve), Some(Reserve)]), Reserve);
+        let five = |two: SpaceLevel, three: SpaceLevel| {
+            vec![Some(Reserve), Some(Enough), Some(two), Some(three)]
+        };
+        assert_eq!(intake(Enough, five(Enough, Reserve)), Enough);
+        assert_eq!(intake(Enough, five(Deletes, Reserve)), Deletes);
+        assert_eq!(intake(Enough, vec![Some(Reserve)]), Reserve, "two voters need both");
+    }
+}

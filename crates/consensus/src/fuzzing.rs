@@ -1,0 +1,255 @@
+//! The fuzzer's checks of messages between nodes, of proposals, and of the files beside the log.
+//!
+//! Used only by [`bitacora::fuzzing`]; not part of the product. A fuzzer cannot guess a checksum.
+//! So data with a checksum is tested twice: as the input has it, and with a correct checksum.
+//!
+//! # Invariants
+//! - Z1 No input causes a panic. An accepted value that is encoded and decoded again stays the
+//!   same. If a format has only one way to encode a value, the bytes stay the same too.
+//! - Z2 If one bit of data with a checksum is flipped, the data is refused.
+//! - Z3 Equal histories give equal states and hashes, also if a node starts from a snapshot in
+//!   between.
+
+use std::path::Path;
+
+use bitacora_os::fake::MemDisk;
+use bitacora_peer::envelope::{Address, open, seal};
+use bitacora_state::command::{
+    Command, NewToken, Operation, Precondition, Proposal, TokenChange, decode_proposal,
+    encode_proposal,
+};
+use bitacora_state::{State, snapshot};
+use bitacora_types::{ClusterId, Index, Key, Position, RaftId, Rights, Term, TokenId, Value};
+use bytes::{Buf, Bytes};
+
+use super::archive::backup;
+use super::raft::fuzzing::{self as raft, around, piece};
+use super::raft::{SnapshotMeta, StoredMembership, encode_snapshot_meta, log_id};
+use super::{control, identity};
+
+fn byte(input: &mut &[u8]) -> u8 {
+    input.try_get_u8().unwrap_or_default()
+}
+
+/// Target `peer_messages`: the first byte selects the kind of message, the rest is the message.
+///
+/// # Panics
+/// If an invariant is broken.
+pub fn messages(bytes: &[u8]) {
+    let mut input = bytes;
+    let kind = byte(&mut input);
+    let body = Bytes::copy_from_slice(input);
+    match kind % 16 {
+        kind @ 0..11 => raft::message(kind, &body),
+        11 => {
+            let json = |question: &control::ControlRequest| serde_json::to_vec(question);
+            around(&body, false, |b| control::parse(&b), |q| json(q).unwrap_or_default().into());
+        }
+        12 => {
+            let parse = |body: Bytes| serde_json::from_slice::<control::ControlResponse>(&body);
+            around(&body, false, parse, |answer| control::encode(answer).unwrap_or_default());
+        }
+        13 => raft::incoming(input),
+        _ => envelope(&body),
+    }
+}
+
+fn envelope(body: &Bytes) {
+    let address = |node| Address { cluster: ClusterId::from_bytes([7; 16]), node };
+    let (me, other) = (address(RaftId::new(1)), address(RaftId::new(2)));
+    if let Ok((from, inside)) = open(me, body) {
+        let sealed = seal(Address { node: from, ..me }, me.node, &inside);
+        assert_eq!(sealed, *body, "Z1: an envelope");
+    }
+    let sealed = seal(other, me.node, body);
+    let opened = open(me, &sealed).ok();
+    assert_eq!(opened, Some((other.node, body.clone())), "Z1: an envelope of this program");
+    assert!(open(other, &sealed).is_err(), "a message for another node");
+    let stranger = Address { cluster: ClusterId::from_bytes([8; 16]), ..me };
+    assert!(open(stranger, &sealed).is_err(), "a message for another cluster");
+}
+
+/// Target `commands`: proposals that are applied to a state, one after the other.
+///
+/// # Panics
+/// If an invariant is broken.
+pub fn commands(bytes: &[u8]) {
+    let mut input = bytes;
+    let mut state = State::new();
+    let mut copy: Option<State> = None;
+    let mut index = 0_u64;
+    while !input.is_empty() {
+        let at = Position { term: Term::new(1), index: Index::new(index) };
+        let cuts = byte(&mut input) % 8 == 7;
+        let encoded = Bytes::copy_from_slice(piece(&mut input));
+        let read = decode_proposal(&encoded);
+        if let Ok(proposal) = &read {
+            assert_eq!(encode_proposal(proposal), encoded, "Z1: a proposal");
+            let given: usize = match proposal.command.inner() {
+                Command::Put { key, value, .. } => key.as_bytes().len() + value.as_bytes().len(),
+                Command::Delete { key, .. } => key.as_bytes().len(),
+                Command::Txn(txn) => {
+                    let bytes = |one: Operation| {
+                        one.key.as_bytes().len()
+                            + one.value.as_ref().map_or(0, |value| value.as_bytes().len())
+                    };
+                    txn.batch_operations().map(bytes).sum()
+                }
+                Command::Upgrade { .. }
+                | Command::Once { .. }
+                | Command::Cancel { .. }
+                | Command::Token(_) => 0,
+            };
+            assert!(given <= encoded.len(), "keys and values are no longer than the proposal");
+        }
+        let entry = read.ok();
+        let outcome = state.apply(at, entry.clone());
+        if let Some(copy) = &mut copy {
+            assert_eq!(copy.apply(at, entry), outcome, "Z3: an outcome");
+        }
+        if cuts {
+            copy = Some(cut(&state));
+        }
+        index = index.saturating_add(1);
+    }
+    let hash = |state: &State| state.current().hash().to_string();
+    assert_eq!(hash(&cut(&state)), hash(&state), "Z3: the incremental hash and a new one");
+    assert!(copy.is_none_or(|copy| hash(&copy) == hash(&state)), "Z3: the state after a snapshot");
+}
+
+/// The state after it was written to a snapshot and read again.
+fn cut(state: &State) -> State {
+    let bytes = encoded(state, b"");
+    let read = snapshot::decode(&*bytes, u64::MAX).map_err(|error| error.to_string());
+    assert!(read.is_ok(), "Z1: a snapshot of this program is read: {:?}", read.err());
+    read.map(|(state, _)| state).unwrap_or_default()
+}
+
+fn encoded(state: &State, extra: &[u8]) -> Vec<u8> {
+    let bytes: Vec<u8> = snapshot::encode(state.current(), extra).flatten().collect();
+    let announced = snapshot::encoded_len(state.current(), extra);
+    assert_eq!(bytes.len() as u64, announced, "a snapshot's announced length");
+    bytes
+}
+
+/// Target `snapshots`: the first byte selects the kind of file, the rest is the file.
+///
+/// # Panics
+/// If an invariant is broken.
+pub fn snapshots(bytes: &[u8]) {
+    let mut input = bytes;
+    match byte(&mut input) % 6 {
+        0 => read_snapshot(input),
+        1 => read_snapshot(&with_checksum(input)),
+        2 => backed_up(input),
+        3 => backed_up(&with_line(input)),
+        4 => identified(input),
+        _ => made(input),
+    }
+}
+
+/// Appends the checksum that a snapshot has at its end.
+fn with_checksum(bytes: &[u8]) -> Vec<u8> {
+    [bytes, &crc32c::crc32c(bytes).to_le_bytes()].concat()
+}
+
+/// Makes the second line the checksum of the first, as in a backup and in an identity.
+fn with_line(bytes: &[u8]) -> Vec<u8> {
+    let at = bytes.iter().position(|byte| *byte == b'\n').unwrap_or(bytes.len());
+    let (line, rest) = bytes.split_at(at);
+    let crc = format!("\n{:08x}\n", crc32c::crc32c(line));
+    [line, crc.as_bytes(), rest.get(1..).unwrap_or_default()].concat()
+}
+
+fn read_snapshot(bytes: &[u8]) {
+    if let Ok((state, extra)) = snapshot::decode(bytes, u64::MAX) {
+        assert_eq!(encoded(&state, &extra), bytes, "Z1: a snapshot");
+    }
+    if let Some(state) = raft::newest_snapshot(bytes) {
+        assert!(!encoded(&state, b"").is_empty());
+    }
+}
+
+fn backed_up(bytes: &[u8]) {
+    let Ok(contents) = backup::read(bytes) else { return };
+    assert_eq!(contents.bytes, bytes.len() as u64, "a backup has no bytes after its end");
+    let view = contents.state.current();
+    assert_eq!(view.len() as u64, contents.head.keys);
+    assert_eq!(view.applied().map(|at| at.index.get()), Some(contents.head.index));
+    flip(bytes, |flipped| backup::read(flipped).is_err());
+}
+
+fn identified(bytes: &[u8]) {
+    let (disk, dir) = (MemDisk::new(), Path::new("data"));
+    for bytes in [bytes.to_vec(), with_line(bytes)] {
+        disk.put(&dir.join(identity::FILE_NAME), &bytes);
+        let Ok(read) = identity::load(&disk, dir) else { continue };
+        assert!(read.is_some(), "an existing file is an identity or an error");
+        let Some(read) = read else { continue };
+        assert!(identity::save(&disk, dir, &read).is_ok(), "an identity can be saved");
+        assert_eq!(identity::load(&disk, dir).ok().flatten(), Some(read), "Z1: an identity");
+    }
+}
+
+/// Builds a state from the input and checks its snapshot: intact, and with a flipped bit.
+fn made(bytes: &[u8]) {
+    let mut input = bytes;
+    let mut state = State::new();
+    for index in 0..64 {
+        if input.is_empty() {
+            break;
+        }
+        let at = Position { term: Term::new(2), index: Index::new(index) };
+        state.apply(at, proposal(&mut input));
+    }
+    let last = state.current().applied().map(|at| log_id(at.term.get(), at.index.get()));
+    let meta = SnapshotMeta { last_log_id: last, last_membership: StoredMembership::default() };
+    let extra = encode_snapshot_meta(&meta);
+    let sound = encoded(&state, &extra);
+    let read =
+        snapshot::decode(&*sound, u64::MAX).map(|(read, extra)| (encoded(&read, &extra), extra));
+    assert!(read.is_ok_and(|(again, read)| again == sound && read == *extra), "Z1: a snapshot");
+    flip(&sound, |flipped| snapshot::decode(flipped, u64::MAX).is_err());
+}
+
+fn proposal(input: &mut &[u8]) -> Option<Proposal> {
+    let kind = byte(input);
+    let key = Key::new(vec![b'a' + kind % 5; usize::from(kind % 3) + 1]).ok()?;
+    let precondition = match kind >> 5 {
+        0 => Precondition::Absent,
+        1 => Precondition::Present,
+        2 => Precondition::ModifiedAt(Index::new(u64::from(byte(input)))),
+        _ => Precondition::None,
+    };
+    let length = usize::from(byte(input));
+    let (value, rest) = input.split_at(length.min(input.len()));
+    *input = rest;
+    let value = Value::new(value).ok()?;
+    let command = match kind % 7 {
+        0 => return None,
+        1 => Command::Delete { key, precondition },
+        2 => Command::write(vec![(key.clone(), Value::default()), (key, value)]),
+        3 => Command::Token(TokenChange::Create(NewToken {
+            id: TokenId::new(u64::from(kind)),
+            name: key.text().parse().ok()?,
+            hash: [kind; 32],
+            rights: Rights { read: vec![value.as_bytes().into()], ..Rights::default() },
+            expires_unix_ms: 0,
+        })),
+        _ => {
+            Command::Put { key, value, precondition, ends: bitacora_state::command::Expiry::Never }
+        }
+    };
+    Some(Proposal { wall_unix_ms: 0, origin: "fuzz".parse().ok()?, by: None, command })
+}
+
+/// Flips one bit, which the content selects. The result must be refused.
+fn flip(bytes: &[u8], is_refused: impl Fn(&[u8]) -> bool) {
+    let mut flipped = bytes.to_vec();
+    let choice = usize::try_from(crc32c::crc32c(bytes).rotate_left(7)).unwrap_or_default();
+    let at = (choice >> 3).checked_rem(bytes.len()).unwrap_or_default();
+    if let Some(place) = flipped.get_mut(at) {
+        *place ^= 1 << (choice & 7);
+    }
+    assert!(is_refused(&flipped), "Z2: bit {} of byte {at} flipped", choice & 7);
+}

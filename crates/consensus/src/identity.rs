@@ -1,0 +1,323 @@
+//! The identity of a data directory: a small file that is written before the node's first vote.
+//!
+//! A node with an empty disk has no identity, so it never votes under an old id. The file has one
+//! line of JSON, which people can read, and one line with its CRC32C.
+
+use std::io;
+use std::path::Path;
+
+use bitacora_config::JoinAs;
+use bitacora_os::disk::{self, Disk, OpenMode};
+use bitacora_os::random::Random;
+use bitacora_state::command::{Format, UnsupportedFormat};
+use bitacora_types::{ClusterId, Index, NodeName, NodeUrl, RaftId};
+use serde::{Deserialize, Serialize};
+
+/// The file's name inside the data directory.
+pub const FILE_NAME: &str = "identity";
+/// The folder of snapshots inside the data directory.
+pub const SNAPSHOTS_FOLDER: &str = "snapshots";
+/// The end of the name of a complete snapshot.
+pub const SNAPSHOT_SUFFIX: &str = ".snap";
+/// The end of the name of an incomplete file.
+pub(crate) const TEMPORARY: &str = ".tmp";
+/// Maximum size of the file: enough for 1,000 members.
+const MAX_BYTES: u64 = 1 << 20;
+
+/// A random id, which no node has had before.
+pub(crate) fn draw_id(random: &Random) -> RaftId {
+    RaftId::new(DRAWN_FROM + (random.next_u64() & DRAWN_BITS))
+}
+
+/// The smallest random id. The ids of founding members are smaller.
+pub(crate) const DRAWN_FROM: u64 = 1 << 32;
+/// Random bits of an id. JSON numbers represent such an id exactly.
+const DRAWN_BITS: u64 = (1 << 52) - 1;
+
+/// The identity of a node in its cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Identity {
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// This node's name.
+    pub name: NodeName,
+    /// This node's raft id. It is never given to another disk.
+    pub node: RaftId,
+    /// Whether this node founds the cluster. If the founding is interrupted, this node completes
+    /// it.
+    pub founder: bool,
+    /// Whether its log has been created. If the log is missing after that, it is lost.
+    pub has_log: bool,
+    /// How it joined an existing cluster; `None` for a founding member.
+    pub joined: Option<Joined>,
+    /// The founding members, with this node. For a node that joined later: the members at that
+    /// time.
+    pub members: Vec<InitialMember>,
+}
+
+/// How a node joined an existing cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Joined {
+    /// Index of a committed membership that contains the node.
+    pub at: Index,
+    /// The role that it wants.
+    pub join_as: JoinAs,
+}
+
+/// A founding member and its id.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct InitialMember {
+    /// Its id.
+    pub node: RaftId,
+    /// Its name.
+    pub name: NodeName,
+    /// Its URL for other nodes.
+    pub url: NodeUrl,
+}
+
+/// Why an identity cannot be read or written.
+#[derive(Debug, thiserror::Error)]
+pub enum IdentityError {
+    /// The disk failed.
+    #[error("cannot read or write the identity file: {0}")]
+    Io(#[from] io::Error),
+    /// There is an identity already, and it is never replaced (FO2).
+    #[error("this node has an identity already")]
+    Taken,
+    /// This release cannot read the data directory.
+    #[error("the data directory has {0}. Nothing was changed")]
+    Format(#[from] UnsupportedFormat),
+    /// The file is damaged.
+    #[error("the identity file is damaged: {0}")]
+    Corrupt(String),
+    /// There is no identity, but there are files of a node or of an interrupted restore.
+    #[error(
+        "{0} exists, but the file {FILE_NAME} does not: a restore was interrupted, or the identity \
+         is lost. Nothing was changed. After a restore, empty the data directory and restore \
+         again. Otherwise move the data directory away: with an empty one, the node joins the \
+         cluster again and gets the data from the other members"
+    )]
+    Leftover(String),
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct File {
+    version: u8,
+    cluster_id: String,
+    node: String,
+    raft_id: u64,
+    founder: bool,
+    has_log: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    joined_at: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    join_as: Option<JoinAs>,
+    members: Vec<MemberRecord>,
+}
+
+/// The field that the file has in every format.
+#[derive(Deserialize)]
+struct Versioned {
+    version: u64,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct MemberRecord {
+    pub(crate) raft_id: u64,
+    pub(crate) name: String,
+    pub(crate) url: String,
+}
+
+impl From<&InitialMember> for MemberRecord {
+    fn from(member: &InitialMember) -> Self {
+        Self {
+            raft_id: member.node.get(),
+            name: member.name.to_string(),
+            url: member.url.to_string(),
+        }
+    }
+}
+
+impl TryFrom<MemberRecord> for InitialMember {
+    type Error = bitacora_types::Invalid;
+
+    fn try_from(member: MemberRecord) -> Result<Self, Self::Error> {
+        Ok(Self {
+            node: RaftId::new(member.raft_id),
+            name: member.name.parse()?,
+            url: member.url.parse()?,
+        })
+    }
+}
+
+/// Reads the identity of a data directory. `None` if there is none.
+pub fn load(disk: &dyn Disk, dir: &Path) -> Result<Option<Identity>, IdentityError> {
+    load_line(disk, dir, FILE_NAME)?.map(|line| decode(&line)).transpose()
+}
+
+/// Reads a file of one line and its checksum. `None` if there is no such file.
+pub fn load_line(disk: &dyn Disk, dir: &Path, name: &str) -> Result<Option<String>, IdentityError> {
+    let file = match disk.open(&dir.join(name), OpenMode::Read) {
+        Ok(file) => file,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(error.into()),
+    };
+    let length = file.len()?;
+    if length > MAX_BYTES {
+        return Err(IdentityError::Corrupt(format!("it has {length} bytes, which are too many")));
+    }
+    let length = usize::try_from(length).unwrap_or_default();
+    let bytes = disk::read_exact_at(&*file, 0, length)?;
+    unseal(&bytes).map(Some)
+}
+
+/// Refuses a data directory that has a log or a snapshot, but no identity. A node that started with
+/// them would have other data than the other nodes.
+pub fn refuse_leftovers(
+    disk: &dyn Disk,
+    data_dir: &Path,
+    log_dir: &Path,
+) -> Result<(), IdentityError> {
+    for dir in [log_dir, &data_dir.join(SNAPSHOTS_FOLDER)] {
+        let names = match disk.list(dir) {
+            Ok(names) => names,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            Err(error) => return Err(error.into()),
+        };
+        // Incomplete files do not count: they are removed when the folder is opened.
+        if let Some(name) = names.into_iter().find(|name| !name.ends_with(TEMPORARY)) {
+            return Err(IdentityError::Leftover(dir.join(name).display().to_string()));
+        }
+    }
+    Ok(())
+}
+
+/// Writes the identity durably, before the node does anything under it. The data directory and its
+/// parents may be new, so their names are synced too.
+pub fn save(disk: &dyn Disk, dir: &Path, identity: &Identity) -> Result<(), IdentityError> {
+    disk::sync_names(disk, dir)?;
+    save_line(disk, dir, FILE_NAME, &encode(identity)?)
+}
+
+/// Writes a file of one line and its checksum durably.
+pub fn save_line(disk: &dyn Disk, dir: &Path, name: &str, line: &str) -> Result<(), IdentityError> {
+    Ok(disk::replace_file(disk, dir, name, &seal(line))?)
+}
+
+fn seal(line: &str) -> Vec<u8> {
+    format!("{line}\n{:08x}\n", crc32c::crc32c(line.as_bytes())).into_bytes()
+}
+
+fn unseal(bytes: &[u8]) -> Result<String, IdentityError> {
+    let corrupt = |why: &dyn std::fmt::Display| IdentityError::Corrupt(why.to_string());
+    let text = std::str::from_utf8(bytes).map_err(|error| corrupt(&error))?;
+    let Some((line, checksum)) = text.split_once('\n') else {
+        return Err(corrupt(&"its second line, the checksum, is missing"));
+    };
+    if checksum != format!("{:08x}\n", crc32c::crc32c(line.as_bytes())) {
+        return Err(corrupt(&"its checksum does not match"));
+    }
+    Ok(line.to_owned())
+}
+
+fn encode(identity: &Identity) -> Result<String, IdentityError> {
+    let file = File {
+        version: Format::OLDEST.get(),
+        cluster_id: identity.cluster.to_string(),
+        node: identity.name.to_string(),
+        raft_id: identity.node.get(),
+        founder: identity.founder,
+        has_log: identity.has_log,
+        joined_at: identity.joined.map(|joined| joined.at.get()),
+        join_as: identity.joined.map(|joined| joined.join_as),
+        members: identity.members.iter().map(MemberRecord::from).collect(),
+    };
+    Ok(serde_json::to_string(&file).map_err(io::Error::other)?)
+}
+
+fn decode(line: &str) -> Result<Identity, IdentityError> {
+    let corrupt = |why: &dyn std::fmt::Display| IdentityError::Corrupt(why.to_string());
+    let Versioned { version } = serde_json::from_str(line).map_err(|error| corrupt(&error))?;
+    Format::supported(version)?;
+    let file: File = serde_json::from_str(line).map_err(|error| corrupt(&error))?;
+    let joined = match (file.joined_at, file.join_as) {
+        (None, None) => None,
+        (Some(at), Some(join_as)) => Some(Joined { at: Index::new(at), join_as }),
+        _ => return Err(corrupt(&"it has only one of joined_at and join_as")),
+    };
+    let members = file.members.into_iter().map(InitialMember::try_from);
+    Ok(Identity {
+        cluster: file.cluster_id.parse().map_err(|error| corrupt(&error))?,
+        name: file.node.parse().map_err(|error| corrupt(&error))?,
+        node: RaftId::new(file.raft_id),
+        founder: file.founder,
+        has_log: file.has_log,
+        joined,
+        members: members.collect::<Result<_, _>>().map_err(|error| corrupt(&error))?,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use bitacora_os::disk::SystemDisk;
+    use bitacora_os::fake::{MemDisk, Tear};
+
+    use super::*;
+
+    fn identity() -> Identity {
+        let member = |node, name: &str, port: u16| InitialMember {
+            node: RaftId::new(node),
+            name: name.parse().unwrap(),
+            url: format!("http://localhost:{port}").parse().unwrap(),
+        };
+        Identity {
+            cluster: ClusterId::from_bytes([0xab; 16]),
+            name: "node2".parse().unwrap(),
+            node: RaftId::new(2),
+            founder: false,
+            has_log: true,
+            joined: None,
+            members: vec![member(1, "node1", 5000), member(2, "node2", 5001)],
+        }
+    }
+
+    #[test]
+    fn an_identity_is_read_back_and_an_empty_directory_has_none() {
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(load(&SystemDisk, dir.path()).unwrap(), None);
+        save(&SystemDisk, dir.path(), &identity()).unwrap();
+        assert_eq!(load(&SystemDisk, dir.path()).unwrap(), Some(identity()));
+        for join_as in [JoinAs::Voter, JoinAs::Learner] {
+            let joined = Some(Joined { at: Index::new(7), join_as });
+            let later = Identity { joined, ..identity() };
+            assert_eq!(decode(&encode(&later).unwrap()).unwrap(), later);
+        }
+    }
+
+    #[test]
+    fn an_identity_in_new_directories_survives_a_power_loss() {
+        let disk = MemDisk::new();
+        let dir = Path::new("/made/data");
+        disk.create_dir_all(Path::new("/made")).unwrap();
+        disk.create_dir_all(dir).unwrap();
+        save(&disk, dir, &identity()).unwrap();
+        assert_eq!(load(&disk.after_crash(Tear::Nothing, 0), dir).unwrap(), Some(identity()));
+    }
+
+    #[test]
+    fn every_flipped_bit_and_every_cut_of_an_identity_is_detected() {
+        let good = seal(&encode(&identity()).unwrap());
+        for length in 0..good.len() {
+            assert!(unseal(&good[..length]).is_err(), "cut at {length}");
+        }
+        for position in 0..good.len() {
+            for bit in 0..8 {
+                let mut bad = good.clone();
+                bad[position] ^= 1 << bit;
+                assert!(unseal(&bad).is_err(), "bit {bit} of byte {position}");
+            }
+        }
+    }
+}

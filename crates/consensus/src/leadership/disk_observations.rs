@@ -1,0 +1,31 @@
+//! What a leader knows about the disks of the voters, and what it does because of them.
+
+use std::time::Duration;
+
+use bitacora_types::{RaftId, Term};
+
+use crate::followers::SpaceLevel;
+
+/// What a leader knows about its own disk and those of the other voters.
+pub(super) struct DiskObservations {
+    /// The term in which this node leads.
+    pub(super) term: Term,
+    /// How long entries take to reach this leader's disk.
+    pub(super) took: Duration,
+    /// How long each other voter takes to acknowledge entries. Without voters that are short of
+    /// space: they would hand leadership over again at once.
+    pub(super) others_took: Vec<(RaftId, Duration)>,
+    /// What this leader's disk has space for.
+    pub(super) room: SpaceLevel,
+    /// The voters that can lead next, the best one first, and what their disks have space for.
+    pub(super) successors: Vec<(RaftId, SpaceLevel)>,
+}
+
+/// What a leader does because of its disk.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    /// Hands leadership to a voter with a faster disk. Entries take `took` on this leader's disk.
+    LeaveSlowDisk { to: RaftId, took: Duration },
+    /// Hands leadership to the first of these voters that takes it. Their disks have more space.
+    LeaveShortDisk { to: Vec<RaftId> },
+}

@@ -1,0 +1,257 @@
+//! Hands leadership over to a given voter, or to the best one.
+//!
+//! First the gate shuts: this node accepts no new proposals, and those in flight get their
+//! outcomes. Then openraft asks the successor to stand for election, and all others to vote for it
+//! although the leader is alive. New requests go to the successor, which refuses them until it
+//! leads. They are sent again, so no request fails.
+//!
+//! # Invariants
+//! - HO1 A proposal that was accepted before the gate shut still gets its outcome. A proposal that
+//!   was refused is not in the log.
+//! - HO2 The gate stays shut as long as openraft refuses proposals: until another node leads.
+//! - HO3 A hand-over ends with an answer, at the latest at its deadline.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use bitacora_peer::PeerError;
+use bitacora_telemetry::metrics::OkOrError;
+use bitacora_types::RaftId;
+use futures_util::future::join_all;
+use tokio::time::{Instant, timeout};
+
+use super::Leadership;
+use crate::control::{ControlRequest, ask};
+use crate::followers::{MemberStatus, SpaceLevel, VOTER_LAG_MAX_ENTRIES};
+use crate::status::{Role, Status};
+use crate::transcript::Event;
+
+/// How long proposals in flight may take before leadership is handed over anyway. A write that
+/// takes longer gets its outcome from the successor.
+const SETTLE: Duration = Duration::from_millis(100);
+/// How long a voter may take to say that it runs, if another one can lead instead.
+const HELLO: Duration = Duration::from_millis(500);
+/// If a voter has missed this many more heartbeats than another one, it is asked last. It may have
+/// just stopped, and the hand-over would wait for it.
+const UNANSWERED_MAX: u32 = 3;
+
+/// Why leadership was not handed over.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum HandOverError {
+    /// This node does not lead: there is nothing to hand over.
+    #[error("this node does not lead")]
+    NotLeader,
+    /// No other voter has this id.
+    #[error("node {0} is not another voter of this cluster")]
+    NotAVoter(RaftId),
+    /// No suitable voter answers and is nearly up to date.
+    #[error(
+        "no other voter answers and is up to date; GET /v1/cluster shows how far each one is behind"
+    )]
+    NobodyFit,
+    /// Another hand-over is under way.
+    #[error("leadership is already being handed over")]
+    UnderWay,
+    /// The successor did not become the leader in time.
+    #[error("the successor did not take over in time")]
+    Late,
+    /// There was an election, and this node won it.
+    #[error("the successor did not take over, and this node was elected again")]
+    ElectedAgain,
+}
+
+/// The voters that can lead next, the best one first. They answer and are nearly up to date.
+/// `usual`: how much longer than another one a voter may be silent.
+fn best_first(mut voters: Vec<MemberStatus>, usual: Duration) -> Vec<RaftId> {
+    voters.retain(|it| it.answers() && it.lag_entries <= VOTER_LAG_MAX_ENTRIES);
+    // Compared with the newest answer, not with the clock: if this node was suspended, all answers
+    // seem to be late.
+    let freshest = voters.iter().filter_map(|it| it.silence).min();
+    let latest = freshest.unwrap_or_default().saturating_add(usual);
+    voters.sort_by_key(|it| {
+        (it.room != SpaceLevel::Enough, it.silence > Some(latest), Reverse(it.matched))
+    });
+    voters.into_iter().map(|it| it.node).collect()
+}
+
+impl Leadership {
+    /// Hands leadership to `to`, or to the best voter. Waits until it leads, at most until
+    /// `deadline`, and returns the new leader.
+    ///
+    /// # Errors
+    /// After [`HandOverError::Late`] this node accepts no proposals until there is an election,
+    /// which the other nodes start by themselves. After any other error nothing has changed.
+    pub async fn hand_over(
+        &self,
+        to: Option<RaftId>,
+        deadline: Instant,
+    ) -> Result<RaftId, HandOverError> {
+        let status = self.raft.status();
+        if status.role != Role::Leader {
+            return Err(HandOverError::NotLeader);
+        }
+        let fit = self.successors(&status, to)?;
+        // This leader goes on while it waits for the answers.
+        let half = deadline.saturating_duration_since(Instant::now()) / 2;
+        let patience = if to.is_some() { half } else { HELLO.min(half) };
+        let mut running = self.those_that_run(&status, fit, patience).await;
+        // If the caller names no successor, a slow one is better than none.
+        running.retain(|(_, is_late)| to.is_none() || !is_late);
+        running.sort_by_key(|(_, is_late)| *is_late);
+        let successors: Vec<RaftId> = running.into_iter().map(|(node, _)| node).collect();
+        let Some(first) = successors.first() else { return Err(HandOverError::NobodyFit) };
+        if !self.raft.gate().shut(*first) {
+            return Err(HandOverError::UnderWay);
+        }
+        // In a task of its own: if the caller is cancelled, the gate must still open again.
+        let (this, (tell, told)) = (self.clone(), tokio::sync::oneshot::channel());
+        self.raft.context().tasks.spawn("hand-over", bitacora_tasks::OnError::Log, async move {
+            let done = this.go_through(&status, &successors, deadline).await;
+            let result = if done.is_ok() { OkOrError::Ok } else { OkOrError::Error };
+            this.raft.context().metrics.raft.transfers.increment(result);
+            // The caller may be gone.
+            drop(tell.send(done));
+            this.reopen(&status).await;
+            Ok::<(), std::convert::Infallible>(())
+        });
+        told.await.unwrap_or(Err(HandOverError::Late))
+    }
+
+    /// The node that would lead next if [`Leadership::hand_over`] were called now.
+    ///
+    /// # Errors
+    /// The same as for [`Leadership::hand_over`].
+    pub fn successor(&self, to: Option<RaftId>) -> Result<RaftId, HandOverError> {
+        let status = self.raft.status();
+        if status.role != Role::Leader {
+            return Err(HandOverError::NotLeader);
+        }
+        if self.raft.gate().successor().is_some() {
+            return Err(HandOverError::UnderWay);
+        }
+        let fit = self.successors(&status, to)?;
+        fit.first().copied().ok_or(HandOverError::NobodyFit)
+    }
+
+    /// The voters that can lead next, the best one first: they answer and are nearly up to date.
+    /// Voters that have not answered just now come later, and voters that are short of space come
+    /// last.
+    pub(super) fn successors(
+        &self,
+        status: &Status,
+        to: Option<RaftId>,
+    ) -> Result<Vec<RaftId>, HandOverError> {
+        let mut voters = self.seen(status, self.raft.lease());
+        voters.retain(|it| it.is_voter && !it.is_leader && to.is_none_or(|to| it.node == to));
+        if let Some(to) = to.filter(|_| voters.is_empty()) {
+            return Err(HandOverError::NotAVoter(to));
+        }
+        let usual = self.raft.context().timing.heartbeat_interval.saturating_mul(UNANSWERED_MAX);
+        Ok(best_first(voters, usual))
+    }
+
+    /// Asks each voter in `fit` whether its process runs. Returns the voters that run, and for each
+    /// one whether its answer was late. A slow voter can still lead.
+    async fn those_that_run(
+        &self,
+        status: &Status,
+        fit: Vec<RaftId>,
+        patience: Duration,
+    ) -> Vec<(RaftId, bool)> {
+        let look = |node: RaftId| async move {
+            let member = status.member(node)?;
+            let asked = ask(&*self.raft.context().transport, &member.url, &ControlRequest::Hello);
+            let answer = timeout(patience, asked).await;
+            let runs = !matches!(answer, Ok(Err(PeerError::Unreachable(_))));
+            runs.then_some((node, !matches!(answer, Ok(Ok(_)))))
+        };
+        join_all(fit.into_iter().map(look)).await.into_iter().flatten().collect()
+    }
+
+    async fn go_through(
+        &self,
+        before: &Status,
+        successors: &[RaftId],
+        deadline: Instant,
+    ) -> Result<RaftId, HandOverError> {
+        self.raft.gate().settled(deadline.min(Instant::now() + SETTLE)).await;
+        let me = self.raft.context().me.node;
+        // Any leader in a later term ends the hand-over, also this node: the gate was shut for this
+        // term only.
+        let is_over = |status: &Status| status.term > before.term && status.leader.is_some();
+        for to in successors {
+            self.raft.gate().turn_to(*to);
+            if let Some(successor) = before.member(*to) {
+                self.raft.context().transcript.log(&Event::HandOver(successor.into()));
+            }
+            if self.raft.transfer_leadership(*to).await.is_err() {
+                break;
+            }
+            // The successor first gets the entries that it lacks. If it has not begun an election
+            // after this time, the next one is asked.
+            let patience = self.raft.context().timing.election_timeout_min.saturating_mul(2);
+            let status = self.raft.wait_for(deadline.min(Instant::now() + patience), is_over).await;
+            if status.term > before.term || Instant::now() >= deadline {
+                break;
+            }
+        }
+        let status = self.raft.wait_for(deadline, is_over).await;
+        match status.leader.filter(|_| is_over(&status)) {
+            Some(leader) if leader == me => Err(HandOverError::ElectedAgain),
+            Some(leader) => Ok(leader),
+            None => Err(HandOverError::Late),
+        }
+    }
+
+    /// Opens the gate as soon as openraft accepts proposals again. It never does in a term in which
+    /// it was asked to hand over.
+    async fn reopen(&self, before: &Status) {
+        let stop = self.raft.context().tasks.stop();
+        let still = |status: &Status| status.role == Role::Leader && status.term == before.term;
+        while still(&self.raft.status()) && !stop.is_requested() {
+            let later = Instant::now() + self.raft.lease();
+            // Both branches are cancel-safe. The loop's condition checks for a stop.
+            tokio::select! {
+                _ = self.raft.wait_for(later, |status| !still(status)) => {}
+                () = stop.requested() => {}
+            }
+        }
+        self.raft.gate().open();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bitacora_types::Index;
+
+    use super::*;
+    use crate::followers::Liveness;
+
+    const fn ms(ms: u64) -> Duration {
+        Duration::from_millis(ms)
+    }
+
+    #[test]
+    fn the_best_successor_has_space_answers_and_has_most_of_the_log() {
+        let voter = |node, silence, lag_entries: u64| MemberStatus {
+            node: RaftId::new(node),
+            silence: Some(ms(silence)),
+            matched: Some(Index::new(20_000 - lag_entries)),
+            lag_entries,
+            ..MemberStatus::all("n1").remove(0)
+        };
+        let best_first = |voters: &[&MemberStatus]| {
+            let best = best_first(voters.iter().copied().cloned().collect(), ms(300));
+            best.into_iter().map(RaftId::get).collect::<Vec<_>>()
+        };
+        let (behind, whole) = (voter(2, 10, 1000), voter(3, 200, 0));
+        assert_eq!(best_first(&[&behind, &whole]), [3, 2]);
+        let late = voter(4, 900, 0);
+        assert_eq!(best_first(&[&late, &behind]), [2, 4]);
+        let short = MemberStatus { room: SpaceLevel::Deletes, ..voter(5, 0, 0) };
+        assert_eq!(best_first(&[&short, &late, &behind]), [2, 4, 5]);
+        assert_eq!(best_first(&[&voter(2, 800, 1000), &late]), [4, 2], "this node was suspended");
+        let silent = MemberStatus { heard: Liveness::Suspect, ..whole };
+        assert_eq!(best_first(&[&silent, &voter(6, 10, 10_001)]), [0; 0]);
+    }
+}

@@ -1,0 +1,82 @@
+//! The preferred leader (`ES_LIDER=1`) requests leadership when it returns: after its start, and
+//! after it was without a leader for longer than an election timeout.
+//!
+//! # Invariants
+//! - PL1 It gets leadership once for each return. So it does not undo a transfer by an operator, or
+//!   a hand-over because of its disk.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bitacora_tasks::OnError;
+
+use super::Leadership;
+use crate::control::{ControlRequest, ask};
+use crate::status::{Member, Role, Status};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Pause after the leader has refused, or has not responded.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+impl Leadership {
+    /// Makes this node the preferred leader.
+    pub(crate) fn prefer_this_node(&self) {
+        let (this, tasks) = (self.clone(), &self.raft.context().tasks);
+        let stop = tasks.stop();
+        tasks.spawn("preferred-leader", OnError::StopNode, async move {
+            // Cancel-safe: the leader finishes a hand-over by itself.
+            tokio::select! {
+                () = this.reclaim_after_each_return() => {}
+                () = stop.requested() => {}
+            }
+            Ok::<_, Infallible>(())
+        });
+    }
+
+    async fn reclaim_after_each_return(&self) {
+        let lease = self.raft.lease();
+        // The last contact with a leader, or as a leader with a majority.
+        let (mut has_returned, mut contact) = (true, None::<Duration>);
+        // Otherwise the pauses of this loop could look like an absence.
+        let (poll, retry) = (POLL_INTERVAL.min(lease / 5), RETRY_DELAY.min(lease / 2));
+        let (mut changes, mut last_term_led) = (self.raft.changes(), None);
+        loop {
+            // Both branches are cancel-safe. A poll alone could miss a short leadership.
+            tokio::select! {
+                true = changes.next() => {}
+                () = tokio::time::sleep(poll) => {}
+            }
+            let (status, before) = (self.raft.status(), contact);
+            contact = self.raft.last_sign();
+            has_returned |= before.zip(contact).is_some_and(|(before, now)| now > before + lease);
+            if status.role == Role::Leader && last_term_led != Some(status.term) {
+                (has_returned, contact, last_term_led) = (false, None, Some(status.term));
+            }
+            has_returned &= !status.leads_majority(lease);
+            let Some(leader) = self.leader_if_caught_up(&status).filter(|_| has_returned) else {
+                continue;
+            };
+            if self.request_leadership(leader).await {
+                (has_returned, contact) = (false, None);
+            } else {
+                tokio::time::sleep(retry).await;
+            }
+        }
+    }
+
+    /// The leader, if this node is a voter that follows it and has caught up.
+    fn leader_if_caught_up<'a>(&self, status: &'a Status) -> Option<&'a Arc<Member>> {
+        let is_fresh = self.raft.staleness().is_some_and(|age| age < self.raft.lease());
+        let is_ready = status.role == Role::Follower && self.raft.may_stand() && is_fresh;
+        self.raft.leader_now(status).filter(|_| is_ready)
+    }
+
+    /// Whether the leader has tried to hand over.
+    async fn request_leadership(&self, leader: &Member) -> bool {
+        let context = self.raft.context();
+        let (cluster_id, raft_id) = (context.me.cluster.to_string(), context.me.node.get());
+        let question = ControlRequest::HandOver { cluster_id, raft_id };
+        ask(&*context.transport, &leader.url, &question).await.is_ok_and(|it| it.wait.is_none())
+    }
+}

@@ -1,0 +1,231 @@
+//! Consensus: one order of proposals on all nodes.
+//!
+//! | folder | content |
+//! |---|---|
+//! | `followers` | one record for each member: what it has acknowledged, its disk, its lag |
+//! | `transcript` | log lines about writes, responses, votes and lost peers |
+//! | `raft` | openraft over the log, the state and the network |
+//! | `disk_space` | what a leader may accept, given the space on all disks; purges the log |
+//! | `leadership` | when a leader hands leadership over, and when a follower stands for election |
+//! | `members` | how a cluster begins; how nodes join, move, vote and leave |
+//! | `archive` | backups, and a new cluster from a backup |
+//!
+//! | file | content |
+//! |---|---|
+//! | `identity` | the cluster and the id of a node, and the file that keeps them |
+//! | `status` | the role of a node, its log, the members |
+//! | `spans` | the spans of replication in traces |
+//! | `context` | clock, disk, transport, tasks and metrics, for all folders |
+//! | `questions` | what nodes ask each other outside of raft |
+//! | `upgrade` | newer formats of entries, once all members know them |
+//! | `watcher` | metrics, log lines about the leader, and when a snapshot is due |
+//! | `fuzzing` | what the fuzzer checks |
+//!
+//! # Invariants
+//! - C3 A fatal error of the log or of openraft ends the node ([`Raft::failed`]).
+
+pub mod archive;
+mod context;
+mod control;
+pub mod disk_space;
+pub mod followers;
+pub mod identity;
+pub mod leadership;
+pub mod members;
+pub mod raft;
+pub mod spans;
+mod status;
+pub mod transcript;
+mod upgrade;
+mod watcher;
+
+#[cfg(any(test, feature = "test-util"))]
+pub mod fuzzing;
+
+use std::sync::Arc;
+
+use bitacora_config::Config;
+use bitacora_os::Os;
+use bitacora_os::disk::DiskHealth;
+use bitacora_peer::envelope::Address;
+use bitacora_peer::{
+    BoxFuture, Handler, MESSAGE_MAX_BYTES, Message, Refusal, RefusalReason, Rpc, Transport,
+};
+use bitacora_state::command::{self, Outcome, Proposal};
+use bitacora_tasks::Tasks;
+use bitacora_telemetry::{Metrics, TraceContext};
+use bitacora_types::{Position, RaftId};
+use bytes::Bytes;
+use tokio::time::Instant;
+
+pub use self::raft::error;
+pub use self::status::{Member, Members, Role, Status};
+
+use self::context::Context;
+use self::disk_space::Disks;
+use self::error::{ProposeError, StartError};
+use self::identity::Identity;
+use self::leadership::Leadership;
+use self::members::Cluster;
+use self::members::addresses::AdvertisedAddresses;
+use self::raft::{Committed, Raft};
+use self::spans::Spans;
+use self::transcript::{Event, Transcript};
+
+// Every node must accept the entries of every other node, whatever its options are. The largest
+// request body becomes an entry that fits into a message: a batch grows most, because its
+// conditions repeat up to 32 MiB of keys. An entry that fits into a message fits into every log.
+const _: () = assert!(
+    bitacora_config::BODY_MAX_BYTES + bitacora_config::BODY_MAX_BYTES / 2 < MESSAGE_MAX_BYTES
+);
+const _: () = assert!(MESSAGE_MAX_BYTES <= bitacora_wal::ENTRY_MAX_BYTES);
+
+/// Consensus on one node. Clones share state.
+#[derive(Clone)]
+pub struct Consensus {
+    /// Read barriers, receipts, the log and the state.
+    pub raft: Raft,
+    /// The disk space of all voters.
+    pub disks: Disks,
+    /// Transfers of leadership.
+    pub leadership: Leadership,
+    /// This node's place in the cluster, and changes of the members.
+    pub cluster: Cluster,
+}
+
+/// What [`Consensus::start`] needs.
+pub struct ConsensusParts {
+    /// All options.
+    pub config: Config,
+    /// The addresses of this node.
+    pub home: AdvertisedAddresses,
+    /// Clock, disk and random numbers.
+    pub os: Os,
+    /// The identity of this node.
+    pub identity: Identity,
+    /// The open log.
+    pub wal: bitacora_wal::Handle,
+    /// Sends messages to other nodes.
+    pub transport: Arc<dyn Transport>,
+    /// Background tasks.
+    pub tasks: Tasks,
+    /// Metrics.
+    pub metrics: Arc<Metrics>,
+    /// The spans of replication.
+    pub spans: Spans,
+    /// The state of the disk.
+    pub health: DiskHealth,
+}
+
+impl Consensus {
+    /// Reads the newest snapshot and the log, and starts consensus.
+    pub async fn start(parts: ConsensusParts) -> Result<Self, StartError> {
+        let ConsensusParts { config, identity, home, wal, .. } = parts;
+        let context = Context {
+            me: Address { cluster: identity.cluster, node: identity.node },
+            name: identity.name.clone(),
+            timing: config.timing,
+            changes_max_bytes: config.log.changes_max_bytes,
+            os: parts.os,
+            transport: parts.transport,
+            tasks: parts.tasks,
+            metrics: parts.metrics,
+            spans: parts.spans,
+            transcript: Transcript::new(config.telemetry.language),
+            health: parts.health,
+        };
+        // The disk of a node with a log may have lost votes. Such a node stands for election only
+        // after its disk is confirmed (`members::lost_entries`).
+        let may_stand = !identity.has_log;
+        let data_dir = config.node.data_dir;
+        let raft = Raft::start(Arc::new(context), wal, &data_dir, may_stand).await?;
+        let disks = Disks::new(raft.clone(), data_dir, &config.log);
+        let leadership = Leadership::new(raft.clone(), disks.clone());
+        let cluster = Cluster::new(raft.clone(), disks.clone(), leadership.clone(), identity, home);
+        let consensus = Self { raft, disks, leadership, cluster };
+        consensus.keep_watch(config.log);
+        consensus.disks.watch().await;
+        // This must follow the last `await`. It makes the other members check this node's address,
+        // and this node can answer them only after `start` has returned.
+        consensus.cluster.watch();
+        consensus.leadership.watch();
+        if config.is_preferred_leader {
+            consensus.leadership.prefer_this_node();
+        }
+        Ok(consensus)
+    }
+
+    /// Begins the cluster if this node founds it. Idempotent.
+    pub async fn begin(&self) -> Result<(), StartError> {
+        self.cluster.begin().await
+    }
+
+    /// Puts a proposal into the log and waits until it is applied on this node. `trace` is the span
+    /// of the waiting request, if it is recorded.
+    ///
+    /// # Errors
+    /// [`ProposeError::NotProposed`] and [`ProposeError::DiskFull`]: nothing happened. After any
+    /// other error the proposal may still take effect; the same holds if the future is dropped.
+    pub async fn propose(
+        &self,
+        proposal: &Proposal,
+        trace: Option<TraceContext>,
+    ) -> Result<Committed, ProposeError> {
+        self.raft.propose(self.encode(proposal)?, trace).await
+    }
+
+    /// Puts proposals into the log, one after the other with nothing between them, each as an entry
+    /// of its own. Waits until they are applied on this node, at most until `deadline`.
+    ///
+    /// # Errors
+    /// An error of the whole call means the same as in [`Consensus::propose`], and no proposal is
+    /// in the log. After an error of a single proposal, its outcome is unknown.
+    pub async fn propose_all(
+        &self,
+        proposals: impl IntoIterator<Item = Proposal>,
+        deadline: Instant,
+    ) -> Result<Vec<Result<(Position, Outcome), ProposeError>>, ProposeError> {
+        let encoded = proposals.into_iter().map(|proposal| self.encode(&proposal));
+        self.raft.propose_all(encoded.collect::<Result<_, _>>()?, deadline).await
+    }
+
+    fn encode(&self, proposal: &Proposal) -> Result<Bytes, ProposeError> {
+        self.raft.context().transcript.log(&Event::WriteReceived(&proposal.command));
+        let bytes = command::encode_proposal(proposal);
+        match self.disks.lacks_file_for(bytes.len() as u64) {
+            Some(space) => Err(ProposeError::DiskFull(self.cluster.identity().name.clone(), space)),
+            None => Ok(bytes),
+        }
+    }
+}
+
+/// Answers the messages of other nodes.
+impl Handler for Consensus {
+    fn handle(&self, from: RaftId, message: Message) -> BoxFuture<Result<Bytes, Refusal>> {
+        let Message { rpc, body, trace } = message;
+        let Self { raft, disks, cluster, .. } = self.clone();
+        Box::pin(async move {
+            cluster.may_answer(from, rpc).await?;
+            match rpc {
+                Rpc::Replicate => {
+                    let has_room =
+                        |entries: &[_], bytes| disks.check_room_for_entries(entries, bytes);
+                    raft.entries(from, body, trace, has_room).await
+                }
+                Rpc::Heartbeat => raft.heartbeat(from, body).await,
+                Rpc::Vote | Rpc::PreVote => raft.vote(from, rpc, body).await,
+                Rpc::Snapshot => raft.snapshot(from, body).await,
+                Rpc::TransferLeader => raft.take_over(from, body).await,
+                Rpc::Found => Err(Refusal::new(
+                    RefusalReason::Malformed,
+                    "a message of this kind has no envelope",
+                )),
+            }
+        })
+    }
+
+    fn found(&self, body: Bytes) -> BoxFuture<Result<Bytes, Refusal>> {
+        let cluster = self.cluster.clone();
+        Box::pin(async move { cluster.answer(body).await })
+    }
+}

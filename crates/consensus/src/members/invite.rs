@@ -1,0 +1,166 @@
+//! Invites a node to join this cluster.
+
+use std::collections::BTreeSet;
+
+use bitacora_peer::PeerError;
+use bitacora_tasks::OnError;
+use bitacora_types::{Index, NodeName, NodeUrl, RaftId};
+use futures_util::future::join_all;
+use tokio::time::Instant;
+
+use super::Cluster;
+use crate::control::{ControlRequest, ask};
+use crate::raft::error::StartError;
+use crate::raft::{MemberNode, POLL_INTERVAL};
+
+/// A node that belongs to no cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UnjoinedNode {
+    /// Its name.
+    pub name: NodeName,
+    /// Its URL.
+    pub url: NodeUrl,
+}
+
+/// Why a node cannot be invited.
+#[derive(Debug, thiserror::Error)]
+pub enum InviteError {
+    /// It does not answer.
+    #[error("{url} does not answer: {error}; start the node with --join wait, then try again")]
+    Silent {
+        /// Its URL.
+        url: NodeUrl,
+        /// The error.
+        error: PeerError,
+    },
+    /// It is a member already.
+    #[error("{0} is a member of this cluster already")]
+    Member(NodeName),
+    /// It belongs to another cluster.
+    #[error(
+        "{name} belongs to cluster {cluster}; a node joins with an empty data directory and \
+         --join wait"
+    )]
+    Elsewhere {
+        /// The node.
+        name: String,
+        /// Its cluster.
+        cluster: String,
+    },
+    /// It refused the invitation.
+    #[error("{url} refused the invitation: {error}")]
+    Declined {
+        /// Its URL.
+        url: NodeUrl,
+        /// Its answer.
+        error: PeerError,
+    },
+    /// A member advertises a loopback URL, at which the node could not reach it.
+    #[error("{0}")]
+    Hidden(String),
+    /// It did not become a member in time.
+    #[error("{0} was invited, but is not a member yet; GET /v1/cluster/members shows when it is")]
+    Late(NodeName),
+}
+
+impl Cluster {
+    /// Asks a node that is not a member for its name.
+    pub async fn visitor(&self, url: &NodeUrl) -> Result<UnjoinedNode, InviteError> {
+        let answer = ask(&*self.inner.raft.context().transport, url, &ControlRequest::Hello).await;
+        let silent = |error| InviteError::Silent { url: url.clone(), error };
+        let answer = answer.map_err(silent)?;
+        let name = answer.node.parse::<NodeName>();
+        let name = name.map_err(|why| silent(PeerError::Broken(why.to_string())))?;
+        match answer.cluster_id {
+            None => Ok(UnjoinedNode { name, url: url.clone() }),
+            Some(cluster) if cluster == self.inner.identity.cluster.to_string() => {
+                Err(InviteError::Member(name))
+            }
+            Some(cluster) => Err(InviteError::Elsewhere { name: name.to_string(), cluster }),
+        }
+    }
+
+    /// Invites a node that waits for an invitation, and waits until it is a member. Returns the
+    /// index of a membership that contains it.
+    pub async fn invite(
+        &self,
+        visitor: &UnjoinedNode,
+        is_learner: bool,
+        deadline: Instant,
+    ) -> Result<Index, InviteError> {
+        if let Some(why) = self.hidden_from(&visitor.url) {
+            return Err(InviteError::Hidden(why));
+        }
+        let members = self.inner.raft.members();
+        let known: BTreeSet<RaftId> = members.iter().map(|member| member.node).collect();
+        let question = ControlRequest::Invite {
+            cluster_id: self.inner.identity.cluster.to_string(),
+            urls: members.iter().map(|member| member.url.to_string()).collect(),
+            learner: is_learner,
+        };
+        let asked = ask(&*self.inner.raft.context().transport, &visitor.url, &question).await;
+        asked.map_err(|error| InviteError::Declined { url: visitor.url.clone(), error })?;
+        // A lost member of the same name may still be in the membership, so only a new id counts.
+        let is_it = |(id, node): (&u64, &MemberNode)| {
+            !known.contains(&RaftId::new(*id)) && node.name == visitor.name
+        };
+        loop {
+            let committed = self.inner.raft.committed_membership();
+            let has_come = committed.membership().nodes().any(is_it);
+            if let (true, Some(at)) = (has_come, committed.log_id()) {
+                return Ok(Index::new(at.index));
+            }
+            if Instant::now() + POLL_INTERVAL >= deadline {
+                return Err(InviteError::Late(visitor.name.clone()));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+impl Cluster {
+    /// For a node that was started with `join` although it has an identity: logs that `join` is
+    /// ignored, and warns if one of these addresses belongs to another cluster.
+    pub fn look_at_join(&self, urls: &[NodeUrl]) {
+        let cluster = self.inner.identity.cluster;
+        tracing::info!(
+            event = "join_ignored",
+            cluster_id = %cluster,
+            "this node already belongs to a cluster: --join is only for empty data directories"
+        );
+        let (this, stop, urls) =
+            (self.clone(), self.inner.raft.context().tasks.stop(), urls.to_vec());
+        let look = async move {
+            let hello = |url: &NodeUrl| {
+                let (this, url) = (this.clone(), url.clone());
+                async move {
+                    (
+                        ask(&*this.inner.raft.context().transport, &url, &ControlRequest::Hello)
+                            .await,
+                        url,
+                    )
+                }
+            };
+            // Cancel-safe: the questions change nothing on any node.
+            let answers = tokio::select! {
+                answers = join_all(urls.iter().map(hello)) => answers,
+                () = stop.requested() => return Ok::<(), StartError>(()),
+            };
+            for (answer, url) in answers {
+                let other = answer.ok().and_then(|answer| answer.cluster_id);
+                if let Some(other) = other.filter(|other| *other != cluster.to_string()) {
+                    tracing::warn!(
+                        event = "join_elsewhere",
+                        cluster_id = %cluster,
+                        %url,
+                        other_cluster_id = %other,
+                        "--join has the address of a member of another cluster; to move this node \
+                         there, start it with an empty data directory"
+                    );
+                }
+            }
+            Ok(())
+        };
+        self.inner.raft.context().tasks.spawn("look-at-join", OnError::Log, look);
+    }
+}

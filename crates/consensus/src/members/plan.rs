@@ -1,0 +1,515 @@
+//! What a change of the members would do, and the objections to it. No I/O, no openraft.
+//!
+//! `change` carries a plan out; `--dry-run` only shows it.
+//!
+//! # Invariants
+//! - PL1 A change that a majority of the present voters cannot commit is never tried.
+//! - PL2 A change after which no majority would answer must be forced.
+//! - PL3 No change leaves a cluster without a voter.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bitacora_types::{NodeName, RaftId};
+
+use crate::followers::{ClusterHealth, Liveness, MemberStatus, SpaceLevel};
+
+/// A learner that lacks more entries than this has not caught up.
+pub const LAG_MAX_ENTRIES: u64 = 1_000;
+
+/// A change of the members, which are given by their names.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Change {
+    /// Admits a node as a learner.
+    Admit {
+        /// Its name.
+        name: NodeName,
+        /// Its id.
+        node: RaftId,
+    },
+    /// Adds a node that is not known yet, and that becomes a voter in the end. Only for
+    /// `--dry-run`.
+    Add {
+        /// Its name.
+        name: NodeName,
+        /// Whether it stays a learner.
+        is_learner: bool,
+    },
+    /// Makes a learner a voter. If there is a voter of the same name, the learner replaces it.
+    Promote {
+        /// Its name.
+        name: NodeName,
+    },
+    /// Removes a member.
+    Remove {
+        /// Its name.
+        name: NodeName,
+    },
+    /// Replaces a voter with a learner, in one step.
+    Replace {
+        /// The voter that is removed.
+        old: NodeName,
+        /// The learner that replaces it.
+        new: NodeName,
+    },
+}
+
+/// An objection to a change.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Objection {
+    /// The reason, as a text.
+    pub why: String,
+    /// Whether the change can be forced.
+    pub may_be_forced: bool,
+}
+
+/// What a change would do.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Plan {
+    /// The change, as a text.
+    pub change: String,
+    /// The cluster before the change.
+    pub before: ClusterHealth,
+    /// The cluster after the change.
+    pub after: ClusterHealth,
+    /// Objections to the change.
+    pub objections: Vec<Objection>,
+    /// Other things that the operator should know.
+    pub notes: Vec<String>,
+    /// Learners that become voters.
+    pub promoted: BTreeSet<RaftId>,
+    /// Voters that are removed.
+    pub removed_voters: BTreeSet<RaftId>,
+    /// Learners that are removed.
+    pub removed_learners: BTreeSet<RaftId>,
+    /// Whether the leader is removed.
+    pub removes_leader: bool,
+}
+
+impl Plan {
+    /// Whether the change may be made. `is_forced`: the operator forces it.
+    pub fn is_allowed(&self, is_forced: bool) -> bool {
+        self.objections.iter().all(|objection| is_forced && objection.may_be_forced)
+    }
+
+    /// All objections in one text.
+    pub fn why_not(&self) -> String {
+        let why: Vec<_> = self.objections.iter().map(|objection| objection.why.as_str()).collect();
+        why.join("; ")
+    }
+
+    fn object(&mut self, may_be_forced: bool, why: impl Into<String>) {
+        self.objections.push(Objection { why: why.into(), may_be_forced });
+    }
+}
+
+/// There is no member with this name.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("there is no member called {name}; the members are {members}")]
+pub struct NoSuchMember {
+    /// The given name.
+    pub name: NodeName,
+    /// The names of the members.
+    pub members: String,
+}
+
+/// Plans a change.
+///
+/// # Errors
+/// If it names a node that is not a member.
+pub fn plan(change: &Change, members: &[MemberStatus]) -> Result<Plan, NoSuchMember> {
+    let mut plan =
+        Plan { change: describe(change), before: ClusterHealth::of(members), ..Plan::default() };
+    let after = match change {
+        Change::Admit { name, node } => plan.admit(members, name, *node),
+        Change::Add { name, is_learner } => plan.add(members, name, *is_learner),
+        Change::Promote { name } => plan.promote(members, name)?,
+        Change::Remove { name } => plan.remove(members, name)?,
+        Change::Replace { old, new } => plan.replace(members, old, new)?,
+    };
+    plan.after = ClusterHealth::of(&after);
+    plan.judge();
+    Ok(plan)
+}
+
+fn describe(change: &Change) -> String {
+    match change {
+        Change::Admit { name, .. } => format!("{name} joins as a learner"),
+        Change::Add { name, is_learner: true } => format!("{name} joins and stays a learner"),
+        Change::Add { name, is_learner: false } => {
+            format!("{name} joins as a learner and becomes a voter when it has caught up")
+        }
+        Change::Promote { name } => format!("{name} becomes a voter"),
+        Change::Remove { name } => format!("{name} is removed"),
+        Change::Replace { old, new } => format!("{new} becomes a voter in place of {old}"),
+    }
+}
+
+fn named<'a>(
+    members: &'a [MemberStatus],
+    name: &NodeName,
+) -> Result<Vec<&'a MemberStatus>, NoSuchMember> {
+    let found: Vec<_> = members.iter().filter(|member| member.name == *name).collect();
+    if found.is_empty() {
+        let members: Vec<_> = members.iter().map(|member| member.name.as_str()).collect();
+        return Err(NoSuchMember { name: name.clone(), members: members.join(", ") });
+    }
+    Ok(found)
+}
+
+impl Plan {
+    fn admit(
+        &mut self,
+        members: &[MemberStatus],
+        name: &NodeName,
+        node: RaftId,
+    ) -> Vec<MemberStatus> {
+        let mut after = members.to_vec();
+        for other in members.iter().filter(|member| member.name == *name && member.node != node) {
+            if !other.is_silent() {
+                self.object(
+                    false,
+                    format!(
+                        "a member called {name} answers; give the new node another name, or stop \
+                         the old one first"
+                    ),
+                );
+            }
+            if !other.is_voter {
+                self.removed_learners.insert(other.node);
+            }
+        }
+        after.retain(|member| !self.removed_learners.contains(&member.node));
+        after.push(newcomer(name, node, false));
+        after
+    }
+
+    fn add(
+        &mut self,
+        members: &[MemberStatus],
+        name: &NodeName,
+        is_learner: bool,
+    ) -> Vec<MemberStatus> {
+        let mut after = self.admit(members, name, RaftId::new(0));
+        after.pop();
+        after.retain(|member| member.name != *name);
+        after.push(newcomer(name, RaftId::new(0), !is_learner));
+        after
+    }
+
+    fn promote(
+        &mut self,
+        members: &[MemberStatus],
+        name: &NodeName,
+    ) -> Result<Vec<MemberStatus>, NoSuchMember> {
+        let found = named(members, name)?;
+        let Some(learner) = found.iter().find(|member| !member.is_voter) else {
+            self.object(false, format!("{name} is a voter already"));
+            return Ok(members.to_vec());
+        };
+        for old in found.iter().filter(|member| member.is_voter) {
+            if !old.is_silent() {
+                let why = format!(
+                    "another voter called {name} answers, and only a lost voter can be replaced \
+                     like this; stop one of the two"
+                );
+                self.object(false, why);
+            }
+            self.notes.push(format!(
+                "the lost voter {name} is removed in the same step: its disk is gone"
+            ));
+            self.removed_voters.insert(old.node);
+        }
+        self.check_caught_up(learner);
+        Ok(self.with_voter(members, learner.node))
+    }
+
+    fn remove(
+        &mut self,
+        members: &[MemberStatus],
+        name: &NodeName,
+    ) -> Result<Vec<MemberStatus>, NoSuchMember> {
+        let found = named(members, name)?;
+        if found.iter().any(|member| member.is_voter)
+            && found.iter().any(|member| !member.is_voter && !member.is_silent())
+        {
+            let why = format!(
+                "two members are called {name}: a voter that has lost its disk, and a learner that \
+                 replaces it by itself when it has caught up; this would remove both"
+            );
+            self.object(true, why);
+        }
+        for member in found {
+            let removed =
+                if member.is_voter { &mut self.removed_voters } else { &mut self.removed_learners };
+            removed.insert(member.node);
+            self.removes_leader |= member.is_leader;
+        }
+        if self.removes_leader {
+            self.notes.push(format!("{name} leads: it hands leadership over first"));
+        }
+        Ok(members.iter().filter(|member| member.name != *name).cloned().collect())
+    }
+
+    fn replace(
+        &mut self,
+        members: &[MemberStatus],
+        old: &NodeName,
+        new: &NodeName,
+    ) -> Result<Vec<MemberStatus>, NoSuchMember> {
+        let (going, coming) = (named(members, old)?, named(members, new)?);
+        let voter = going.iter().find(|member| member.is_voter);
+        let learner = coming.iter().find(|member| !member.is_voter);
+        let Some(voter) = voter else {
+            self.object(false, format!("{old} does not vote; remove it instead"));
+            return Ok(members.to_vec());
+        };
+        let Some(learner) = learner else {
+            let why = format!(
+                "{new} is a voter already; add a new node as a learner (join_as = learner), and \
+                 replace {old} with that one"
+            );
+            self.object(false, why);
+            return Ok(members.to_vec());
+        };
+        if voter.is_leader {
+            self.removes_leader = true;
+            self.notes.push(format!("{old} leads: it hands leadership over first"));
+        }
+        self.removed_voters.insert(voter.node);
+        self.check_caught_up(learner);
+        Ok(self.with_voter(members, learner.node))
+    }
+
+    fn with_voter(&mut self, members: &[MemberStatus], node: RaftId) -> Vec<MemberStatus> {
+        self.promoted.insert(node);
+        let stays = |member: &&MemberStatus| !self.removed_voters.contains(&member.node);
+        let vote = |member: &MemberStatus| MemberStatus {
+            is_voter: member.is_voter || member.node == node,
+            ..member.clone()
+        };
+        members.iter().filter(stays).map(vote).collect()
+    }
+
+    fn check_caught_up(&mut self, learner: &MemberStatus) {
+        let name = &learner.name;
+        if !learner.answers() {
+            self.object(true, format!("{name} does not answer"));
+        } else if !learner.has_room() {
+            self.object(true, format!("the disk of {name} is full"));
+        } else if learner.lag_entries > LAG_MAX_ENTRIES {
+            let lag = learner.lag_entries;
+            self.object(
+                true,
+                format!("{name} lacks {lag} entries; it becomes a voter when it has caught up"),
+            );
+        }
+    }
+
+    fn judge(&mut self) {
+        let (before, after) = (self.before.clone(), self.after.clone());
+        if before.answering < before.quorum {
+            self.object(
+                false,
+                format!(
+                    "{} of {} voters answer, are up to date and have disk space, and {} are a \
+                     majority: no change is possible until more of them are back",
+                    before.answering,
+                    before.voters.len(),
+                    before.quorum
+                ),
+            );
+        }
+        if after.voters.is_empty() {
+            self.object(false, "a cluster needs at least one voter");
+            return;
+        }
+        if after.answering < after.quorum {
+            self.object(
+                true,
+                format!(
+                    "afterwards {} of {} voters would answer, be up to date and have disk space, \
+                     and {} are a majority: writes would stop",
+                    after.answering,
+                    after.voters.len(),
+                    after.quorum
+                ),
+            );
+        }
+        if after.may_fail() < before.may_fail() {
+            let (less, more) = (after.may_fail(), before.may_fail());
+            self.notes.push(format!(
+                "afterwards {less} more voters may fail before writes stop, now {more}"
+            ));
+        }
+        if after.voters.len() != before.voters.len() && after.voters.len().is_multiple_of(2) {
+            let voters = after.voters.len();
+            let (fewer, may_fail) = (voters.saturating_sub(1), voters.saturating_sub(after.quorum));
+            self.notes.push(format!(
+                "{voters} voters survive the loss of {may_fail}, the same as {fewer} voters: an \
+                 odd number is better"
+            ));
+        }
+    }
+}
+
+/// A node that joins counts as answering, because it has asked to be admitted.
+fn newcomer(name: &NodeName, node: RaftId, is_voter: bool) -> MemberStatus {
+    MemberStatus {
+        node,
+        name: name.clone(),
+        is_voter,
+        is_leader: false,
+        heard: Liveness::Alive,
+        silence: None,
+        room: SpaceLevel::Enough,
+        matched: None,
+        lag_entries: 0,
+        lag: Duration::ZERO,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::followers::VOTER_LAG_MAX_ENTRIES;
+
+    fn name(text: &str) -> NodeName {
+        text.parse().unwrap()
+    }
+
+    fn remove(who: &str, of: &str) -> Plan {
+        plan(&Change::Remove { name: name(who) }, &MemberStatus::all(of)).unwrap()
+    }
+
+    #[test]
+    fn a_node_is_removed_if_the_others_have_a_majority_that_answers_pl2() {
+        assert!(remove("n3", "n1* n2 n3").is_allowed(false));
+        assert!(remove("n3", "n1* n2 n3!").is_allowed(false));
+        assert!(
+            !remove("n2", "n1* n2 n3?").is_allowed(false),
+            "it is not known whether n3 answers"
+        );
+        let risky = remove("n2", "n1* n2 n3!");
+        assert!(!risky.is_allowed(false) && risky.is_allowed(true), "{}", risky.why_not());
+        assert!(
+            risky
+                .why_not()
+                .contains("1 of 2 voters would answer, be up to date and have disk space, and 2")
+        );
+    }
+
+    #[test]
+    fn nothing_is_tried_that_a_majority_cannot_commit_pl1() {
+        let stuck = remove("n3", "n1* n2! n3!");
+        assert!(!stuck.is_allowed(true), "force does not make a majority");
+        assert!(stuck.why_not().contains("1 of 3 voters answer"), "{}", stuck.why_not());
+    }
+
+    #[test]
+    fn the_last_voter_is_never_removed_pl3() {
+        assert!(!remove("n1", "n1*").is_allowed(true));
+        assert!(!remove("n1", "n1* +n2").is_allowed(true));
+    }
+
+    #[test]
+    fn a_leader_hands_over_before_it_is_removed() {
+        assert!(remove("n1", "n1* n2 n3").removes_leader);
+        assert!(!remove("n2", "n1* n2 n3").removes_leader);
+    }
+
+    #[test]
+    fn an_unknown_name_is_reported_with_the_names_of_the_members() {
+        let gone = plan(&Change::Remove { name: name("n9") }, &MemberStatus::all("n1* n2 n3"))
+            .unwrap_err();
+        assert_eq!(gone.to_string(), "there is no member called n9; the members are n1, n2, n3");
+    }
+
+    #[test]
+    fn a_learner_that_has_caught_up_replaces_the_lost_voter_of_its_name() {
+        let mut seen = MemberStatus::all("n1* n2 n3! +n3");
+        let promote = Change::Promote { name: name("n3") };
+        let ready = plan(&promote, &seen).unwrap();
+        assert!(ready.is_allowed(false), "{}", ready.why_not());
+        assert_eq!(ready.promoted, BTreeSet::from([RaftId::new(4)]));
+        assert_eq!(ready.removed_voters, BTreeSet::from([RaftId::new(3)]));
+        assert_eq!((ready.after.voters.len(), ready.after.may_fail()), (3, 1));
+        seen[3].lag_entries = LAG_MAX_ENTRIES + 1;
+        assert!(!plan(&promote, &seen).unwrap().is_allowed(false));
+        let again = plan(&Change::Promote { name: name("n2") }, &seen).unwrap();
+        assert!(!again.is_allowed(true), "it votes already");
+    }
+
+    #[test]
+    fn a_voter_that_is_not_lost_is_not_replaced_by_a_learner_of_its_name() {
+        let promote = Change::Promote { name: name("n3") };
+        for of in ["n1* n2 n3 +n3", "n1* n2 n3? +n3", "n1 n2 n3* +n3"] {
+            assert!(!plan(&promote, &MemberStatus::all(of)).unwrap().is_allowed(true), "{of}");
+        }
+    }
+
+    #[test]
+    fn a_lost_voter_is_not_removed_together_with_its_successor_by_accident() {
+        let both = remove("n3", "n1* n2 n3! +n3");
+        assert!(!both.is_allowed(false) && both.is_allowed(true), "{}", both.why_not());
+        assert!(remove("n3", "n1* n2 n3! +n3!").is_allowed(false), "both are gone");
+    }
+
+    #[test]
+    fn a_voter_that_is_far_behind_does_not_count_for_a_majority() {
+        let mut seen = MemberStatus::all("n1* n2 n3");
+        seen[2].lag_entries = VOTER_LAG_MAX_ENTRIES + 1;
+        let change = Change::Remove { name: name("n2") };
+        assert!(!plan(&change, &seen).unwrap().is_allowed(false));
+        seen[2].lag_entries -= 1;
+        assert!(plan(&change, &seen).unwrap().is_allowed(false));
+        seen[2].room = SpaceLevel::Reserve;
+        assert!(!plan(&change, &seen).unwrap().is_allowed(false), "its disk is full");
+    }
+
+    #[test]
+    fn a_learner_with_a_full_disk_does_not_become_a_voter() {
+        let mut seen = MemberStatus::all("n1* n2 n3 +n4");
+        let promote = Change::Promote { name: name("n4") };
+        assert!(plan(&promote, &seen).unwrap().is_allowed(false));
+        seen[3].room = SpaceLevel::Reserve;
+        assert!(!plan(&promote, &seen).unwrap().is_allowed(false));
+    }
+
+    #[test]
+    fn no_node_joins_under_the_name_of_a_member_that_answers() {
+        let admit = |of| {
+            let change = Change::Admit { name: name("n3"), node: RaftId::new(99) };
+            plan(&change, &MemberStatus::all(of)).unwrap()
+        };
+        assert!(!admit("n1* n2 n3").is_allowed(true));
+        assert!(!admit("n1* n2 n3?").is_allowed(true), "it may still answer");
+        assert!(admit("n1* n2 n3!").is_allowed(false));
+        let second_try = admit("n1* n2 n3! +n3!");
+        assert_eq!(second_try.removed_learners, BTreeSet::from([RaftId::new(4)]));
+        assert_eq!(second_try.after.learners, [name("n3")]);
+    }
+
+    #[test]
+    fn a_learner_can_replace_a_voter_in_one_step_and_a_voter_cannot() {
+        let replace = |old: &str, new: &str, of: &str| {
+            plan(&Change::Replace { old: name(old), new: name(new) }, &MemberStatus::all(of))
+                .unwrap()
+        };
+        let good = replace("n3", "n4", "n1* n2 n3! +n4");
+        assert!(good.is_allowed(false), "{}", good.why_not());
+        assert_eq!(good.after.voters, [name("n1"), name("n2"), name("n4")]);
+        assert!(!replace("n3", "n2", "n1* n2 n3!").is_allowed(true));
+        assert!(!replace("n4", "n4", "n1* n2 n3 +n4").is_allowed(true));
+        assert!(replace("n1", "n4", "n1* n2 n3 +n4").removes_leader);
+    }
+
+    #[test]
+    fn the_plan_for_a_fourth_voter_says_what_it_is_worth() {
+        let change = Change::Add { name: name("n4"), is_learner: false };
+        let four = plan(&change, &MemberStatus::all("n1* n2 n3")).unwrap();
+        assert!(four.is_allowed(false));
+        assert_eq!((four.after.quorum, four.after.may_fail(), four.before.may_fail()), (3, 1, 1));
+        assert!(four.notes.iter().any(|note| note.contains("an odd number")), "{:?}", four.notes);
+    }
+}

@@ -1,0 +1,77 @@
+//! Whether this node's disk still has what the node acknowledged.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use bitacora_peer::Rpc;
+use bitacora_types::{Index, RaftId};
+
+use crate::identity::Identity;
+
+/// The beginning of what a member with damaged data says while it waits for its return.
+pub const DATA_DAMAGED: &str = "the data of this node is damaged";
+
+/// One set of voters, or two while the membership changes.
+pub(super) type Voters = Vec<BTreeSet<RaftId>>;
+
+/// What a node knows about its own disk.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum OwnDisk {
+    /// The node has just started. These members have told it what it had acknowledged, and which
+    /// voters they know.
+    Unconfirmed(BTreeMap<RaftId, Voters>),
+    /// The disk has all that the node acknowledged, as far as any member knows.
+    Whole,
+    /// The disk has lost entries.
+    Lost(LostEntries),
+}
+
+impl OwnDisk {
+    /// A new log cannot have lost anything.
+    pub(crate) fn at_start(identity: &Identity) -> Self {
+        if identity.has_log { Self::Unconfirmed(BTreeMap::new()) } else { Self::Whole }
+    }
+
+    /// Whether the node may answer a message now. Before its disk is confirmed it votes for no
+    /// node, and takes entries only from a leader that has told what it knows.
+    pub(super) fn may_answer(&self, from: RaftId, rpc: Rpc) -> bool {
+        match self {
+            Self::Whole => true,
+            Self::Lost(_) => false,
+            Self::Unconfirmed(heard) => {
+                matches!(rpc, Rpc::Replicate | Rpc::Heartbeat | Rpc::Snapshot)
+                    && heard.contains_key(&from)
+            }
+        }
+    }
+}
+
+/// Entries that a node had acknowledged and that its disk has lost.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LostEntries {
+    /// The node had acknowledged all entries up to this index.
+    pub acknowledged: Index,
+    /// The last entry of its log when the loss was found.
+    pub last: Option<Index>,
+}
+
+impl LostEntries {
+    /// The number of lost entries; at least one.
+    pub fn count(&self) -> u64 {
+        let has = self.last.map_or(0, |last| last.next().get());
+        self.acknowledged.next().get().saturating_sub(has).max(1)
+    }
+}
+
+impl fmt::Display for LostEntries {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let last =
+            self.last.map_or_else(|| "is empty".to_owned(), |last| format!("ends at {last}"));
+        write!(
+            f,
+            "this node's disk has lost entries that the node had acknowledged: it had acknowledged \
+             all entries up to {}, but its log {last}",
+            self.acknowledged
+        )
+    }
+}

@@ -1,0 +1,183 @@
+//! Brings a member back after its disk has lost or damaged acknowledged entries.
+//!
+//! Such a member takes part in nothing. It asks whether the cluster works without it. If so, its
+//! data is set aside (`node`), and it joins again under a new id, as with an empty disk.
+//!
+//! # Invariants
+//! - RE1 Data is set aside only while a majority without this member has all committed entries.
+//! - RE2 The data of a member that was removed is not set aside, and the member ends.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bitacora_config::JoinAs;
+use bitacora_types::{NodeUrl, Position, RaftId};
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+
+use super::disk_state::{DATA_DAMAGED, LostEntries};
+use crate::control::{ControlRequest, ControlResponse, MembershipStatus, ask};
+use crate::identity::{Identity, MemberRecord};
+use crate::members::Cluster;
+use crate::members::addresses::{RejoinPlan, RemovalReason, others_of};
+use crate::members::bootstrap::join::why;
+use crate::members::bootstrap::new_cluster::Bootstrapper;
+use crate::raft::checked_position;
+use crate::status::Role;
+
+/// The first and the longest pause between two rounds of questions. The pause doubles each time.
+const FIRST: Duration = Duration::from_millis(100);
+const LONGEST: Duration = Duration::from_secs(2);
+
+impl Bootstrapper {
+    /// For a member that cannot start because its data is damaged. Waits until the cluster works
+    /// without it, and returns how it goes on. `None` if it knows no other member.
+    pub async fn way_back(&self, identity: &Identity, damage: &str) -> Option<RemovalReason> {
+        let met = identity.members.iter().filter(|member| member.node != identity.node);
+        let urls = met.map(|member| member.url.clone()).chain(others_of(&self.config));
+        let urls: Vec<_> = urls.collect::<BTreeSet<_>>().into_iter().collect();
+        if urls.is_empty() {
+            return None;
+        }
+        tracing::error!(event = "damaged", "{damage}");
+        // Nobody can tell from a damaged log what the member had acknowledged.
+        let question = go_on_without(identity, None);
+        let mut pause = FIRST;
+        loop {
+            let mut reasons = Vec::new();
+            for url in self.others_at(&urls).await {
+                let answer = self.ask_leader(&url, &question).await;
+                let reason = match &answer {
+                    Ok(ControlResponse {
+                        wait: None,
+                        standing: Some(standing),
+                        known,
+                        members,
+                        ..
+                    }) => {
+                        let is_back = is_replaced(identity, members, &self.config.advertise);
+                        if *standing == MembershipStatus::Removed && !is_back {
+                            let cluster = format!("{} (as {url} says)", identity.cluster);
+                            return Some(RemovalReason::Removed { cluster });
+                        }
+                        let id = identity.node.get();
+                        let voters = known.iter().flat_map(|known| &known.voters);
+                        let votes = voters.into_iter().any(|voters| voters.contains(&id));
+                        return Some(anew(identity, damage.to_owned(), members, votes));
+                    }
+                    Ok(ControlResponse { begun: false, .. }) => {
+                        "it has no entry of the cluster. If the cluster has never begun, move the \
+                         data directory of this node away"
+                            .to_owned()
+                    }
+                    answer => why(answer),
+                };
+                reasons.push(format!("{url}: {reason}"));
+            }
+            self.say(&format!(
+                "{DATA_DAMAGED}. It joins again by itself with an empty disk when the cluster \
+                 works without it: {}",
+                reasons.join("; ")
+            ));
+            tokio::time::sleep(pause).await;
+            pause = pause.saturating_mul(2).min(LONGEST);
+        }
+    }
+}
+
+impl Cluster {
+    /// Asks whether the cluster works without this node and has the lost entries.
+    pub(super) async fn ask_to_return(&self, lost: LostEntries) {
+        let (raft, identity) = (&self.inner.raft, &self.inner.identity);
+        let Some(upto) = raft.followers().acknowledged_by(identity.node) else { return };
+        let question = &go_on_without(identity, Some(upto));
+        let others = self.others();
+        let mut answers: FuturesUnordered<_> = others
+            .iter()
+            .map(|url| async move { ask(&*raft.context().transport, url, question).await })
+            .collect();
+        while let Some(answer) = answers.next().await {
+            let Ok(ControlResponse { wait: None, standing, members, .. }) = answer else {
+                continue;
+            };
+            // A node that was removed learns this from `moving`.
+            if standing != Some(MembershipStatus::Removed) {
+                let anew = self.anew(lost.to_string(), &members);
+                self.inner.dismissed.send_replace(Some(anew));
+                return;
+            }
+        }
+    }
+
+    /// How this node joins again through `members`.
+    pub(crate) fn anew(&self, why: String, members: &[MemberRecord]) -> RemovalReason {
+        let (status, identity) = (self.inner.raft.status(), &self.inner.identity);
+        let votes = status.member(identity.node).is_some_and(|me| me.is_voter);
+        anew(identity, why, members, votes)
+    }
+
+    /// On the leader: whether a majority without `asker` follows this leader and has all committed
+    /// entries, among them the one at `(term, index)`, which `asker` has lost.
+    pub(crate) async fn goes_on_without(
+        &self,
+        asker: RaftId,
+        term: u64,
+        index: u64,
+    ) -> Result<(), String> {
+        let (raft, me) = (&self.inner.raft, self.inner.identity.node);
+        if raft.status().role != Role::Leader {
+            return Err("this node does not lead".to_owned());
+        }
+        let answers = raft.last_answer(asker).is_some_and(|silence| silence < raft.lease());
+        if asker == me || answers {
+            return Err("a process with the id of this node answered the leader a moment ago. If \
+                        this lasts, the data is a copy: stop one of the two processes"
+                .to_owned());
+        }
+        raft.read_barrier().await.map_err(|error| error.to_string())?;
+        match checked_position(term, index) {
+            Some(upto) if !raft.lacks(upto).await => {}
+            _ => return Err("the leader does not have that entry".to_owned()),
+        }
+        let committed = raft.committed().map(|at| at.index);
+        let matched = raft.matched();
+        let has = |node: &&RaftId| **node == me || matched.get(node).copied() >= committed;
+        let is_kept = |voters: &BTreeSet<RaftId>| {
+            voters.iter().filter(|node| **node != asker).filter(has).count() > voters.len() / 2
+        };
+        let is_kept = raft.voter_sets().iter().all(is_kept);
+        is_kept.then_some(()).ok_or_else(|| {
+            "without the node that asks, no majority has all committed entries".to_owned()
+        })
+    }
+}
+
+/// Does the cluster work without this member? `upto`: the last entry that the member had
+/// acknowledged, if that is known.
+fn go_on_without(identity: &Identity, upto: Option<Position>) -> ControlRequest {
+    ControlRequest::GoOnWithout {
+        cluster_id: identity.cluster.to_string(),
+        raft_id: identity.node.get(),
+        term: upto.map_or(0, |upto| upto.term.get()),
+        index: upto.map_or(0, |upto| upto.index.get()),
+    }
+}
+
+/// How a member joins again through `members`, and why: its data is set aside.
+fn anew(identity: &Identity, why: String, members: &[MemberRecord], votes: bool) -> RemovalReason {
+    let others = members.iter().filter(|member| member.raft_id != identity.node.get());
+    let urls = others.filter_map(|member| member.url.parse::<NodeUrl>().ok()).collect();
+    let wanted = identity.joined.map_or(JoinAs::Voter, |joined| joined.join_as);
+    RemovalReason::Anew(RejoinPlan {
+        why,
+        urls,
+        join_as: if votes { JoinAs::Voter } else { wanted },
+    })
+}
+
+/// Whether a member with this node's name has this node's address. Then the node had joined again,
+/// and an older copy of its data was restored after that.
+pub(crate) fn is_replaced(identity: &Identity, members: &[MemberRecord], at: &NodeUrl) -> bool {
+    let is_it = |member: &MemberRecord| member.name == identity.name.as_str();
+    members.iter().any(|member| is_it(member) && member.url == at.as_str())
+}

@@ -1,0 +1,123 @@
+//! Acknowledgements: which members have an entry on disk.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bitacora_types::{Index, Position, RaftId};
+use bitacora_wal::Slot;
+use tokio::time::Instant;
+
+use super::node::{Committed, Raft};
+use super::storage::commit_hint;
+use super::types::{LogId, position};
+use crate::context::Context;
+use crate::status::Member;
+use crate::transcript::Event;
+
+/// A member's acknowledgement of an entry, as the leader saw it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Ack {
+    /// The member.
+    pub member: Arc<Member>,
+    /// Whether this member is the leader.
+    pub is_leader: bool,
+    /// Time from the proposal until the entry was on the member's disk. `None`: not known yet.
+    pub after: Option<Duration>,
+}
+
+impl Raft {
+    /// The voters that have the entry of `committed` on disk by now, ordered by name, and how many
+    /// voters are a majority.
+    pub fn acks(&self, committed: &Committed) -> (Vec<Ack>, usize) {
+        // Kept, so that no newer membership is recorded before this one.
+        let metrics = self.metrics();
+        let reached = self.inner.followers.all_reached(committed.position);
+        let has = |node| reached(node).is_some();
+        let voters = self.inner.memberships.that_committed(&metrics.membership_config, has);
+        let ack = |member: &Arc<Member>| Ack {
+            is_leader: member.node == self.inner.context.me.node,
+            after: reached(member.node).map(|at| at.saturating_sub(committed.phases.proposed_at)),
+            member: member.clone(),
+        };
+        let members = voters.members.iter().filter(|member| member.is_voter);
+        (members.map(ack).collect(), voters.quorum)
+    }
+
+    /// Logs how many followers have a committed entry, and how many must. `wanted` counts the
+    /// leader too, and is 0 for a majority.
+    pub fn log_confirmations(&self, position: Position, wanted: usize) {
+        let Context { transcript, me, .. } = &*self.inner.context;
+        if !transcript.is_detailed() {
+            return;
+        }
+        let status = self.status();
+        let has = |node| self.inner.followers.reached(node, position).is_some();
+        let followers = status.members.iter().filter(|it| it.is_voter && it.node != me.node);
+        let count = followers.filter(|follower| has(follower.node)).count();
+        let required = wanted.max(status.quorum).saturating_sub(1);
+        transcript.log(&Event::Confirmations { index: position.index, count, required });
+    }
+
+    /// Waits until `wanted` voters have the entry on disk, at most until `deadline`. True if they
+    /// have.
+    pub async fn wait_for_acks(
+        &self,
+        committed: &Committed,
+        wanted: usize,
+        deadline: Instant,
+    ) -> bool {
+        if wanted == 0 {
+            return true;
+        }
+        let mut changes = self.inner.followers.changes();
+        loop {
+            changes.mark_unchanged();
+            let term = self.status().term;
+            let (acks, _) = self.acks(committed);
+            let durable = acks.iter().filter(|ack| ack.after.is_some()).count();
+            if durable >= wanted {
+                return true;
+            }
+            // A deposed leader receives no more acknowledgements.
+            if term != committed.position.term {
+                return false;
+            }
+            let wait = tokio::time::timeout_at(deadline, changes.changed());
+            if !matches!(wait.await, Ok(Ok(()))) {
+                return false;
+            }
+        }
+    }
+
+    /// The last index that a member is known to have acknowledged, whichever node led.
+    pub fn acknowledged_by(&self, node: RaftId) -> Option<Index> {
+        self.inner.followers.acknowledged_by(node).map(|upto| upto.index)
+    }
+
+    /// Records the members, and on a leader what they have acknowledged. Also saves this in the
+    /// log.
+    pub(crate) fn note_acknowledged(&self) {
+        let followers = &self.inner.followers;
+        {
+            let metrics = self.metrics();
+            if let (Some(has), Some(committed)) = (&metrics.replication, metrics.local_committed) {
+                let has = has.iter().filter_map(|(node, upto)| Some((*node, (*upto)?)));
+                let committed = |upto: LogId| position(upto.min(committed));
+                followers.learn(has.map(|(node, upto)| (RaftId::new(node), committed(upto))));
+            }
+            let (members, me) =
+                (metrics.membership_config.membership(), self.inner.context.me.node);
+            let others = members.voter_ids().map(RaftId::new).filter(|node| *node != me);
+            followers.set_members(others.collect(), |node| {
+                node == me || members.get_node(&node.get()).is_some()
+            });
+        }
+        let Some(saved) = self.wal().saved(Slot::Committed) else { return };
+        let Ok((committed, _)) = commit_hint::decode(saved.clone()) else { return };
+        let hint = commit_hint::encode(committed, &followers.acknowledged());
+        if hint != saved {
+            // The log writes this hint with the next entries, and may leave it out.
+            let _ = self.wal().save(Slot::Committed, hint, Box::new(|_| ()));
+        }
+    }
+}

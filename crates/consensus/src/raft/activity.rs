@@ -1,0 +1,93 @@
+//! What has just happened on this node: its newest writes as a leader, and the votes that it has
+//! asked for. Only people look at this; no decision depends on it.
+
+use std::collections::VecDeque;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use bitacora_os::lock;
+use bitacora_state::command::Outcome;
+use bitacora_types::Position;
+
+use super::acks::Ack;
+use super::node::{Committed, Raft};
+use super::phases::Phases;
+use crate::followers::{LogSync, VoteRecord};
+
+const WRITES_KEPT: usize = 4;
+
+/// The newest writes that this node has proposed and applied.
+#[derive(Default)]
+pub(super) struct RecentWrites(Mutex<VecDeque<(Position, Phases)>>);
+
+impl RecentWrites {
+    pub(super) fn add(&self, position: Position, phases: Phases) {
+        let mut writes = lock(&self.0);
+        if writes.len() >= WRITES_KEPT {
+            writes.pop_front();
+        }
+        writes.push_back((position, phases));
+    }
+}
+
+/// What has just happened on a node, the oldest first. Times are on its monotonic clock.
+#[derive(Debug, Clone)]
+pub struct Activity {
+    /// The newest writes that it has proposed in its current term.
+    pub writes: Vec<WriteTimeline>,
+    /// The newest syncs of its own log.
+    pub syncs: Vec<LogSync>,
+    /// The newest votes that it has asked for.
+    pub ballots: Vec<VoteRecord>,
+    /// Number of heartbeats that it has received.
+    pub heartbeats: u64,
+}
+
+/// The way of an applied write to each voter.
+#[derive(Debug, Clone)]
+pub struct WriteTimeline {
+    /// Its place in the log.
+    pub position: Position,
+    /// When it reached each step on the leader.
+    pub phases: Phases,
+    /// The acknowledgements as in a receipt, each with the time from the proposal until the leader
+    /// sent the write to this voter, if that is known.
+    pub acks: Vec<(Ack, Option<Duration>)>,
+    /// The size of a majority.
+    pub quorum: usize,
+}
+
+impl Raft {
+    /// What has just happened on this node.
+    pub fn activity(&self) -> Activity {
+        let (followers, term) = (&self.inner.followers, self.status().term);
+        let writes = lock(&self.inner.recent_writes.0).clone();
+        // The acknowledgements of earlier terms are soon forgotten.
+        let writes = writes.into_iter().filter(|(position, _)| position.term == term);
+        let writes = writes.map(|(position, phases)| self.journey(position, phases));
+        // After changes of the members, the voters of today may not be those that committed it.
+        let has_majority = |write: &WriteTimeline| {
+            write.acks.iter().filter(|(ack, _)| ack.after.is_some()).count() >= write.quorum
+        };
+        Activity {
+            writes: writes.filter(has_majority).collect(),
+            syncs: followers.syncs(self.inner.context.me.node),
+            ballots: followers.ballots.all(),
+            heartbeats: self.heartbeats_received(),
+        }
+    }
+
+    fn journey(&self, position: Position, phases: Phases) -> WriteTimeline {
+        let (acks, quorum) = self.acks(&Committed { position, outcome: Outcome::Nothing, phases });
+        let with_sending = |ack: Ack| {
+            let sent = ack.after.and(self.inner.followers.sent(ack.member.node, position));
+            (ack, sent.map(|at| at.saturating_sub(phases.proposed_at)))
+        };
+        WriteTimeline {
+            position,
+            phases,
+            acks: acks.into_iter().map(with_sending).collect(),
+            quorum,
+        }
+    }
+}

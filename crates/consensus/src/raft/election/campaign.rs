@@ -1,0 +1,136 @@
+//! openraft's elections, for `leadership` and `members`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
+
+use bitacora_types::{RaftId, Term};
+use bitacora_wal::Slot;
+use openraft::raft::{TransferLeaderRequest, VoteRequest};
+
+use crate::raft::codec;
+use crate::raft::network::messages;
+use crate::raft::node::Raft;
+use crate::raft::types::{LogId, MemberNode, TypeConfig, Vote, log_id};
+
+/// openraft has ended, which [`Raft::failed`] reports.
+pub(crate) struct RaftStopped;
+
+impl Raft {
+    /// Begins an election. With `ask_first` this node first asks whether it would be elected, which
+    /// raises no term.
+    pub(crate) async fn elect(&self, ask_first: bool) -> Result<(), RaftStopped> {
+        self.inner.openraft.trigger().elect(ask_first).await.map_err(|_| RaftStopped)
+    }
+
+    /// Sets whether this node may stand for election.
+    pub(crate) fn allow_elections(&self, is_allowed: bool) {
+        self.inner.leader.may_stand.store(is_allowed, Ordering::Relaxed);
+        self.inner.openraft.runtime_config().elect(is_allowed);
+    }
+
+    /// Whether this node may stand for election.
+    pub(crate) fn may_stand(&self) -> bool {
+        self.inner.leader.may_stand.load(Ordering::Relaxed)
+    }
+
+    /// Asks `to` to stand for election, and all others to vote for it although this leader is
+    /// alive.
+    pub(crate) async fn transfer_leadership(&self, to: RaftId) -> Result<(), RaftStopped> {
+        self.inner.openraft.trigger().transfer_leader(to.get()).await.map_err(|_| RaftStopped)
+    }
+
+    /// Takes back the vote for `leader` in `term`, so that this node can vote for another node at
+    /// once. False if this node follows another leader by now.
+    ///
+    /// openraft does this when a leader transfers its leadership: its message tells all nodes but
+    /// the successor to forget their vote. Here the node sends itself that message.
+    pub(crate) async fn take_back_vote(&self, term: Term, leader: RaftId) -> bool {
+        let vote = self.metrics().vote;
+        let is_given = vote.committed
+            && vote.leader_id.term == term.get()
+            && vote.leader_id.voted_for == leader.get();
+        if !is_given {
+            return false;
+        }
+        let free = TransferLeaderRequest::<TypeConfig>::new(vote, leader.get(), None);
+        let is_free = matches!(self.inner.openraft.handle_transfer_leader(free).await, Ok(Ok(())));
+        if is_free {
+            self.inner.leader.taken_back.set(Some((vote, self.now())));
+        }
+        is_free
+    }
+
+    /// The term in which this node asks for votes. A pre-vote does not count: it changes no vote.
+    pub(crate) fn stands_in(&self) -> Option<Term> {
+        let vote = self.metrics().vote;
+        let is_mine = vote.leader_id.voted_for == self.inner.context.me.node.get();
+        (is_mine && !vote.committed).then(|| Term::new(vote.leader_id.term))
+    }
+
+    /// The newest leader that this node has followed or been, with its term.
+    pub(crate) fn elected(&self) -> Option<(Term, RaftId)> {
+        let vote = self.metrics().vote;
+        let leader = (Term::new(vote.leader_id.term), RaftId::new(vote.leader_id.voted_for));
+        vote.committed.then_some(leader)
+    }
+
+    /// Votes again for a leader that was elected in a term newer than this node knows, so that it
+    /// can vote for no other node in that term.
+    pub(crate) async fn vote_again(&self, term: Term, leader: RaftId) {
+        let known = self.metrics().vote.leader_id.term;
+        if term.get() <= known {
+            return;
+        }
+        // The highest possible position: the leader's log was compared when it was elected.
+        let last_log_id = Some(LogId { index: u64::MAX, ..log_id(term.get(), 0) });
+        let vote = Vote::new(term.get(), leader.get());
+        // An error means that consensus has ended, which `failed` reports.
+        let _ = self.inner.openraft.vote(VoteRequest::new(vote, last_log_id)).await;
+    }
+
+    /// The term in which this node led when it stopped, if it led then. openraft does not remember
+    /// after a restart that this node was elected, but the log does.
+    pub(crate) fn led_at_the_end(&self) -> Option<Term> {
+        let last = codec::decode_vote(self.wal().saved(Slot::Vote)?).ok()?;
+        let is_mine = last.leader_id.voted_for == self.inner.context.me.node.get();
+        (last.committed && is_mine).then(|| Term::new(last.leader_id.term))
+    }
+
+    /// This node's term, from openraft itself: the status may be older while the disk is busy.
+    pub(crate) async fn term_now(&self) -> Option<Term> {
+        let term = |state: &openraft::RaftState<TypeConfig>| state.vote_ref().leader_id.term;
+        self.inner.openraft.with_raft_state(term).await.ok().map(Term::new)
+    }
+
+    /// The voters of the newest membership in this node's log, from openraft itself: the status is
+    /// empty until openraft's first report.
+    pub(crate) async fn voters_now(&self) -> Option<Vec<BTreeSet<RaftId>>> {
+        let sets = |state: &openraft::RaftState<TypeConfig>| {
+            let sets = state.membership_state.effective().membership().get_joint_config().iter();
+            sets.map(|voters| voters.iter().map(|id| RaftId::new(*id)).collect()).collect()
+        };
+        self.inner.openraft.with_raft_state(sets).await.ok()
+    }
+
+    /// Whether this node is the only voter in its log.
+    pub(crate) async fn votes_alone(&self) -> bool {
+        let me = self.inner.context.me.node;
+        let sets = self.voters_now().await.unwrap_or_default();
+        !sets.is_empty() && sets.iter().flatten().all(|voter| *voter == me)
+    }
+
+    /// Whether this node's cluster has begun.
+    pub(crate) async fn has_begun(&self) -> Result<bool, String> {
+        self.inner.openraft.is_initialized().await.map_err(|error| error.to_string())
+    }
+
+    /// Begins the cluster with these voters.
+    pub(crate) async fn begin(&self, members: BTreeMap<u64, MemberNode>) -> Result<(), String> {
+        self.inner.openraft.initialize(members).await.map_err(|error| error.to_string())
+    }
+}
+
+/// A message that asks whether `candidate` would be elected. It changes nothing on any node.
+pub(crate) fn would_elect(candidate: RaftId) -> bytes::Bytes {
+    messages::encode_vote_request(&VoteRequest::new(Vote::new(1, candidate.get()), None))
+}

@@ -1,0 +1,158 @@
+//! Records heartbeats: those that a follower gets from its leader, and those that a leader sends.
+//!
+//! Elections do not depend on this module: openraft starts them by its own clock.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use bitacora_os::{LockGuard, lock};
+use bitacora_types::Term;
+
+/// The leader's heartbeats, as this node gets them.
+#[derive(Default)]
+pub(crate) struct HeartbeatStats(Mutex<ReceivedHeartbeats>);
+
+#[derive(Debug, Clone, Copy, Default)]
+struct ReceivedHeartbeats {
+    /// When the last message of a leader came, of any kind.
+    sign: Option<Duration>,
+    /// When the last heartbeat came.
+    heartbeat: Option<Duration>,
+    /// Since when heartbeats are due.
+    due_from: Option<Duration>,
+    /// Number of heartbeats since then that were counted as missed.
+    missed: u128,
+    /// Number of all heartbeats that came.
+    count: u64,
+}
+
+impl HeartbeatStats {
+    fn lock(&self) -> LockGuard<'_, ReceivedHeartbeats> {
+        lock(&self.0)
+    }
+
+    /// Records entries from a leader.
+    pub(crate) fn sign(&self, now: Duration) {
+        self.lock().sign = Some(now);
+    }
+
+    /// Records a heartbeat. Returns the time since the previous one, and how many missed heartbeats
+    /// were not counted before.
+    pub(crate) fn heartbeat(&self, now: Duration, interval: Duration) -> (Option<Duration>, u64) {
+        let mut heard = self.lock();
+        let (before, missed) = (heard.heartbeat, heard.newly_missed(now, interval));
+        let (now, count) = (Some(now), heard.count.saturating_add(1));
+        *heard = ReceivedHeartbeats { sign: now, heartbeat: now, due_from: now, missed: 0, count };
+        (now.zip(before).map(|(now, before)| now.saturating_sub(before)), missed)
+    }
+
+    /// Records that this node leads at `now`: heartbeats are due again when it no longer leads.
+    /// `sign` is when a majority last answered this node. That counts as the last message of a
+    /// leader.
+    pub(crate) fn leads(&self, now: Duration, sign: Option<Duration>) {
+        let mut heard = self.lock();
+        let sign = heard.sign.max(sign);
+        *heard =
+            ReceivedHeartbeats { sign, heartbeat: None, due_from: Some(now), missed: 0, ..*heard };
+    }
+
+    /// Number of heartbeats that this node has received.
+    pub(crate) fn count(&self) -> u64 {
+        self.lock().count
+    }
+
+    /// When this node last heard a leader, or was itself a leader with a majority.
+    pub(crate) fn last_sign(&self) -> Option<Duration> {
+        self.lock().sign
+    }
+
+    /// Number of missed heartbeats that were not counted before. A heartbeat is missed when the
+    /// next one is due, so that a small delay does not count.
+    pub(crate) fn newly_missed(&self, now: Duration, interval: Duration) -> u64 {
+        self.lock().newly_missed(now, interval)
+    }
+}
+
+impl ReceivedHeartbeats {
+    fn newly_missed(&mut self, now: Duration, interval: Duration) -> u64 {
+        let Some(due_from) = self.due_from else { return 0 };
+        let silence = now.saturating_sub(due_from).as_nanos();
+        let elapsed = silence.checked_div(interval.as_nanos()).unwrap_or_default();
+        let missed = elapsed.saturating_sub(1);
+        let newly = missed.saturating_sub(self.missed);
+        self.missed = self.missed.max(missed);
+        u64::try_from(newly).unwrap_or(u64::MAX)
+    }
+}
+
+/// The heartbeats that this leader sends, to any follower.
+pub(crate) struct SentHeartbeats {
+    interval: Duration,
+    last: Mutex<Option<(Term, Duration)>>,
+}
+
+impl SentHeartbeats {
+    /// With the interval at which they should be sent.
+    pub(crate) fn new(interval: Duration) -> Self {
+        Self { interval, last: Mutex::default() }
+    }
+
+    /// Records that a heartbeat is sent. True if it is more than an interval late.
+    pub(crate) fn is_late(&self, term: Term, now: Duration) -> bool {
+        let mut last = lock(&self.last);
+        let before = last.replace((term, now)).filter(|(before, _)| *before == term);
+        before.is_some_and(|(_, at)| now.saturating_sub(at) > self.interval.saturating_mul(2))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn ms(ms: u64) -> Duration {
+        Duration::from_millis(ms)
+    }
+
+    const INTERVAL: Duration = ms(50);
+
+    #[test]
+    fn each_missed_heartbeat_is_counted_once() {
+        let pulse = HeartbeatStats::default();
+        assert_eq!(pulse.newly_missed(ms(900), INTERVAL), 0, "there never was a leader");
+        assert_eq!(pulse.heartbeat(ms(1000), INTERVAL), (None, 0));
+        assert_eq!(pulse.newly_missed(ms(1099), INTERVAL), 0, "it may still be on its way");
+        assert_eq!(pulse.newly_missed(ms(1100), INTERVAL), 1);
+        assert_eq!(pulse.newly_missed(ms(1149), INTERVAL), 0);
+        assert_eq!(pulse.newly_missed(ms(1260), INTERVAL), 3);
+        assert_eq!(pulse.heartbeat(ms(1270), INTERVAL), (Some(ms(270)), 0));
+        assert_eq!(pulse.newly_missed(ms(1280), INTERVAL), 0);
+        let late = pulse.heartbeat(ms(1390), INTERVAL);
+        assert_eq!(late, (Some(ms(120)), 1), "not counted before");
+    }
+
+    #[test]
+    fn a_leader_misses_no_heartbeat_and_a_deposed_leader_counts_from_its_end() {
+        let pulse = HeartbeatStats::default();
+        pulse.heartbeat(ms(0), INTERVAL);
+        pulse.leads(ms(5000), Some(ms(4990)));
+        assert_eq!(pulse.last_sign(), Some(ms(4990)));
+        pulse.leads(ms(5000), None);
+        assert_eq!(pulse.last_sign(), Some(ms(4990)), "cut off since then");
+        assert_eq!(pulse.newly_missed(ms(5050), INTERVAL), 0);
+        assert_eq!(pulse.newly_missed(ms(5150), INTERVAL), 2);
+        assert_eq!(pulse.heartbeat(ms(5160), INTERVAL), (None, 0), "its time as leader is no gap");
+        assert_eq!(pulse.last_sign(), Some(ms(5160)));
+        pulse.sign(ms(5170));
+        assert_eq!(pulse.last_sign(), Some(ms(5170)));
+    }
+
+    #[test]
+    fn a_leaders_heartbeat_is_late_after_two_intervals_of_one_term() {
+        let (beat, term) = (SentHeartbeats::new(INTERVAL), Term::new(3));
+        assert!(!beat.is_late(term, ms(0)));
+        assert!(!beat.is_late(term, ms(1)), "the same heartbeat to another follower");
+        assert!(!beat.is_late(term, ms(101)));
+        assert!(beat.is_late(term, ms(202)));
+        assert!(!beat.is_late(Term::new(4), ms(900)));
+    }
+}

@@ -1,0 +1,159 @@
+//! What this node knows about its leader: when it last heard from it, how new this node's own state
+//! is, and a vote that was taken back.
+
+use std::sync::Mutex;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use bitacora_os::lock;
+use bitacora_types::Index;
+
+use super::heartbeat_stats::HeartbeatStats;
+use crate::raft::types::Vote;
+
+/// After this time, this node has read all messages that a dead leader had sent.
+const LAST_WORDS: Duration = Duration::from_millis(100);
+
+/// What this node knows about the leader that it follows.
+#[derive(Default)]
+pub(crate) struct Leader {
+    /// Whether this node may stand for election itself.
+    pub(crate) may_stand: AtomicBool,
+    pub(crate) pulse: HeartbeatStats,
+    pub(crate) freshness: Freshness,
+    pub(crate) taken_back: TakenBack,
+}
+
+/// How new this follower's state is, from the leader's messages.
+///
+/// A message has the leader's commit index, and the time since a majority answered that leader.
+/// Once this node has applied that index, its state was the newest one at that time. The figure
+/// does not contain the time that the message travelled: clocks of two nodes are never compared.
+#[derive(Default)]
+pub(crate) struct Freshness(Mutex<CommitReports>);
+
+#[derive(Default)]
+struct CommitReports {
+    /// The newest message: the commit index, and the time at which it was true.
+    reported: Option<(Option<Index>, Duration)>,
+    /// The newest time whose commits are all applied on this node.
+    fresh: Option<Duration>,
+}
+
+impl Freshness {
+    pub(crate) fn report(&self, committed: Option<Index>, applied: Option<Index>, as_of: Duration) {
+        let mut seen = lock(&self.0);
+        seen.settle(applied);
+        seen.reported = Some((committed, as_of));
+    }
+
+    /// Time since the newest moment whose commits are all in `applied`. `led`: such a moment that
+    /// this node knows because it leads or has led.
+    pub(crate) fn staleness(
+        &self,
+        applied: Option<Index>,
+        led: Option<Duration>,
+        now: Duration,
+    ) -> Option<Duration> {
+        let mut seen = lock(&self.0);
+        seen.settle(applied);
+        seen.fresh = seen.fresh.max(led);
+        seen.fresh.map(|fresh| now.saturating_sub(fresh))
+    }
+}
+
+impl CommitReports {
+    fn settle(&mut self, applied: Option<Index>) {
+        if let Some((committed, as_of)) = self.reported
+            && applied >= committed
+        {
+            self.fresh = self.fresh.max(Some(as_of));
+        }
+    }
+}
+
+/// The vote for a leader that this node took back because it took the leader for dead, and when.
+///
+/// openraft does not respect such a vote for the rest of the term. If the leader is heard again,
+/// this node respects it in openraft's place.
+#[derive(Default)]
+pub(crate) struct TakenBack(Mutex<Option<(Vote, Duration)>>);
+
+impl TakenBack {
+    pub(crate) fn set(&self, vote: Option<(Vote, Duration)>) {
+        *lock(&self.0) = vote;
+    }
+
+    /// Whether the leader of `vote` was heard again, less than a `lease` ago. Then the vote counts
+    /// again.
+    pub(crate) fn was_wrong(
+        &self,
+        vote: &Vote,
+        sign: Duration,
+        now: Duration,
+        lease: Duration,
+    ) -> bool {
+        let taken_back = *lock(&self.0);
+        taken_back.is_some_and(|(of, since)| {
+            of == *vote && sign > since + LAST_WORDS && now.saturating_sub(sign) < lease
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn ms(ms: u64) -> Duration {
+        Duration::from_millis(ms)
+    }
+
+    const fn at(index: u64) -> Index {
+        Index::new(index)
+    }
+
+    #[test]
+    fn a_follower_is_as_fresh_as_the_last_message_whose_commits_it_has_applied() {
+        let freshness = Freshness::default();
+        assert_eq!(freshness.staleness(Some(at(5)), None, ms(100)), None);
+        freshness.report(Some(at(5)), Some(at(5)), ms(100));
+        assert_eq!(freshness.staleness(Some(at(5)), None, ms(130)), Some(ms(30)));
+        freshness.report(Some(at(9)), Some(at(5)), ms(150));
+        assert_eq!(
+            freshness.staleness(Some(at(5)), None, ms(200)),
+            Some(ms(100)),
+            "not yet applied"
+        );
+        assert_eq!(freshness.staleness(Some(at(9)), None, ms(200)), Some(ms(50)));
+    }
+
+    #[test]
+    fn a_leader_that_steps_down_stays_as_fresh_as_it_was() {
+        let freshness = Freshness::default();
+        assert_eq!(freshness.staleness(None, Some(ms(100)), ms(120)), Some(ms(20)));
+        assert_eq!(freshness.staleness(None, None, ms(150)), Some(ms(50)));
+    }
+
+    #[test]
+    fn an_older_view_never_makes_a_follower_look_fresher() {
+        let freshness = Freshness::default();
+        freshness.report(Some(at(5)), Some(at(5)), ms(100));
+        freshness.report(Some(at(5)), Some(at(5)), ms(40));
+        assert_eq!(freshness.staleness(Some(at(5)), None, ms(150)), Some(ms(50)));
+    }
+
+    #[test]
+    fn a_leader_that_was_taken_for_dead_and_is_heard_again_has_its_vote_back() {
+        let vote = |term| Vote::new(term, 1);
+        let taken_back = TakenBack::default();
+        let was_wrong = |term, sign, now| taken_back.was_wrong(&vote(term), sign, now, ms(1000));
+        assert!(!was_wrong(3, ms(900), ms(950)), "nothing was taken back");
+        taken_back.set(Some((vote(3), ms(1000))));
+        assert!(!was_wrong(3, ms(1050), ms(1060)), "sent before its end");
+        assert!(was_wrong(3, ms(1150), ms(1160)));
+        assert!(!was_wrong(4, ms(1150), ms(1160)), "another leader's");
+        assert!(!was_wrong(3, ms(1150), ms(2150)), "silent for a lease");
+        taken_back.set(None);
+        assert!(!was_wrong(3, ms(1150), ms(1160)));
+    }
+}

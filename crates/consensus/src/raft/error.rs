@@ -1,0 +1,197 @@
+//! The errors of consensus, and what they prove.
+//!
+//! openraft returns `ForwardToLeader` only if it has not put a proposal into the log: this node
+//! does not lead, hands leadership over, or has lost its majority. Nothing happened, and nothing
+//! will. Any other error of `client_write` proves nothing, not even that the entry was removed from
+//! this node's log: another node may have it and commit it. That is [`ProposeError::Unknown`].
+
+use std::io;
+
+use bitacora_types::{Index, NodeName};
+use openraft::errors::{ClientWriteError, Fatal, LinearizableReadError, RaftError};
+
+use super::codec::CodecError;
+use super::types::TypeConfig;
+use crate::followers::DiskSpace;
+use crate::identity::IdentityError;
+pub use bitacora_wal::WalError;
+
+/// Why consensus could not start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// The log is damaged or belongs to another node, or the disk failed.
+    #[error(transparent)]
+    Wal(#[from] WalError),
+    /// The identity is damaged, or the disk failed.
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    /// The disk failed in another place.
+    #[error("the disk failed: {0}")]
+    Io(#[from] io::Error),
+    /// A snapshot is damaged.
+    #[error("the snapshot {file} is damaged: {why}")]
+    Snapshot {
+        /// The file.
+        file: String,
+        /// What is wrong with it.
+        why: String,
+    },
+    /// The entries up to this index were deleted from the log, and no snapshot has them.
+    #[error("the log has no entries up to index {0}, and no snapshot has them")]
+    NoSnapshot(Index),
+    /// A newer release has written the data.
+    #[error("cannot read {file}: {why}. Start this node with the newer release")]
+    Newer {
+        /// The file.
+        file: String,
+        /// What this release does not know.
+        why: String,
+    },
+    /// The timing options do not fit together.
+    #[error("the timing options do not fit together: {0}")]
+    Config(String),
+    /// openraft would not start.
+    #[error("consensus could not start: {0}")]
+    Raft(String),
+}
+
+impl StartError {
+    /// The error for a snapshot that cannot be read: either the disk failed, or the file is
+    /// damaged.
+    pub(super) fn of_snapshot(file: String, error: &io::Error) -> Self {
+        match error.kind() {
+            io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => {
+                Self::Snapshot { file, why: error.to_string() }
+            }
+            io::ErrorKind::Unsupported => Self::Newer { file, why: error.to_string() },
+            kind => Self::Io(io::Error::new(kind, format!("cannot read {file}: {error}"))),
+        }
+    }
+}
+
+/// What is known about a proposal without an outcome.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ProposeError {
+    /// It may be in the log and may be applied later.
+    #[error("the outcome of the proposal is unknown: {0}")]
+    Unknown(String),
+    /// This node does not lead, or hands leadership over. The proposal is not in the log, and
+    /// nothing happened.
+    #[error("not proposed: {0}")]
+    NotProposed(String),
+    /// The entry is longer than a file of this node's log, and the disk has no space for a longer
+    /// file. Nothing was proposed.
+    #[error("the disk of {0} has no space for an entry of this length")]
+    DiskFull(NodeName, DiskSpace),
+    /// Some members may be unable to read the command. Nothing was proposed.
+    #[error("not all members know this command")]
+    NotUpgraded {
+        /// They run an older release.
+        old: Vec<NodeName>,
+        /// They have not answered the leader yet.
+        silent: Vec<NodeName>,
+    },
+    /// Consensus has stopped; the node is about to end.
+    #[error("consensus has stopped: {0}")]
+    Stopped(String),
+}
+
+impl ProposeError {
+    /// While leadership is handed over, no proposal is accepted.
+    pub(super) fn handing_over() -> Self {
+        Self::NotProposed("this node is handing leadership over".to_owned())
+    }
+
+    /// There was no answer before the deadline.
+    pub fn late() -> Self {
+        Self::Unknown("a majority did not answer within the timeout".to_owned())
+    }
+}
+
+impl From<RaftError<TypeConfig, ClientWriteError<TypeConfig>>> for ProposeError {
+    fn from(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> Self {
+        match error {
+            RaftError::Fatal(fatal) => fatal.into(),
+            RaftError::APIError(error) => error.into(),
+        }
+    }
+}
+
+impl From<Fatal<TypeConfig>> for ProposeError {
+    fn from(fatal: Fatal<TypeConfig>) -> Self {
+        Self::Stopped(fatal.to_string())
+    }
+}
+
+impl From<ClientWriteError<TypeConfig>> for ProposeError {
+    fn from(error: ClientWriteError<TypeConfig>) -> Self {
+        match error {
+            ClientWriteError::ForwardToLeader(error) => Self::NotProposed(error.to_string()),
+            error @ (ClientWriteError::LogEntryDiscarded(_)
+            | ClientWriteError::ChangeMembershipError(_)
+            | ClientWriteError::PreconditionFailed(_)) => Self::Unknown(error.to_string()),
+        }
+    }
+}
+
+/// Why a read is not linearizable. A read changes nothing, so it is safe to try again.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum BarrierError {
+    /// This node does not lead.
+    #[error("this node does not lead")]
+    NotLeader,
+    /// A majority did not confirm this node's leadership.
+    #[error("no majority confirmed the leadership: {0}")]
+    NoQuorum(String),
+    /// Consensus has stopped; the node is about to end.
+    #[error("consensus has stopped: {0}")]
+    Stopped(String),
+}
+
+impl From<RaftError<TypeConfig, LinearizableReadError<TypeConfig>>> for BarrierError {
+    fn from(error: RaftError<TypeConfig, LinearizableReadError<TypeConfig>>) -> Self {
+        match error {
+            RaftError::Fatal(fatal) => Self::Stopped(fatal.to_string()),
+            RaftError::APIError(LinearizableReadError::ForwardToLeader(_)) => Self::NotLeader,
+            RaftError::APIError(LinearizableReadError::QuorumNotEnough(error)) => {
+                Self::NoQuorum(error.to_string())
+            }
+        }
+    }
+}
+
+/// Why entries cannot be read from the log.
+#[derive(Debug, thiserror::Error)]
+pub enum ReadLogError {
+    /// They were purged: the log begins later.
+    #[error("the log begins at index {first}")]
+    Trimmed {
+        /// The first index that can be read.
+        first: Index,
+    },
+    /// The log is damaged or the disk failed.
+    #[error(transparent)]
+    Wal(#[from] WalError),
+    /// An entry is not valid.
+    #[error("an entry cannot be decoded: {0}")]
+    Codec(#[from] CodecError),
+    /// A proposal is not valid.
+    #[error("a proposal cannot be decoded: {0}")]
+    Proposal(#[from] bitacora_state::command::DecodeError),
+    /// The node is stopping.
+    #[error("the node is stopping")]
+    Stopping,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_snapshot_that_cannot_be_read_is_not_called_damaged() {
+        let of = |error: io::Error| StartError::of_snapshot("x".to_owned(), &error);
+        assert!(matches!(of(io::Error::from_raw_os_error(5)), StartError::Io(_)));
+        let rot = io::Error::new(io::ErrorKind::InvalidData, "its checksum does not match");
+        assert!(matches!(of(rot), StartError::Snapshot { .. }));
+    }
+}

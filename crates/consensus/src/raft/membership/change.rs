@@ -1,0 +1,60 @@
+//! Carries out changes of the membership with openraft.
+
+use bitacora_types::Index;
+use openraft::errors::{ChangeMembershipError, ClientWriteError, PreconditionFailed};
+use openraft::{Membership, Precondition};
+use tokio::time::Instant;
+
+use crate::raft::node::Raft;
+use crate::raft::types::{ChangeMembers, StoredMembership};
+
+/// Why a change of the membership has not completed.
+#[derive(Debug)]
+pub(crate) enum NotChanged {
+    /// An earlier change is in the log and not committed yet. Nothing was proposed.
+    InProgress,
+    /// This node no longer leads. The first of two steps may have been taken.
+    Deposed,
+    /// The change was proposed, but it is not known whether it is committed.
+    Unknown(String),
+}
+
+impl Raft {
+    /// Changes the membership `from`. Waits at most until `deadline`, and returns the index of the
+    /// last entry of the change. If the membership is no longer `from`, nothing is proposed.
+    pub(crate) async fn change_members(
+        &self,
+        change: ChangeMembers,
+        from: &StoredMembership,
+        deadline: Instant,
+    ) -> Result<Index, NotChanged> {
+        let of_these = Precondition::LastMembershipLogId { last_membership_log_id: *from.log_id() };
+        // A change that is dropped at the deadline may leave a joint membership. The leader
+        // finishes it later.
+        let changing = self.inner.openraft.change_membership_if(change, false, [of_these]);
+        let error = match tokio::time::timeout_at(deadline, changing).await {
+            Ok(Ok(done)) => return Ok(Index::new(done.log_id.index)),
+            Ok(Err(error)) => error,
+            Err(_) => {
+                return Err(NotChanged::Unknown("no majority answered in time".to_owned()));
+            }
+        };
+        Err(match error.api_error() {
+            Some(ClientWriteError::ForwardToLeader(_)) => NotChanged::Deposed,
+            Some(ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_))) => {
+                NotChanged::InProgress
+            }
+            // This error comes from the first step: the second step expects the membership that the
+            // first one made.
+            Some(ClientWriteError::PreconditionFailed(
+                PreconditionFailed::LastMembershipLogIdMismatch { expected, .. },
+            )) if expected == from.log_id() => NotChanged::InProgress,
+            _ => NotChanged::Unknown(error.to_string()),
+        })
+    }
+}
+
+/// Whether a change of the voters has taken the first of its two steps.
+pub(crate) fn is_joint(membership: &StoredMembership) -> bool {
+    Membership::get_joint_config(membership.membership()).len() > 1
+}

@@ -1,0 +1,182 @@
+//! The members as openraft knows them, as types of this program: names, addresses, who votes.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex};
+
+use bitacora_os::lock;
+use bitacora_types::{Index, RaftId, Term};
+use openraft::{Instant, RaftMetrics, ServerState};
+
+use super::addresses::Addresses;
+use crate::raft::types::{LogId, MemberNode, StoredMembership, TypeConfig};
+use crate::status::{Member, Members, Role, Status};
+
+fn quorum(membership: &StoredMembership) -> usize {
+    let sets = membership.membership().get_joint_config();
+    sets.iter().map(|voters| voters.len() / 2 + 1).max().unwrap_or(1)
+}
+
+/// The newest membership, committed or not, and the one before it.
+pub(crate) struct Memberships {
+    known: Mutex<VecDeque<QuorumSet>>,
+    pub(crate) addresses: Arc<Addresses>,
+}
+
+/// The members of one membership, and how many voters are a majority.
+#[derive(Clone)]
+pub(crate) struct QuorumSet {
+    membership: Arc<StoredMembership>,
+    pub(crate) members: Members,
+    pub(crate) quorum: usize,
+}
+
+impl QuorumSet {
+    fn of(membership: &Arc<StoredMembership>, addresses: &Addresses) -> Self {
+        let (members, quorum) = (members(membership, addresses), quorum(membership));
+        Self { membership: membership.clone(), members, quorum }
+    }
+
+    /// Whether `has` is true of a majority of the voters. During a change of the voters: of a
+    /// majority of both sets.
+    fn has_majority(&self, has: impl Fn(RaftId) -> bool) -> bool {
+        let sets = self.membership.membership().get_joint_config();
+        let has = |id: &&u64| has(RaftId::new(**id));
+        sets.iter().all(|voters| voters.iter().filter(&has).count() > voters.len() / 2)
+    }
+}
+
+impl Memberships {
+    pub(crate) const fn new(addresses: Arc<Addresses>) -> Self {
+        Self { known: Mutex::new(VecDeque::new()), addresses }
+    }
+
+    /// Updates the members after their addresses have changed.
+    pub(crate) fn refresh(&self) {
+        let mut known = lock(&self.known);
+        for deciders in known.iter_mut() {
+            deciders.members = members(&deciders.membership, &self.addresses);
+        }
+    }
+
+    /// The members of `membership`. Cached, because every request reads a status.
+    pub(crate) fn members(&self, membership: &Arc<StoredMembership>) -> Members {
+        self.now(membership).members
+    }
+
+    /// The status of this node.
+    pub(crate) fn status(&self, metrics: &RaftMetrics<TypeConfig>) -> Status {
+        let members = self.members(&metrics.membership_config);
+        let role = match metrics.state {
+            ServerState::Leader => Role::Leader,
+            ServerState::Candidate => Role::Candidate,
+            ServerState::Learner => Role::Learner,
+            ServerState::Follower | ServerState::Shutdown => Role::Follower,
+        };
+        let index = |id: &Option<LogId>| id.map(|id| Index::new(id.index));
+        Status {
+            term: Term::new(metrics.current_term),
+            role,
+            leader: metrics.current_leader.map(RaftId::new),
+            last: metrics.last_log_index.map(Index::new),
+            committed: index(&metrics.local_committed),
+            cluster_committed: index(&metrics.cluster_committed),
+            applied: index(&metrics.last_applied),
+            snapshot: index(&metrics.snapshot),
+            quorum_age: metrics.last_quorum_acked.map(|at| at.elapsed()),
+            successor: None,
+            members,
+            quorum: quorum(&metrics.membership_config),
+        }
+    }
+
+    fn now(&self, membership: &Arc<StoredMembership>) -> QuorumSet {
+        let mut known = lock(&self.known);
+        match known.back() {
+            Some(newest) if Arc::ptr_eq(&newest.membership, membership) => newest.clone(),
+            _ => {
+                self.addresses.record(membership);
+                let newest = QuorumSet::of(membership, &self.addresses);
+                known.push_back(newest.clone());
+                if known.len() > 2 {
+                    known.pop_front();
+                }
+                newest
+            }
+        }
+    }
+
+    /// The members that committed an entry: those of `membership`, or of the previous membership if
+    /// a majority has the entry only there. A change of the members takes effect when it is
+    /// proposed, which may be between the commit of an entry and its receipt. `has` says whether a
+    /// member has the entry.
+    pub(crate) fn that_committed(
+        &self,
+        membership: &Arc<StoredMembership>,
+        has: impl Fn(RaftId) -> bool,
+    ) -> QuorumSet {
+        let newest = self.now(membership);
+        if newest.has_majority(&has) {
+            return newest;
+        }
+        let known = lock(&self.known);
+        let before = known.front().filter(|before| before.has_majority(&has));
+        before.cloned().unwrap_or(newest)
+    }
+}
+
+fn members(membership: &StoredMembership, addresses: &Addresses) -> Members {
+    let voters: Vec<u64> = membership.voter_ids().collect();
+    let member = |(id, node): (&u64, &MemberNode)| {
+        let url = addresses.of(RaftId::new(*id)).unwrap_or_else(|| node.url.clone());
+        Arc::new(Member {
+            node: RaftId::new(*id),
+            name: node.name.clone(),
+            client_url: node.client_url.clone().unwrap_or_else(|| url.clone()),
+            url,
+            is_voter: voters.contains(id),
+        })
+    };
+    let mut members: Vec<_> = membership.nodes().map(member).collect();
+    members.sort_by(|a, b| a.name.cmp(&b.name));
+    members.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::{BTreeMap, BTreeSet};
+
+    use openraft::Membership;
+
+    use super::*;
+
+    fn membership(sets: &[&[u64]]) -> Arc<StoredMembership> {
+        let sets: Vec<BTreeSet<u64>> =
+            sets.iter().map(|set| set.iter().copied().collect()).collect();
+        let all = sets.iter().flatten().copied();
+        let nodes = all.map(|id| {
+            let url = format!("http://127.0.0.1:{id}").parse().unwrap();
+            let name = format!("node{id}").parse().unwrap();
+            (id, MemberNode::new(name, url))
+        });
+        let nodes: BTreeMap<_, _> = nodes.collect();
+        Arc::new(StoredMembership::new(None, Membership::new(sets, nodes).unwrap()))
+    }
+
+    #[test]
+    fn a_receipt_names_the_voters_that_committed_the_entry() {
+        let memberships = Memberships::new(Arc::default());
+        let voters = |now: &Arc<StoredMembership>, have: &[u64]| {
+            let by = memberships.that_committed(now, |id| have.contains(&id.get()));
+            (by.members.len(), by.quorum)
+        };
+        let three = membership(&[&[1, 2, 3]]);
+        assert_eq!(voters(&three, &[1, 2]), (3, 2));
+        let joint = membership(&[&[1, 2, 3], &[1, 2, 3, 4]]);
+        assert_eq!(voters(&joint, &[1, 2]), (3, 2), "committed before the change");
+        assert_eq!(voters(&joint, &[1, 2, 4]), (4, 3));
+        assert_eq!(voters(&joint, &[1]), (4, 3), "not known to be committed");
+        let four = membership(&[&[1, 2, 3, 4]]);
+        assert_eq!(voters(&four, &[1, 2, 4]), (4, 3));
+        assert_eq!(voters(&four, &[1, 2]), (4, 3), "the previous membership needs three too");
+    }
+}

@@ -1,0 +1,256 @@
+//! Answers raft messages from other nodes: entries, heartbeats, votes, and transfers of leadership.
+//! For snapshots see `install`.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use bitacora_peer::{Refusal, RefusalReason, Rpc};
+use bitacora_telemetry::TraceContext;
+use bitacora_telemetry::metrics::{AppendResult, Label, VoteKind, VoteResult};
+use bitacora_types::{Index, RaftId, Term};
+use bytes::Bytes;
+use openraft::EntryPayload;
+use openraft::raft::{AppendEntriesResponse, VoteResponse};
+
+use super::messages::{self, Append};
+use crate::raft::node::Raft;
+use crate::raft::types::{Entry, TypeConfig, Vote};
+use crate::transcript::Event;
+
+/// How long the answer to a heartbeat waits for the disk. An idle disk is faster.
+const DISK_PATIENCE: Duration = Duration::from_millis(5);
+
+pub(crate) fn malformed(why: impl std::fmt::Display) -> Refusal {
+    Refusal::new(RefusalReason::Malformed, why)
+}
+
+pub(crate) fn stopped(why: impl std::fmt::Display) -> Refusal {
+    Refusal::new(RefusalReason::NotReady, why)
+}
+
+/// The role in which a node sends a message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Sender {
+    Leader,
+    Candidate,
+}
+
+/// Refuses a vote in the name of another node. openraft would accept it.
+pub(crate) fn check_sender(from: RaftId, vote: &Vote, role: Sender) -> Result<(), Refusal> {
+    if vote.leader_id.voted_for != from.get() {
+        return Err(malformed(format_args!(
+            "node {from} has sent a vote in the name of another node"
+        )));
+    }
+    if vote.committed != (role == Sender::Leader) {
+        return Err(malformed(format_args!("a {role:?} does not send such a vote")));
+    }
+    Ok(())
+}
+
+impl Raft {
+    /// Answers a message with entries. `has_room` gets the entries and the length of the message,
+    /// and refuses them if this node's disk has too little space.
+    pub(crate) async fn entries(
+        &self,
+        from: RaftId,
+        body: Bytes,
+        trace: Option<TraceContext>,
+        has_room: impl Fn(&[Entry], u64) -> Result<(), Refusal>,
+    ) -> Result<Bytes, Refusal> {
+        let context = &self.inner.context;
+        let (spans, metrics) = (&context.spans, &context.metrics.follower);
+        let received = self.now();
+        let span = spans.received(trace);
+        let bytes = body.len() as u64;
+        let append = messages::decode_append(body).map_err(malformed);
+        let last = append.as_ref().ok().and_then(|append| append.request.entries.last());
+        let last = last.map(|last| Index::new(last.log_id.index));
+        if let Some((last, context)) = last.zip(span.context()) {
+            spans.mark(last, context, received);
+        }
+        let answer = match append {
+            Ok(append) => match has_room(&append.request.entries, bytes) {
+                Ok(()) => self.append(from, append).await,
+                Err(refusal) => Err(refusal),
+            },
+            Err(refusal) => Err(refusal),
+        };
+        let result = match &answer {
+            Ok(AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_)) => {
+                self.inner.leader.pulse.sign(received);
+                AppendResult::Success
+            }
+            Ok(AppendEntriesResponse::Conflict) => AppendResult::Conflict,
+            Ok(AppendEntriesResponse::HigherVote(_)) => AppendResult::HigherVote,
+            Err(_) => AppendResult::Error,
+        };
+        span.set("bitacora.replication.result", result.as_str());
+        if let (Some((last, context)), true) =
+            (last.zip(span.context()), result != AppendResult::Success)
+        {
+            spans.unmark(last, context);
+        }
+        // A message without entries only tells the commit index, and does not use the disk.
+        if last.is_some() || answer.is_err() {
+            metrics.append_requests.increment(result);
+            metrics.append_duration.observe(self.now().saturating_sub(received));
+        }
+        Ok(messages::encode_append_response(&answer?))
+    }
+
+    /// Answers a heartbeat.
+    pub(crate) async fn heartbeat(&self, from: RaftId, body: Bytes) -> Result<Bytes, Refusal> {
+        let context = &self.inner.context;
+        let (received, metrics) = (self.now(), &context.metrics.follower);
+        let append = messages::decode_append(body).map_err(malformed)?;
+        let answer = self.heard(from, append).await?;
+        // A heartbeat of a deposed leader does not count.
+        if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
+            metrics.heartbeats.increment();
+            metrics.last_heartbeat.set_unix_ms(context.os.clock.wall_unix_ms());
+            let interval = context.timing.heartbeat_interval;
+            let (gap, missed) = self.inner.leader.pulse.heartbeat(received, interval);
+            metrics.heartbeat_misses.add(missed);
+            if let Some(gap) = gap {
+                metrics.heartbeat_gap.observe(gap);
+            }
+        }
+        Ok(messages::encode_append_response(&answer))
+    }
+
+    /// Answers a heartbeat even if this node's disk is busy with earlier entries.
+    ///
+    /// openraft answers only after everything that it has accepted is on disk. So a node with a
+    /// slow disk would look dead. But the answer to a message without entries only says that this
+    /// node followed that leader when the message came. It acknowledges no entry. If openraft
+    /// refuses the message, this node refuses it at once too.
+    async fn heard(
+        &self,
+        from: RaftId,
+        append: Append,
+    ) -> Result<AppendEntriesResponse<TypeConfig>, Refusal> {
+        let (vote, is_empty) = (append.request.vote, append.request.entries.is_empty());
+        let news = self.news(&append);
+        let mut answer = pin!(self.append(from, append));
+        // Cancel-safe: `answer` is polled again below.
+        tokio::select! {
+            biased;
+            answer = answer.as_mut() => return answer,
+            () = tokio::time::sleep(DISK_PATIENCE) => {}
+        }
+        // Asked twice: if openraft refuses the message, it does so before it handles the second
+        // question.
+        for _ in 0..2 {
+            let follows =
+                self.inner.openraft.with_raft_state(move |state| *state.vote_ref() == vote);
+            // Cancel-safe, as above.
+            tokio::select! {
+                biased;
+                answer = answer.as_mut() => return answer,
+                follows = follows => if !(follows.map_err(stopped)? && is_empty) {
+                    return answer.await;
+                },
+            }
+        }
+        self.tell(news);
+        Ok(AppendEntriesResponse::Success)
+    }
+
+    async fn append(
+        &self,
+        from: RaftId,
+        append: Append,
+    ) -> Result<AppendEntriesResponse<TypeConfig>, Refusal> {
+        check_sender(from, &append.request.vote, Sender::Leader)?;
+        let news = self.news(&append);
+        let entries = self.entries_to_log(&append.request.entries);
+        let answer = self.inner.openraft.append_entries(append.request).await.map_err(stopped)?;
+        if answer.is_success() {
+            self.tell(news);
+            self.log_replicated(from, &entries);
+        }
+        Ok(answer)
+    }
+
+    /// Without those that this node has applied: a new leader may send them again.
+    fn entries_to_log(&self, entries: &[Entry]) -> Vec<Entry> {
+        if entries.is_empty() || !self.inner.context.transcript.is_detailed() {
+            return Vec::new();
+        }
+        let status = self.status();
+        let is_new = |entry: &&Entry| Some(Index::new(entry.log_id.index)) > status.applied;
+        entries.iter().filter(is_new).cloned().collect()
+    }
+
+    fn log_replicated(&self, from: RaftId, entries: &[Entry]) {
+        if entries.is_empty() {
+            return;
+        }
+        let status = self.status();
+        let leader = status.member(from).map(|leader| &leader.name);
+        for entry in entries {
+            let proposal = match &entry.payload {
+                EntryPayload::Normal(payload) => Some(&payload.bytes),
+                EntryPayload::Blank | EntryPayload::Membership(_) => None,
+            };
+            let index = Index::new(entry.log_id.index);
+            self.inner.context.transcript.log(&Event::Replicated { index, leader, proposal });
+        }
+    }
+
+    /// What is committed according to a leader's message, and when that was true.
+    fn news(&self, append: &Append) -> Option<(Option<Index>, Duration)> {
+        let received = self.now();
+        let committed = append.request.leader_commit.map(|id| Index::new(id.index));
+        append.quorum_age.map(|age| (committed, received.saturating_sub(age)))
+    }
+
+    fn tell(&self, news: Option<(Option<Index>, Duration)>) {
+        if let Some((committed, as_of)) = news {
+            self.inner.leader.freshness.report(committed, self.status().applied, as_of);
+        }
+    }
+
+    /// The vote that this node respects although openraft does not: this node took its leader for
+    /// dead, and has heard from it again.
+    fn stands_by(&self) -> Option<Vote> {
+        let vote = self.metrics().vote;
+        let (sign, leader) = (self.last_sign()?, &self.inner.leader);
+        leader.taken_back.was_wrong(&vote, sign, self.now(), self.lease()).then_some(vote)
+    }
+
+    /// Answers a candidate.
+    pub(crate) async fn vote(&self, from: RaftId, rpc: Rpc, body: Bytes) -> Result<Bytes, Refusal> {
+        let request = messages::decode_vote_request(body).map_err(malformed)?;
+        check_sender(from, &request.vote, Sender::Candidate)?;
+        let (term, is_pre_vote) = (Term::new(request.vote.leader_id.term), rpc == Rpc::PreVote);
+        let kind = if is_pre_vote { VoteKind::PreVote } else { VoteKind::Vote };
+        let answer = match (self.stands_by(), kind) {
+            (Some(vote), _) => Ok(VoteResponse { vote, vote_granted: false, last_log_id: None }),
+            (None, VoteKind::PreVote) => self.inner.openraft.pre_vote(request).await,
+            (None, VoteKind::Vote) => self.inner.openraft.vote(request).await,
+        };
+        let answer = answer.map_err(stopped)?;
+        let result = if answer.vote_granted { VoteResult::Granted } else { VoteResult::Rejected };
+        self.inner.context.metrics.raft.votes.increment(kind, result);
+        if let Some(candidate) = self.status().member(from) {
+            let (peer, is_granted) = (candidate.into(), answer.vote_granted);
+            let event = Event::VoteCast { peer, term, is_pre_vote, is_granted };
+            self.inner.context.transcript.log(&event);
+        }
+        Ok(messages::encode_vote_response(&answer))
+    }
+
+    /// Stands for election because the leader asks for it.
+    pub(crate) async fn take_over(&self, from: RaftId, body: Bytes) -> Result<Bytes, Refusal> {
+        let request = messages::decode_transfer(body).map_err(malformed)?;
+        check_sender(from, request.from_leader(), Sender::Leader)?;
+        // The leader asks to be replaced, so this node may vote for another node at once.
+        self.inner.leader.taken_back.set(None);
+        match self.inner.openraft.handle_transfer_leader(request).await.map_err(stopped)? {
+            Ok(()) => Ok(Bytes::new()),
+            Err(refused) => Err(Refusal::new(RefusalReason::NotReady, refused)),
+        }
+    }
+}

@@ -1,0 +1,515 @@
+//! openraft's network over `bitacora_peer::Transport`: encodes messages, decodes answers, and
+//! reports them to `followers`.
+//!
+//! openraft creates several clients for each follower. They share the metrics.
+
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bitacora_os::process;
+use bitacora_peer::{Message, PeerError, Rpc, envelope};
+use bitacora_telemetry::metrics::{AckResult, Label, MissReason, OkOrError, SnapshotOp};
+use bitacora_telemetry::{PeerMetrics, Span};
+use bitacora_types::{Index, NodeName, NodeUrl, Position, RaftId, Term};
+use bytes::Bytes;
+use futures_util::Stream;
+use openraft::base::{BoxFuture, BoxStream};
+use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
+    TransferLeaderRequest, VoteRequest, VoteResponse,
+};
+use openraft::{AnyError, OptionalSend};
+
+use super::pacing::Pacing;
+use super::{commit_notify, messages};
+use crate::context::Context;
+use crate::followers::{Followers, Transfer, VoteRecord};
+use crate::raft::codec::CodecError;
+use crate::raft::election::heartbeat_stats::SentHeartbeats;
+use crate::raft::membership::addresses::Addresses;
+use crate::raft::snapshot::files::SnapshotFile;
+use crate::raft::types::{MemberNode, TypeConfig, Vote, position};
+use crate::transcript::{Event, Peer};
+
+pub(crate) type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotFile>;
+type AppendAnswer = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+type AppendAnswers<'a> = BoxFuture<'a, Result<BoxStream<'a, AppendAnswer>, RPCError<TypeConfig>>>;
+type TransferResponse = openraft::raft::TransferLeaderResponse<TypeConfig>;
+
+/// What all clients use.
+#[derive(Clone)]
+pub(crate) struct Shared {
+    pub(crate) context: Arc<Context>,
+    /// Where answers are reported.
+    pub(crate) followers: Arc<Followers>,
+    /// The current addresses of the members. openraft keeps a client after its member's address has
+    /// changed.
+    pub(crate) addresses: Arc<Addresses>,
+    /// Checks whether heartbeats are sent in time.
+    pub(crate) own_beat: Arc<SentHeartbeats>,
+    /// How long a follower may take to answer entries or a part of a snapshot, with its fdatasync.
+    pub(crate) append_timeout: Duration,
+}
+
+/// Creates clients.
+pub(crate) struct Network(pub(crate) Shared);
+
+impl RaftNetworkFactory<TypeConfig> for Network {
+    type Network = PeerClient;
+
+    async fn new_client(&mut self, target: u64, node: &MemberNode) -> PeerClient {
+        self.client(target, node, Purpose::Log)
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, node: &MemberNode) -> PeerClient {
+        self.client(target, node, Purpose::Heartbeat)
+    }
+}
+
+impl Network {
+    fn client(&self, target: u64, node: &MemberNode, purpose: Purpose) -> PeerClient {
+        PeerClient {
+            metrics: self.0.context.metrics.peer(&node.name),
+            shared: self.0.clone(),
+            target: RaftId::new(target),
+            url: node.url.clone(),
+            purpose,
+            name: node.name.clone(),
+            pacing: Pacing::default(),
+            failed_at: None,
+        }
+    }
+}
+
+/// What a client sends with `append_entries`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Log,
+    Heartbeat,
+}
+
+/// Sends messages to one other node.
+pub(crate) struct PeerClient {
+    pub(crate) shared: Shared,
+    target: RaftId,
+    /// Its address when this client was created.
+    url: NodeUrl,
+    purpose: Purpose,
+    metrics: Arc<PeerMetrics>,
+    name: NodeName,
+    pacing: Pacing,
+    /// The end of this node's log when a failure was last logged.
+    failed_at: Option<Index>,
+}
+
+impl PeerClient {
+    fn now(&self) -> Duration {
+        self.shared.context.os.clock.monotonic()
+    }
+
+    fn url(&self) -> NodeUrl {
+        self.shared.addresses.of(self.target).unwrap_or_else(|| self.url.clone())
+    }
+
+    pub(crate) async fn call(
+        &self,
+        rpc: Rpc,
+        body: &[u8],
+        timeout: Duration,
+    ) -> Result<Bytes, PeerError> {
+        self.call_within(&Span::none(), rpc, body, timeout).await
+    }
+
+    /// Sends every message of openraft.
+    async fn call_within(
+        &self,
+        span: &Span,
+        rpc: Rpc,
+        body: &[u8],
+        timeout: Duration,
+    ) -> Result<Bytes, PeerError> {
+        let body = envelope::seal(self.shared.context.me, self.target, body);
+        let sealed = Message { rpc, body, trace: span.context() };
+        let transport = &self.shared.context.transport;
+        transport.call(&self.url(), sealed, timeout).await
+    }
+
+    fn encode(&self, request: &AppendEntriesRequest<TypeConfig>, now: Duration) -> Bytes {
+        let term = Term::new(request.vote.leader_id.term);
+        // Until a leader has committed an entry of its own term, it does not know everything that
+        // is committed. Its messages must not make a follower look up to date.
+        let commit = request.leader_commit.filter(|id| id.leader_id.term == term.get());
+        let age = commit.and_then(|_| self.shared.followers.quorum_age(term, now));
+        messages::encode_append(request, age)
+    }
+
+    async fn append(
+        &mut self,
+        request: AppendEntriesRequest<TypeConfig>,
+    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let sent = self.now();
+        let body = self.encode(&request, sent);
+        let span = self.span(&request, sent);
+        let inflight = self.metrics.inflight.hold();
+        let timeout = self.shared.append_timeout + bitacora_peer::travel_time(body.len() as u64);
+        let answer = self.call_within(&span, Rpc::Replicate, &body, timeout).await;
+        drop(inflight);
+        let now = self.now();
+        if !matches!(answer, Err(PeerError::Unreachable(_))) {
+            self.metrics.entries.add(request.entries.len() as u64);
+            self.metrics.bytes.add(body.len() as u64);
+        }
+        let read = read(answer, messages::decode_append_response);
+        let result = read.as_ref().map_or_else(ack_result, ack_of);
+        // An append without entries only tells the commit index, and is answered without the disk.
+        if !request.entries.is_empty() {
+            self.metrics.acks.increment(result);
+        }
+        self.log_response(&request, read.as_ref(), now.saturating_sub(sent));
+        span.set("bitacora.replication.result", result.as_str());
+        let response = read.map_err(|error| {
+            span.fail(error.to_string());
+            rpc_error(&error)
+        })?;
+        let response = self.check(&request, response)?;
+        self.note_alive(&request, &response, sent);
+        if let Some(took) = self.report_durable(&request, &response, sent, now) {
+            let exemplar = self.shared.context.spans.exemplar(&span);
+            self.metrics.ack_duration.observe_in(took, exemplar);
+        }
+        Ok(response)
+    }
+
+    /// Logs a response to entries. Logs a failure only if the log has grown, not for each retry.
+    fn log_response(
+        &mut self,
+        request: &AppendEntriesRequest<TypeConfig>,
+        response: Result<&AppendEntriesResponse<TypeConfig>, &PeerError>,
+        took: Duration,
+    ) {
+        let transcript = &self.shared.context.transcript;
+        if !transcript.is_detailed() {
+            return;
+        }
+        let peer = Peer { node: self.target, name: &self.name, url: &self.url() };
+        match (response, request.entries.last()) {
+            // A new leader probes with old entries, which would look as if newer ones were lost.
+            (Ok(response), Some(last))
+                if last.log_id.leader_id.term == request.vote.leader_id.term =>
+            {
+                let (last, result) = (Index::new(last.log_id.index), ack_of(response));
+                transcript.log(&Event::Response { peer, last, result, took });
+            }
+            (Ok(_), _) => {}
+            (Err(error), _) => {
+                let end = self.shared.followers.appended.last();
+                if std::mem::replace(&mut self.failed_at, end) != end {
+                    transcript.log(&Event::ReplicationFailed { peer, error });
+                }
+            }
+        }
+    }
+
+    /// Checks the answer for two things that openraft relies on. First, a follower has the entries
+    /// that it has acknowledged. If it reported such an entry as missing, openraft would send the
+    /// same message again at once, without end. Second, a follower acknowledges only entries that
+    /// it was sent. Any other answer becomes an error, after which openraft pauses before it tries
+    /// again, each time longer.
+    fn check(
+        &self,
+        request: &AppendEntriesRequest<TypeConfig>,
+        response: AppendEntriesResponse<TypeConfig>,
+    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let before = request.prev_log_id;
+        let is_acknowledged = || {
+            let term = Term::new(request.vote.leader_id.term);
+            let reached = |index| {
+                let upto = Position { term, index: Index::new(index) };
+                self.shared.followers.reached(self.target, upto).is_some()
+            };
+            before.is_none_or(|id| reached(id.index))
+        };
+        let was_sent = |upto| {
+            let last = request.entries.last().map(|last| last.log_id).or(before);
+            (before..=last).contains(&upto)
+        };
+        let why = match &response {
+            AppendEntriesResponse::Conflict if is_acknowledged() => {
+                "it lacks entries that it had acknowledged"
+            }
+            AppendEntriesResponse::PartialSuccess(upto) if !was_sent(*upto) => {
+                "it acknowledges entries that it was not sent"
+            }
+            _ => return Ok(response),
+        };
+        Err(rpc_error(&PeerError::Unreachable(why.to_owned())))
+    }
+
+    fn span(&self, request: &AppendEntriesRequest<TypeConfig>, now: Duration) -> Span {
+        let (Some(first), Some(last)) = (request.entries.first(), request.entries.last()) else {
+            return Span::none();
+        };
+        let (first, last) = (Index::new(first.log_id.index), Index::new(last.log_id.index));
+        self.shared.context.spans.sending(first, last, &self.name, now)
+    }
+
+    /// Reports which entries the follower has on disk, and returns how long it took. An answer to
+    /// an append without entries says nothing about the disk.
+    fn report_durable(
+        &self,
+        request: &AppendEntriesRequest<TypeConfig>,
+        response: &AppendEntriesResponse<TypeConfig>,
+        sent: Duration,
+        now: Duration,
+    ) -> Option<Duration> {
+        let last = request.entries.last()?;
+        let durable = match response {
+            AppendEntriesResponse::Success => Some(last.log_id),
+            AppendEntriesResponse::PartialSuccess(upto) => *upto,
+            AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => None,
+        };
+        let durable = durable?;
+        let term = Term::new(request.vote.leader_id.term);
+        let upto = Position { term, index: Index::new(durable.index) };
+        self.shared.followers.durable(self.target, upto, sent, now);
+        self.metrics.last_ack.set_unix_ms(self.shared.context.os.clock.wall_unix_ms());
+        Some(now.saturating_sub(sent))
+    }
+
+    async fn heartbeat(
+        &self,
+        request: AppendEntriesRequest<TypeConfig>,
+        timeout: Duration,
+    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let sent = self.now();
+        self.metrics.heartbeats_sent.increment();
+        if self.shared.own_beat.is_late(Term::new(request.vote.leader_id.term), sent) {
+            self.shared.context.metrics.raft.heartbeat_send_delays.increment();
+        }
+        let answer = self.call(Rpc::Heartbeat, &self.encode(&request, sent), timeout).await;
+        let now = self.now();
+        let response = read(answer, messages::decode_append_response);
+        let peer = Peer { node: self.target, name: &self.name, url: &self.url() };
+        self.shared.context.transcript.heartbeat_sent(peer, response.as_ref().err(), now);
+        let response = match response {
+            Ok(response) => response,
+            Err(error) => {
+                self.metrics.heartbeat_misses.increment(heartbeat_miss(&error));
+                return Err(rpc_error(&error));
+            }
+        };
+        let response = self.check(&request, response)?;
+        self.metrics.heartbeat_rtt.observe(now.saturating_sub(sent));
+        if matches!(response, AppendEntriesResponse::HigherVote(_)) {
+            self.metrics.heartbeat_misses.increment(MissReason::HigherVote);
+        }
+        self.note_alive(&request, &response, sent);
+        Ok(response)
+    }
+
+    /// openraft counts each of these answers as a sign that this node still leads.
+    fn note_alive(
+        &self,
+        request: &AppendEntriesRequest<TypeConfig>,
+        response: &AppendEntriesResponse<TypeConfig>,
+        sent: Duration,
+    ) {
+        if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+            let term = Term::new(request.vote.leader_id.term);
+            self.shared.followers.alive(self.target, term, sent);
+        }
+    }
+
+    async fn ask_vote(
+        &self,
+        rpc: Rpc,
+        request: &VoteRequest<TypeConfig>,
+        timeout: Duration,
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let ballot = VoteRecord {
+            term: Term::new(request.vote.leader_id.term),
+            is_pre_vote: rpc == Rpc::PreVote,
+            voter: self.name.clone(),
+            asked_at: self.now(),
+            answer: None,
+        };
+        let ballots = &self.shared.followers.ballots;
+        ballots.asked(ballot.clone());
+        let answer = self.call(rpc, &messages::encode_vote_request(request), timeout).await;
+        let (&VoteRecord { term, is_pre_vote, .. }, transcript) =
+            (&ballot, &self.shared.context.transcript);
+        let peer = Peer { node: self.target, name: &self.name, url: &self.url() };
+        let answer = read(answer, messages::decode_vote_response).map_err(|error| {
+            // A node without a majority repeats its pre-votes for as long as that lasts.
+            if !is_pre_vote {
+                transcript.log(&Event::VoteFailed { peer, error: &error });
+            }
+            rpc_error(&error)
+        })?;
+        let is_granted = answer.vote_granted;
+        transcript.log(&Event::VoteReceived { peer, term, is_pre_vote, is_granted });
+        ballots.answered(&ballot, is_granted, self.now());
+        Ok(answer)
+    }
+}
+
+pub(crate) fn broken(why: impl std::fmt::Display) -> PeerError {
+    PeerError::Broken(why.to_string())
+}
+
+pub(crate) fn read<T>(
+    answer: Result<Bytes, PeerError>,
+    decode: impl FnOnce(Bytes) -> Result<T, CodecError>,
+) -> Result<T, PeerError> {
+    let bytes = answer?;
+    decode(bytes).map_err(|error| broken(format_args!("its answer cannot be decoded: {error}")))
+}
+
+/// After `Unreachable` openraft pauses before it tries again. After any other error it tries again
+/// at once.
+fn rpc_error(error: &PeerError) -> RPCError<TypeConfig> {
+    match error {
+        PeerError::Unreachable(_) | PeerError::Refused { .. } | PeerError::Timeout(_) => {
+            RPCError::Unreachable(Unreachable::new(&AnyError::error(error.to_string())))
+        }
+        PeerError::Broken(_) => RPCError::Network(NetworkError::from_string(error)),
+    }
+}
+
+fn ack_of(response: &AppendEntriesResponse<TypeConfig>) -> AckResult {
+    match response {
+        AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_) => {
+            AckResult::Success
+        }
+        AppendEntriesResponse::Conflict => AckResult::Conflict,
+        AppendEntriesResponse::HigherVote(_) => AckResult::HigherVote,
+    }
+}
+
+fn ack_result(error: &PeerError) -> AckResult {
+    match error {
+        PeerError::Timeout(_) => AckResult::Timeout,
+        PeerError::Unreachable(_) | PeerError::Refused { .. } | PeerError::Broken(_) => {
+            AckResult::Error
+        }
+    }
+}
+
+fn heartbeat_miss(error: &PeerError) -> MissReason {
+    match error {
+        PeerError::Timeout(_) => MissReason::Timeout,
+        PeerError::Unreachable(_) => MissReason::Connect,
+        PeerError::Refused { .. } | PeerError::Broken(_) => MissReason::Http,
+    }
+}
+
+impl RaftNetworkV2<TypeConfig> for PeerClient {
+    type SnapshotData = SnapshotFile;
+
+    async fn append_entries(
+        &mut self,
+        request: AppendEntriesRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+        match self.purpose {
+            Purpose::Log => {
+                let sent = self.now();
+                let last = request.entries.last().map(|entry| entry.log_id.index);
+                let (count, committed) = (request.entries.len() as u64, request.leader_commit);
+                let response = self.append(request).await?;
+                if let (Some(last), Some(committed)) = (last, committed) {
+                    let took = self.now().saturating_sub(sent);
+                    let pause = self.pacing.after_entries(last, count, committed.index, took);
+                    // Most messages need no pause, and a timer of zero would still let other tasks
+                    // run first.
+                    if !pause.is_zero() {
+                        tokio::time::sleep(pause).await;
+                    }
+                }
+                Ok(response)
+            }
+            Purpose::Heartbeat => self.heartbeat(request, option.hard_ttl()).await,
+        }
+    }
+
+    fn stream_append<S>(&mut self, messages: S, option: RPCOption) -> AppendAnswers<'_>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
+    {
+        // One after the other, because a follower must get them in order.
+        stream_append_sequential(self, commit_notify::in_company(messages), option)
+    }
+
+    async fn vote(
+        &mut self,
+        request: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        self.ask_vote(Rpc::Vote, &request, option.hard_ttl()).await
+    }
+
+    async fn pre_vote(
+        &mut self,
+        request: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        self.ask_vote(Rpc::PreVote, &request, option.hard_ttl()).await
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: Snapshot,
+        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        _option: RPCOption,
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        let began = self.now();
+        let (shared, file) = (self.shared.clone(), snapshot.snapshot.clone());
+        let upto = snapshot.meta.last_log_id.map(position);
+        let transfer = Transfer::new(upto.map_or(0, |upto| upto.index.get()), file.length());
+        let sending = shared.followers.send(self.target, transfer);
+        // Cancel-safe: the next attempt continues where this one ended.
+        let sent = tokio::select! {
+            sent = self.send_snapshot(vote, snapshot, &sending) => sent,
+            closed = cancel => return Err(StreamingError::Closed(closed)),
+        };
+        let result = OkOrError::of(&sent);
+        let now = self.now();
+        let took = now.saturating_sub(began);
+        if let (Ok(theirs), Some(upto)) = (&sent, upto)
+            && *theirs <= vote
+        {
+            let upto = Position { term: Term::new(vote.leader_id.term), ..upto };
+            shared.followers.installed(self.target, upto, began, now);
+        }
+        let metrics = &shared.context.metrics.state;
+        metrics.snapshots.increment(SnapshotOp::Send, result);
+        metrics.snapshot_duration.observe(SnapshotOp::Send, took);
+        // With status 400, the receiver reports a damaged snapshot. Other refusals say nothing
+        // about it.
+        if matches!(sent, Err(PeerError::Refused { status: 400, .. })) {
+            // If the file on this node is damaged, the next attempt would send the same bytes.
+            let now = self.now();
+            let look = move || process::in_background(|| file.look_again(now));
+            let _ = shared.context.tasks.spawn_blocking("snapshot-look", look).await;
+        }
+        sent.map(|vote| SnapshotResponse { vote }).map_err(|error| {
+            StreamingError::Unreachable(Unreachable::new(&AnyError::error(error.to_string())))
+        })
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<TransferResponse, RPCError<TypeConfig>> {
+        let body = messages::encode_transfer(&request);
+        match self.call(Rpc::TransferLeader, &body, option.hard_ttl()).await {
+            Ok(_) => Ok(Ok(())),
+            Err(error) => Err(rpc_error(&error)),
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! Limits how fast a follower that is far behind catches up. It gets entries only half of the time,
+//! so that the leader, its disk and other programs on its machine have the other half for new
+//! writes.
+//!
+//! `network` pauses after each message for the time that this module returns.
+//!
+//! # Invariants
+//! - PA1 A follower is slowed down only if it is far behind the commit index, and only while
+//!   entries are committed without it. If nothing is committed, all writes may be waiting for this
+//!   follower.
+//! - PA2 A follower that is slowed down still catches up: it gets at least [`GAIN`] times as many
+//!   entries as are committed in the same time, pauses included.
+//! - PA3 All pauses of one snapshot take at most [`SNAPSHOT_PAUSES_MAX`].
+
+use std::time::Duration;
+
+use bitacora_types::Index;
+
+/// A follower that lacks at most this many entries is not slowed down.
+const FAR_ENTRIES: u64 = 10_000;
+/// A follower is slowed down only if it gets this many times as many entries as are committed in
+/// the same time.
+const GAIN: u64 = 4;
+/// The longest pause.
+const PAUSE_MAX: Duration = Duration::from_millis(50);
+
+/// The longest time that all pauses of one snapshot may take.
+const SNAPSHOT_PAUSES_MAX: Duration = Duration::from_secs(10);
+
+/// Slows down one follower.
+#[derive(Debug, Default)]
+pub(super) struct Pacing {
+    /// The commit index at its last message.
+    committed: Option<u64>,
+}
+
+impl Pacing {
+    /// How long to pause after a message with `count` entries up to index `last` that took `took`.
+    /// `committed` is the commit index.
+    pub(super) fn after_entries(
+        &mut self,
+        last: u64,
+        count: u64,
+        committed: u64,
+        took: Duration,
+    ) -> Duration {
+        let Some(before) = self.committed.replace(committed) else { return Duration::ZERO };
+        let meanwhile = committed.saturating_sub(before);
+        let is_far = committed.saturating_sub(last) > FAR_ENTRIES;
+        if is_far && meanwhile > 0 && count >= meanwhile.saturating_mul(GAIN) {
+            return took.min(PAUSE_MAX);
+        }
+        Duration::ZERO
+    }
+}
+
+/// Slows down the sending of one snapshot.
+#[derive(Debug, Default)]
+pub(crate) struct SnapshotPacing {
+    /// The last entry of the leader's log when the last part was sent.
+    last: Option<Index>,
+    paused: Duration,
+}
+
+impl SnapshotPacing {
+    /// How long to pause after a part that took `took`, if `last` is the last entry of the log.
+    pub(crate) fn after_chunk(&mut self, last: Option<Index>, took: Duration) -> Duration {
+        let is_idle = std::mem::replace(&mut self.last, last) == last;
+        let left = SNAPSHOT_PAUSES_MAX.saturating_sub(self.paused);
+        let pause = if is_idle { Duration::ZERO } else { took.min(PAUSE_MAX).min(left) };
+        self.paused = self.paused.saturating_add(pause);
+        pause
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TOOK: Duration = Duration::from_millis(8);
+
+    #[test]
+    fn a_follower_that_is_far_behind_and_catches_up_is_slowed_down_pa1_pa2() {
+        let mut pacing = Pacing::default();
+        let mut after = |last, committed| pacing.after_entries(last, 1024, committed, TOOK);
+        assert_eq!(after(1_024, 500_000), Duration::ZERO, "its progress is not known yet");
+        assert_eq!(after(2_048, 500_100), TOOK);
+        assert_eq!(after(3_072, 500_500), Duration::ZERO, "it hardly catches up");
+        assert_eq!(after(495_000, 500_501), Duration::ZERO, "it is almost up to date");
+        assert_eq!(after(4_096, 500_501), Duration::ZERO, "writes may wait for it");
+    }
+
+    #[test]
+    fn a_pause_is_short() {
+        let long = Duration::from_secs(3);
+        let mut pacing = Pacing { committed: Some(99_999) };
+        assert_eq!(pacing.after_entries(10, 10, 100_000, long), PAUSE_MAX);
+    }
+
+    #[test]
+    fn a_snapshot_is_slowed_down_only_under_load_and_not_for_ever_pa1_pa3() {
+        let mut pacing = SnapshotPacing::default();
+        let mut sum = Duration::ZERO;
+        for part in 0..1_000 {
+            sum += pacing.after_chunk(Some(Index::new(part)), TOOK * 3);
+            assert_eq!(pacing.after_chunk(Some(Index::new(part)), TOOK), Duration::ZERO);
+        }
+        assert_eq!(sum, SNAPSHOT_PAUSES_MAX);
+    }
+}

@@ -1,0 +1,529 @@
+//! Raft on this node: proposals, read barriers and status.
+//!
+//! # Invariants
+//! - C1 A proposal is acknowledged only after a majority has it on disk and it is applied on this
+//!   node.
+//! - C2 An error of a proposal says that nothing happened only if the proposal never was in the log
+//!   (`error`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bitacora_config::LogConfig;
+use bitacora_state::StateView;
+use bitacora_state::command::Outcome;
+use bitacora_telemetry::TraceContext;
+use bitacora_types::{Index, Position, RaftId, Term};
+use bytes::Bytes;
+use futures_util::StreamExt;
+use openraft::alias::WatchReceiverOf;
+use openraft::async_runtime::WatchReceiver;
+use openraft::impls::ProgressResponder;
+use openraft::metrics::RaftServerMetrics;
+use openraft::{RaftMetrics, ReadPolicy};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::activity::RecentWrites;
+use super::barrier::Barriers;
+use super::election::leader::Leader;
+use super::error::{BarrierError, ProposeError};
+use super::gate::Gate;
+use super::membership::addresses::Addresses;
+use super::membership::view::Memberships;
+use super::phases::Phases;
+use super::snapshot::receive::Incoming;
+use super::storage::log_storage::LogStorage;
+use super::storage::state_machine::StateMachine;
+use super::types::{Payload, SnapshotMeta, StoredMembership, TypeConfig, position};
+use crate::context::Context;
+use crate::followers::{DiskSpace, Followers, Transfer};
+use crate::status::{Member, Members, Role, Status};
+
+/// How often a waiting task checks for changes that are not announced.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How often it checks for a change that is announced, in case it has missed the announcement.
+const LOOK_SELDOM: Duration = Duration::from_millis(500);
+/// The first pause of a waiting task. A new leader often lacks only one answer of a follower.
+const LOOK_SOON: Duration = Duration::from_millis(1);
+
+pub(super) type Openraft = openraft::Raft<TypeConfig, StateMachine>;
+
+/// Raft on this node. Clones share state.
+#[derive(Clone)]
+pub struct Raft {
+    pub(super) inner: Arc<Inner>,
+}
+
+pub(super) struct Inner {
+    pub(super) context: Arc<Context>,
+    pub(super) openraft: Openraft,
+    /// See [`Raft::metrics`].
+    pub(super) metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
+    pub(super) log: LogStorage,
+    pub(super) machine: StateMachine,
+    pub(super) followers: Arc<Followers>,
+    pub(super) memberships: Memberships,
+    pub(super) leader: Leader,
+    pub(super) gate: Gate,
+    pub(super) barriers: Barriers,
+    pub(super) incoming: Incoming,
+    pub(super) recent_writes: RecentWrites,
+}
+
+/// Announces changes of term, role and leader.
+pub(crate) struct Changes(WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>);
+
+impl Changes {
+    /// Waits for the next change. False if consensus has ended and none will come.
+    pub(crate) async fn next(&mut self) -> bool {
+        self.0.changed().await.is_ok()
+    }
+}
+
+/// A proposal that was applied.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Committed {
+    /// Its place in the log.
+    pub position: Position,
+    /// Its result.
+    pub outcome: Outcome,
+    /// When it reached each step.
+    pub phases: Phases,
+}
+
+/// Entries that are in a node's log and wait for disks.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Backlog {
+    /// Number of entries.
+    pub entries: u64,
+    /// Their bytes.
+    pub bytes: u64,
+}
+
+impl Raft {
+    /// Puts an encoded proposal into the log and waits until it is applied on this node. `trace` is
+    /// the span of the waiting request, if it is recorded.
+    ///
+    /// # Errors
+    /// [`ProposeError::NotProposed`]: nothing happened. After any other error the proposal may
+    /// still take effect; the same holds if the future is dropped.
+    pub(crate) async fn propose(
+        &self,
+        bytes: Bytes,
+        trace: Option<TraceContext>,
+    ) -> Result<Committed, ProposeError> {
+        let Some(_in_flight) = self.inner.gate.enter() else {
+            return Err(ProposeError::handing_over());
+        };
+        let payload = Payload { bytes, trace: trace.map(Box::new) };
+        let proposed_at = self.now();
+        let (responder, decided) = ProgressResponder::complete_only();
+        // Boxed: keeps the future of a waiting request small.
+        Box::pin(self.inner.openraft.client_write_ff(payload, Some(responder))).await?;
+        let gone = |_| ProposeError::Stopped("no answer came".to_owned());
+        let written = decided.await.map_err(gone)??;
+        let position = position(written.log_id);
+        let phases = self.phases(position, proposed_at);
+        Ok(Committed { position, outcome: written.data, phases })
+    }
+
+    /// Puts encoded proposals into the log, one after the other with nothing between them, each as
+    /// an entry of its own. Waits until they are applied on this node, at most until `deadline`.
+    ///
+    /// # Errors
+    /// An error of the whole call means the same as in [`Raft::propose`], and no proposal is in the
+    /// log. After an error of a single proposal, its outcome is unknown.
+    pub(crate) async fn propose_all(
+        &self,
+        proposals: Vec<Bytes>,
+        deadline: Instant,
+    ) -> Result<Vec<Result<(Position, Outcome), ProposeError>>, ProposeError> {
+        let Some(_in_flight) = self.inner.gate.enter() else {
+            return Err(ProposeError::handing_over());
+        };
+        let proposed_at = self.now();
+        let count = proposals.len();
+        let mut results = Vec::with_capacity(count);
+        let payloads: Vec<_> = proposals.into_iter().map(Payload::from).collect();
+        let mut answers = self.inner.openraft.client_write_many(payloads).await?;
+        let ended = loop {
+            match tokio::time::timeout_at(deadline, answers.next()).await {
+                Ok(Some(Ok(Ok(written)))) => {
+                    results.push(Ok((position(written.log_id), written.response)));
+                }
+                Ok(Some(Ok(Err(error)))) => match ProposeError::from(error) {
+                    // openraft accepts all of them or none.
+                    refused @ ProposeError::NotProposed(_) => return Err(refused),
+                    error => results.push(Err(error)),
+                },
+                Ok(Some(Err(fatal))) => break ProposeError::from(fatal),
+                Ok(None) => break ProposeError::Stopped("no more answers came".to_owned()),
+                Err(_) => break ProposeError::late(),
+            }
+            if results.len() == count {
+                break ProposeError::late();
+            }
+        };
+        // The stream must not be read again: a late answer would count for the wrong proposal.
+        results.resize(count, Err(ended));
+        // The last one is measured for all: they were replicated together.
+        if let Some(Ok((last, _))) = results.last() {
+            self.phases(*last, proposed_at);
+        }
+        results.iter().flatten().for_each(|(position, _)| self.log_confirmations(*position, 0));
+        Ok(results)
+    }
+
+    /// The phases of a write that was just applied. Also records them.
+    fn phases(&self, position: Position, proposed_at: Duration) -> Phases {
+        let (followers, applied_at) = (&self.inner.followers, self.now());
+        let appended = followers.appended.at(position.index);
+        let (logged, replicated) = followers.milestones(self.inner.context.me.node, position);
+        let phases = Phases::between(proposed_at, [appended, logged, replicated], applied_at);
+        phases.observe(&self.inner.context.metrics);
+        self.inner.recent_writes.add(position, phases);
+        phases
+    }
+
+    /// Waits until everything that was acknowledged anywhere before this call is applied on this
+    /// node.
+    pub async fn read_barrier(&self) -> Result<(), BarrierError> {
+        let raft = &self.inner.openraft;
+        let ask = async move || {
+            let barrier = raft.get_read_linearizer(ReadPolicy::ReadIndex).await?;
+            let ready = barrier.await_ready(raft).await;
+            ready.map(|_| ()).map_err(|fatal| BarrierError::Stopped(fatal.to_string()))
+        };
+        self.inner.barriers.join(ask).await
+    }
+
+    /// The span of the batch that wrote an entry, if that span is not in the entry's own trace.
+    pub fn batch_span(&self, committed: &Committed) -> Option<TraceContext> {
+        self.inner.context.spans.batch_of(committed.position.index)
+    }
+
+    /// The state of this node.
+    pub fn view(&self) -> StateView {
+        self.inner.machine.view()
+    }
+
+    /// Looks at the state of this node for a short time. Writes wait meanwhile.
+    pub fn with_state<T>(&self, look: impl FnOnce(&StateView) -> T) -> T {
+        self.inner.machine.look(look)
+    }
+
+    /// The last applied index, now and whenever it grows.
+    pub fn applied(&self) -> watch::Receiver<Option<Index>> {
+        self.inner.machine.applied()
+    }
+
+    /// What openraft says about itself. It waits with its next report while this is kept.
+    pub(super) fn metrics(&self) -> impl Deref<Target = RaftMetrics<TypeConfig>> {
+        self.inner.metrics.borrow_watched()
+    }
+
+    /// The status of this node.
+    pub fn status(&self) -> Status {
+        let mut status = self.inner.memberships.status(&self.metrics());
+        status.successor = self.inner.gate.successor().filter(|_| status.role == Role::Leader);
+        status
+    }
+
+    /// The term in [`Raft::status`].
+    pub fn term(&self) -> Term {
+        Term::new(self.metrics().current_term)
+    }
+
+    /// Entries that are not yet on this node's disk, or not yet committed. The leader limits their
+    /// number. Otherwise, a leader with a slow disk would accept more and more writes, because the
+    /// followers can commit them. A leader with slow followers would do the same, because a
+    /// follower with a slow disk still answers heartbeats.
+    pub fn disk_backlog(&self) -> Backlog {
+        let (last, synced) = self.wal().last_and_synced();
+        let synced = synced.min(self.committed().map(|at| at.index));
+        let count = |index: Option<Index>| index.map_or(0, |index| index.next().get());
+        match count(last).saturating_sub(count(synced)) {
+            0 => Backlog::default(),
+            entries => {
+                Backlog { entries, bytes: self.inner.followers.appended.behind(synced).bytes }
+            }
+        }
+    }
+
+    /// The members, as this node knows them.
+    pub fn members(&self) -> Members {
+        self.inner.memberships.members(&self.metrics().membership_config)
+    }
+
+    /// On the leader: the last index known to be in each member's log.
+    pub(crate) fn matched(&self) -> BTreeMap<RaftId, Index> {
+        let metrics = self.metrics();
+        let known = metrics.replication.iter().flatten();
+        let known = known.filter_map(|(node, upto)| Some((*node, (*upto)?)));
+        known.map(|(node, upto)| (RaftId::new(node), Index::new(upto.index))).collect()
+    }
+
+    /// Time since this node's state was known to be up to date. `None`: not known.
+    pub fn staleness(&self) -> Option<Duration> {
+        let status = self.status();
+        let (applied, now) = (self.with_state(StateView::applied), self.now());
+        // A leader, and one that has just stepped down, knows when a majority last followed it. A
+        // new leader has all acknowledged entries in its log, but not yet in its state: the time
+        // counts only after an entry of its own term is applied.
+        let leads = status.role == Role::Leader;
+        let led = applied.filter(|at| status.voters() > 1 || leads && at.term == status.term);
+        let led = led.and_then(|at| self.inner.followers.quorum_age(at.term, now));
+        let led = led.map(|age| now.saturating_sub(age));
+        self.inner.leader.freshness.staleness(status.applied, led, now)
+    }
+
+    /// Time since this leader sent the newest message that `member` has answered.
+    pub(crate) fn last_answer(&self, member: RaftId) -> Option<Duration> {
+        let at = self.inner.followers.last_answer(member, self.status().term)?;
+        Some(self.now().saturating_sub(at))
+    }
+
+    /// Waits until `wanted` is true of the status, at most until `deadline`. Returns the last
+    /// status.
+    pub async fn wait_for(&self, deadline: Instant, wanted: impl Fn(&Status) -> bool) -> Status {
+        // Some changes are not announced, for example the answers of a majority.
+        let pauses = [LOOK_SOON, LOOK_SOON * 2, LOOK_SOON * 4, POLL_INTERVAL];
+        self.look_after(&pauses, deadline, wanted).await
+    }
+
+    /// Like [`Raft::wait_for`], but only for changes of term, role and leader. openraft announces
+    /// these changes, so this node rarely has to check, and thousands of requests can wait.
+    pub async fn wait_for_leader(
+        &self,
+        deadline: Instant,
+        wanted: impl Fn(&Status) -> bool,
+    ) -> Status {
+        self.look_after(&[POLL_INTERVAL, LOOK_SELDOM], deadline, wanted).await
+    }
+
+    /// Looks after each of these pauses, and repeats the last one.
+    async fn look_after(
+        &self,
+        pauses: &[Duration],
+        deadline: Instant,
+        wanted: impl Fn(&Status) -> bool,
+    ) -> Status {
+        let status = self.status();
+        if wanted(&status) {
+            return status;
+        }
+        let (mut changes, mut left) = (self.changes(), pauses.iter());
+        loop {
+            let status = self.status();
+            if wanted(&status) || Instant::now() >= deadline {
+                return status;
+            }
+            let pause = left.next().or(pauses.last()).unwrap_or(&POLL_INTERVAL);
+            let soon = deadline.min(Instant::now() + *pause);
+            let change = tokio::time::timeout_at(soon, changes.next()).await;
+            if change == Ok(true) {
+                // openraft announces a change a moment before the status has it.
+                left = pauses.iter();
+            } else if change == Ok(false) {
+                // Consensus has ended: there are no more changes.
+                tokio::time::sleep_until(soon).await;
+            }
+        }
+    }
+
+    /// The leader, if one leads now: this node has heard from it within a lease, or this node leads
+    /// and has a majority. openraft reports the last leader until another node becomes a candidate.
+    pub fn leader_now<'a>(&self, status: &'a Status) -> Option<&'a Arc<Member>> {
+        let leads_on = if status.role == Role::Leader {
+            // A new leader has the votes of a majority, even if it has no answers yet.
+            let tenure = || self.inner.followers.tenure(status.term, self.now());
+            status.voters() == 1 || status.quorum_age.unwrap_or_else(tenure) <= self.lease()
+        } else {
+            let sign = self.last_sign();
+            sign.is_some_and(|sign| self.now().saturating_sub(sign) <= self.lease())
+        };
+        status.leader().filter(|_| leads_on)
+    }
+
+    /// When this node last received a message of a leader, on its monotonic clock.
+    pub(crate) fn last_sign(&self) -> Option<Duration> {
+        self.inner.leader.pulse.last_sign()
+    }
+
+    /// This node leads, and a majority last answered at `sign`: no heartbeat is due.
+    pub(crate) fn leads(&self, now: Duration, sign: Option<Duration>) {
+        self.inner.leader.pulse.leads(now, sign);
+    }
+
+    /// Number of heartbeats that this node has received.
+    pub(crate) fn heartbeats_received(&self) -> u64 {
+        self.inner.leader.pulse.count()
+    }
+
+    /// Heartbeats that are overdue and were not counted before.
+    pub(crate) fn newly_missed(&self, now: Duration) -> u64 {
+        let interval = self.inner.context.timing.heartbeat_interval;
+        self.inner.leader.pulse.newly_missed(now, interval)
+    }
+
+    /// Announces each change of term, role or leader.
+    pub(crate) fn changes(&self) -> Changes {
+        Changes(self.inner.openraft.server_metrics())
+    }
+
+    /// How long a leader accepts proposals without an answer of a majority.
+    pub fn lease(&self) -> Duration {
+        self.inner.context.timing.election_timeout_max
+    }
+
+    /// The newest membership, committed or not.
+    pub(crate) fn newest_membership(&self) -> StoredMembership {
+        (*self.metrics().membership_config).clone()
+    }
+
+    /// The newest membership that is committed and applied on this node.
+    pub(crate) fn committed_membership(&self) -> StoredMembership {
+        self.inner.machine.membership()
+    }
+
+    /// The voters of the newest membership; two sets while the voters change.
+    pub(crate) fn voter_sets(&self) -> Vec<BTreeSet<RaftId>> {
+        let metrics = self.metrics();
+        let sets = metrics.membership_config.membership().get_joint_config().iter();
+        sets.map(|voters| voters.iter().map(|voter| RaftId::new(*voter)).collect()).collect()
+    }
+
+    /// Where the members are reached now.
+    pub(crate) fn addresses(&self) -> &Addresses {
+        &self.inner.memberships.addresses
+    }
+
+    /// Updates the members after [`Raft::addresses`] have changed.
+    pub(crate) fn refresh_members(&self) {
+        self.inner.memberships.refresh();
+    }
+
+    /// The gate for proposals.
+    pub(crate) fn gate(&self) -> &Gate {
+        &self.inner.gate
+    }
+
+    /// The log.
+    pub(crate) fn wal(&self) -> &bitacora_wal::Handle {
+        &self.inner.log.wal
+    }
+
+    /// What this leader knows about the members.
+    pub fn followers(&self) -> &Followers {
+        &self.inner.followers
+    }
+
+    /// Delays a transfer of leadership until the guard is dropped.
+    pub fn hold_leadership(&self) -> impl Drop {
+        self.inner.gate.stay()
+    }
+
+    /// Logs the messages between nodes.
+    pub fn transcript(&self) -> &crate::transcript::Transcript {
+        &self.inner.context.transcript
+    }
+
+    /// The heartbeat interval and the election timeouts.
+    pub fn timing(&self) -> &bitacora_config::TimingConfig {
+        &self.inner.context.timing
+    }
+
+    /// What all parts of consensus use.
+    pub(crate) fn context(&self) -> &Context {
+        &self.inner.context
+    }
+
+    pub(crate) fn now(&self) -> Duration {
+        self.inner.context.os.clock.monotonic()
+    }
+
+    /// The progress of the snapshot that this leader is sending to a member, if any.
+    pub fn snapshot_to(&self, member: RaftId) -> Option<Transfer> {
+        self.inner.followers.snapshot_to(member)
+    }
+
+    /// The last entry that is known to be committed.
+    pub(crate) fn committed(&self) -> Option<Position> {
+        self.metrics().local_committed.map(position)
+    }
+
+    /// The memory that all keys take, roughly.
+    pub fn state_bytes(&self) -> u64 {
+        self.with_state(StateView::bytes)
+    }
+
+    /// Sets the memory that recent changes may take, up to `changes_max_bytes`.
+    pub(crate) fn limit_changes(&self, max_bytes: u64) {
+        self.inner.machine.limit_changes(max_bytes);
+    }
+
+    /// Bytes of proposals applied since the last snapshot.
+    pub(crate) fn bytes_since_snapshot(&self) -> u64 {
+        self.inner.machine.bytes_since_snapshot()
+    }
+
+    /// Whether it is time for a snapshot, given the free space on the disk.
+    pub(crate) fn is_snapshot_due(&self, log: &LogConfig, space: DiskSpace) -> bool {
+        self.inner.machine.is_snapshot_due(log, space)
+    }
+
+    /// Begins a snapshot.
+    pub(crate) async fn make_snapshot(&self) {
+        // An error means that consensus has ended, which `failed` reports.
+        let _ = self.inner.openraft.trigger().snapshot().await;
+    }
+
+    /// Deletes log entries up to `upto`, which a snapshot covers.
+    pub(crate) async fn purge(&self, upto: Index) {
+        // See `make_snapshot`.
+        let _ = self.inner.openraft.trigger().purge_log(upto.get()).await;
+    }
+
+    /// The state of this node, and the metadata for a snapshot of it.
+    pub(crate) fn cut(&self) -> (StateView, SnapshotMeta) {
+        self.inner.machine.cut()
+    }
+
+    /// Waits until consensus has failed, and returns the reason.
+    pub async fn failed(&self) -> String {
+        let mut metrics = self.inner.openraft.metrics();
+        loop {
+            if let Err(fatal) = &metrics.borrow_watched().running_state {
+                return fatal.to_string();
+            }
+            if metrics.changed().await.is_err() {
+                return "consensus has ended".to_owned();
+            }
+            // The metrics change with every entry, so it is enough to check them from time to time.
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Makes openraft check its own state.
+    ///
+    /// # Errors
+    /// What is wrong with the state.
+    pub async fn check(&self) -> Result<(), String> {
+        use validit::Validate as _;
+        let check = |state: &openraft::RaftState<TypeConfig>| {
+            state.validate().map_err(|wrong| wrong.to_string())
+        };
+        // If there is no answer, consensus has ended, which `failed` reports.
+        self.inner.openraft.with_raft_state(check).await.unwrap_or(Ok(()))
+    }
+
+    /// Stops consensus on this node. The log stays open.
+    pub async fn shutdown(&self) {
+        if let Err(error) = self.inner.openraft.shutdown().await {
+            tracing::warn!(event = "shutdown", %error, "consensus did not stop cleanly");
+        }
+    }
+}

@@ -1,0 +1,437 @@
+//! Snapshot files: written beside the log under a temporary name, then put in place.
+//!
+//! # Invariants
+//! - SF1 A file with its final name is complete, synced and verified.
+//! - SF2 An older snapshot is removed only after the newer one is durable under its final name.
+//! - SF3 A received snapshot gets its final name only after it was decoded without an error.
+//! - SF4 Before [`Snapshots::open`] returns, the name of the snapshot that it found is durable. The
+//!   process that renamed the file may have ended before it synced the directory, and from now on
+//!   the log that the snapshot covers may be purged.
+//!
+//! # Not here
+//! The format (`state::snapshot`), the time for a snapshot (`state_machine`), receiving
+//! (`incoming`) and sending (`outgoing`).
+
+use std::io::{self, BufReader, Read};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bitacora_os::disk::{self, Disk, DiskFile, OpenMode};
+use bitacora_os::{lock, process};
+use bitacora_state::snapshot::{self, SnapshotError};
+use bitacora_state::{State, StateView};
+use bytes::Bytes;
+
+use crate::identity::{SNAPSHOT_SUFFIX as SUFFIX, SNAPSHOTS_FOLDER as FOLDER, TEMPORARY};
+use crate::raft::codec;
+use crate::raft::error::StartError;
+use crate::raft::types::SnapshotMeta;
+
+const BUILDING: &str = "building.tmp";
+const INCOMING: &str = "incoming";
+/// Minimum time between two verifications of a file that a receiver has found damaged.
+const LOOK_EVERY: Duration = Duration::from_mins(1);
+/// Size of the buffer for reading.
+const READ_BYTES: usize = 1 << 20;
+
+/// A complete snapshot on disk.
+#[derive(Clone)]
+pub(crate) struct SnapshotFile {
+    path: PathBuf,
+    file: Arc<dyn DiskFile>,
+    length: u64,
+    /// The memory that the changes in it may take when it is decoded.
+    changes_max_bytes: u64,
+    /// Removes the file if it never gets its final name.
+    temporary: Option<Arc<Temporary>>,
+    /// Its decoded state, if it was decoded. Installing the snapshot takes it.
+    state: Arc<Mutex<Option<State>>>,
+    /// Whether the disk has damaged the file after it was complete.
+    is_rotten: Arc<AtomicBool>,
+    /// When it was last verified again, on the node's monotonic clock.
+    looked: Arc<Mutex<Option<Duration>>>,
+}
+
+impl SnapshotFile {
+    fn new(path: PathBuf, file: Arc<dyn DiskFile>, length: u64, changes_max_bytes: u64) -> Self {
+        Self {
+            path,
+            file,
+            length,
+            changes_max_bytes,
+            temporary: None,
+            state: Arc::default(),
+            is_rotten: Arc::default(),
+            looked: Arc::default(),
+        }
+    }
+
+    /// Decodes the snapshot and checks that it is the one that `meta` describes. Blocks. Calls
+    /// `progress` with the number of bytes read so far; an error of `progress` ends the decoding.
+    pub(crate) fn decoded(self, meta: &SnapshotMeta, progress: Progress<'_>) -> io::Result<Self> {
+        let (found, state) = decode_watched(&self, progress)?;
+        if found != *meta {
+            let why = format!("the snapshot covers {found}, but its message says {meta}");
+            return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+        }
+        *lock(&self.state) = Some(state);
+        Ok(self)
+    }
+
+    /// Verifies the whole file again, because a receiver has reported that it is damaged. If that
+    /// is true, a new snapshot soon replaces it ([`Snapshots::is_rotten`]). Does nothing if the
+    /// last call was less than [`LOOK_EVERY`] ago: the receiver may be at fault, and decoding needs
+    /// as much memory as the state. Blocks.
+    pub(crate) fn look_again(&self, now: Duration) -> io::Result<()> {
+        let mut looked = lock(&self.looked);
+        if looked.is_some_and(|last| now.saturating_sub(last) < LOOK_EVERY) {
+            return Ok(());
+        }
+        *looked = Some(now);
+        drop(looked);
+        decode(self).map(drop).inspect_err(|error| self.has_rotted(error))
+    }
+
+    fn has_rotted(&self, error: &io::Error) {
+        self.is_rotten.store(true, Ordering::Relaxed);
+        tracing::error!(
+            event = "snapshot_rotten",
+            file = %self.path.display(),
+            %error,
+            "the disk has damaged a snapshot; a new one will be created"
+        );
+    }
+
+    /// Its length in bytes.
+    pub(crate) fn length(&self) -> u64 {
+        self.length
+    }
+
+    /// Reads at most `at_most` bytes from `offset`. Reads fewer only at the end.
+    pub(crate) fn read(&self, offset: u64, at_most: u64) -> io::Result<Bytes> {
+        let length = self.length.saturating_sub(offset).min(at_most);
+        let length = usize::try_from(length).map_err(io::Error::other)?;
+        let read = disk::read_exact_at(&*self.file, offset, length).map(Bytes::from);
+        read.inspect_err(|error| self.has_rotted(error))
+    }
+}
+
+/// A callback that gets the number of bytes read so far.
+pub(super) type Progress<'a> = &'a dyn Fn(u64) -> io::Result<()>;
+
+/// A snapshot that is received in parts.
+pub(super) struct PartialSnapshot {
+    path: PathBuf,
+    file: Arc<dyn DiskFile>,
+    length: u64,
+    changes_max_bytes: u64,
+    temporary: Arc<Temporary>,
+}
+
+impl PartialSnapshot {
+    /// Number of bytes received so far.
+    pub(crate) fn length(&self) -> u64 {
+        self.length
+    }
+
+    /// Appends the next part. After an error the file cannot be used any more. Blocks.
+    pub(crate) fn add(&mut self, part: &[u8]) -> io::Result<()> {
+        self.length = disk::write_in_steps(&*self.file, part, self.length)?;
+        Ok(())
+    }
+
+    /// Ends the file after the last part: syncs it, so that it can be decoded and installed.
+    /// Blocks.
+    pub(super) fn whole(self) -> io::Result<SnapshotFile> {
+        self.file.sync_data()?;
+        let mut whole =
+            SnapshotFile::new(self.path, self.file, self.length, self.changes_max_bytes);
+        whole.temporary = Some(self.temporary);
+        Ok(whole)
+    }
+}
+
+/// A received file with a temporary name. It is removed with the last reference to it.
+struct Temporary {
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
+    is_kept: AtomicBool,
+}
+
+impl Drop for Temporary {
+    fn drop(&mut self) {
+        if !self.is_kept.load(Ordering::Relaxed) {
+            // If it cannot be removed now, the next start removes it.
+            let _ = self.disk.remove(&self.path);
+        }
+    }
+}
+
+/// The snapshot files of one node.
+#[derive(Clone)]
+pub(crate) struct Snapshots {
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
+    /// The memory that the changes in a snapshot may take when it is decoded.
+    changes_max_bytes: u64,
+    current: Arc<Mutex<Option<(SnapshotMeta, SnapshotFile)>>>,
+}
+
+impl Snapshots {
+    /// Opens the folder, removes incomplete files, and decodes the newest snapshot.
+    pub(crate) fn open(
+        disk: Arc<dyn Disk>,
+        data_dir: &Path,
+        changes_max_bytes: u64,
+    ) -> Result<(Self, Option<(SnapshotMeta, State)>), StartError> {
+        let dir = data_dir.join(FOLDER);
+        disk.create_dir_all(&dir)?;
+        for name in disk.list(&dir)? {
+            if name.strip_suffix(TEMPORARY).is_some() {
+                disk.remove(&dir.join(name))?;
+            }
+        }
+        disk.sync_dir(&dir)?;
+        disk.sync_dir(data_dir)?;
+        let newest = newest(&*disk, data_dir, changes_max_bytes)?;
+        let snapshots = Self { disk, dir, changes_max_bytes, current: Arc::default() };
+        let Some((name, file)) = newest else { return Ok((snapshots, None)) };
+        let (meta, state) = decode(&file).map_err(|error| {
+            StartError::of_snapshot(snapshots.dir.join(&name).display().to_string(), &error)
+        })?;
+        snapshots.remove_older(&name)?;
+        snapshots.set_current(&meta, file);
+        Ok((snapshots, Some((meta, state))))
+    }
+
+    fn remove_older(&self, newest: &str) -> io::Result<()> {
+        for other in self.disk.list(&self.dir)? {
+            if other.ends_with(SUFFIX) && other.as_str() < newest {
+                disk::remove_if_there(&*self.disk, &self.dir.join(other))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes this the current snapshot. False if the current one is newer.
+    fn set_current(&self, meta: &SnapshotMeta, file: SnapshotFile) -> bool {
+        let mut current = lock(&self.current);
+        if current.as_ref().is_some_and(|(newest, _)| newest.last_log_id > meta.last_log_id) {
+            return false;
+        }
+        *current = Some((meta.clone(), file));
+        true
+    }
+
+    /// The newest complete snapshot.
+    pub(crate) fn current(&self) -> Option<(SnapshotMeta, SnapshotFile)> {
+        lock(&self.current).clone()
+    }
+
+    /// Whether the newest snapshot was found damaged.
+    pub(crate) fn is_rotten(&self) -> bool {
+        let current = lock(&self.current);
+        current.as_ref().is_some_and(|(_, file)| file.is_rotten.load(Ordering::Relaxed))
+    }
+
+    /// Writes a snapshot of `view` and puts it in place. Blocks.
+    pub(crate) fn build(&self, view: &StateView, meta: &SnapshotMeta) -> io::Result<SnapshotFile> {
+        let path = self.dir.join(BUILDING);
+        let extra = codec::encode_snapshot_meta(meta);
+        let (length, chunks) =
+            (snapshot::encoded_len(view, &extra), snapshot::encode(view, &extra));
+        let file = disk::write_new(&*self.disk, &path, length, chunks)?;
+        let written = SnapshotFile::new(path, file, length, self.changes_max_bytes);
+        self.put_in_place(meta, &written)
+    }
+
+    /// Creates a file for a snapshot of `total` bytes that is received in parts. `number` must be
+    /// new for each file, because the previous file may still be decoded or installed. Blocks.
+    pub(super) fn grow(&self, number: u64, total: u64) -> io::Result<PartialSnapshot> {
+        disk::look_for_room(&*self.disk, &self.dir, total)?;
+        let path = self.dir.join(format!("{INCOMING}-{number}{TEMPORARY}"));
+        let file = self.disk.open(&path, OpenMode::CreateNew)?;
+        let (disk, is_kept) = (self.disk.clone(), AtomicBool::new(false));
+        let temporary = Arc::new(Temporary { disk, path: path.clone(), is_kept });
+        let changes_max_bytes = self.changes_max_bytes;
+        Ok(PartialSnapshot { path, file, length: 0, changes_max_bytes, temporary })
+    }
+
+    /// Puts a received snapshot in place. Decodes it first if that was not done before. Blocks.
+    pub(crate) fn install(
+        &self,
+        meta: &SnapshotMeta,
+        received: &SnapshotFile,
+    ) -> io::Result<State> {
+        let known = lock(&received.state).take();
+        let state = match known {
+            Some(state) => state,
+            None => decode(received)?.1,
+        };
+        self.put_in_place(meta, received)?;
+        Ok(state)
+    }
+
+    fn put_in_place(&self, meta: &SnapshotMeta, file: &SnapshotFile) -> io::Result<SnapshotFile> {
+        let name = file_name(meta);
+        let path = self.dir.join(&name);
+        if file.path != path {
+            self.disk.rename(&file.path, &path)?;
+        }
+        if let Some(temporary) = &file.temporary {
+            temporary.is_kept.store(true, Ordering::Relaxed);
+        }
+        self.disk.sync_dir(&self.dir)?;
+        let in_place = SnapshotFile { path, ..file.clone() };
+        // A newer snapshot may have been installed while this one was being built. It must stay.
+        if self.set_current(meta, in_place.clone()) {
+            self.remove_older(&name)?;
+        }
+        Ok(in_place)
+    }
+}
+
+fn file_name(meta: &SnapshotMeta) -> String {
+    let (index, term) = meta.last_log_id.map_or((0, 0), |id| (id.index, id.leader_id.term));
+    format!("{index:020}-{term:020}{SUFFIX}")
+}
+
+/// The newest snapshot in a data directory. Changes nothing on the disk.
+pub(crate) fn newest(
+    disk: &dyn Disk,
+    data_dir: &Path,
+    changes_max_bytes: u64,
+) -> io::Result<Option<(String, SnapshotFile)>> {
+    let dir = data_dir.join(FOLDER);
+    let names = match disk.list(&dir) {
+        Ok(names) => names,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(error),
+    };
+    // Names sort by index, so the last one is the newest.
+    let Some(newest) = names.into_iter().rfind(|name| name.ends_with(SUFFIX)) else {
+        return Ok(None);
+    };
+    let path = dir.join(&newest);
+    let file = disk.open(&path, OpenMode::Read)?;
+    let length = file.len()?;
+    Ok(Some((newest, SnapshotFile::new(path, file, length, changes_max_bytes))))
+}
+
+pub(crate) fn decode(file: &SnapshotFile) -> io::Result<(SnapshotMeta, State)> {
+    decode_watched(file, &|_| Ok(()))
+}
+
+fn decode_watched(
+    file: &SnapshotFile,
+    progress: Progress<'_>,
+) -> io::Result<(SnapshotMeta, State)> {
+    let invalid = |error| io::Error::new(io::ErrorKind::InvalidData, error);
+    // Buffered, because the file is as large as the state that is built from it.
+    let bytes = Reader { file: &*file.file, at: 0, progress };
+    let bytes = BufReader::with_capacity(READ_BYTES, bytes);
+    let decoded = snapshot::decode_with(bytes, file.changes_max_bytes, process::side_by_side);
+    let (state, meta) = decoded.map_err(|error| match error {
+        SnapshotError::Read(error) => error,
+        error @ SnapshotError::Format(_) => io::Error::new(io::ErrorKind::Unsupported, error),
+        error => invalid(error.to_string()),
+    })?;
+    let meta = codec::decode_snapshot_meta(meta.into()).map_err(|e| invalid(e.to_string()))?;
+    Ok((meta, state))
+}
+
+/// Reads a file from beginning to end.
+struct Reader<'a> {
+    file: &'a dyn DiskFile,
+    at: u64,
+    progress: Progress<'a>,
+}
+
+impl Read for Reader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let read = self.file.read_at(buffer, self.at)?;
+        self.at = self.at.saturating_add(read as u64);
+        (self.progress)(self.at)?;
+        Ok(read)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bitacora_os::fake::{MemDisk, Tear};
+    use bitacora_state::command::{Command, Proposal};
+    use bitacora_types::{Key, Value};
+
+    use super::*;
+    use crate::raft::types::{StoredMembership, log_id, position};
+
+    fn meta() -> SnapshotMeta {
+        SnapshotMeta {
+            last_log_id: Some(log_id(1, 7)),
+            last_membership: StoredMembership::default(),
+        }
+    }
+
+    #[test]
+    fn a_long_file_is_synced_while_it_is_written() {
+        let disk = MemDisk::new();
+        let path = Path::new("long");
+        let file = disk.open(path, OpenMode::CreateNew).unwrap();
+        disk.sync_dir(Path::new("")).unwrap();
+        let mut end = 0;
+        for length in (0..20).map(|part| [100, 300, 2_000][part % 3] << 10) {
+            end = disk::write_in_steps(&*file, &vec![7; length], end).unwrap();
+            let kept = disk.after_crash(Tear::Nothing, 1).bytes(path).unwrap().len() as u64;
+            assert!(end - kept <= disk::SYNC_EVERY_BYTES, "{kept} of {end} bytes are on disk");
+        }
+        assert_eq!(disk.bytes(path).unwrap(), vec![7; usize::try_from(end).unwrap()]);
+    }
+
+    #[test]
+    fn two_threads_decode_a_snapshot_of_many_keys_and_both_end_if_it_is_cut() {
+        let pair = |number| (Key::new(format!("{number}")).unwrap(), Value::from(number));
+        let command = Command::write((0..2_500_i64).map(pair).collect());
+        let proposal =
+            Proposal { wall_unix_ms: 1, origin: "a".parse().unwrap(), by: None, command };
+        let mut state = State::default();
+        state.apply(position(log_id(1, 7)), Some(proposal));
+        let disk = Arc::new(MemDisk::new());
+        let (snapshots, _) = Snapshots::open(disk, Path::new("/data"), u64::MAX).unwrap();
+        let file = snapshots.build(&state.view(), &meta()).unwrap();
+        assert_eq!(decode(&file).unwrap().1.view(), state.view());
+        let half = file.read(0, file.length() / 2).unwrap();
+        let mut cut = snapshots.grow(1, file.length()).unwrap();
+        cut.add(&half).unwrap();
+        let error = decode(&cut.whole().unwrap()).map(drop).unwrap_err();
+        assert!(error.to_string().contains("ends inside"), "{error}");
+    }
+
+    #[test]
+    fn a_snapshot_that_a_start_finds_survives_a_power_loss_sf4() {
+        let dir = Path::new("/data");
+        let open = |disk: &MemDisk| Snapshots::open(Arc::new(disk.clone()), dir, u64::MAX);
+        let found = |disk: &MemDisk| open(disk).unwrap().1.map(|(meta, _)| meta);
+        let (mut call, mut shown) = (0, 0);
+        loop {
+            for harm in [MemDisk::crash_at, MemDisk::fail_at] {
+                let disk = MemDisk::new();
+                harm(&disk, call);
+                let made = open(&disk).is_ok_and(|(snapshots, _)| {
+                    snapshots.build(&State::default().view(), &meta()).is_ok()
+                });
+                // The process ends, but the machine keeps running and loses power later.
+                let disk = disk.after_crash(Tear::Everything, 0);
+                let newest = found(&disk);
+                assert_eq!(found(&disk.after_crash(Tear::Nothing, 0)), newest, "call {call}");
+                shown += u32::from(newest.is_some());
+                if made {
+                    assert!(call > 5 && shown > 2, "{call} calls, found {shown} times");
+                    return;
+                }
+            }
+            call += 1;
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! Verifies the newest snapshot of a stopped node.
+
+use std::path::Path;
+
+use bitacora_os::disk::Disk;
+use bitacora_types::Index;
+
+use super::files;
+use crate::raft::error::StartError;
+
+/// What a snapshot contains.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SnapshotReport {
+    /// The name of its file.
+    pub file: String,
+    /// Its length in bytes.
+    pub bytes: u64,
+    /// Number of its keys.
+    pub keys: usize,
+    /// The last index it covers.
+    pub last: Index,
+}
+
+/// Verifies the newest snapshot in a data directory. `None` if there is none.
+pub fn newest_snapshot(
+    disk: &dyn Disk,
+    data_dir: &Path,
+) -> Result<Option<SnapshotReport>, StartError> {
+    let Some((name, file)) = files::newest(disk, data_dir, 0)? else { return Ok(None) };
+    let (meta, state) =
+        files::decode(&file).map_err(|error| StartError::of_snapshot(name.clone(), &error))?;
+    Ok(Some(SnapshotReport {
+        file: name,
+        bytes: file.length(),
+        keys: state.current().len(),
+        last: Index::new(meta.last_log_id.map_or(0, |id| id.index)),
+    }))
+}

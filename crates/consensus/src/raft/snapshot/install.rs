@@ -1,0 +1,224 @@
+//! Installs snapshots that a leader sends.
+//!
+//! Decoding takes longer for a larger state. So it runs in a task of its own, and the sender asks
+//! again until the snapshot is installed.
+//!
+//! # Invariants
+//! - IN4 openraft gets a snapshot only after it was decoded. If the installation failed in
+//!   openraft, that would count as a failed disk and end the node.
+
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+
+use bitacora_os::process;
+use bitacora_peer::Refusal;
+use bitacora_tasks::OnError;
+use bitacora_types::{Index, RaftId};
+use bytes::Bytes;
+use openraft::RaftState;
+use openraft::raft::AppendEntriesRequest;
+
+use super::files::SnapshotFile;
+use super::receive::{Installation, Received};
+use crate::followers::Transfer;
+use crate::raft::network::inbound::{Sender, check_sender, malformed, stopped};
+use crate::raft::network::messages::{self, SnapshotChunk, SnapshotProgress};
+use crate::raft::node::Raft;
+use crate::raft::types::{LogId, TypeConfig, Vote};
+
+impl Raft {
+    /// The progress of the snapshot that this node is receiving, if any.
+    pub fn incoming_snapshot(&self) -> Option<Transfer> {
+        self.inner.incoming.progress()
+    }
+
+    /// Answers a part of a snapshot, or the question whether the snapshot is installed.
+    pub(crate) async fn snapshot(&self, from: RaftId, body: Bytes) -> Result<Bytes, Refusal> {
+        let chunk = messages::decode_chunk(body).map_err(malformed)?;
+        check_sender(from, &chunk.vote, Sender::Leader)?;
+        let (vote, total) = (chunk.vote, chunk.total);
+        let known = self.metrics().vote;
+        if vote < known {
+            // The sender was deposed. It learns that from this answer and stops.
+            return Ok(messages::encode_arrival(&known, SnapshotProgress::Next(total)));
+        }
+        let last = chunk.meta.last_log_id;
+        let arrival = if is_covered(vote, last, self.locally_committed())? {
+            SnapshotProgress::Next(total)
+        } else {
+            match self.take_part(chunk).await? {
+                Received::GoOn(next) => SnapshotProgress::Next(next),
+                Received::Complete(_, installation) | Received::Known(installation) => {
+                    installation.answer().await?
+                }
+            }
+        };
+        // The sender treats `Next(total)` as an acknowledgement. This node may have committed
+        // entries in its log that are not on its disk yet: the sender then asks again.
+        let is_on_disk = || self.wal().synced() >= last.map(|last| Index::new(last.index));
+        let arrival = match arrival {
+            SnapshotProgress::Next(next) if next >= total && !is_on_disk() => {
+                SnapshotProgress::Decoding(total)
+            }
+            arrival => arrival,
+        };
+        Ok(messages::encode_arrival(&vote, arrival))
+    }
+
+    fn locally_committed(&self) -> Option<LogId> {
+        self.metrics().local_committed
+    }
+
+    /// Writes a part to disk on another thread. The lock is held only there, and never across an
+    /// `await`. So if the sender disconnects, nothing stays locked and no part is lost.
+    async fn take_part(&self, chunk: SnapshotChunk) -> Result<Received, Refusal> {
+        let this = self.clone();
+        let take = move || {
+            let taken = this.inner.incoming.take(&chunk)?;
+            let Received::Complete(file, installation) = taken else { return Ok(taken) };
+            // Started here, because the sender of the last part may be gone by now.
+            this.begin_to_install(file, installation.clone());
+            Ok::<_, io::Error>(Received::Known(installation))
+        };
+        let taken = self.inner.context.tasks.spawn_blocking("snapshot-receive", take).await;
+        taken.map_err(stopped)?.map_err(stopped)
+    }
+
+    /// Installs the snapshot in a task, even if no sender asks for it any more.
+    fn begin_to_install(&self, received: SnapshotFile, installation: Arc<Installation>) {
+        let this = self.clone();
+        self.inner.context.tasks.spawn("snapshot-arrival", OnError::Log, async move {
+            let ended = this.decode_and_install(received, &installation).await;
+            installation.end(ended);
+            Ok::<(), Infallible>(())
+        });
+    }
+
+    async fn decode_and_install(
+        &self,
+        received: SnapshotFile,
+        installation: &Arc<Installation>,
+    ) -> Result<(), Refusal> {
+        let stop = self.inner.context.tasks.stop();
+        let (of_thread, meta) = (installation.clone(), installation.which.meta.clone());
+        let decode = move || {
+            process::in_background(|| {
+                received.decoded(&of_thread.which.meta, &|at| of_thread.advance(at))
+            })
+        };
+        let decoding = self.inner.context.tasks.spawn_blocking("snapshot-decode", decode);
+        // Cancel-safe: if the node stops, the decoding must end too.
+        let decoded = tokio::select! {
+            decoded = decoding => decoded.map_err(stopped)?,
+            () = stop.requested() => {
+                installation.supersede();
+                return Err(stopped("this node is stopping"));
+            }
+        };
+        let snapshot = decoded.map_err(|error| match error.kind() {
+            io::ErrorKind::InvalidData | io::ErrorKind::Unsupported => malformed(error),
+            _ => stopped(error),
+        })?;
+        let vote = *installation.vote();
+        // The node may have received these entries in another way.
+        if is_covered(vote, meta.last_log_id, self.locally_committed())? {
+            return Ok(());
+        }
+        self.cut_uncommitted(vote, meta.last_log_id).await?;
+        self.announce(vote, meta.last_log_id).await?;
+        let snapshot = openraft::Snapshot { meta, snapshot };
+        let installed = self.inner.openraft.install_full_snapshot(vote, snapshot).await;
+        if installed.map_err(stopped)?.vote == vote {
+            return Ok(());
+        }
+        Err(stopped("another leader was elected meanwhile"))
+    }
+
+    /// Removes entries that no leader will ever commit: those that are before the end of the
+    /// snapshot and of a later term, and all after them. openraft would keep them
+    /// (docs/openraft.md).
+    async fn cut_uncommitted(&self, vote: Vote, covered: Option<LogId>) -> Result<(), Refusal> {
+        let Some(covered) = covered else { return Ok(()) };
+        let next = |id: Option<&LogId>| id.map_or(0, |id| id.index.saturating_add(1));
+        let find = move |state: &RaftState<TypeConfig>| {
+            let end = next(state.log_ids.last()).min(covered.index);
+            let is_later = |id: LogId| id.leader_id > covered.leader_id;
+            (next(state.local_committed())..end)
+                .find(|index| state.log_ids.get(*index).is_some_and(is_later))
+        };
+        let found = self.inner.openraft.with_raft_state(find).await.map_err(stopped)?;
+        let Some(index) = found else { return Ok(()) };
+        // A message that names an entry of another term at this index makes openraft truncate its
+        // log.
+        let prev_log_id = Some(LogId { index, ..covered });
+        let (entries, leader_commit) = (Vec::new(), None);
+        let request = AppendEntriesRequest { vote, prev_log_id, entries, leader_commit };
+        self.inner.openraft.append_entries(request).await.map_err(stopped)?;
+        Ok(())
+    }
+
+    /// Tells openraft that everything up to the end of the snapshot is committed.
+    ///
+    /// This node may have later entries from that leader, without knowing that they are committed.
+    /// openraft would then install the snapshot, and take its end for the end of the log
+    /// (docs/openraft.md). With this message openraft first applies its own entries, and finds that
+    /// it does not need the snapshot.
+    async fn announce(&self, vote: Vote, committed: Option<LogId>) -> Result<(), Refusal> {
+        // Like a heartbeat to a node whose log is not known. If the message named an entry that
+        // this node lacks, openraft would truncate its log at the wrong place.
+        let (prev_log_id, entries) = (None, Vec::new());
+        let request = AppendEntriesRequest { vote, prev_log_id, entries, leader_commit: committed };
+        self.inner.openraft.append_entries(request).await.map_err(stopped)?;
+        Ok(())
+    }
+
+    /// Removes received parts of a snapshot that this node no longer needs.
+    pub(crate) async fn forget_parts(&self, applied: Option<Index>) {
+        if self.incoming_snapshot().is_none_or(|comes| Some(Index::new(comes.upto)) > applied) {
+            return;
+        }
+        let this = self.clone();
+        let forget = move || this.inner.incoming.forget(applied);
+        let forgotten = self.inner.context.tasks.spawn_blocking("snapshot-forget", forget).await;
+        // A panic was already reported.
+        drop(forgotten);
+    }
+}
+
+/// Whether everything in a snapshot that ends at `last` is committed on this node.
+///
+/// openraft panics on a snapshot that no correct leader can send. Another node must not be able to
+/// end this node with one.
+fn is_covered(vote: Vote, last: Option<LogId>, committed: Option<LogId>) -> Result<bool, Refusal> {
+    let Some(last) = last else {
+        return Err(malformed("the snapshot covers no entries"));
+    };
+    if last.leader_id.term > vote.leader_id.term {
+        return Err(malformed("the snapshot is from a later term than its sender"));
+    }
+    let Some(committed) = committed else { return Ok(false) };
+    match (last.index <= committed.index, last <= committed) {
+        (true, true) => Ok(true),
+        (false, false) => Ok(false),
+        _ => Err(malformed("the snapshot contradicts the entries that are committed on this node")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::types::log_id;
+
+    #[test]
+    fn a_snapshot_is_needed_unless_all_of_it_is_committed() {
+        let vote = Vote::new_committed(5, 1);
+        let covered = |committed| is_covered(vote, Some(log_id(1, 9)), committed);
+        assert_eq!(covered(None), Ok(false));
+        assert_eq!(covered(Some(log_id(1, 8))), Ok(false));
+        assert_eq!(covered(Some(log_id(1, 9))), Ok(true));
+        assert_eq!(covered(Some(log_id(3, 12))), Ok(true));
+        assert!(covered(Some(log_id(2, 8))).is_err(), "a later term at an earlier index");
+        assert!(covered(Some(log_id(0, 9))).is_err(), "another entry at the same index");
+    }
+}

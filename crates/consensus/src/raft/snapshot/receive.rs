@@ -1,0 +1,355 @@
+//! A snapshot that a leader is sending to this node: the received parts, and the progress of its
+//! installation.
+//!
+//! # Invariants
+//! - IN1 Received parts are not sent again while the leader sends the same snapshot. The answer
+//!   says where to continue. This is so for a new leader too, if its snapshot has the same
+//!   bytes. If not, the checksum is wrong, and the snapshot is sent again.
+//! - IN2 There is one incoming snapshot at a time. When another one begins, the decoding of the
+//!   previous one soon ends, and its file is removed.
+//! - IN3 Every message is answered within [`PATIENCE`] plus the time that the disk needs.
+
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bitacora_os::{LockGuard, lock};
+use bitacora_peer::Refusal;
+use bitacora_types::Index;
+use tokio::sync::watch;
+
+use super::files::{PartialSnapshot, SnapshotFile, Snapshots};
+use crate::followers::Transfer;
+use crate::raft::network::messages::{SnapshotChunk, SnapshotProgress};
+use crate::raft::types::{SnapshotMeta, Vote};
+
+/// How long an answer waits for the end of an installation. Most installations end sooner, and
+/// every sender waits longer than this.
+const PATIENCE: Duration = Duration::from_millis(250);
+
+/// Identifies a snapshot. It has the same bytes on every node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct SnapshotId {
+    pub(crate) meta: SnapshotMeta,
+    total: u64,
+}
+
+impl SnapshotId {
+    fn transfer(&self) -> Transfer {
+        Transfer::new(self.meta.last_log_id.map_or(0, |last| last.index), self.total)
+    }
+}
+
+/// The snapshot that this node is receiving, if any.
+pub(crate) struct Incoming {
+    /// Held while a part is written to disk.
+    receiving: Mutex<Receiving>,
+    progress: Arc<watch::Sender<Option<Transfer>>>,
+}
+
+struct Receiving {
+    snapshots: Snapshots,
+    stage: Stage,
+    /// Number of snapshots that were begun. Makes the names of their files unique.
+    begun: u64,
+}
+
+enum Stage {
+    Nothing,
+    /// Its parts are arriving.
+    Parts(SnapshotId, PartialSnapshot),
+    /// All parts have arrived.
+    Whole(Arc<Installation>),
+}
+
+/// The result of taking a part.
+pub(crate) enum Received {
+    /// There is more to come: the sender continues at this offset.
+    GoOn(u64),
+    /// This was the last part. The caller must decode and install the snapshot.
+    Complete(SnapshotFile, Arc<Installation>),
+    /// All parts had arrived before.
+    Known(Arc<Installation>),
+}
+
+impl Incoming {
+    /// Stores incoming snapshots in the folder of `snapshots`.
+    pub(crate) fn new(snapshots: Snapshots) -> Self {
+        let receiving = Mutex::new(Receiving { snapshots, stage: Stage::Nothing, begun: 0 });
+        Self { receiving, progress: Arc::new(watch::Sender::new(None)) }
+    }
+
+    /// The progress; `None` if no snapshot is arriving.
+    pub(crate) fn progress(&self) -> Option<Transfer> {
+        *self.progress.borrow()
+    }
+
+    /// Takes a part. A part that begins at the end of the snapshot has no bytes: with it, the
+    /// sender only asks for the progress. If a part does not fit, the result has the offset that
+    /// does. Blocks.
+    ///
+    /// After an error the received parts are removed: an incomplete snapshot must not use the space
+    /// of a full disk, and after a failed sync it is not known which bytes are on the disk.
+    pub(crate) fn take(&self, chunk: &SnapshotChunk) -> io::Result<Received> {
+        let mut receiving = lock(&self.receiving);
+        receiving.add(chunk, &self.progress).inspect_err(|_| {
+            self.progress.send_replace(None);
+        })
+    }
+
+    /// Removes the received parts if this node has applied everything that they cover. Blocks.
+    pub(super) fn forget(&self, applied: Option<Index>) {
+        let mut receiving = lock(&self.receiving);
+        let is_covered = |which: &SnapshotId| Some(Index::new(which.transfer().upto)) <= applied;
+        if matches!(&receiving.stage, Stage::Parts(which, _) if is_covered(which)) {
+            receiving.stage = Stage::Nothing;
+            self.progress.send_replace(None);
+        }
+    }
+}
+
+impl Receiving {
+    fn add(
+        &mut self,
+        chunk: &SnapshotChunk,
+        progress: &Arc<watch::Sender<Option<Transfer>>>,
+    ) -> io::Result<Received> {
+        let which = SnapshotId { meta: chunk.meta.clone(), total: chunk.total };
+        let is_first = chunk.offset == 0;
+        let mut file = match std::mem::replace(&mut self.stage, Stage::Nothing) {
+            // After a failure, a sender that starts at the beginning gets another attempt.
+            Stage::Whole(known) if known.which == which && !(is_first && known.has_failed()) => {
+                *known.vote() = chunk.vote;
+                self.stage = Stage::Whole(known.clone());
+                return Ok(Received::Known(known));
+            }
+            Stage::Parts(comes, file) if comes == which => file,
+            other if is_first => {
+                // First, because the next snapshot needs the space.
+                give_up(other);
+                self.begun = self.begun.wrapping_add(1);
+                self.snapshots.grow(self.begun, which.total)?
+            }
+            other => {
+                self.stage = other;
+                return Ok(Received::GoOn(0));
+            }
+        };
+        if file.length() == chunk.offset {
+            file.add(&chunk.bytes)?;
+        }
+        let received = file.length();
+        progress.send_replace(Some(Transfer { received, ..which.transfer() }));
+        if received < which.total {
+            self.stage = Stage::Parts(which, file);
+            return Ok(Received::GoOn(received));
+        }
+        let file = file.whole()?;
+        let installation = Installation::new(which, chunk.vote, progress.clone());
+        let installation = Arc::new(installation);
+        self.stage = Stage::Whole(installation.clone());
+        Ok(Received::Complete(file, installation))
+    }
+}
+
+/// Its file is removed now, or when its decoding ends, which is soon.
+fn give_up(stage: Stage) {
+    if let Stage::Whole(installation) = stage {
+        installation.supersede();
+    }
+}
+
+/// A complete snapshot, until it is installed or its installation has failed.
+pub(crate) struct Installation {
+    pub(super) which: SnapshotId,
+    /// The vote of the leader that sent the last message. The snapshot is installed with it.
+    vote: Mutex<Vote>,
+    decoded: AtomicU64,
+    /// Whether this snapshot is no longer needed.
+    is_superseded: AtomicBool,
+    ended: watch::Sender<Option<Result<(), Refusal>>>,
+    progress: Arc<watch::Sender<Option<Transfer>>>,
+}
+
+impl Installation {
+    fn new(which: SnapshotId, vote: Vote, progress: Arc<watch::Sender<Option<Transfer>>>) -> Self {
+        let (decoded, is_superseded) = (AtomicU64::new(0), AtomicBool::new(false));
+        let (vote, ended) = (Mutex::new(vote), watch::Sender::new(None));
+        Self { which, vote, decoded, is_superseded, ended, progress }
+    }
+
+    pub(crate) fn vote(&self) -> LockGuard<'_, Vote> {
+        lock(&self.vote)
+    }
+
+    fn has_failed(&self) -> bool {
+        matches!(&*self.ended.borrow(), Some(Err(_)))
+    }
+
+    /// Reports that `decoded` bytes are decoded.
+    ///
+    /// # Errors
+    /// If this snapshot is no longer needed.
+    pub(super) fn advance(&self, decoded: u64) -> io::Result<()> {
+        if self.is_superseded.load(Ordering::Relaxed) {
+            return Err(io::Error::other("the snapshot is no longer needed"));
+        }
+        self.decoded.store(decoded, Ordering::Relaxed);
+        let received = self.which.total;
+        self.progress.send_replace(Some(Transfer { received, decoded, ..self.which.transfer() }));
+        Ok(())
+    }
+
+    pub(crate) fn end(&self, result: Result<(), Refusal>) {
+        if !self.is_superseded.load(Ordering::Relaxed) {
+            self.progress.send_replace(None);
+        }
+        self.ended.send_replace(Some(result));
+    }
+
+    /// Makes the decoding end soon: the snapshot is no longer needed.
+    pub(super) fn supersede(&self) {
+        self.is_superseded.store(true, Ordering::Relaxed);
+    }
+
+    /// The answer to the sender: the snapshot is installed, its installation has failed, or it is
+    /// still being decoded (IN3).
+    pub(crate) async fn answer(&self) -> Result<SnapshotProgress, Refusal> {
+        let mut ended = self.ended.subscribe();
+        let end = tokio::time::timeout(PATIENCE, ended.wait_for(Option::is_some)).await;
+        // The inner error cannot happen: the watch channel's sender is in `self`.
+        match end.ok().and_then(|end| end.ok()?.clone()) {
+            None => Ok(SnapshotProgress::Decoding(self.decoded.load(Ordering::Relaxed))),
+            Some(Ok(())) => Ok(SnapshotProgress::Next(self.which.total)),
+            Some(Err(refusal)) => Err(refusal),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use bitacora_os::fake::MemDisk;
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::raft::network::inbound::{malformed, stopped};
+    use crate::raft::types::log_id;
+
+    const DIR: &str = "/data";
+
+    fn incoming(disk: &MemDisk) -> Incoming {
+        Incoming::new(Snapshots::open(Arc::new(disk.clone()), Path::new(DIR), u64::MAX).unwrap().0)
+    }
+
+    /// A part of a snapshot of ten bytes that covers the entries up to `last`.
+    fn part(term: u64, last: u64, offset: u64, bytes: &'static [u8]) -> SnapshotChunk {
+        let meta = SnapshotMeta { last_log_id: Some(log_id(1, last)), ..SnapshotMeta::default() };
+        let (vote, bytes) = (Vote::new_committed(term, 1), Bytes::from_static(bytes));
+        SnapshotChunk { vote, meta, offset, total: 10, bytes }
+    }
+
+    fn goes_on(incoming: &Incoming, part: &SnapshotChunk) -> Option<u64> {
+        match incoming.take(part).unwrap() {
+            Received::GoOn(next) => Some(next),
+            Received::Complete(..) | Received::Known(_) => None,
+        }
+    }
+
+    fn files(disk: &MemDisk) -> usize {
+        disk.lengths().len()
+    }
+
+    #[test]
+    fn a_sender_that_begins_again_learns_where_to_continue_in1() {
+        let disk = MemDisk::new();
+        let incoming = incoming(&disk);
+        assert_eq!(goes_on(&incoming, &part(1, 9, 0, b"0123")), Some(4));
+        assert_eq!(goes_on(&incoming, &part(1, 9, 0, b"0123")), Some(4));
+        assert_eq!(goes_on(&incoming, &part(2, 9, 0, b"0123")), Some(4));
+        assert_eq!(goes_on(&incoming, &part(2, 9, 8, b"89")), Some(4), "a gap");
+        assert_eq!(
+            goes_on(&incoming, &part(2, 8, 4, b"4567")),
+            Some(0),
+            "a part of another snapshot"
+        );
+        assert_eq!(incoming.progress().unwrap().received, 4);
+        let last = part(2, 9, 4, b"456789");
+        let Received::Complete(file, installation) = incoming.take(&last).unwrap() else {
+            panic!("all parts have arrived")
+        };
+        assert_eq!(file.read(0, 100).unwrap(), b"0123456789"[..]);
+        // The last part again, then a question and a first part from the next leader.
+        for again in [last, part(3, 9, 10, b""), part(3, 9, 0, b"0123")] {
+            assert!(matches!(incoming.take(&again), Ok(Received::Known(_))));
+        }
+        assert_eq!(
+            *installation.vote(),
+            Vote::new_committed(3, 1),
+            "installed with the vote of the last sender"
+        );
+    }
+
+    #[test]
+    fn another_snapshot_ends_the_decoding_of_the_previous_one_and_removes_its_file_in2() {
+        let disk = MemDisk::new();
+        let incoming = incoming(&disk);
+        goes_on(&incoming, &part(1, 9, 0, b"0123"));
+        goes_on(&incoming, &part(1, 10, 0, b"0123"));
+        assert_eq!(files(&disk), 1);
+        let last = incoming.take(&part(1, 10, 4, b"456789")).unwrap();
+        let Received::Complete(file, installation) = last else { panic!("all parts have arrived") };
+        installation.advance(5).unwrap();
+        assert_eq!(incoming.progress().unwrap().decoded, 5);
+        goes_on(&incoming, &part(1, 11, 0, b"0123"));
+        assert!(installation.advance(6).is_err(), "it is no longer needed");
+        drop(file);
+        assert_eq!(files(&disk), 1);
+        installation.end(Err(stopped("given up")));
+        assert_eq!(incoming.progress().unwrap().received, 4, "the progress of the next snapshot");
+    }
+
+    #[test]
+    fn after_a_failure_the_same_snapshot_can_be_sent_again() {
+        let disk = MemDisk::new();
+        let incoming = incoming(&disk);
+        let all = part(1, 9, 0, b"0123456789");
+        let Ok(Received::Complete(_, installation)) = incoming.take(&all) else {
+            panic!("all parts have arrived")
+        };
+        installation.end(Err(malformed("a flipped bit")));
+        let asked = incoming.take(&part(1, 9, 10, b""));
+        assert!(matches!(asked, Ok(Received::Known(_))), "the sender learns the reason");
+        assert!(matches!(incoming.take(&all), Ok(Received::Complete(..))));
+    }
+
+    #[test]
+    fn a_snapshot_that_does_not_fit_or_is_not_needed_uses_no_space() {
+        let disk = MemDisk::new();
+        let incoming = incoming(&disk);
+        goes_on(&incoming, &part(1, 9, 0, b"0123"));
+        disk.set_size(disk.used());
+        assert!(incoming.take(&part(1, 9, 4, b"4567")).is_err());
+        assert_eq!((files(&disk), incoming.progress()), (0, None));
+        disk.set_size(u64::MAX);
+        assert_eq!(goes_on(&incoming, &part(1, 9, 4, b"4567")), Some(0), "from its beginning");
+        goes_on(&incoming, &part(1, 9, 0, b"0123"));
+        incoming.forget(Some(Index::new(8)));
+        assert_eq!(files(&disk), 1, "it is still needed");
+        incoming.forget(Some(Index::new(9)));
+        assert_eq!((files(&disk), incoming.progress()), (0, None));
+    }
+
+    #[test]
+    fn a_snapshot_whose_last_sync_failed_must_be_sent_again() {
+        let disk = MemDisk::new();
+        let incoming = incoming(&disk);
+        // The file is created, written and synced. The sync fails.
+        disk.fail_at(disk.calls() + 2);
+        assert!(incoming.take(&part(1, 9, 0, b"0123456789")).is_err());
+        assert!(disk.has_failed());
+        assert_eq!(goes_on(&incoming, &part(1, 9, 10, b"")), Some(0), "it is not on the disk");
+    }
+}

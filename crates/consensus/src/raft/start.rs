@@ -1,0 +1,140 @@
+//! Starts openraft over an open log and the newest snapshot.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bitacora_config::TimingConfig;
+use bitacora_os::process;
+use bitacora_state::State;
+use openraft::SnapshotPolicy;
+
+use super::activity::RecentWrites;
+use super::barrier::Barriers;
+use super::election::heartbeat_stats::SentHeartbeats;
+use super::election::leader::Leader;
+use super::error::StartError;
+use super::gate::Gate;
+use super::membership::addresses::Addresses;
+use super::membership::view::Memberships;
+use super::network::outbound::{Network, Shared};
+use super::node::{Inner, Openraft, Raft};
+use super::snapshot::files::Snapshots;
+use super::snapshot::receive::Incoming;
+use super::storage::log_storage::LogStorage;
+use super::storage::state_machine::StateMachine;
+use super::types::SnapshotMeta;
+use crate::context::Context;
+use crate::followers::Followers;
+
+/// Lower limit of the time that a follower has to sync entries. After that time the leader sends
+/// them again.
+const APPEND_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+
+impl Raft {
+    /// Reads the newest snapshot and the log, and starts openraft. `may_stand`: whether this node
+    /// may stand for election at once.
+    pub(crate) async fn start(
+        context: Arc<Context>,
+        wal: bitacora_wal::Handle,
+        data_dir: &Path,
+        may_stand: bool,
+    ) -> Result<Self, StartError> {
+        let (addresses, followers) =
+            (Arc::new(Addresses::default()), Arc::new(Followers::default()));
+        let (snapshots, restored) = open_snapshots(&context, data_dir).await?;
+        let has = restored.as_ref().and_then(|(meta, _)| meta.last_log_id);
+        if let Some(purged) = wal.bounds().purged
+            && has.is_none_or(|has| has.index < purged.get())
+        {
+            return Err(StartError::NoSnapshot(purged));
+        }
+        let machine = StateMachine::new(snapshots.clone(), restored, context.clone());
+        let log = LogStorage { wal, followers: followers.clone(), context: context.clone() };
+        let timing = &context.timing;
+        let network = Network(Shared {
+            context: context.clone(),
+            followers: followers.clone(),
+            addresses: addresses.clone(),
+            own_beat: Arc::new(SentHeartbeats::new(timing.heartbeat_interval)),
+            append_timeout: APPEND_TIMEOUT_MIN.max(timing.election_timeout_max.saturating_mul(4)),
+        });
+        let config = Arc::new(openraft_config(&context, may_stand)?);
+        let id = context.me.node.get();
+        let openraft = Openraft::new(id, config, network, log.clone(), machine.clone()).await;
+        let openraft = openraft.map_err(|fatal| StartError::Raft(fatal.to_string()))?;
+        let raft = Self {
+            inner: Arc::new(Inner {
+                context,
+                metrics: openraft.metrics(),
+                openraft,
+                log,
+                machine,
+                followers,
+                memberships: Memberships::new(addresses),
+                leader: Leader::default(),
+                gate: Gate::default(),
+                barriers: Barriers::default(),
+                incoming: Incoming::new(snapshots),
+                recent_writes: RecentWrites::default(),
+            }),
+        };
+        raft.allow_elections(may_stand);
+        raft.keep_beating();
+        Ok(raft)
+    }
+}
+
+/// Reads the newest snapshot. That may take long, so it does not run on the runtime's thread.
+async fn open_snapshots(
+    context: &Context,
+    data_dir: &Path,
+) -> Result<(Snapshots, Option<(SnapshotMeta, State)>), StartError> {
+    let (disk, data_dir) = (context.os.disk.clone(), data_dir.to_owned());
+    let max_bytes = context.changes_max_bytes;
+    let open = move || process::in_background(|| Snapshots::open(disk, &data_dir, max_bytes));
+    let opened = context.tasks.spawn_blocking("snapshot-open", open).await;
+    opened.map_err(io::Error::other)?
+}
+
+/// How long openraft waits for the answer to a heartbeat: less than any election timeout.
+fn heartbeat_deadline_ms(timing: &TimingConfig) -> u64 {
+    ms(timing.election_timeout_min).saturating_sub(1).max(1)
+}
+
+fn ms(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn openraft_config(context: &Context, may_stand: bool) -> Result<openraft::Config, StartError> {
+    let timing = &context.timing;
+    let election_max = ms(timing.election_timeout_max);
+    let config = openraft::Config {
+        cluster_name: context.me.cluster.to_string(),
+        // openraft uses this also as the deadline for a heartbeat's answer, and ignores later
+        // answers. So the deadline is long, and `heartbeat` sends heartbeats more often.
+        heartbeat_interval: heartbeat_deadline_ms(timing),
+        enable_elect: may_stand,
+        election_timeout_min: ms(timing.election_timeout_min),
+        election_timeout_max: election_max,
+        max_payload_entries: 1024,
+        // A follower that is behind gets entries as long as the log has them, not a snapshot.
+        replication_lag_threshold: u64::MAX,
+        // This node decides itself when to make a snapshot, and which entries to delete.
+        snapshot_policy: SnapshotPolicy::Never,
+        max_in_snapshot_log_to_keep: u64::MAX,
+        broadcast_submitted_on_append: Some(true),
+        enable_pre_vote: Some(true),
+        // Followers may have entries that a leader had not synced before it crashed. If that leader
+        // continued in the same term, it would put other entries at the same positions.
+        enable_leader_restore: Some(false),
+        // How long a leader without a majority sends no heartbeats, so that its followers can elect
+        // another leader. For that, they must hear nothing for up to two election timeouts. The
+        // third one is a reserve: the old leader still sends entries again.
+        quorum_loss_probe_interval: Some(election_max.saturating_mul(3)),
+        backoff: "50ms 100ms 200ms ..500ms".to_owned(),
+        ..openraft::Config::default()
+    };
+    config.validate().map_err(|error| StartError::Config(error.to_string()))
+}

@@ -1,0 +1,89 @@
+//! Writes the log and the snapshot of a new cluster of one node, which begins with a given state.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+
+use bitacora_config::LogConfig;
+use bitacora_os::{Os, lock};
+use bitacora_peer::envelope::Address;
+use bitacora_state::StateView;
+use bitacora_types::Position;
+use bitacora_wal::thread::{self, Limits};
+use bitacora_wal::{Driver as _, NoObserver, Presence, Slot, WalError};
+use bytes::Bytes;
+
+use crate::raft::codec;
+use crate::raft::error::StartError;
+use crate::raft::snapshot::files::Snapshots;
+use crate::raft::types::{MemberNode, Membership, SnapshotMeta, StoredMembership, Vote, log_id};
+
+/// The only node of a new cluster.
+pub(crate) struct FirstNode<'a> {
+    pub(crate) data_dir: &'a Path,
+    pub(crate) log_dir: &'a Path,
+    pub(crate) address: Address,
+    pub(crate) member: MemberNode,
+}
+
+/// Writes the files durably. The log continues after `last`, the last entry in `state`. The log is
+/// written before the snapshot, because there may be too little space for it.
+pub(crate) fn write_files(
+    os: &Os,
+    node: FirstNode<'_>,
+    last: Position,
+    state: &StateView,
+) -> Result<(), StartError> {
+    let id = node.address.node.get();
+    let nodes = BTreeMap::from([(id, node.member)]);
+    let membership = Membership::new(vec![BTreeSet::from([id])], nodes);
+    let membership = membership.map_err(|error| StartError::Raft(error.to_string()))?;
+    let at = Some(log_id(last.term.get(), last.index.get()));
+    let last_membership = StoredMembership::new(at, membership);
+    // A term never decreases, so the new cluster continues in the term of the state.
+    write_log(os, node.log_dir, node.address, &Vote::new(last.term.get(), id), last)?;
+    let (snapshots, _) = Snapshots::open(os.disk.clone(), node.data_dir, 0)?;
+    snapshots.build(state, &SnapshotMeta { last_log_id: at, last_membership })?;
+    Ok(())
+}
+
+/// Writes a log without entries that continues after `last`.
+fn write_log(
+    os: &Os,
+    dir: &Path,
+    node: Address,
+    vote: &Vote,
+    last: Position,
+) -> Result<(), StartError> {
+    let log = LogConfig::default();
+    let options = bitacora_wal::Options {
+        segment_size_bytes: log.segment_size_bytes,
+        cache_bytes: log.cache_bytes,
+        cluster: node.cluster,
+        node: node.node,
+        salt_seed: os.random.next_u64(),
+        presence: Presence::MayBeNew,
+    };
+    let (disk, clock) = (os.disk.clone(), os.clock.clone());
+    let opened = bitacora_wal::open(disk, clock, dir, &options, Arc::new(NoObserver))?;
+    let (handle, threads) = thread::spawn(opened, Limits::default()).map_err(StartError::Io)?;
+    // Nothing frees space here, so a full disk is an error.
+    threads.stop_waiting();
+    let failed: Arc<Mutex<Option<WalError>>> = Arc::default();
+    let done = || -> bitacora_wal::Callback {
+        let failed = failed.clone();
+        Box::new(move |result| {
+            if let Err(error) = result {
+                lock(&failed).get_or_insert(error);
+            }
+        })
+    };
+    let frontier: Bytes = codec::encode_log_id(log_id(last.term.get(), last.index.get()));
+    handle.save(Slot::Vote, codec::encode_vote(vote), done())?;
+    handle.purge(last.index, frontier, done())?;
+    threads.close()?;
+    match lock(&failed).take() {
+        Some(error) => Err(error.into()),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,271 @@
+//! openraft's log, stored in the write-ahead log.
+//!
+//! # Invariants
+//! - LS1 `append` returns when the entries can be read. Its callback runs after their fdatasync.
+//! - LS2 `save_vote`, `truncate_after` and `purge` return after their own fdatasync. They use the
+//!   same queue as the entries, so nothing overtakes a vote.
+//! - LS3 A reader gets at most [`READ_MAX_BYTES`] at a time, where openraft allows it.
+
+use std::fmt::Debug;
+use std::io;
+use std::ops::{Bound, Range, RangeBounds};
+use std::sync::Arc;
+
+use bitacora_tasks::Tasks;
+use bitacora_types::Index;
+use bitacora_wal::{Slot, WalError};
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt, TryStreamExt, stream};
+use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
+use openraft::{EntryPayload, OptionalSend};
+use tokio::sync::oneshot;
+
+use super::commit_hint;
+use crate::context::Context;
+use crate::followers::Followers;
+use crate::raft::codec;
+use crate::raft::error::ReadLogError;
+use crate::raft::types::{Entry, LogId, Payload, TypeConfig, Vote, position};
+
+/// Maximum bytes that a reader gets at a time: as much as a message to a follower has.
+pub(super) const READ_MAX_BYTES: u64 = 1 << 20;
+
+/// The raft log of one node. Clones are the same log.
+#[derive(Clone)]
+pub(crate) struct LogStorage {
+    pub(crate) wal: bitacora_wal::Handle,
+    /// Where this node's own fdatasyncs are reported.
+    pub(crate) followers: Arc<Followers>,
+    pub(crate) context: Arc<Context>,
+}
+
+impl LogStorage {
+    async fn read(&self, from: u64, end: u64, max_bytes: u64) -> io::Result<Vec<Bytes>> {
+        let range = Index::new(from)..Index::new(end);
+        let read = read_encoded(&self.wal, &self.context.tasks, range, max_bytes).await;
+        read.map_err(|error| {
+            // openraft stops at this error and reports only its own text. So the cause is recorded
+            // here.
+            let health = &self.context.health;
+            match &error {
+                ReadLogError::Wal(failure @ WalError::Io { .. }) => health.failed(failure),
+                ReadLogError::Wal(damage) if damage.is_damage() => health.damaged(damage),
+                _ => {}
+            }
+            io::Error::other(error)
+        })
+    }
+
+    /// The part of `range` that is in the log, as `from..end`.
+    fn clamp(&self, range: &impl RangeBounds<u64>) -> (u64, u64) {
+        let bounds = self.wal.bounds();
+        let first = bounds.first.map_or(0, Index::get);
+        let after_last = bounds.last.map_or(0, |last| last.next().get());
+        let from = match range.start_bound() {
+            Bound::Included(start) => *start,
+            Bound::Excluded(start) => start.saturating_add(1),
+            Bound::Unbounded => 0,
+        };
+        let end = match range.end_bound() {
+            Bound::Included(end) => end.saturating_add(1),
+            Bound::Excluded(end) => *end,
+            Bound::Unbounded => u64::MAX,
+        };
+        (from.max(first), end.min(after_last))
+    }
+
+    fn last_purged(&self) -> io::Result<Option<LogId>> {
+        let decode =
+            |(_, note): (Index, Bytes)| codec::decode_log_id(note).map_err(io::Error::from);
+        self.wal.purged().map(decode).transpose()
+    }
+}
+
+/// The encoded entries of `range`: at least one if there is one, then up to `max_bytes`. Entries
+/// that are not in memory are read on another thread.
+pub(super) async fn read_encoded(
+    wal: &bitacora_wal::Handle,
+    tasks: &Tasks,
+    range: Range<Index>,
+    max_bytes: u64,
+) -> Result<Vec<Bytes>, ReadLogError> {
+    if wal.is_cached(range.start) {
+        return Ok(wal.read(range.start, range.end, max_bytes)?);
+    }
+    let wal = wal.clone();
+    let read = move || wal.read(range.start, range.end, max_bytes);
+    let read = tasks.spawn_blocking("log-read", read).await;
+    Ok(read.map_err(|_| ReadLogError::Stopping)??)
+}
+
+fn to_io(error: WalError) -> io::Error {
+    io::Error::other(error)
+}
+
+/// A callback for the log, and a future that waits for its call.
+fn signal() -> (bitacora_wal::Callback, impl Future<Output = io::Result<()>>) {
+    let (sender, receiver) = oneshot::channel();
+    // If the receiver is gone, the caller no longer waits.
+    let done: bitacora_wal::Callback = Box::new(move |result| drop(sender.send(result)));
+    let wait = async move {
+        match receiver.await {
+            Ok(result) => result.map_err(to_io),
+            Err(_) => Err(io::Error::other("the log's thread has ended")),
+        }
+    };
+    (done, wait)
+}
+
+impl RaftLogReader<TypeConfig> for LogStorage {
+    async fn try_get_log_entries<RB>(&mut self, range: RB) -> Result<Vec<Entry>, io::Error>
+    where
+        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
+    {
+        self.entries_stream(range).await.try_collect().await
+    }
+
+    async fn entries_stream<RB>(
+        &mut self,
+        range: RB,
+    ) -> impl Stream<Item = Result<Entry, io::Error>> + OptionalSend
+    where
+        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
+    {
+        let (from, end) = self.clamp(&range);
+        let log = &*self;
+        let chunks = stream::try_unfold(from, move |next| async move {
+            if next >= end {
+                return Ok::<_, io::Error>(None);
+            }
+            let chunk = log.read(next, end, READ_MAX_BYTES).await?;
+            if chunk.is_empty() {
+                let why =
+                    format!("the log has no entry {next}, but entries up to {end} were requested");
+                return Err(io::Error::other(why));
+            }
+            let next = next.saturating_add(chunk.len() as u64);
+            Ok(Some((chunk, next)))
+        });
+        let decode = |bytes| codec::decode_entry(bytes).map_err(io::Error::from);
+        chunks.map_ok(move |chunk| stream::iter(chunk).map(decode)).try_flatten().boxed()
+    }
+
+    async fn limited_get_log_entries(
+        &mut self,
+        start: u64,
+        end: u64,
+    ) -> Result<Vec<Entry>, io::Error> {
+        let entries = self.read(start, end, READ_MAX_BYTES).await?;
+        let decode = |bytes| codec::decode_entry(bytes).map_err(io::Error::from);
+        entries.into_iter().map(decode).collect()
+    }
+
+    async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
+        let decode = |bytes| codec::decode_vote(bytes).map_err(io::Error::from);
+        self.wal.saved(Slot::Vote).map(decode).transpose()
+    }
+}
+
+impl RaftLogStorage<TypeConfig> for LogStorage {
+    type LogReader = Self;
+
+    async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
+        let last_purged_log_id = self.last_purged()?;
+        let bounds = self.wal.bounds();
+        let last_log_id = match (bounds.first, bounds.last) {
+            (Some(_), Some(last)) => {
+                let entries = self.read(last.get(), last.next().get(), 1).await?;
+                let last = entries.into_iter().next();
+                last.map(codec::decode_entry).transpose()?.map(|entry| entry.log_id)
+            }
+            _ => last_purged_log_id,
+        };
+        Ok(LogState { last_purged_log_id, last_log_id })
+    }
+
+    async fn get_log_reader(&mut self) -> Self {
+        self.clone()
+    }
+
+    async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+        let (done, saved) = signal();
+        self.wal.save(Slot::Vote, codec::encode_vote(vote), done).map_err(to_io)?;
+        saved.await
+    }
+
+    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
+        let Some(committed) = committed else { return Ok(()) };
+        // Only a hint that shortens recovery. Nothing waits for it, and the log may leave it out.
+        let nobody: bitacora_wal::Callback = Box::new(|_| ());
+        let hint = commit_hint::encode(committed, &self.followers.acknowledged());
+        match self.wal.save(Slot::Committed, hint, nobody) {
+            Ok(()) | Err(WalError::Full) => Ok(()),
+            Err(error) => Err(to_io(error)),
+        }
+    }
+
+    async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
+        let Some(saved) = self.wal.saved(Slot::Committed) else { return Ok(None) };
+        let (hint, known) = commit_hint::decode(saved)?;
+        self.followers.learn(known);
+        // Without its entry the hint is useless, and openraft would refuse to start with it.
+        let entry = self.try_get_log_entries(hint.index..=hint.index).await?.pop();
+        Ok(entry.map(|entry| entry.log_id).filter(|found| *found == hint))
+    }
+
+    async fn append<I>(
+        &mut self,
+        entries: I,
+        callback: IOFlushed<TypeConfig>,
+    ) -> Result<(), io::Error>
+    where
+        I: IntoIterator<Item = Entry> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        let mut first = None;
+        let mut last = None;
+        let mut payloads = Vec::new();
+        for entry in entries {
+            first.get_or_insert(entry.log_id);
+            last = Some(entry.log_id);
+            payloads.push(codec::encode_entry(&entry));
+            if let EntryPayload::Normal(Payload { trace: Some(trace), .. }) = entry.payload {
+                let now = self.context.os.clock.monotonic();
+                self.context.spans.mark(Index::new(entry.log_id.index), *trace, now);
+            }
+        }
+        let (Some(first), Some(last)) = (first, last) else {
+            callback.io_completed(Ok(()));
+            return Ok(());
+        };
+        let last = position(last);
+        let (followers, context) = (self.followers.clone(), self.context.clone());
+        let came = self.context.os.clock.monotonic();
+        let done: bitacora_wal::Callback = Box::new(move |result| {
+            if result.is_ok() {
+                followers.durable(context.me.node, last, came, context.os.clock.monotonic());
+            }
+            callback.io_completed(result.map_err(to_io));
+        });
+        let (first, bytes) =
+            (Index::new(first.index), payloads.iter().map(Bytes::len).sum::<usize>());
+        self.followers.appended.came(first, last.index, came, bytes as u64);
+        self.wal.append(first, payloads, done).map_err(to_io)
+    }
+
+    async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
+        let (done, truncated) = signal();
+        let after = last_log_id.map(|id| Index::new(id.index));
+        self.context.spans.forget_from(after.map_or(Index::default(), Index::next));
+        self.wal.truncate_after(after, done).map_err(to_io)?;
+        self.context.metrics.follower.truncations.increment();
+        truncated.await
+    }
+
+    async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
+        let (done, purged) = signal();
+        let upto = Index::new(log_id.index);
+        self.wal.purge(upto, codec::encode_log_id(log_id), done).map_err(to_io)?;
+        purged.await
+    }
+}

@@ -1,0 +1,502 @@
+//! openraft's state machine: applies entries to the state, and creates and installs snapshots.
+//!
+//! The state is in memory. At a start it is restored from the newest snapshot and the log. Entries
+//! are applied on the runtime's thread: once an index is announced as applied, all readers see it.
+//!
+//! # Invariants
+//! - SM1 Every entry with a responder is answered. Otherwise its client would wait for ever.
+//! - SM2 A proposal that cannot be decoded stops the node. A newer program has written it, and a
+//!   node that skipped it would have other data than the others.
+//! - SM3 The content of a snapshot is fixed at once (`StateView` is an O(1) clone). It is encoded
+//!   later, on another thread.
+//! - SM4 An entry that does not follow the last applied one stops the node: entries are missing.
+//! - SM5 After a long snapshot, the next one waits until so much was applied that it is worth its
+//!   cost. So a node writes mostly the data of its clients. If the disk has too little space, the
+//!   wait ends.
+//! - SM6 Entries that were in the log below an installed snapshot are never shown. They may be
+//!   entries of a deposed leader that were never committed.
+
+use std::io;
+use std::ops::Range;
+use std::sync::{Arc, Mutex, RwLock};
+use std::time::Duration;
+
+use bitacora_config::LogConfig;
+use bitacora_os::panic::Locked;
+use bitacora_os::{LockGuard, disk, lock, process};
+use bitacora_state::command::{self, Outcome};
+use bitacora_state::{State, StateView, snapshot};
+use bitacora_telemetry::metrics::{OkOrError, SnapshotOp};
+use bitacora_types::Index;
+use futures_util::{Stream, TryStreamExt};
+use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
+use openraft::{EntryPayload, OptionalSend};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::context::Context;
+use crate::followers::DiskSpace;
+use crate::raft::snapshot::files::{SnapshotFile, Snapshots};
+use crate::raft::types::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig, position};
+
+/// Number of entries that are applied before other tasks may run.
+const APPLY_BURST: u32 = 256;
+/// After a snapshot that is shorter than this, the next one does not wait (SM5).
+const SHORT_SNAPSHOT_BYTES: u64 = 8 << 20;
+/// After a longer snapshot, the next one waits until the applied entries are this many times its
+/// keys, or the applied bytes this many times its size.
+const WORTH_A_SNAPSHOT: u64 = 4;
+/// Limit of that wait: this many times `snapshot_entries`, or `snapshot_log_bytes`. If the last
+/// snapshot has more keys or bytes than that, its own number is the limit.
+const MANY_ENTRIES: u64 = 10;
+/// The wait ends if the disk does not have space for this many snapshots, beside the space that is
+/// kept free.
+const ROOM_FOR_SNAPSHOTS: u64 = 2;
+/// Interval between two attempts to write a snapshot while the disk has too little space.
+const ROOM_RETRY: Duration = Duration::from_secs(1);
+
+type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotFile>;
+
+/// The replicated state of one node. openraft, readers and the builder of snapshots share it.
+#[derive(Clone)]
+pub(crate) struct StateMachine {
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    state: RwLock<State>,
+    last: Mutex<Applied>,
+    applied: watch::Sender<Option<Index>>,
+    snapshots: Snapshots,
+    since_snapshot: Mutex<SinceSnapshot>,
+    gaps: GapPolicy,
+    context: Arc<Context>,
+}
+
+/// For this long after a snapshot, the free space on the disk is not considered: the previous
+/// snapshot and the log that the new one covers may not be deleted yet.
+const SETTLED_AFTER: Duration = Duration::from_secs(2);
+
+/// The last snapshot, and what was applied since then.
+#[derive(Debug, Clone, Copy)]
+struct SinceSnapshot {
+    /// When it was complete; `None` while it is being written.
+    made_at: Option<Duration>,
+    /// Keys and recent changes.
+    keys: u64,
+    length: u64,
+    entries: u64,
+    /// Bytes of the applied proposals.
+    bytes: u64,
+}
+
+impl SinceSnapshot {
+    /// Starts to count again after a snapshot of `view`.
+    fn snapshot(view: &StateView, made_at: Option<Duration>) -> Self {
+        let length = snapshot::encoded_len(view, &[]);
+        let keys = (view.len() as u64).saturating_add(view.changes_kept());
+        Self { made_at, keys, length, entries: 0, bytes: 0 }
+    }
+
+    fn count(&mut self, entry: &Entry) {
+        self.entries = self.entries.saturating_add(1);
+        if let EntryPayload::Normal(payload) = &entry.payload {
+            self.bytes = self.bytes.saturating_add(payload.bytes.len() as u64);
+        }
+    }
+
+    /// Whether the next snapshot is due. A snapshot costs a write of the whole state, and saves
+    /// reading the log at the next start. The size of the last snapshot is the measure, because the
+    /// state itself may grow as fast as the log.
+    fn is_over(&self, log: &LogConfig, space: DiskSpace, now: Duration) -> bool {
+        let worth = |one: u64, many: u64| one.saturating_mul(WORTH_A_SNAPSHOT).min(one.max(many));
+        let many = log.snapshot_entries.saturating_mul(MANY_ENTRIES);
+        let is_wanted =
+            self.entries >= log.snapshot_entries || self.bytes >= log.snapshot_log_bytes;
+        let needed = self.length.saturating_mul(ROOM_FOR_SNAPSHOTS).saturating_add(space.enough);
+        let is_settled = self.made_at.is_some_and(|at| now.saturating_sub(at) >= SETTLED_AFTER);
+        let is_worth_it = self.length < SHORT_SNAPSHOT_BYTES
+            || (is_settled && space.free < needed)
+            || self.entries >= worth(self.keys, many)
+            || self.bytes >= worth(self.length, log.snapshot_log_bytes);
+        is_wanted && is_worth_it
+    }
+}
+
+/// What to do with an entry that does not follow the last applied one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum GapPolicy {
+    /// Stop: entries are missing (SM4).
+    Refused,
+    /// Apply it: openraft's test suite leaves gaps between its entries.
+    #[cfg(test)]
+    Tolerated,
+}
+
+impl Shared {
+    fn since_snapshot(&self) -> LockGuard<'_, SinceSnapshot> {
+        lock(&self.since_snapshot)
+    }
+
+    /// Records why the node will end: openraft stops at this error and reports only its own text.
+    fn note(&self, error: &io::Error) {
+        self.context.health.failed(&format_args!("a snapshot cannot be stored: {error}"));
+    }
+
+    fn count_snapshot(&self, op: SnapshotOp, result: OkOrError, began: Instant) {
+        let metrics = &self.context.metrics.state;
+        metrics.snapshots.increment(op, result);
+        metrics.snapshot_duration.observe(op, began.elapsed());
+    }
+}
+
+/// What openraft asks for at the start, and which part of the log can be shown.
+#[derive(Default, Clone)]
+struct Applied {
+    log_id: Option<LogId>,
+    membership: StoredMembership,
+    /// From this index on, the log has the entries that were committed (SM6).
+    told_from: Index,
+}
+
+impl StateMachine {
+    /// Starts with the content of the newest snapshot.
+    pub(crate) fn new(
+        snapshots: Snapshots,
+        restored: Option<(SnapshotMeta, State)>,
+        context: Arc<Context>,
+    ) -> Self {
+        let (last, mut state) = match restored {
+            Some((meta, state)) => {
+                let (log_id, membership) = (meta.last_log_id, meta.last_membership);
+                // openraft has corrected the log before anyone reads it.
+                (Applied { log_id, membership, told_from: Index::default() }, state)
+            }
+            None => (Applied::default(), State::default()),
+        };
+        state.limit_changes(context.changes_max_bytes);
+        let since_snapshot =
+            SinceSnapshot::snapshot(&state.view(), Some(context.os.clock.monotonic()));
+        let applied = watch::Sender::new(last.log_id.map(|id| Index::new(id.index)));
+        let shared = Shared {
+            state: RwLock::new(state),
+            last: Mutex::new(last),
+            applied,
+            snapshots,
+            since_snapshot: Mutex::new(since_snapshot),
+            gaps: GapPolicy::Refused,
+            context,
+        };
+        Self { shared: Arc::new(shared) }
+    }
+
+    /// Accepts gaps between entries, for openraft's test suite (SM4).
+    #[cfg(test)]
+    pub(super) fn tolerating_gaps(mut self) -> Self {
+        if let Some(shared) = Arc::get_mut(&mut self.shared) {
+            shared.gaps = GapPolicy::Tolerated;
+        }
+        self
+    }
+
+    /// The current state. Later changes do not show in it.
+    pub(crate) fn view(&self) -> StateView {
+        Locked::new(self.shared.state.read()).view()
+    }
+
+    /// Looks at the current state. Unlike a view, this costs the next write nothing, but the write
+    /// waits for the end of `look`.
+    pub(crate) fn look<T>(&self, look: impl FnOnce(&StateView) -> T) -> T {
+        look(Locked::new(self.shared.state.read()).current())
+    }
+
+    /// Sets the memory that recent changes may take, up to `changes_max_bytes`.
+    pub(crate) fn limit_changes(&self, max_bytes: u64) {
+        let max_bytes = max_bytes.min(self.shared.context.changes_max_bytes);
+        let mut state = Locked::new(self.shared.state.write());
+        state.limit_changes(max_bytes);
+    }
+
+    /// The current state, and the metadata for a snapshot of it.
+    pub(crate) fn cut(&self) -> (StateView, SnapshotMeta) {
+        let state = Locked::new(self.shared.state.read());
+        let last = self.last();
+        let (log_id, membership) = (last.log_id, last.membership.clone());
+        (state.view(), SnapshotMeta { last_log_id: log_id, last_membership: membership })
+    }
+
+    /// The range of entries that were applied and that the log can show, if it still has them.
+    pub(crate) fn told(&self) -> Range<Index> {
+        let state = Locked::new(self.shared.state.read());
+        let applied = state.current().applied();
+        self.last().told_from..applied.map_or(Index::default(), |at| at.index.next())
+    }
+
+    fn builder(&self) -> SnapshotBuilder {
+        let (view, meta) = self.cut();
+        *self.shared.since_snapshot() = SinceSnapshot::snapshot(&view, None);
+        SnapshotBuilder { machine: self.clone(), view, meta }
+    }
+
+    /// The last applied index, now and whenever it grows.
+    pub(crate) fn applied(&self) -> watch::Receiver<Option<Index>> {
+        self.shared.applied.subscribe()
+    }
+
+    /// The newest membership that was applied, so it is committed.
+    pub(crate) fn membership(&self) -> StoredMembership {
+        self.last().membership.clone()
+    }
+
+    /// Bytes of proposals applied since the last snapshot.
+    pub(crate) fn bytes_since_snapshot(&self) -> u64 {
+        self.shared.since_snapshot().bytes
+    }
+
+    /// Whether a new snapshot is due: enough was applied since the last one, or the disk has
+    /// damaged it.
+    pub(crate) fn is_snapshot_due(&self, log: &LogConfig, space: DiskSpace) -> bool {
+        let now = self.shared.context.os.clock.monotonic();
+        self.shared.since_snapshot().is_over(log, space, now) || self.shared.snapshots.is_rotten()
+    }
+
+    fn last(&self) -> LockGuard<'_, Applied> {
+        lock(&self.shared.last)
+    }
+
+    fn apply_entry(&self, entry: Entry) -> io::Result<Outcome> {
+        let at = position(entry.log_id);
+        let proposal = match &entry.payload {
+            EntryPayload::Normal(payload) => {
+                let invalid = |e| io::Error::new(io::ErrorKind::InvalidData, e);
+                Some(command::decode_proposal(&payload.bytes).map_err(invalid)?)
+            }
+            EntryPayload::Blank | EntryPayload::Membership(_) => None,
+        };
+        let mut state = Locked::new(self.shared.state.write());
+        if self.shared.gaps == GapPolicy::Refused
+            && let Some(applied) = state.current().applied()
+            && at.index != applied.index.next()
+        {
+            let why = format!(
+                "SM4: entry {} does not follow the last applied entry {}",
+                at.index, applied.index
+            );
+            return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+        }
+        let outcome = state.apply(at, proposal);
+        // Locked before the state is unlocked, so that `cut` returns values that belong together.
+        let mut last = self.last();
+        drop(state);
+        self.shared.since_snapshot().count(&entry);
+        last.log_id = Some(entry.log_id);
+        if let EntryPayload::Membership(membership) = entry.payload {
+            last.membership = StoredMembership::new(Some(entry.log_id), membership);
+        }
+        Ok(outcome)
+    }
+
+    fn publish(&self) {
+        let index = self.last().log_id.map(|id| Index::new(id.index));
+        self.shared.applied.send_replace(index);
+    }
+}
+
+impl RaftStateMachine<TypeConfig> for StateMachine {
+    type SnapshotData = SnapshotFile;
+    type SnapshotBuilder = SnapshotBuilder;
+
+    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
+        let last = self.last().clone();
+        Ok((last.log_id, last.membership))
+    }
+
+    async fn apply<Strm>(&mut self, mut entries: Strm) -> Result<(), io::Error>
+    where
+        Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
+    {
+        let context = &self.shared.context;
+        let began = context.os.clock.monotonic();
+        let (mut first, mut last) = (None, Index::default());
+        let mut applied = 0_u64;
+        let mut burst = 0_u32;
+        while let Some((entry, responder)) = entries.try_next().await? {
+            last = Index::new(entry.log_id.index);
+            first.get_or_insert(last);
+            let outcome = self.apply_entry(entry)?;
+            let is_txn = matches!(outcome, Outcome::Txn(_) | Outcome::TxnFailed(_));
+            if let Some(responder) = responder {
+                responder.send(outcome);
+            }
+            applied = applied.saturating_add(1);
+            // A transaction may take as long as many writes.
+            burst = burst.saturating_add(if is_txn { APPLY_BURST } else { 1 });
+            if burst >= APPLY_BURST {
+                burst = 0;
+                self.publish();
+                tokio::task::yield_now().await;
+            }
+        }
+        self.publish();
+        if let Some(first) = first {
+            context.spans.applied(first, last, began);
+        }
+        let took = context.os.clock.monotonic().saturating_sub(began);
+        context.metrics.state.apply_duration.observe(took);
+        context.metrics.state.applied_entries.add(applied);
+        Ok(())
+    }
+
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
+        self.builder()
+    }
+
+    async fn install_snapshot(
+        &mut self,
+        meta: &SnapshotMeta,
+        snapshot: SnapshotFile,
+    ) -> Result<(), io::Error> {
+        let began = Instant::now();
+        let shared = self.shared.clone();
+        let of_thread = (shared.clone(), meta.clone());
+        let install = move || {
+            process::in_background(|| of_thread.0.snapshots.install(&of_thread.1, &snapshot))
+        };
+        let installed = shared.context.tasks.spawn_blocking("snapshot-install", install).await;
+        let installed = installed.map_err(io::Error::other).and_then(|result| result);
+        shared.count_snapshot(SnapshotOp::Install, OkOrError::of(&installed), began);
+        let state = installed.inspect_err(|error| shared.note(error))?;
+        let now = shared.context.os.clock.monotonic();
+        *shared.since_snapshot() = SinceSnapshot::snapshot(&state.view(), Some(now));
+        let before = {
+            let mut current = Locked::new(shared.state.write());
+            let (log_id, membership) = (meta.last_log_id, meta.last_membership.clone());
+            let told_from = log_id.map_or(Index::default(), |id| Index::new(id.index).next());
+            *self.last() = Applied { log_id, membership, told_from };
+            std::mem::replace(&mut *current, state)
+        };
+        // Dropping millions of keys takes seconds. Nothing needs to wait for it.
+        drop(shared.context.tasks.spawn_blocking("state-drop", move || drop(before)));
+        self.publish();
+        let index = meta.last_log_id.map(|id| id.index);
+        tracing::info!(
+            event = "snapshot_installed",
+            index,
+            "installed a snapshot from another node"
+        );
+        Ok(())
+    }
+
+    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
+        let current = self.shared.snapshots.current();
+        Ok(current.map(|(meta, snapshot)| Snapshot { meta, snapshot }))
+    }
+}
+
+impl SnapshotBuilder {
+    async fn build(&self) -> io::Result<SnapshotFile> {
+        let began = Instant::now();
+        let (shared, view) = (self.machine.shared.clone(), self.view.clone());
+        let meta = self.meta.clone();
+        let build = move || process::in_background(|| shared.snapshots.build(&view, &meta));
+        let tasks = &self.machine.shared.context.tasks;
+        let built = tasks.spawn_blocking("snapshot-build", build).await;
+        let built = built.map_err(io::Error::other).and_then(|result| result);
+        let shared = &self.machine.shared;
+        shared.count_snapshot(SnapshotOp::Create, OkOrError::of(&built), began);
+        built
+    }
+}
+
+/// A consistent view of the state that is to be written as a snapshot.
+pub(crate) struct SnapshotBuilder {
+    machine: StateMachine,
+    view: StateView,
+    meta: SnapshotMeta,
+}
+
+impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
+    type SnapshotData = SnapshotFile;
+
+    async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
+        let stop = self.machine.shared.context.tasks.stop();
+        let mut is_told = false;
+        let snapshot = loop {
+            match self.build().await {
+                Ok(snapshot) => break snapshot,
+                // Without a snapshot the log only grows. So wait until there is space, or until the
+                // system allows another thread.
+                Err(error)
+                    if disk::is_full(&error)
+                        || matches!(
+                            error.kind(),
+                            io::ErrorKind::FileTooLarge | io::ErrorKind::WouldBlock
+                        ) =>
+                {
+                    if !std::mem::replace(&mut is_told, true) {
+                        tracing::warn!(event = "snapshot_waits", %error, "a snapshot must wait");
+                    }
+                    if tokio::time::timeout(ROOM_RETRY, stop.requested()).await.is_ok() {
+                        // An error would stop consensus before the node has finished its requests.
+                        // Nothing waits for this task: it ends with the runtime.
+                        return std::future::pending().await;
+                    }
+                    // A snapshot of the old view would contain, and need space for, what was
+                    // deleted since.
+                    *self = self.machine.builder();
+                }
+                Err(error) => {
+                    self.machine.shared.note(&error);
+                    return Err(error);
+                }
+            }
+        };
+        let shared = &self.machine.shared;
+        shared.since_snapshot().made_at = Some(shared.context.os.clock.monotonic());
+        tracing::info!(
+            event = "snapshot_created",
+            index = self.meta.last_log_id.map(|id| id.index),
+            size_bytes = snapshot.length(),
+            "snapshot created"
+        );
+        Ok(Snapshot { meta: self.meta.clone(), snapshot })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::followers::SpaceLevel;
+
+    const MIB: u64 = 1 << 20;
+
+    /// How many entries of `entry` bytes are applied until the next snapshot is due.
+    fn entries_until_due(keys: u64, length: u64, entry: u64, free: u64) -> u64 {
+        let space = DiskSpace { room: SpaceLevel::Enough, free, reserve: 0, enough: 0 };
+        let due = |entries: &u64| {
+            let made_at = Some(Duration::ZERO);
+            let since =
+                SinceSnapshot { made_at, keys, length, entries: *entries, bytes: entries * entry };
+            since.is_over(&LogConfig::default(), space, SETTLED_AFTER)
+        };
+        (0..20_000_000).step_by(10_000).find(due).unwrap()
+    }
+
+    #[test]
+    fn after_a_long_snapshot_the_next_one_waits_until_it_is_worth_its_cost_sm5() {
+        let deadline = |keys, length, entry| entries_until_due(keys, length, entry, u64::MAX);
+        assert_eq!(deadline(0, 0, 300), 100_000, "the first one does not wait");
+        assert_eq!(deadline(1_000, MIB, 300), 100_000, "nor after a short one");
+        assert_eq!(deadline(10, MIB, 1 << 20), 10_000, "many bytes");
+        assert_eq!(deadline(100_000, 30 * MIB, 350), 360_000, "four times its length");
+        assert_eq!(deadline(100_000, 30 * MIB, 20), 400_000, "four times its keys");
+        assert_eq!(deadline(5_000_000, 2048 * MIB, 20), 5_000_000, "as many as it has keys");
+        assert_eq!(deadline(5_000_000, 2048 * MIB, 1024), 2_100_000, "as many bytes as it has");
+        let room = 2 * 2048 * MIB;
+        assert_eq!(
+            entries_until_due(5_000_000, 2048 * MIB, 1024, room - 1),
+            100_000,
+            "too little space"
+        );
+    }
+}

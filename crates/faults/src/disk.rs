@@ -1,0 +1,130 @@
+//! A disk that the fault lab can make slow.
+//!
+//! `node` uses it for the files of the log, only when the fault lab is on. The delay blocks the
+//! thread that syncs, so everything that needs the sync really waits. [`Faults::disk_delay`] says
+//! how long.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use bitacora_os::disk::{Disk, DiskFile, FileMetadata, OpenMode, Space};
+use bitacora_os::process::stand_still;
+
+use super::{Faults, PanicSite};
+
+/// A disk with the faults of the fault lab.
+pub struct FaultyDisk {
+    inner: Arc<dyn Disk>,
+    faults: Faults,
+}
+
+impl FaultyDisk {
+    /// Adds the faults to `inner`.
+    pub fn new(inner: Arc<dyn Disk>, faults: Faults) -> Self {
+        Self { inner, faults }
+    }
+}
+
+impl Disk for FaultyDisk {
+    fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
+        self.inner.create_dir_all(dir)
+    }
+
+    fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
+        self.inner.list(dir)
+    }
+
+    fn open(&self, path: &Path, how: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
+        let inner = self.inner.open(path, how)?;
+        Ok(Arc::new(FaultyFile { inner, faults: self.faults.clone() }))
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.inner.rename(from, to)
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        self.inner.remove(path)
+    }
+
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        self.inner.sync_dir(dir)
+    }
+
+    fn space(&self, dir: &Path) -> io::Result<Space> {
+        self.inner.space(dir)
+    }
+
+    fn about(&self, path: &Path) -> io::Result<FileMetadata> {
+        self.inner.about(path)
+    }
+
+    fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
+        self.inner.lock(path)
+    }
+}
+
+struct FaultyFile {
+    inner: Arc<dyn DiskFile>,
+    faults: Faults,
+}
+
+impl DiskFile for FaultyFile {
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.inner.read_at(buffer, offset)
+    }
+
+    fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.inner.write_all_at(bytes, offset)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.faults.inject_panic(PanicSite::Log);
+        let synced = self.inner.sync_data();
+        stand_still(self.faults.disk_delay());
+        synced
+    }
+
+    fn truncate(&self, length: u64) -> io::Result<()> {
+        self.inner.truncate(length)
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        self.inner.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use bitacora_os::clock::{Clock, SystemClock};
+    use bitacora_os::fake::MemDisk;
+    use bitacora_os::random::Random;
+
+    use super::*;
+    use crate::Effect;
+
+    #[test]
+    fn a_sync_takes_so_much_longer_while_the_fault_is_on_and_what_is_written_is_there() {
+        let clock = Arc::new(SystemClock::new());
+        let faults = Faults::new(clock.clone(), Random::from_seed(1));
+        let memory = Arc::new(MemDisk::new());
+        memory.create_dir_all(Path::new("/log")).unwrap();
+        let disk = FaultyDisk::new(memory.clone(), faults.clone());
+        let file = disk.open(Path::new("/log/one"), OpenMode::CreateNew).unwrap();
+        file.write_all_at(b"bytes", 0).unwrap();
+        let took = || {
+            let began = clock.monotonic();
+            file.sync_data().unwrap();
+            clock.monotonic().saturating_sub(began)
+        };
+        let delay = Duration::from_millis(250);
+        faults.begin(Effect::SlowDisk(delay), Duration::from_mins(1));
+        assert!(took() >= delay);
+        faults.end();
+        assert!(took() < delay);
+        assert_eq!(memory.bytes(Path::new("/log/one")).unwrap(), b"bytes");
+    }
+}

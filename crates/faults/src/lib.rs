@@ -1,0 +1,468 @@
+//! The faults that the fault lab plays on this node: which ones, for which other nodes, and for how
+//! long.
+//!
+//! Exists only if the node was started with `enable_faults`. The transport and the inbox of `peer`
+//! call [`Faults::fate`] for each message. The log's disk ([`disk`]) calls [`Faults::disk_delay`]
+//! for each sync. Each fault has an end from the start, so it ends even if no one can reach the
+//! node.
+//!
+//! # Invariants
+//! - FL1 A fault is active until its time is over, and never longer.
+//! - FL2 At most one fault of each kind is active. A new one replaces the old one.
+//! - FL3 Without an active fault, no message is delayed or lost, and no sync takes longer.
+
+pub mod disk;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bitacora_os::clock::Clock;
+use bitacora_os::lock;
+use bitacora_os::random::Random;
+use bitacora_types::{NodeName, NodeUrl, RaftId, names};
+
+names! {
+    /// The kinds of faults.
+    FaultKind {
+        /// Messages to and from other nodes are lost.
+        Disconnect = "disconnect",
+        /// The whole process is suspended.
+        Pause = "pause",
+        /// Each sync of the log takes longer.
+        SlowDisk = "slow-disk",
+        /// Messages take longer.
+        SlowPeer = "slow-peer",
+        /// Some of the messages are lost.
+        Drop = "drop",
+        /// The process ends as after `kill -9`.
+        Crash = "crash",
+        /// A part of the node panics.
+        Panic = "panic",
+    }
+}
+
+names! {
+    /// Where an injected panic happens.
+    PanicSite {
+        /// In each read or write of a client.
+        Request = "request",
+        /// The same, while the request holds a shared lock.
+        Lock = "lock",
+        /// In the next sync of the log.
+        Log = "log",
+        /// In the next message to or from another node.
+        Consensus = "consensus",
+    }
+}
+
+/// The direction of a message or an answer, as this node sees it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MessageDirection {
+    /// From another node to this one.
+    In,
+    /// From this node to another.
+    Out,
+}
+
+names! {
+    /// The directions that a fault affects.
+    Direction {
+        /// From other nodes.
+        In = "in",
+        /// To other nodes.
+        Out = "out",
+        /// Both directions.
+        Both = "both",
+    }
+}
+
+impl Direction {
+    const fn covers(self, way: MessageDirection) -> bool {
+        matches!(
+            (self, way),
+            (Self::Both, _) | (Self::In, MessageDirection::In) | (Self::Out, MessageDirection::Out)
+        )
+    }
+}
+
+/// Another node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Peer {
+    /// Its name.
+    pub name: NodeName,
+    /// Its raft id.
+    pub node: RaftId,
+    /// Its URL.
+    pub url: NodeUrl,
+}
+
+/// Another node, identified by what the caller knows of it.
+#[derive(Debug, Clone, Copy)]
+pub enum PeerRef<'a> {
+    /// The node sent a message.
+    Id(RaftId),
+    /// The node is going to receive a message.
+    Url(&'a NodeUrl),
+    /// The node forwarded a client's request.
+    Name(&'a str),
+    /// Nothing is known of the node.
+    Unknown,
+}
+
+/// The messages that a fault affects.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Link {
+    /// Only messages of this node; `None`: of all nodes.
+    pub peer: Option<Peer>,
+    /// The direction of the messages.
+    pub direction: Direction,
+}
+
+impl Link {
+    fn covers(&self, way: MessageDirection, other: PeerRef<'_>) -> bool {
+        let is_meant = self.peer.as_ref().is_none_or(|peer| match other {
+            PeerRef::Id(id) => peer.node == id,
+            PeerRef::Url(url) => peer.url == *url,
+            PeerRef::Name(name) => peer.name.as_str() == name,
+            PeerRef::Unknown => false,
+        });
+        is_meant && self.direction.covers(way)
+    }
+}
+
+/// What a fault does.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Effect {
+    /// All messages over the link are lost.
+    Disconnect(Link),
+    /// The process is suspended.
+    Pause,
+    /// Each sync of the log takes this much longer.
+    SlowDisk(Duration),
+    /// Messages over the link take this much longer.
+    SlowPeer(Link, Duration),
+    /// This percentage of the messages over the link is lost.
+    Drop(Link, u8),
+    /// The process ends at once.
+    Crash,
+    /// The code at this site panics.
+    Panic(PanicSite),
+}
+
+impl Effect {
+    /// Its kind.
+    pub const fn kind(&self) -> FaultKind {
+        match self {
+            Self::Disconnect(_) => FaultKind::Disconnect,
+            Self::Pause => FaultKind::Pause,
+            Self::SlowDisk(_) => FaultKind::SlowDisk,
+            Self::SlowPeer(..) => FaultKind::SlowPeer,
+            Self::Drop(..) => FaultKind::Drop,
+            Self::Crash => FaultKind::Crash,
+            Self::Panic(_) => FaultKind::Panic,
+        }
+    }
+
+    /// The link that it affects, if any.
+    pub const fn link(&self) -> Option<&Link> {
+        match self {
+            Self::Disconnect(link) | Self::SlowPeer(link, _) | Self::Drop(link, _) => Some(link),
+            Self::Pause | Self::SlowDisk(_) | Self::Crash | Self::Panic(_) => None,
+        }
+    }
+
+    /// The delay that it causes, if any.
+    pub const fn delay(&self) -> Option<Duration> {
+        match self {
+            Self::SlowDisk(delay) | Self::SlowPeer(_, delay) => Some(*delay),
+            Self::Disconnect(_) | Self::Pause | Self::Drop(..) | Self::Crash | Self::Panic(_) => {
+                None
+            }
+        }
+    }
+
+    /// Where it panics, if it is of kind [`FaultKind::Panic`].
+    pub const fn site(&self) -> Option<PanicSite> {
+        if let Self::Panic(site) = self { Some(*site) } else { None }
+    }
+
+    /// The percentage of lost messages, if it is of kind [`FaultKind::Drop`].
+    pub const fn percent(&self) -> Option<u8> {
+        if let Self::Drop(_, percent) = self { Some(*percent) } else { None }
+    }
+}
+
+/// An active fault.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Active {
+    /// What it does.
+    pub effect: Effect,
+    /// How long it is still active.
+    pub left: Duration,
+}
+
+/// What happens to a message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Delivery {
+    /// It never arrives, and the sender gets no error.
+    Lost,
+    /// It arrives after this time.
+    After(Duration),
+}
+
+/// The faults of one node. Clones share the same faults.
+#[derive(Clone)]
+pub struct Faults(Arc<FaultTable>);
+
+struct FaultTable {
+    clock: Arc<dyn Clock>,
+    random: Random,
+    on: Mutex<BTreeMap<FaultKind, ScheduledFault>>,
+    begun: AtomicU64,
+}
+
+struct ScheduledFault {
+    number: u64,
+    effect: Effect,
+    /// On the monotonic clock.
+    deadline: Duration,
+}
+
+impl Faults {
+    /// Starts without any fault.
+    pub fn new(clock: Arc<dyn Clock>, random: Random) -> Self {
+        let begun = AtomicU64::new(0);
+        Self(Arc::new(FaultTable { clock, random, on: Mutex::default(), begun }))
+    }
+
+    /// Starts a fault and replaces an active one of the same kind (FL2). Returns its number, for
+    /// [`Faults::left`].
+    pub fn begin(&self, effect: Effect, lasts: Duration) -> u64 {
+        let deadline = self.0.clock.monotonic().saturating_add(lasts);
+        let number = self.0.begun.fetch_add(1, Ordering::Relaxed);
+        lock(&self.0.on).insert(effect.kind(), ScheduledFault { number, effect, deadline });
+        number
+    }
+
+    /// How long the fault with this number is still active; `None` if it has ended or was replaced.
+    pub fn left(&self, number: u64) -> Option<Duration> {
+        let now = self.0.clock.monotonic();
+        let on = lock(&self.0.on);
+        let switched = on.values().find(|switched| switched.number == number)?;
+        switched.deadline.checked_sub(now).filter(|left| !left.is_zero())
+    }
+
+    /// Ends all faults and returns those that were active.
+    pub fn end(&self) -> Vec<Active> {
+        let ended = self.active();
+        lock(&self.0.on).clear();
+        ended
+    }
+
+    /// The active faults, ordered by kind.
+    pub fn active(&self) -> Vec<Active> {
+        let now = self.0.clock.monotonic();
+        let mut on = lock(&self.0.on);
+        on.retain(|_, switched| switched.deadline > now);
+        let active = |switched: &ScheduledFault| Active {
+            effect: switched.effect.clone(),
+            left: switched.deadline.saturating_sub(now),
+        };
+        on.values().map(active).collect()
+    }
+
+    /// What happens to a message or an answer.
+    pub fn fate(&self, way: MessageDirection, other: PeerRef<'_>) -> Delivery {
+        let mut delay = Duration::ZERO;
+        for Active { effect, .. } in self.active() {
+            if !effect.link().is_some_and(|link| link.covers(way, other)) {
+                continue;
+            }
+            match effect {
+                Effect::Disconnect(_) => return Delivery::Lost,
+                Effect::Drop(_, percent) if self.is_lost(percent) => return Delivery::Lost,
+                Effect::SlowPeer(_, by) => delay = delay.saturating_add(by),
+                Effect::Drop(..)
+                | Effect::Pause
+                | Effect::SlowDisk(_)
+                | Effect::Crash
+                | Effect::Panic(_) => {}
+            }
+        }
+        Delivery::After(delay)
+    }
+
+    fn is_lost(&self, percent: u8) -> bool {
+        self.0.random.next_u64() % 100 < u64::from(percent)
+    }
+
+    /// The delay to add to a sync of the log that ends now. During a pause, the sync ends when the
+    /// pause ends, because the whole process is suspended.
+    pub fn disk_delay(&self) -> Duration {
+        let delay = |active: Active| match active.effect {
+            Effect::SlowDisk(by) => by.min(active.left),
+            Effect::Pause => active.left,
+            Effect::Disconnect(_)
+            | Effect::SlowPeer(..)
+            | Effect::Drop(..)
+            | Effect::Crash
+            | Effect::Panic(_) => Duration::ZERO,
+        };
+        self.active().into_iter().map(delay).max().unwrap_or_default()
+    }
+
+    /// Called at each [`PanicSite`].
+    ///
+    /// # Panics
+    /// If a fault for this site is active.
+    #[expect(clippy::panic, reason = "the panic is the fault")]
+    pub fn inject_panic(&self, site: PanicSite) {
+        if self.active().iter().any(|active| active.effect == Effect::Panic(site)) {
+            let _locked = (site == PanicSite::Lock).then(|| lock(&self.0.on));
+            panic!("injected panic in: {}", site.as_str());
+        }
+    }
+
+    /// How long the process is still suspended.
+    pub fn pause_left(&self) -> Duration {
+        let pause = self.active().into_iter().find(|active| active.effect == Effect::Pause);
+        pause.map_or(Duration::ZERO, |active| active.left)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bitacora_os::fake::ManualClock;
+
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+    const NOW: Delivery = Delivery::After(Duration::ZERO);
+
+    fn lab() -> (Arc<ManualClock>, Faults) {
+        let clock = Arc::new(ManualClock::default());
+        (clock.clone(), Faults::new(clock, Random::from_seed(7)))
+    }
+
+    fn peer(number: u64) -> Peer {
+        Peer {
+            name: format!("node{number}").parse().unwrap(),
+            node: RaftId::new(number),
+            url: format!("http://node{number}:5000").parse().unwrap(),
+        }
+    }
+
+    fn link(peer: Option<Peer>, direction: Direction) -> Link {
+        Link { peer, direction }
+    }
+
+    fn everybody() -> Link {
+        link(None, Direction::Both)
+    }
+
+    #[test]
+    fn nothing_is_on_at_first_and_then_all_arrives_at_once_fl3() {
+        let (_, faults) = lab();
+        assert_eq!(faults.active(), []);
+        assert_eq!(faults.fate(MessageDirection::In, PeerRef::Unknown), NOW);
+        assert_eq!((faults.disk_delay(), faults.pause_left()), (Duration::ZERO, Duration::ZERO));
+    }
+
+    #[test]
+    fn a_fault_ends_by_itself_when_its_time_is_over_fl1() {
+        let (clock, faults) = lab();
+        faults.begin(Effect::Disconnect(everybody()), SECOND * 10);
+        clock.advance(SECOND * 9);
+        assert_eq!(faults.fate(MessageDirection::Out, PeerRef::Id(RaftId::new(2))), Delivery::Lost);
+        let left: Vec<_> = faults.active().into_iter().map(|active| active.left).collect();
+        assert_eq!(left, [SECOND]);
+        clock.advance(SECOND);
+        assert_eq!(faults.fate(MessageDirection::Out, PeerRef::Id(RaftId::new(2))), NOW);
+        assert_eq!(faults.active(), []);
+    }
+
+    #[test]
+    fn the_same_kind_replaces_the_former_and_others_stay_fl2() {
+        let (clock, faults) = lab();
+        let former = faults.begin(Effect::Disconnect(everybody()), SECOND * 60);
+        let slow = faults.begin(Effect::SlowDisk(SECOND), SECOND * 60);
+        faults.begin(Effect::Disconnect(link(Some(peer(2)), Direction::Both)), SECOND);
+        assert_eq!(faults.active().len(), 2);
+        assert_eq!((faults.left(former), faults.left(slow)), (None, Some(SECOND * 60)));
+        assert_eq!(faults.fate(MessageDirection::Out, PeerRef::Name("node3")), NOW);
+        assert_eq!(faults.fate(MessageDirection::Out, PeerRef::Name("node2")), Delivery::Lost);
+        clock.advance(SECOND);
+        let kinds: Vec<_> = faults.active().iter().map(|active| active.effect.kind()).collect();
+        assert_eq!(kinds, [FaultKind::SlowDisk]);
+    }
+
+    #[test]
+    fn ending_them_all_says_what_was_on() {
+        let (_, faults) = lab();
+        faults.begin(Effect::Pause, SECOND);
+        faults.begin(Effect::SlowDisk(SECOND), SECOND);
+        let kinds: Vec<_> = faults.end().iter().map(|active| active.effect.kind()).collect();
+        assert_eq!(kinds, [FaultKind::Pause, FaultKind::SlowDisk]);
+        assert_eq!(faults.end(), []);
+    }
+
+    #[test]
+    fn one_peer_is_cut_off_by_whatever_name_it_is_known() {
+        let (_, faults) = lab();
+        faults.begin(Effect::Disconnect(link(Some(peer(2)), Direction::Both)), SECOND);
+        let (two, three) = (peer(2), peer(3));
+        for other in
+            [PeerRef::Id(two.node), PeerRef::Url(&two.url), PeerRef::Name(two.name.as_str())]
+        {
+            assert_eq!(faults.fate(MessageDirection::In, other), Delivery::Lost, "{other:?}");
+        }
+        for other in [PeerRef::Id(three.node), PeerRef::Url(&three.url), PeerRef::Unknown] {
+            assert_eq!(faults.fate(MessageDirection::In, other), NOW, "{other:?}");
+        }
+    }
+
+    #[test]
+    fn one_way_leaves_the_other_way_open() {
+        let (_, faults) = lab();
+        faults.begin(Effect::Disconnect(link(None, Direction::Out)), SECOND);
+        assert_eq!(faults.fate(MessageDirection::Out, PeerRef::Unknown), Delivery::Lost);
+        assert_eq!(faults.fate(MessageDirection::In, PeerRef::Unknown), NOW);
+        faults.begin(Effect::Disconnect(link(None, Direction::In)), SECOND);
+        assert_eq!(faults.fate(MessageDirection::Out, PeerRef::Unknown), NOW);
+        assert_eq!(faults.fate(MessageDirection::In, PeerRef::Unknown), Delivery::Lost);
+    }
+
+    #[test]
+    fn that_share_of_the_messages_is_lost_and_all_or_none_at_the_ends() {
+        let (_, faults) = lab();
+        let lost = |percent| {
+            faults.begin(Effect::Drop(everybody(), percent), SECOND);
+            let fates = (0..10_000).map(|_| faults.fate(MessageDirection::In, PeerRef::Unknown));
+            fates.filter(|fate| *fate == Delivery::Lost).count()
+        };
+        assert!((2_700..3_300).contains(&lost(30)), "{}", lost(30));
+        assert_eq!((lost(0), lost(100)), (0, 10_000));
+    }
+
+    #[test]
+    fn a_slow_peer_is_late_and_a_lost_message_is_lost_however_late() {
+        let (_, faults) = lab();
+        faults.begin(Effect::SlowPeer(everybody(), SECOND), SECOND * 9);
+        assert_eq!(faults.fate(MessageDirection::In, PeerRef::Unknown), Delivery::After(SECOND));
+        faults.begin(Effect::Drop(everybody(), 100), SECOND * 9);
+        assert_eq!(faults.fate(MessageDirection::In, PeerRef::Unknown), Delivery::Lost);
+    }
+
+    #[test]
+    fn a_sync_takes_longer_but_not_beyond_the_end_and_a_pause_holds_it_too() {
+        let (clock, faults) = lab();
+        faults.begin(Effect::SlowDisk(SECOND * 2), SECOND * 3);
+        assert_eq!(faults.disk_delay(), SECOND * 2);
+        clock.advance(SECOND * 2);
+        assert_eq!(faults.disk_delay(), SECOND);
+        faults.begin(Effect::Pause, SECOND * 5);
+        assert_eq!((faults.disk_delay(), faults.pause_left()), (SECOND * 5, SECOND * 5));
+    }
+}

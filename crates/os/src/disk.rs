@@ -1,0 +1,440 @@
+//! Files. Everything that a node stores goes through this file.
+//!
+//! Written bytes are durable only after [`DiskFile::sync_data`]. A new or changed name is durable
+//! only after [`Disk::sync_dir`]. After an error from a write or a sync, do not try again: the
+//! kernel may have dropped the pages (invariant W3 of `wal`).
+
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use bitacora_types::whole_ms;
+use bytes::Bytes;
+
+use super::process;
+
+/// How to open a file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OpenMode {
+    /// The file must exist. Read only.
+    Read,
+    /// The file must exist. Read and write.
+    Write,
+    /// The file must not exist. Read and write.
+    CreateNew,
+}
+
+/// Free space and size of a file system.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Space {
+    /// Bytes that this process may still use.
+    pub free: u64,
+    /// Total size in bytes.
+    pub size: u64,
+}
+
+/// Metadata of a file.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct FileMetadata {
+    /// Length in bytes.
+    pub length: u64,
+    /// Time of the last write in milliseconds since 1970; 0 if unknown.
+    pub written_unix_ms: u64,
+    /// False for a directory, a device, a pipe or a symbolic link.
+    pub is_file: bool,
+}
+
+/// The files of one node.
+pub trait Disk: Send + Sync + 'static {
+    /// Creates a directory and its parents. Succeeds if it exists. Durable after [`Disk::sync_dir`]
+    /// of its parent.
+    fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
+    /// The names of the regular files in a directory, sorted.
+    fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
+    /// Opens a file.
+    fn open(&self, path: &Path, how: OpenMode) -> io::Result<Arc<dyn DiskFile>>;
+    /// Renames a file and replaces an existing one. Durable after [`Disk::sync_dir`].
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
+    /// Removes a file. Durable after [`Disk::sync_dir`].
+    fn remove(&self, path: &Path) -> io::Result<()>;
+    /// Makes the names in a directory durable. An empty path means the current directory.
+    fn sync_dir(&self, dir: &Path) -> io::Result<()>;
+    /// Free space and size of the file system of a directory.
+    fn space(&self, dir: &Path) -> io::Result<Space>;
+    /// Metadata of a file.
+    fn about(&self, path: &Path) -> io::Result<FileMetadata>;
+    /// Locks a file for this process until the guard is dropped, and creates it if necessary.
+    /// Returns `WouldBlock` if another process holds the lock.
+    fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>>;
+}
+
+/// An open file.
+pub trait DiskFile: Send + Sync + 'static {
+    /// Reads up to `buffer.len()` bytes. Returns fewer only at the end of the file.
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
+    /// Writes all of `bytes`. Not durable before [`DiskFile::sync_data`].
+    fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
+    /// Makes everything written to this file durable, including the metadata needed to read it.
+    fn sync_data(&self) -> io::Result<()>;
+    /// Shortens the file to `length` bytes. Not durable before [`DiskFile::sync_data`].
+    fn truncate(&self, length: u64) -> io::Result<()>;
+    /// Length in bytes.
+    fn len(&self) -> io::Result<u64>;
+    /// Whether the length is 0.
+    fn is_empty(&self) -> io::Result<bool> {
+        Ok(self.len()? == 0)
+    }
+}
+
+/// A long file is synced each time after this many bytes.
+pub const SYNC_EVERY_BYTES: u64 = 512 << 10;
+/// The number of the error that a failing device returns.
+pub const EIO: i32 = 5;
+
+/// Whether the error means that there is no space. It can pass when space is freed.
+pub fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
+/// Whether the cause of the error is the disk and not the caller: the disk fails, is full, or does
+/// not allow a file of this size.
+pub fn has_failed(error: &io::Error) -> bool {
+    is_full(error)
+        || error.raw_os_error() == Some(EIO)
+        || error.kind() == io::ErrorKind::FileTooLarge
+}
+
+/// The error for a lack of space that was found before the write: `wanted` bytes are needed, `free`
+/// are available.
+pub fn no_room(wanted: u64, free: u64) -> io::Error {
+    let why = format!("no space left on device: {wanted} bytes needed, {free} free");
+    io::Error::new(io::ErrorKind::StorageFull, why)
+}
+
+/// Returns an error if this process may not write a file of `wanted` bytes.
+pub fn check_length(wanted: u64) -> io::Result<()> {
+    if wanted > process::longest_file() { Err(too_long(wanted)) } else { Ok(()) }
+}
+
+fn too_long(wanted: u64) -> io::Error {
+    let most = process::longest_file();
+    let why = format!(
+        "a file of {wanted} bytes is needed, this process may write {most}: raise `ulimit -f` \
+         or `LimitFSIZE=`"
+    );
+    io::Error::new(io::ErrorKind::FileTooLarge, why)
+}
+
+/// Refuses a file of `wanted` bytes that does not fit, so that no incomplete file uses the last
+/// free space.
+pub fn look_for_room(disk: &dyn Disk, dir: &Path, wanted: u64) -> io::Result<()> {
+    check_length(wanted)?;
+    let Ok(space) = disk.space(dir) else { return Ok(()) };
+    if space.free >= wanted { Ok(()) } else { Err(no_room(wanted, space.free)) }
+}
+
+/// Writes a file of `length` bytes under a temporary name, and syncs it. Replaces what is there. An
+/// incomplete file is removed. Blocks.
+pub fn write_new(
+    disk: &dyn Disk,
+    path: &Path,
+    length: u64,
+    chunks: impl Iterator<Item = Bytes>,
+) -> io::Result<Arc<dyn DiskFile>> {
+    remove_if_there(disk, path)?;
+    look_for_room(disk, path.parent().unwrap_or(path), length)?;
+    let file = disk.open(path, OpenMode::CreateNew)?;
+    let write = || {
+        let end = chunks.into_iter().try_fold(0, |end, part| write_in_steps(&*file, &part, end))?;
+        debug_assert_eq!(end, length);
+        file.sync_data()
+    };
+    match write() {
+        Ok(()) => Ok(file),
+        Err(error) => {
+            remove_if_there(disk, path)?;
+            Err(error)
+        }
+    }
+}
+
+/// Writes the next bytes of a long file and returns the new end. Syncs in steps: after a single
+/// sync of everything at the end, the syncs of the log, for which clients wait, would have to wait
+/// for it.
+pub fn write_in_steps(file: &dyn DiskFile, bytes: &[u8], offset: u64) -> io::Result<u64> {
+    let mut end = offset;
+    for part in bytes.chunks(usize::try_from(SYNC_EVERY_BYTES).unwrap_or(usize::MAX)) {
+        let begin = end;
+        file.write_all_at(part, begin)?;
+        end = begin.saturating_add(part.len() as u64);
+        if begin / SYNC_EVERY_BYTES != end / SYNC_EVERY_BYTES {
+            file.sync_data()?;
+        }
+    }
+    Ok(end)
+}
+
+/// Syncs `dir` and the directories above it, so that all names on the way are durable.
+pub fn sync_names(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported};
+    let needs_none =
+        |kind| matches!(kind, InvalidInput | PermissionDenied | ReadOnlyFilesystem | Unsupported);
+    for dir in dir.ancestors() {
+        match disk.sync_dir(dir) {
+            // A directory that this process may not open or change existed before, and needs no
+            // sync. Some shared file systems do not sync directories.
+            Err(error) if !needs_none(error.kind()) => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Removes a file. It is no error if there is none.
+pub fn remove_if_there(disk: &dyn Disk, path: &Path) -> io::Result<()> {
+    match disk.remove(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// A disk failure after which the node cannot continue.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Failure {
+    /// A call to the operating system failed.
+    Io(String),
+    /// The data on the disk is not what was written.
+    Damage(String),
+}
+
+/// The state of the disk, as reported by the code that uses it. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub struct DiskHealth(Arc<(OnceLock<Failure>, AtomicBool)>);
+
+impl DiskHealth {
+    /// Reports a failure. Only the first one is kept, because the later ones follow from it.
+    pub fn failed(&self, failure: &dyn std::fmt::Display) {
+        self.0.0.get_or_init(|| Failure::Io(failure.to_string()));
+    }
+
+    /// Reports damaged data. Only the first failure is kept.
+    pub fn damaged(&self, what: &dyn std::fmt::Display) {
+        self.0.0.get_or_init(|| Failure::Damage(what.to_string()));
+    }
+
+    /// The first failure, if there was one.
+    pub fn failure(&self) -> Option<&Failure> {
+        self.0.0.get()
+    }
+
+    /// Reports whether the log is waiting for free space.
+    pub fn set_full(&self, is_full: bool) {
+        self.0.1.store(is_full, Ordering::Relaxed);
+    }
+
+    /// Whether the log is waiting for free space, even if the file system reports free space.
+    pub fn is_full(&self) -> bool {
+        self.0.1.load(Ordering::Relaxed)
+    }
+}
+
+/// Reads exactly `length` bytes from `offset`. Returns an error if the file ends earlier.
+pub fn read_exact_at(file: &dyn DiskFile, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+    let mut buffer = vec![0; length];
+    let read = file.read_at(&mut buffer, offset)?;
+    if read < length {
+        let why = format!("expected {length} bytes at offset {offset}, found {read}");
+        return Err(io::Error::new(io::ErrorKind::UnexpectedEof, why));
+    }
+    Ok(buffer)
+}
+
+/// Replaces a small file atomically: after a crash there is either the old or the new file. Writes
+/// and syncs a temporary file, renames it, and syncs the directory.
+pub fn replace_file(disk: &dyn Disk, dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
+    let temporary = dir.join(format!("{name}.tmp"));
+    match disk.remove(&temporary) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    let file = disk.open(&temporary, OpenMode::CreateNew)?;
+    file.write_all_at(bytes, 0)?;
+    file.sync_data()?;
+    disk.rename(&temporary, &dir.join(name))?;
+    disk.sync_dir(dir)
+}
+
+/// Opens a file for appending, and creates it if necessary. For the output of commands, not for
+/// data of a node.
+pub fn open_append(path: &Path) -> io::Result<File> {
+    OpenOptions::new().create(true).append(true).mode(0o600).open(path)
+}
+
+/// Reads a whole file that the user named. Also works with pipes.
+pub fn read_whole(path: &Path) -> io::Result<Vec<u8>> {
+    std::fs::read(path)
+}
+
+/// The file system of the machine.
+pub struct SystemDisk;
+
+impl Disk for SystemDisk {
+    fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
+        std::fs::create_dir_all(dir)
+    }
+
+    fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
+        let mut names = Vec::new();
+        for entry in std::fs::read_dir(dir)? {
+            let entry = entry?;
+            if entry.file_type()?.is_file() {
+                names.push(entry.file_name().to_string_lossy().into_owned());
+            }
+        }
+        names.sort();
+        Ok(names)
+    }
+
+    fn open(&self, path: &Path, how: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
+        let mut options = OpenOptions::new();
+        options
+            .read(true)
+            .write(how != OpenMode::Read)
+            .create_new(how == OpenMode::CreateNew)
+            .mode(0o600);
+        Ok(Arc::new(SystemFile(options.open(path)?)))
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        std::fs::rename(from, to)
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        std::fs::remove_file(path)
+    }
+
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        let here = Path::new(".");
+        File::open(if dir.as_os_str().is_empty() { here } else { dir })?.sync_all()
+    }
+
+    fn space(&self, dir: &Path) -> io::Result<Space> {
+        let found = rustix::fs::statvfs(dir)?;
+        let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
+        Ok(Space { free: bytes(found.f_bavail), size: bytes(found.f_blocks) })
+    }
+
+    fn about(&self, path: &Path) -> io::Result<FileMetadata> {
+        let found = std::fs::symlink_metadata(path)?;
+        let written = found.modified().ok();
+        let since = written.and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok());
+        Ok(FileMetadata {
+            length: found.len(),
+            written_unix_ms: since.map_or(0, whole_ms),
+            is_file: found.is_file(),
+        })
+    }
+
+    fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
+        let mut options = OpenOptions::new();
+        let file = options.create(true).truncate(false).write(true).mode(0o600).open(path)?;
+        match file.try_lock() {
+            Ok(()) => Ok(Box::new(file)),
+            Err(std::fs::TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
+            Err(std::fs::TryLockError::Error(error)) => Err(error),
+        }
+    }
+}
+
+struct SystemFile(File);
+
+impl DiskFile for SystemFile {
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        let mut filled = 0;
+        while let Some(rest) = buffer.get_mut(filled..).filter(|rest| !rest.is_empty()) {
+            match self.0.read_at(rest, offset.saturating_add(filled as u64)) {
+                Ok(0) => break,
+                Ok(read) => filled += read,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(filled)
+    }
+
+    fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.0.write_all_at(bytes, offset).map_err(|error| match error.kind() {
+            io::ErrorKind::FileTooLarge => too_long(offset.saturating_add(bytes.len() as u64)),
+            _ => error,
+        })
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.0.sync_data()
+    }
+
+    fn truncate(&self, length: u64) -> io::Result<()> {
+        self.0.set_len(length)
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        Ok(self.0.metadata()?.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replaced_file_has_the_new_bytes_and_leaves_no_temporary_file() {
+        let dir = tempfile::tempdir().unwrap();
+        replace_file(&SystemDisk, dir.path(), "identity", b"old and longer").unwrap();
+        replace_file(&SystemDisk, dir.path(), "identity", b"new").unwrap();
+        assert_eq!(SystemDisk.list(dir.path()).unwrap(), ["identity"]);
+        let file = SystemDisk.open(&dir.path().join("identity"), OpenMode::Read).unwrap();
+        assert_eq!(read_exact_at(&*file, 0, 3).unwrap(), b"new");
+        assert_eq!(file.len().unwrap(), 3);
+    }
+
+    #[test]
+    fn the_first_failure_is_kept_and_lack_of_space_is_told_from_other_failures() {
+        let health = DiskHealth::default();
+        assert_eq!(health.failure(), None);
+        health.clone().failed(&"one");
+        health.damaged(&"two");
+        assert_eq!(health.failure(), Some(&Failure::Io("one".to_owned())));
+        // ENOSPC, EDQUOT, EIO.
+        let is_full = |errno| is_full(&io::Error::from_raw_os_error(errno));
+        assert_eq!([28, 122, 5].map(is_full), [true, true, false]);
+        assert!(super::is_full(&no_room(2, 1)));
+        // And EFBIG, ENOENT.
+        let has_failed = |errno| has_failed(&io::Error::from_raw_os_error(errno));
+        assert_eq!([28, 122, 5, 27, 2].map(has_failed), [true, true, true, true, false]);
+    }
+
+    #[test]
+    fn a_file_system_and_a_file_say_how_large_they_are() {
+        let dir = tempfile::tempdir().unwrap();
+        let space = SystemDisk.space(dir.path()).unwrap();
+        assert!(space.size > 0 && space.free <= space.size, "{space:?}");
+        replace_file(&SystemDisk, dir.path(), "file", b"twelve bytes").unwrap();
+        let about = SystemDisk.about(&dir.path().join("file")).unwrap();
+        assert_eq!(about.length, 12);
+        assert!(about.written_unix_ms > 1_600_000_000_000, "{about:?}");
+    }
+
+    #[test]
+    fn a_directory_is_locked_for_one_process_at_a_time() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("lock");
+        let guard = SystemDisk.lock(&path).unwrap();
+        let refused = SystemDisk.lock(&path).err().unwrap();
+        assert_eq!(refused.kind(), io::ErrorKind::WouldBlock);
+        drop(guard);
+        assert!(SystemDisk.lock(&path).is_ok());
+    }
+}

@@ -1,0 +1,264 @@
+//! Sends messages to other nodes over HTTP/1.1, with connections of their own for each [`Lane`].
+//!
+//! A connection belongs to the thread that opens it. So one thread sends all messages, whichever
+//! thread calls: otherwise a heartbeat could wait for a thread that serves clients.
+//!
+//! # Invariants
+//! - PC1 A connection is used again only after the whole answer to its last message was read. So a
+//!   late answer never counts for another message.
+
+use std::io;
+use std::net::{Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bitacora_security::keyring::Keyring;
+use bitacora_tasks::Worker;
+use bitacora_telemetry::traces::TRACEPARENT;
+use bitacora_types::{LOCALHOST, NodeUrl};
+use bytes::Bytes;
+use reqwest::Method;
+use reqwest::header::HeaderMap;
+use tokio::net::{TcpStream, lookup_host};
+
+use super::pool::{Limits, Pool};
+use super::{BoxFuture, HttpRequest, HttpResponse, Lane, Message, PeerError, Transport, within};
+
+const LIMITS: Limits =
+    Limits { response_max_bytes: 1 << 20, tcp_user_timeout: Duration::from_secs(30) };
+
+/// Sends messages over HTTP.
+pub struct HttpTransport {
+    log: Arc<Pool>,
+    control: Arc<Pool>,
+    snapshot: Arc<Pool>,
+    thread: Worker,
+}
+
+impl HttpTransport {
+    /// Messages are sent from `thread`, over TLS if there is a `keyring`.
+    pub fn new(thread: Worker, keyring: Option<&Keyring>) -> Self {
+        let pool = || Arc::new(Pool::new(keyring, LIMITS));
+        Self { log: pool(), control: pool(), snapshot: pool(), thread }
+    }
+
+    fn pool(&self, lane: Lane) -> Arc<Pool> {
+        match lane {
+            Lane::Log => self.log.clone(),
+            Lane::Control => self.control.clone(),
+            Lane::Snapshot => self.snapshot.clone(),
+        }
+    }
+}
+
+impl Transport for HttpTransport {
+    fn call(
+        &self,
+        to: &NodeUrl,
+        message: Message,
+        timeout: Duration,
+    ) -> BoxFuture<Result<Bytes, PeerError>> {
+        let (thread, pool, to) = (self.thread.clone(), self.pool(message.rpc.lane()), to.clone());
+        let call = async move { body(within(timeout, pool.send(&to, &request(message))).await?) };
+        let ended = || PeerError::Broken("this node is stopping".to_owned());
+        Box::pin(async move { thread.run(call).await.unwrap_or_else(|| Err(ended())) })
+    }
+
+    fn is_refused(&self, to: &NodeUrl, timeout: Duration) -> BoxFuture<bool> {
+        let to = to.clone();
+        Box::pin(
+            async move { tokio::time::timeout(timeout, is_refused(&to)).await.unwrap_or(false) },
+        )
+    }
+}
+
+/// Whether every address of the URL refuses connections.
+async fn is_refused(to: &NodeUrl) -> bool {
+    let Ok(addresses) = addresses(to).await else { return false };
+    let mut refused = 0;
+    for address in addresses {
+        match TcpStream::connect(address).await {
+            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => refused += 1,
+            // This machine has no IPv6.
+            Err(_) if address.ip() == Ipv6Addr::LOCALHOST => {}
+            Ok(_) | Err(_) => return false,
+        }
+    }
+    refused > 0
+}
+
+/// The addresses of a node, in the order in which they are tried.
+async fn addresses(node: &NodeUrl) -> io::Result<Vec<SocketAddr>> {
+    Ok(match node.authority().strip_prefix("localhost:").map(str::parse) {
+        Some(Ok(port)) => LOCALHOST.map(|it| SocketAddr::new(it.ip(), port)).into(),
+        _ => lookup_host(node.authority()).await?.collect(),
+    })
+}
+
+fn request(Message { rpc, body, trace }: Message) -> HttpRequest {
+    let mut headers = HeaderMap::new();
+    if let Some(Ok(trace)) = trace.map(|trace| trace.header().parse()) {
+        headers.insert(TRACEPARENT, trace);
+    }
+    HttpRequest { method: Method::POST, path_and_query: rpc.path().to_owned(), headers, body }
+}
+
+/// The body of a success, or the refusal that the response describes.
+fn body(HttpResponse { status, body, .. }: HttpResponse) -> Result<Bytes, PeerError> {
+    if (200..300).contains(&status) {
+        return Ok(body);
+    }
+    let problem: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
+    let text = |name: &str| problem.get(name).and_then(|v| v.as_str()).unwrap_or("").to_owned();
+    Err(PeerError::Refused { status, code: text("code"), detail: text("detail") })
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::Rpc;
+
+    const PATIENCE: Duration = Duration::from_secs(30);
+
+    /// A transport, and the node that it calls.
+    struct Pair {
+        transport: HttpTransport,
+        listener: TcpListener,
+        url: NodeUrl,
+    }
+
+    impl Pair {
+        async fn new() -> Self {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let url = format!("http://localhost:{}", listener.local_addr().unwrap().port());
+            let transport = HttpTransport::new(Worker::here(), None);
+            Self { transport, listener, url: url.parse().unwrap() }
+        }
+
+        fn call(&self, rpc: Rpc) -> BoxFuture<Result<Bytes, PeerError>> {
+            self.transport.call(&self.url, Message::new(rpc, "message.".into()), PATIENCE)
+        }
+
+        /// Accepts a connection and reads its first message.
+        async fn accept(&self) -> TcpStream {
+            let (mut stream, _) = timeout(PATIENCE, self.listener.accept()).await.unwrap().unwrap();
+            hear(&mut stream).await;
+            stream
+        }
+
+        /// Sends a message, which must come over a new connection, and answers it with `raw`.
+        async fn answer(&self, rpc: Rpc, raw: &str) -> (Result<Bytes, PeerError>, TcpStream) {
+            let node = async {
+                let mut stream = self.accept().await;
+                // The client may close the connection before the end.
+                let _ = stream.write_all(raw.as_bytes()).await;
+                stream
+            };
+            tokio::join!(self.call(rpc), node)
+        }
+    }
+
+    async fn hear(stream: &mut TcpStream) {
+        let mut request = Vec::new();
+        while !request.ends_with(b"\r\n\r\nmessage.") {
+            assert!(timeout(PATIENCE, stream.read_buf(&mut request)).await.unwrap().unwrap() > 0);
+        }
+    }
+
+    fn ok(body: &str) -> String {
+        format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len())
+    }
+
+    #[tokio::test]
+    async fn messages_of_one_lane_share_a_connection_and_other_lanes_have_their_own() {
+        let pair = Pair::new().await;
+        let (first, mut stream) = pair.answer(Rpc::Replicate, &ok("one")).await;
+        assert_eq!(first.unwrap(), "one");
+        assert_eq!(pair.answer(Rpc::Heartbeat, &ok("two")).await.0.unwrap(), "two");
+        let node = async {
+            hear(&mut stream).await;
+            stream.write_all(ok("three").as_bytes()).await.unwrap();
+        };
+        assert_eq!(tokio::join!(pair.call(Rpc::Replicate), node).0.unwrap(), "three");
+    }
+
+    #[tokio::test]
+    async fn a_late_answer_never_counts_for_the_next_message_pc1() {
+        let pair = Pair::new().await;
+        let mut slow = tokio::select! {
+            answer = pair.call(Rpc::Replicate) => panic!("nobody has answered: {answer:?}"),
+            stream = pair.accept() => stream,
+        };
+        assert_eq!(timeout(PATIENCE, slow.read(&mut [0])).await.unwrap().unwrap(), 0, "closed");
+        let (twice, _open) = pair.answer(Rpc::Replicate, &(ok("one") + &ok("one more"))).await;
+        assert_eq!(twice.unwrap(), "one");
+        assert_eq!(pair.answer(Rpc::Replicate, &ok("two")).await.0.unwrap(), "two");
+    }
+
+    #[tokio::test]
+    async fn a_connection_that_the_other_node_has_closed_is_replaced_without_an_error() {
+        let pair = Pair::new().await;
+        let (_, mut stream) = pair.answer(Rpc::Vote, &ok("one")).await;
+        stream.shutdown().await.unwrap();
+        assert_eq!(timeout(PATIENCE, stream.read(&mut [0])).await.unwrap().unwrap(), 0, "noticed");
+        assert_eq!(pair.answer(Rpc::Vote, &ok("two")).await.0.unwrap(), "two");
+    }
+
+    #[tokio::test]
+    async fn a_node_at_the_other_localhost_is_not_taken_for_dead() {
+        let listener = TcpListener::bind("[::1]:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        assert!(!is_refused(&url.parse().unwrap()).await);
+        assert!(is_refused(&"http://localhost:1".parse().unwrap()).await);
+    }
+
+    #[tokio::test]
+    async fn only_a_message_that_was_never_sent_counts_as_unreachable() {
+        let pair = Pair::new().await;
+        let (lost, ()) = tokio::join!(pair.call(Rpc::Vote), async { drop(pair.accept().await) });
+        assert!(matches!(lost, Err(PeerError::Broken(_))), "{lost:?}");
+        // Nothing listens on this port, which no program gets by chance.
+        let pair = Pair { url: "http://127.0.0.1:1".parse().unwrap(), ..pair };
+        let refused = pair.call(Rpc::Vote).await;
+        assert!(matches!(refused, Err(PeerError::Unreachable(_))), "{refused:?}");
+    }
+
+    #[tokio::test]
+    async fn a_refusal_counts_although_the_rest_of_the_message_cannot_be_sent() {
+        let pair = Pair::new().await;
+        let large = Message::new(Rpc::Snapshot, vec![0; 32 << 20].into());
+        let node = async {
+            let (mut stream, _) = pair.listener.accept().await.unwrap();
+            stream.read_u8().await.unwrap();
+            stream.write_all(b"HTTP/1.1 503 No\r\ncontent-length: 0\r\n\r\n").await.unwrap();
+            stream
+        };
+        let (answer, _open) = tokio::join!(pair.transport.call(&pair.url, large, PATIENCE), node);
+        assert!(matches!(answer, Err(PeerError::Refused { status: 503, .. })), "{answer:?}");
+    }
+
+    #[tokio::test]
+    async fn the_answers_of_other_servers_are_errors_and_fill_no_memory() {
+        let pair = Pair::new().await;
+        let chunks = "connection: close\r\ntransfer-encoding: chunked\r\n\r\n2\r\nno\r\n0\r\n\r\n";
+        let (page, _open) = pair.answer(Rpc::Found, &format!("HTTP/1.1 404 No\r\n{chunks}")).await;
+        assert!(matches!(page, Err(PeerError::Refused { status: 404, .. })), "{page:?}");
+        let large = "x".repeat(LIMITS.response_max_bytes + 1);
+        for (raw, why) in [
+            (format!("HTTP/1.1 200 OK\r\n\r\n{large}"), "too large"),
+            (format!("HTTP/1.1 200 OK\r\ncontent-length: 9000000000\r\n\r\n{large}"), "too large"),
+            (format!("HTTP/1.1 200 OK\r\nserver: {large}"), "too large"),
+            ("SSH-2.0\r\n".to_owned(), "invalid HTTP"),
+        ] {
+            let (answer, _) = pair.answer(Rpc::Found, &raw).await;
+            assert!(
+                matches!(&answer, Err(PeerError::Broken(it)) if it.contains(why)),
+                "{answer:?}"
+            );
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! Delays and loses messages for the fault lab.
+//!
+//! Used only when the fault lab is on: by `node` around the real transport, by the inbox and by the
+//! proxy. As in a real network, the sender gets no error for a lost message and waits until its
+//! deadline. A message and its answer travel in opposite directions. A fault in one direction
+//! therefore loses the messages of one node and the answers of the other. [`Faults::fate`] selects
+//! the messages.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bitacora_faults::{Delivery, Faults, MessageDirection, PanicSite, PeerRef};
+use bitacora_types::NodeUrl;
+use bytes::Bytes;
+
+use super::{BoxFuture, Message, PeerError, Transport, within};
+
+/// The faults between this node and other nodes, if the fault lab is on.
+#[derive(Clone, Default)]
+pub struct LinkFaults(Option<Faults>);
+
+impl LinkFaults {
+    /// Without `faults`, messages are neither delayed nor lost.
+    pub fn new(faults: Option<Faults>) -> Self {
+        Self(faults)
+    }
+
+    /// Whether the fault lab is on.
+    pub fn is_under_the_lab(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Panics if a fault says that consensus must.
+    pub(super) fn inject_panic(&self) {
+        if let Some(faults) = &self.0 {
+            faults.inject_panic(PanicSite::Consensus);
+        }
+    }
+
+    /// Passes a message on and its answer back. The fault lab may delay or lose both. The message
+    /// goes in the direction `way`, and `work` handles it.
+    pub async fn exchange<T>(
+        &self,
+        way: MessageDirection,
+        other: PeerRef<'_>,
+        work: impl Future<Output = T>,
+    ) -> T {
+        self.travel(way, other).await;
+        let answer = work.await;
+        self.travel(
+            if way == MessageDirection::In { MessageDirection::Out } else { MessageDirection::In },
+            other,
+        )
+        .await;
+        answer
+    }
+
+    /// Waits as long as the fault lab delays a message; without end if the message is lost.
+    async fn travel(&self, way: MessageDirection, other: PeerRef<'_>) {
+        let Some(faults) = &self.0 else { return };
+        match faults.fate(way, other) {
+            Delivery::Lost => std::future::pending().await,
+            Delivery::After(Duration::ZERO) => {}
+            Delivery::After(delay) => tokio::time::sleep(delay).await,
+        }
+    }
+}
+
+/// A transport with the faults of the fault lab.
+pub struct FaultyTransport {
+    inner: Arc<dyn Transport>,
+    wire: LinkFaults,
+}
+
+impl FaultyTransport {
+    /// Adds the faults to `inner`.
+    pub fn new(inner: Arc<dyn Transport>, faults: Faults) -> Self {
+        Self { inner, wire: LinkFaults::new(Some(faults)) }
+    }
+}
+
+impl Transport for FaultyTransport {
+    fn call(
+        &self,
+        to: &NodeUrl,
+        message: Message,
+        timeout: Duration,
+    ) -> BoxFuture<Result<Bytes, PeerError>> {
+        let (inner, wire, to) = (self.inner.clone(), self.wire.clone(), to.clone());
+        Box::pin(async move {
+            wire.inject_panic();
+            let call = async { inner.call(&to, message, timeout).await };
+            within(timeout, wire.exchange(MessageDirection::Out, PeerRef::Url(&to), call)).await
+        })
+    }
+
+    fn is_refused(&self, to: &NodeUrl, timeout: Duration) -> BoxFuture<bool> {
+        let (inner, wire, to) = (self.inner.clone(), self.wire.clone(), to.clone());
+        Box::pin(async move {
+            let look = async { inner.is_refused(&to, timeout).await };
+            let look = wire.exchange(MessageDirection::Out, PeerRef::Url(&to), look);
+            tokio::time::timeout(timeout, look).await.unwrap_or(false)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use bitacora_faults::{Direction, Effect, Link};
+    use bitacora_os::fake::ManualClock;
+    use bitacora_os::random::Random;
+
+    use super::*;
+    use crate::Rpc;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// Answers every message at once and counts them.
+    #[derive(Default)]
+    struct Answers(AtomicUsize);
+
+    impl Transport for Answers {
+        fn call(
+            &self,
+            _: &NodeUrl,
+            message: Message,
+            _: Duration,
+        ) -> BoxFuture<Result<Bytes, PeerError>> {
+            self.0.fetch_add(1, Ordering::SeqCst);
+            Box::pin(std::future::ready(Ok(message.body)))
+        }
+
+        fn is_refused(&self, _: &NodeUrl, _: Duration) -> BoxFuture<bool> {
+            Box::pin(std::future::ready(true))
+        }
+    }
+
+    struct Rig {
+        there: Arc<Answers>,
+        faults: Faults,
+        transport: FaultyTransport,
+    }
+
+    fn rig() -> Rig {
+        let faults = Faults::new(Arc::new(ManualClock::default()), Random::from_seed(3));
+        let there = Arc::new(Answers::default());
+        let transport = FaultyTransport::new(there.clone(), faults.clone());
+        Rig { there, faults, transport }
+    }
+
+    impl Rig {
+        async fn call(&self) -> (Result<Bytes, PeerError>, Duration, usize) {
+            let to = "http://node2:5000".parse().unwrap();
+            let before = tokio::time::Instant::now();
+            let message = Message::new(Rpc::Heartbeat, Bytes::from_static(b"hi"));
+            let answer = self.transport.call(&to, message, SECOND).await;
+            (answer, before.elapsed(), self.there.0.load(Ordering::SeqCst))
+        }
+    }
+
+    fn link(direction: Direction) -> Link {
+        Link { peer: None, direction }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn without_a_fault_a_call_goes_through_at_once() {
+        let (answer, took, arrived) = rig().call().await;
+        assert_eq!((answer, took, arrived), (Ok(Bytes::from_static(b"hi")), Duration::ZERO, 1));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_message_that_cannot_go_out_arrives_nowhere_and_times_out() {
+        let rig = rig();
+        rig.faults.begin(Effect::Disconnect(link(Direction::Out)), SECOND * 60);
+        assert_eq!(rig.call().await, (Err(PeerError::Timeout(SECOND)), SECOND, 0));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_message_whose_answer_cannot_come_in_has_arrived_and_times_out_all_the_same() {
+        let rig = rig();
+        rig.faults.begin(Effect::Disconnect(link(Direction::In)), SECOND * 60);
+        assert_eq!(rig.call().await, (Err(PeerError::Timeout(SECOND)), SECOND, 1));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_message_and_its_answer_take_that_time_each() {
+        let rig = rig();
+        let delay = Duration::from_millis(300);
+        rig.faults.begin(Effect::SlowPeer(link(Direction::Both), delay), SECOND * 60);
+        let (answer, took, _) = rig.call().await;
+        assert_eq!((answer.is_ok(), took), (true, delay * 2));
+        let delay = Duration::from_millis(600);
+        rig.faults.begin(Effect::SlowPeer(link(Direction::Both), delay), SECOND * 60);
+        assert_eq!(rig.call().await.0, Err(PeerError::Timeout(SECOND)));
+        let odd = PeerError::Timeout(Duration::from_nanos(748_883_937));
+        assert_eq!(odd.to_string(), "no answer within 748 ms");
+    }
+}

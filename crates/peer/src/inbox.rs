@@ -1,0 +1,74 @@
+//! Receives messages: opens the envelope and passes the body on.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bitacora_faults::{MessageDirection, PeerRef};
+use bitacora_os::panic::OnPanic;
+use bytes::Bytes;
+
+use super::envelope::{self, Address};
+use super::faulty::LinkFaults;
+use super::{BoxFuture, Handler, Message, Refusal, RefusalReason, Rpc};
+
+/// How long the sender of a lost message gets no answer. The sender gives up earlier.
+const LOST: Duration = Duration::from_secs(10);
+
+/// Receives the messages for this node, over HTTP or in a simulation.
+#[derive(Clone)]
+pub struct Inbox {
+    /// `None` until this node belongs to a cluster.
+    me: Option<Address>,
+    handler: Arc<dyn Handler>,
+    wire: LinkFaults,
+}
+
+impl Inbox {
+    /// Creates an inbox for the node with the address `me`.
+    pub fn new(me: Option<Address>, handler: Arc<dyn Handler>) -> Self {
+        Self { me, handler, wire: LinkFaults::default() }
+    }
+
+    /// Adds the faults of the fault lab.
+    #[must_use]
+    pub fn over(mut self, wire: LinkFaults) -> Self {
+        self.wire = wire;
+        self
+    }
+
+    /// Answers a message. A refused message changes nothing.
+    pub async fn receive(&self, sealed: Message) -> Result<Bytes, Refusal> {
+        if sealed.rpc == Rpc::Found {
+            return self.answered(PeerRef::Unknown, || self.handler.found(sealed.body)).await;
+        }
+        let Some(me) = self.me else {
+            let why = "this node belongs to no cluster yet";
+            return Err(Refusal::new(RefusalReason::NotReady, why));
+        };
+        let (from, body) = envelope::open(me, &sealed.body)?;
+        let message = Message { body, ..sealed };
+        self.answered(PeerRef::Id(from), || self.handler.handle(from, message)).await
+    }
+
+    /// Handles a message. The fault lab may delay or lose the message or its answer. A lost message
+    /// is not handled.
+    async fn answered(
+        &self,
+        from: PeerRef<'_>,
+        handle: impl FnOnce() -> BoxFuture<Result<Bytes, Refusal>>,
+    ) -> Result<Bytes, Refusal> {
+        let handling = pin!(async {
+            self.wire.inject_panic();
+            handle().await
+        });
+        // The message comes as a request, but its handler is a part of consensus.
+        let handling = OnPanic::Abort.scope(handling);
+        let exchange = self.wire.exchange(MessageDirection::In, from, handling);
+        if !self.wire.is_under_the_lab() {
+            return exchange.await;
+        }
+        let lost = |_| Refusal::new(RefusalReason::NotReady, "the fault lab lost this message");
+        tokio::time::timeout(LOST, exchange).await.map_err(lost)?
+    }
+}

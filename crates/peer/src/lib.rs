@@ -1,0 +1,235 @@
+//! Messages between nodes: their kinds, their envelope, and the transport.
+//!
+//! `consensus` encodes and decodes the bodies. [`Transport`] can be replaced: real nodes use HTTP
+//! ([`client`] sends, `api::peers` receives), a simulation uses its own network.
+//!
+//! # Invariants
+//! - PM1 A message for another cluster or another node is refused before its body is read.
+//! - PM2 Every call has a deadline.
+
+pub mod client;
+pub mod envelope;
+pub mod faulty;
+pub mod inbox;
+mod pool;
+pub mod proxy;
+mod scheme;
+
+use std::fmt;
+use std::future::Future;
+use std::pin::Pin;
+use std::time::Duration;
+
+use bitacora_telemetry::TraceContext;
+use bitacora_types::{NodeUrl, RaftId};
+use bytes::Bytes;
+
+pub use self::pool::{HttpRequest, HttpResponse};
+
+/// The largest message. Not an option: followers must accept everything that their leader has
+/// accepted.
+pub const MESSAGE_MAX_BYTES: u64 = 128 << 20;
+
+/// The slowest network that a cluster can use: 1 MB per second.
+const SLOWEST_BYTES_PER_MS: u64 = 1000;
+
+/// The reason why two nodes cannot speak with each other.
+pub const OTHER_SECRET: &str =
+    "the two nodes have different cluster secrets; give both the same file";
+/// The reason why a node with a cluster secret cannot speak with one without it.
+pub const NO_SECRET: &str = "the other node speaks no TLS; give it the cluster secret too";
+
+/// A future that may move between threads.
+pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+
+/// How much longer a message of `bytes` bytes may take than a small one. With the same time for
+/// all, a large message would be sent again and again over a slow network, and never arrive.
+pub fn travel_time(bytes: u64) -> Duration {
+    Duration::from_millis(bytes.min(MESSAGE_MAX_BYTES) / SLOWEST_BYTES_PER_MS)
+}
+
+/// The kinds of messages between nodes. Each has its own path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Rpc {
+    /// Entries for the receiver's log.
+    Replicate,
+    /// Tells the receiver that the leader is alive. Also confirms the leader before a linearizable
+    /// read.
+    Heartbeat,
+    /// A candidate asks for a vote.
+    Vote,
+    /// A node asks whether it would get votes, before it starts an election.
+    PreVote,
+    /// A part of a snapshot.
+    Snapshot,
+    /// The leader asks the receiver to take over.
+    TransferLeader,
+    /// The founding of a cluster: the only message without an envelope.
+    Found,
+}
+
+impl Rpc {
+    /// Every kind.
+    pub const ALL: [Self; 7] = [
+        Self::Replicate,
+        Self::Heartbeat,
+        Self::Vote,
+        Self::PreVote,
+        Self::Snapshot,
+        Self::TransferLeader,
+        Self::Found,
+    ];
+
+    /// The path of the request.
+    pub const fn path(self) -> &'static str {
+        match self {
+            Self::Replicate => "/replicate",
+            Self::Heartbeat => "/heartbeat",
+            Self::Vote => "/vote",
+            Self::PreVote => "/pre-vote",
+            Self::Snapshot => "/snapshot",
+            Self::TransferLeader => "/transfer-leader",
+            Self::Found => "/found",
+        }
+    }
+
+    /// The connections that carry it. A heartbeat never waits behind entries or a snapshot.
+    pub const fn lane(self) -> Lane {
+        match self {
+            Self::Replicate => Lane::Log,
+            Self::Heartbeat | Self::Vote | Self::PreVote | Self::TransferLeader | Self::Found => {
+                Lane::Control
+            }
+            Self::Snapshot => Lane::Snapshot,
+        }
+    }
+}
+
+/// Connections for some kinds of messages, which other kinds do not use.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Lane {
+    /// Entries.
+    Log,
+    /// Heartbeats, votes.
+    Control,
+    /// Snapshots.
+    Snapshot,
+}
+
+/// A message to or from another node.
+#[derive(Debug, Clone)]
+pub struct Message {
+    /// Its kind.
+    pub rpc: Rpc,
+    /// The encoded content.
+    pub body: Bytes,
+    /// The trace context, if the message is traced.
+    pub trace: Option<TraceContext>,
+}
+
+impl Message {
+    /// A message that is not traced.
+    pub const fn new(rpc: Rpc, body: Bytes) -> Self {
+        Self { rpc, body, trace: None }
+    }
+}
+
+/// Sends a message to a node and returns the answer.
+pub trait Transport: Send + Sync + 'static {
+    /// Sends a message and waits for the answer, at most `timeout`.
+    ///
+    /// After [`PeerError::Unreachable`] and [`PeerError::Refused`] the receiver has not acted.
+    /// After other errors it may have acted.
+    fn call(
+        &self,
+        to: &NodeUrl,
+        message: Message,
+        timeout: Duration,
+    ) -> BoxFuture<Result<Bytes, PeerError>>;
+
+    /// Whether the machine at `to` refuses a connection within `timeout`, because no process
+    /// listens there. False in all other cases, also if the machine does not answer.
+    fn is_refused(&self, to: &NodeUrl, timeout: Duration) -> BoxFuture<bool>;
+}
+
+/// Waits for an answer, at most `timeout`.
+async fn within<T>(
+    timeout: Duration,
+    answer: impl Future<Output = Result<T, PeerError>>,
+) -> Result<T, PeerError> {
+    tokio::time::timeout(timeout, answer).await.unwrap_or(Err(PeerError::Timeout(timeout)))
+}
+
+/// Answers messages from other nodes.
+pub trait Handler: Send + Sync + 'static {
+    /// Answers a message with a valid envelope. `from` is the sender that the envelope names. The
+    /// body is without its envelope.
+    fn handle(&self, from: RaftId, message: Message) -> BoxFuture<Result<Bytes, Refusal>>;
+
+    /// Answers an [`Rpc::Found`].
+    fn found(&self, body: Bytes) -> BoxFuture<Result<Bytes, Refusal>>;
+}
+
+/// Refuses all messages while a member is still reading its log.
+pub struct NotReadyYet;
+
+impl NotReadyYet {
+    fn refuse() -> BoxFuture<Result<Bytes, Refusal>> {
+        let refusal = Refusal::new(RefusalReason::NotReady, "this node is still starting");
+        Box::pin(std::future::ready(Err(refusal)))
+    }
+}
+
+impl Handler for NotReadyYet {
+    fn handle(&self, _: RaftId, _: Message) -> BoxFuture<Result<Bytes, Refusal>> {
+        Self::refuse()
+    }
+
+    fn found(&self, _: Bytes) -> BoxFuture<Result<Bytes, Refusal>> {
+        Self::refuse()
+    }
+}
+
+/// Why a message was refused.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Refusal {
+    /// The kind of reason.
+    pub reason: RefusalReason,
+    /// An explanation for people, which the sender logs.
+    pub detail: String,
+}
+
+impl Refusal {
+    /// Creates a refusal with its explanation.
+    pub fn new(reason: RefusalReason, detail: impl fmt::Display) -> Self {
+        Self { reason, detail: detail.to_string() }
+    }
+}
+
+/// The kinds of refusal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RefusalReason {
+    /// The message is not valid, or is incomplete.
+    Malformed,
+    /// From or for another cluster.
+    WrongCluster,
+    /// For another node.
+    WrongNode,
+    /// This node cannot answer now.
+    NotReady,
+}
+
+/// Why a call to another node failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages explain the errors")]
+pub enum PeerError {
+    /// No connection. The other node has received nothing.
+    #[error("cannot connect: {0}")]
+    Unreachable(String),
+    #[error("refused with {status} {code}: {detail}")]
+    Refused { status: u16, code: String, detail: String },
+    #[error("no answer within {} ms", .0.as_millis())]
+    Timeout(Duration),
+    #[error("the connection broke, or the answer is not valid: {0}")]
+    Broken(String),
+}

@@ -1,0 +1,146 @@
+//! A pool of HTTP/1.1 connections to other nodes: one reqwest client, over TLS if this node has the
+//! secret of its cluster.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use bitacora_os::lock;
+use bitacora_security::keyring::Keyring;
+use bitacora_types::{LOCALHOST, NodeUrl};
+use bytes::Bytes;
+use reqwest::header::{AUTHORIZATION, HeaderMap};
+use reqwest::{Client, Method};
+
+use super::PeerError;
+use super::scheme::{Scheme, Schemes, unanswered, unconnected};
+
+/// How long an idle connection is used again: longer than any heartbeat interval, but shorter than
+/// the time after which the other node closes it. No request is sent over a connection that is
+/// closing.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum time to connect. A machine that is down does not refuse a connection. Without this
+/// limit, a call would wait until its deadline, and could not report that nothing was sent.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// A request to another node.
+#[derive(Debug, Clone)]
+pub struct HttpRequest {
+    /// The method.
+    pub method: Method,
+    /// Begins with a slash.
+    pub path_and_query: String,
+    /// The headers, without `Host` and `Content-Length`.
+    pub headers: HeaderMap,
+    /// The whole body.
+    pub body: Bytes,
+}
+
+/// The response of another node.
+#[derive(Debug, Clone)]
+pub struct HttpResponse {
+    /// HTTP status.
+    pub status: u16,
+    /// All headers.
+    pub headers: HeaderMap,
+    /// The whole body.
+    pub body: Bytes,
+}
+
+/// What differs between pools.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Limits {
+    /// A longer body is an error.
+    pub(super) response_max_bytes: usize,
+    /// The kernel closes a connection if the other machine does not acknowledge data for this long.
+    #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only Linux has this option"))]
+    pub(super) tcp_user_timeout: Duration,
+}
+
+/// Connections that no other pool uses.
+pub(super) struct Pool {
+    limits: Limits,
+    schemes: Schemes,
+    /// With the version of the keys for which it was built.
+    client: Mutex<Option<(u64, Client)>>,
+}
+
+impl Pool {
+    pub(super) fn new(keyring: Option<&Keyring>, limits: Limits) -> Self {
+        Self { limits, schemes: Schemes::new(keyring), client: Mutex::default() }
+    }
+
+    /// Sends a request and reads the whole response. The caller sets the deadline.
+    ///
+    /// # Errors
+    /// Only [`PeerError::Unreachable`] proves that the node has not received the request.
+    pub(super) async fn send(
+        &self,
+        to: &NodeUrl,
+        request: &HttpRequest,
+    ) -> Result<HttpResponse, PeerError> {
+        let send = |scheme| self.send_once(to, scheme, request.clone());
+        self.schemes.exchange(to, send, error_code).await
+    }
+
+    async fn send_once(
+        &self,
+        to: &NodeUrl,
+        scheme: Scheme,
+        HttpRequest { method, path_and_query, mut headers, body }: HttpRequest,
+    ) -> Result<HttpResponse, PeerError> {
+        if self.schemes.keyring.is_some() && scheme == Scheme::Http {
+            // A node that speaks no TLS yet needs no token, and others could read it.
+            headers.remove(AUTHORIZATION);
+        }
+        let client = self.client().map_err(|error| unconnected(&error))?;
+        let url = if scheme == Scheme::Https { to.with_tls() } else { to.to_string() };
+        let request = client.request(method, url + &path_and_query).headers(headers).body(body);
+        let failed = |error: reqwest::Error| {
+            if error.is_connect() { unconnected(&error) } else { unanswered(&error) }
+        };
+        let mut response = request.send().await.map_err(failed)?;
+        let mut body = Vec::new();
+        while let Some(chunk) = response.chunk().await.map_err(failed)? {
+            if body.len().saturating_add(chunk.len()) > self.limits.response_max_bytes {
+                return Err(PeerError::Broken("the response is too large".to_owned()));
+            }
+            body.extend_from_slice(&chunk);
+        }
+        let headers = std::mem::take(response.headers_mut());
+        Ok(HttpResponse { status: response.status().as_u16(), headers, body: body.into() })
+    }
+
+    /// The client for the current keys.
+    fn client(&self) -> reqwest::Result<Client> {
+        let (mut cached, version) = (lock(&self.client), self.schemes.version());
+        match &*cached {
+            Some((built_for, client)) if *built_for == version => Ok(client.clone()),
+            _ => Ok(cached.insert((version, self.build()?)).1.clone()),
+        }
+    }
+
+    fn build(&self) -> reqwest::Result<Client> {
+        let builder = Client::builder()
+            .http1_only()
+            .no_proxy()
+            .resolve_to_addrs("localhost", &LOCALHOST)
+            .tcp_nodelay(true)
+            // A redirect could send data to an unknown machine, and a retry could repeat a write.
+            .redirect(reqwest::redirect::Policy::none())
+            .retry(reqwest::retry::never())
+            .pool_idle_timeout(IDLE_TIMEOUT)
+            .connect_timeout(CONNECT_TIMEOUT);
+        #[cfg(target_os = "linux")]
+        let builder = builder.tcp_user_timeout(self.limits.tcp_user_timeout);
+        let Some(keyring) = &self.schemes.keyring else {
+            bitacora_security::install_provider();
+            // The machine may have no CA certificates, and none are needed here.
+            return builder.tls_certs_only([]).build();
+        };
+        builder.tls_backend_preconfigured(keyring.current().to_nodes()).build()
+    }
+}
+
+fn error_code(response: &Result<HttpResponse, PeerError>) -> Option<&str> {
+    response.as_ref().ok()?.headers.get("bitacora-error-code")?.to_str().ok()
+}

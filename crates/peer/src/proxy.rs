@@ -1,0 +1,96 @@
+//! Forwards a client's request to the leader and returns the answer.
+//!
+//! [`Forwarder`] can be replaced: real nodes use HTTP ([`HttpForwarder`]), a simulation uses its
+//! own network.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bitacora_faults::{MessageDirection, PeerRef};
+use bitacora_security::keyring::Keyring;
+use bitacora_types::NodeUrl;
+
+use super::faulty::LinkFaults;
+use super::pool::{Limits, Pool};
+use super::{BoxFuture, HttpRequest, HttpResponse, PeerError, within};
+
+const LIMITS: Limits = Limits {
+    // A change can have two values of 1.5 MiB, and JSON needs up to six bytes for each of theirs.
+    response_max_bytes: 32 << 20,
+    // Without this limit, the client gives up, but the kernel keeps the request and delivers it
+    // when the network works again. The limit does not help if the leader's process is suspended:
+    // the leader's kernel accepts the request, and the leader processes it later.
+    tcp_user_timeout: Duration::from_secs(5),
+};
+
+/// Sends a request to the leader and returns the whole answer.
+pub trait Forwarder: Send + Sync + 'static {
+    /// Sends the request and waits for the answer without a time limit.
+    ///
+    /// Only [`PeerError::Unreachable`] proves that the leader has not received the request.
+    fn pass(
+        &self,
+        leader: &NodeUrl,
+        request: HttpRequest,
+    ) -> BoxFuture<Result<HttpResponse, PeerError>>;
+}
+
+/// Forwards over HTTP. Uses other connections than the messages between nodes.
+pub struct HttpForwarder(Arc<Pool>);
+
+impl HttpForwarder {
+    /// Uses TLS if there is a `keyring`.
+    pub fn new(keyring: Option<&Keyring>) -> Self {
+        Self(Arc::new(Pool::new(keyring, LIMITS)))
+    }
+}
+
+impl Forwarder for HttpForwarder {
+    fn pass(
+        &self,
+        leader: &NodeUrl,
+        request: HttpRequest,
+    ) -> BoxFuture<Result<HttpResponse, PeerError>> {
+        let (pool, leader) = (self.0.clone(), leader.clone());
+        Box::pin(async move { pool.send(&leader, &request).await })
+    }
+}
+
+/// Forwards requests to the leader, with a timeout.
+#[derive(Clone)]
+pub struct Proxy {
+    passage: Arc<dyn Forwarder>,
+    wire: LinkFaults,
+}
+
+impl Proxy {
+    /// Creates a proxy. `wire` adds the faults of the fault lab.
+    pub fn new(passage: Arc<dyn Forwarder>, wire: LinkFaults) -> Self {
+        Self { passage, wire }
+    }
+
+    /// Sends the request and waits for the whole answer, at most `timeout`.
+    ///
+    /// # Errors
+    /// Only [`PeerError::Unreachable`] proves that the leader has not received the request.
+    pub async fn send(
+        &self,
+        leader: &NodeUrl,
+        request: HttpRequest,
+        timeout: Duration,
+    ) -> Result<HttpResponse, PeerError> {
+        let passing = self.passage.pass(leader, request);
+        within(timeout, self.wire.exchange(MessageDirection::Out, PeerRef::Url(leader), passing))
+            .await
+    }
+
+    /// Like [`Proxy::send`], but the fault lab does not disturb the request.
+    pub async fn send_past_faults(
+        &self,
+        node: &NodeUrl,
+        request: HttpRequest,
+        timeout: Duration,
+    ) -> Result<HttpResponse, PeerError> {
+        within(timeout, self.passage.pass(node, request)).await
+    }
+}

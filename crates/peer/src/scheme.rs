@@ -1,0 +1,114 @@
+//! Chooses how to speak with another node: over TLS if this node has the secret of its cluster.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use bitacora_os::lock;
+use bitacora_security::keyring::Keyring;
+use bitacora_security::tls::TlsFailure;
+use bitacora_types::NodeUrl;
+use tokio::time::Instant;
+
+use super::{NO_SECRET, OTHER_SECRET, PeerError};
+
+/// After this time, this node asks again whether a node speaks TLS.
+const PLAIN_FOR: Duration = Duration::from_secs(10);
+/// The codes with which a node refuses a message or a request because it came over plain HTTP.
+const NEEDS_TLS: [&str; 3] = ["tls_needed", "no_such_route", "token_needed"];
+
+/// How to speak with a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scheme {
+    Http,
+    Https,
+}
+
+/// Knows the scheme of each node.
+pub(super) struct Schemes {
+    /// `None`: this node has no cluster secret.
+    pub(super) keyring: Option<Keyring>,
+    /// The nodes that speak no TLS yet, and since when this node knows that.
+    plain: Mutex<BTreeMap<NodeUrl, Instant>>,
+}
+
+impl Schemes {
+    pub(super) fn new(keyring: Option<&Keyring>) -> Self {
+        Self { keyring: keyring.cloned(), plain: Mutex::default() }
+    }
+
+    /// Changes with the keys. New keys need new connections: other nodes will no longer accept the
+    /// old ones (SC2).
+    pub(super) fn version(&self) -> u64 {
+        self.keyring.as_ref().map_or(0, |keyring| keyring.current().version())
+    }
+
+    /// Lets `send` use TLS, or plain HTTP: a node that has no secret yet does not speak TLS.
+    /// `code_of` finds the error code in a result.
+    pub(super) async fn exchange<T, F>(
+        &self,
+        to: &NodeUrl,
+        send: impl Fn(Scheme) -> F,
+        code_of: fn(&Result<T, PeerError>) -> Option<&str>,
+    ) -> Result<T, PeerError>
+    where
+        F: Future<Output = Result<T, PeerError>>,
+    {
+        let Some(keyring) = &self.keyring else { return send(Scheme::Http).await };
+        if !keyring.takes_plain() {
+            return send(Scheme::Https).await;
+        }
+        let plain_since = lock(&self.plain).get(to).copied();
+        if plain_since.is_none_or(|since| since.elapsed() > PLAIN_FOR) {
+            let encrypted = send(Scheme::Https).await;
+            if !is_plain(&encrypted) {
+                return encrypted;
+            }
+            lock(&self.plain).insert(to.clone(), Instant::now());
+        }
+        let answer = send(Scheme::Http).await;
+        if !code_of(&answer).is_some_and(|code| NEEDS_TLS.contains(&code)) {
+            return answer;
+        }
+        // The node may have got the secret meanwhile. It has refused the request.
+        let encrypted = send(Scheme::Https).await;
+        if is_plain(&encrypted) {
+            return answer;
+        }
+        lock(&self.plain).remove(to);
+        encrypted
+    }
+}
+
+/// Whether the other side speaks no TLS.
+fn is_plain<T>(result: &Result<T, PeerError>) -> bool {
+    matches!(result, Err(PeerError::Unreachable(why)) if why == NO_SECRET)
+}
+
+/// Why no connection was made. Nothing was sent.
+pub(super) fn unconnected(error: &(dyn Error + 'static)) -> PeerError {
+    PeerError::Unreachable(match TlsFailure::of(error) {
+        Some(TlsFailure::Untrusted) => OTHER_SECRET.to_owned(),
+        Some(TlsFailure::Plain) => NO_SECRET.to_owned(),
+        None => innermost(error),
+    })
+}
+
+/// Why a request has no answer.
+pub(super) fn unanswered(error: &(dyn Error + 'static)) -> PeerError {
+    match TlsFailure::of(error) {
+        // In TLS 1.3 a client learns only at its first read that its certificate was refused.
+        Some(TlsFailure::Untrusted) => unconnected(error),
+        _ => PeerError::Broken(innermost(error)),
+    }
+}
+
+/// The innermost cause. The text of an outer error may only repeat the URL.
+fn innermost(error: &dyn Error) -> String {
+    let mut cause = error;
+    while let Some(source) = cause.source() {
+        cause = source;
+    }
+    cause.to_string()
+}

@@ -1,0 +1,177 @@
+//! The keys that a node uses now. It reads their files again, so a key changes without a restart.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bitacora_os::disk::{OpenMode, read_exact_at};
+use bitacora_os::{Os, lock};
+
+use super::own::{OwnCertificate, OwnError};
+use super::secret::{Secret, SecretError};
+use super::tls::{Tls, TlsError};
+
+/// How often the files are read.
+pub const LOOK: Duration = Duration::from_secs(2);
+/// A file of keys is never longer.
+const FILE_MAX_BYTES: u64 = 1 << 20;
+
+/// The files with the keys of a node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Files {
+    /// `cluster_secret_file`.
+    pub secret: PathBuf,
+    /// `tls_cert` and `tls_key`.
+    pub own: Option<(PathBuf, PathBuf)>,
+}
+
+/// The current keys. Clones share them.
+#[derive(Clone)]
+pub struct Keyring(Arc<Inner>);
+
+struct Inner {
+    files: Files,
+    /// The names of this node for clients.
+    names: Vec<String>,
+    takes_plain: bool,
+    os: Os,
+    current: Mutex<Current>,
+}
+
+struct Current {
+    tls: Arc<Tls>,
+    /// What the files had when they were last read, also if it was refused.
+    contents: Vec<Vec<u8>>,
+}
+
+/// Why the keys cannot be used. The node keeps the keys that it has.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages explain the errors")]
+pub enum KeyringError {
+    #[error("cannot read {}: {source}", .path.display())]
+    Read { path: PathBuf, source: io::Error },
+    #[error("the cluster secret in {}: {source}", .path.display())]
+    Secret { path: PathBuf, source: SecretError },
+    #[error("the certificate of this node: {0}")]
+    Own(#[from] OwnError),
+    #[error("the keys of this node: {0}")]
+    Tls(#[from] TlsError),
+}
+
+impl Keyring {
+    /// Reads the files. `names` are host names and addresses at which clients reach this node.
+    /// `takes_plain`: other nodes may speak plain HTTP.
+    ///
+    /// # Errors
+    /// [`KeyringError`].
+    pub fn open(
+        files: Files,
+        names: Vec<String>,
+        takes_plain: bool,
+        os: Os,
+    ) -> Result<Self, KeyringError> {
+        let contents = read(&files, &os)?;
+        let (secret, own) = (secret(&files, &contents)?, own_certificate(&contents)?);
+        let tls = Arc::new(Tls::new(0, secret, own, names.clone())?);
+        let current = Mutex::new(Current { tls, contents });
+        Ok(Self(Arc::new(Inner { files, names, takes_plain, os, current })))
+    }
+
+    /// What this node needs for a new connection.
+    pub fn current(&self) -> Arc<Tls> {
+        lock(&self.0.current).tls.clone()
+    }
+
+    /// Whether other nodes may speak plain HTTP.
+    pub fn takes_plain(&self) -> bool {
+        self.0.takes_plain
+    }
+
+    /// The machine's clock: the time since 1970.
+    pub(super) fn now(&self) -> Duration {
+        self.0.os.clock.wall_unix()
+    }
+
+    /// Reads the files again. Returns whether there are new keys. Blocks.
+    ///
+    /// # Errors
+    /// The files cannot be used. Each content is reported once.
+    pub fn look_again(&self) -> Result<bool, KeyringError> {
+        let contents = read(&self.0.files, &self.0.os)?;
+        let (known, version) = {
+            let mut current = lock(&self.0.current);
+            let version = current.tls.version().saturating_add(1);
+            (std::mem::replace(&mut current.contents, contents.clone()), version)
+        };
+        if known == contents {
+            return Ok(false);
+        }
+        // A bad certificate for clients must not keep an old secret in use.
+        let (own, bad) = match own_certificate(&contents) {
+            Ok(own) => (own, None),
+            Err(why) => (self.current().own().cloned(), Some(why)),
+        };
+        let secret = secret(&self.0.files, &contents)?;
+        let tls = Tls::new(version, secret, own, self.0.names.clone())?;
+        lock(&self.0.current).tls = Arc::new(tls);
+        bad.map_or(Ok(true), |why| Err(why.into()))
+    }
+}
+
+fn read(files: &Files, os: &Os) -> Result<Vec<Vec<u8>>, KeyringError> {
+    let own = files.own.iter().flat_map(|(certificates, key)| [certificates, key]);
+    let read = |path: &PathBuf| {
+        read_file(os, path).map_err(|source| KeyringError::Read { path: path.clone(), source })
+    };
+    [&files.secret].into_iter().chain(own).map(read).collect()
+}
+
+fn read_file(os: &Os, path: &Path) -> io::Result<Vec<u8>> {
+    let file = os.disk.open(path, OpenMode::Read)?;
+    let length = usize::try_from(file.len()?.min(FILE_MAX_BYTES)).unwrap_or_default();
+    read_exact_at(&*file, 0, length)
+}
+
+fn secret(files: &Files, contents: &[Vec<u8>]) -> Result<Secret, KeyringError> {
+    let secret = Secret::parse(contents.first().map_or(&[][..], Vec::as_slice));
+    secret.map_err(|source| KeyringError::Secret { path: files.secret.clone(), source })
+}
+
+fn own_certificate(contents: &[Vec<u8>]) -> Result<Option<OwnCertificate>, OwnError> {
+    match contents {
+        [_, certificates, key] => OwnCertificate::parse(certificates, key).map(Some),
+        _ => Ok(None),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::secret::generate;
+
+    fn keyring(dir: &Path) -> Keyring {
+        let files = Files { secret: dir.join("secret"), own: None };
+        Keyring::open(files, Vec::new(), false, Os::system()).unwrap()
+    }
+
+    #[test]
+    fn a_new_secret_is_used_without_a_restart_and_a_damaged_one_never() {
+        let dir = tempfile::tempdir().unwrap();
+        let write = |text: &str| std::fs::write(dir.path().join("secret"), text).unwrap();
+        let [old, new] = [0; 2].map(|_| generate().unwrap());
+        write(&old);
+        let keyring = keyring(dir.path());
+        let first = |keyring: &Keyring| keyring.current().secret().keys()[0].id();
+        let id = first(&keyring);
+        assert!(!keyring.look_again().unwrap());
+        write(&format!("{new}{old}"));
+        assert!(keyring.look_again().unwrap());
+        assert!(first(&keyring) != id && keyring.current().trusts(id));
+        write("a word");
+        assert!(keyring.look_again().is_err());
+        assert!(!keyring.look_again().unwrap(), "each content is reported once");
+        write(&new);
+        assert!(keyring.look_again().unwrap() && !keyring.current().trusts(id));
+    }
+}

@@ -1,0 +1,324 @@
+//! TLS 1.3 with the certificates of a node.
+
+use std::collections::BTreeMap;
+use std::error::Error as StdError;
+use std::io;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bitacora_os::lock;
+use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
+use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::time_provider::TimeProvider;
+use rustls::version::TLS13;
+use rustls::{
+    AlertDescription, ClientConfig, DigitallySignedStruct, Error, InvalidMessage, RootCertStore,
+    ServerConfig, SignatureScheme,
+};
+
+use super::certificates::{Authority, NODE_NAME};
+use super::own::OwnCertificate;
+use super::provider;
+use super::secret::{KeyId, Secret};
+
+/// The protocol (ALPN) that a node asks for when it connects to another node.
+pub(super) const OF_NODES: &[u8] = b"bitacora-node";
+/// Clients that know both get this one.
+const HTTP: &[u8] = b"http/1.1";
+/// For clients of gRPC.
+pub(super) const HTTP2: &[u8] = b"h2";
+/// Certificates for clients are issued again after this time.
+const FRESH: Duration = Duration::from_hours(24);
+/// Maximum number of names for which a certificate is kept.
+const LEAVES_MAX: usize = 64;
+
+/// What a node needs for its connections while its keys stay the same.
+pub struct Tls {
+    /// Increases when the keys change.
+    pub(super) version: u64,
+    secret: Secret,
+    own: Option<OwnCertificate>,
+    /// The key of all certificates that this node issues to itself.
+    key: KeyPair,
+    names: Vec<String>,
+    from_nodes: Arc<ServerConfig>,
+    from_clients: ServerConfig,
+    to_nodes: ClientConfig,
+    verifiers: Vec<(KeyId, Arc<dyn ClientCertVerifier>)>,
+    leaves: Mutex<BTreeMap<(String, IpAddr), Leaf>>,
+}
+
+/// A certificate for clients, and when it was issued.
+type Leaf = (Duration, Arc<CertifiedKey>);
+
+/// Why the keys cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages explain the errors")]
+pub enum TlsError {
+    #[error("cannot issue a certificate")]
+    Certificate(#[from] rcgen::Error),
+    #[error("cannot use a certificate")]
+    Tls(#[from] Error),
+    #[error("cannot trust a key")]
+    Verifier(#[from] rustls::server::VerifierBuilderError),
+}
+
+impl Tls {
+    /// Prepares the connections. `names` are the host names and addresses at which clients reach
+    /// this node, as far as it knows them.
+    pub(super) fn new(
+        version: u64,
+        secret: Secret,
+        own: Option<OwnCertificate>,
+        names: Vec<String>,
+    ) -> Result<Self, TlsError> {
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
+        let mut roots = RootCertStore::empty();
+        let mut verifiers = Vec::new();
+        for authority in secret.keys() {
+            roots.add(authority.der().clone())?;
+            let mut only = RootCertStore::empty();
+            only.add(authority.der().clone())?;
+            let only = WebPkiClientVerifier::builder_with_provider(only.into(), provider());
+            verifiers.push((authority.id(), only.build()?));
+        }
+        let roots = Arc::new(roots);
+        let chain = secret.keys().first().map(|first| first.for_nodes(&key)).transpose()?;
+        let chain: Vec<_> = chain.into_iter().collect();
+        let build = || ServerConfig::builder_with_details(provider(), Arc::new(FixedTime));
+        let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider());
+        let mut from_nodes = build()
+            .with_protocol_versions(&[&TLS13])?
+            .with_client_cert_verifier(verifier.build()?)
+            .with_single_cert(chain.clone(), private(&key))?;
+        from_nodes.alpn_protocols = vec![OF_NODES.to_vec()];
+        // A node that continued an old session would show no certificate.
+        from_nodes.send_tls13_tickets = 0;
+        let mut from_clients = build()
+            .with_protocol_versions(&[&TLS13])?
+            .with_no_client_auth()
+            .with_single_cert(chain.clone(), private(&key))?;
+        from_clients.alpn_protocols = vec![HTTP.to_vec(), HTTP2.to_vec()];
+        let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider()).build()?;
+        let mut to_nodes = ClientConfig::builder_with_details(provider(), Arc::new(FixedTime))
+            .with_protocol_versions(&[&TLS13])?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(AnyNode(verifier)))
+            .with_client_auth_cert(chain, private(&key))?;
+        to_nodes.alpn_protocols = vec![OF_NODES.to_vec()];
+        to_nodes.resumption = rustls::client::Resumption::disabled();
+        let leaves = Mutex::default();
+        let parts = (from_nodes.into(), from_clients, to_nodes);
+        let (from_nodes, from_clients, to_nodes) = parts;
+        Ok(Self {
+            version,
+            secret,
+            own,
+            key,
+            names,
+            from_nodes,
+            from_clients,
+            to_nodes,
+            verifiers,
+            leaves,
+        })
+    }
+
+    /// Increases when the keys change.
+    pub fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// The secret.
+    pub fn secret(&self) -> &Secret {
+        &self.secret
+    }
+
+    /// The node's own certificate for clients, if it has one.
+    pub fn own(&self) -> Option<&OwnCertificate> {
+        self.own.as_ref()
+    }
+
+    /// For connections to other nodes.
+    pub fn to_nodes(&self) -> ClientConfig {
+        self.to_nodes.clone()
+    }
+
+    pub(super) fn serving_nodes(&self) -> Arc<ServerConfig> {
+        self.from_nodes.clone()
+    }
+
+    /// For a client that asks for the host `asked`, and has connected to the address `local`. `now`
+    /// is the time since 1970.
+    pub(super) fn serving_client(
+        &self,
+        asked: Option<&str>,
+        local: IpAddr,
+        now: Duration,
+    ) -> Result<Arc<ServerConfig>, TlsError> {
+        let key = match &self.own {
+            // Commands beside the node know only the authority of the cluster.
+            Some(own) if !local.is_loopback() => own.key(),
+            _ => self.leaf(asked.unwrap_or_default(), local, now)?,
+        };
+        let mut config = self.from_clients.clone();
+        config.cert_resolver = Arc::new(SingleCertAndKey::from(key));
+        Ok(Arc::new(config))
+    }
+
+    /// Clients reach a node under names that the node does not know, such as that of a service. The
+    /// node knows the key, so it can issue a certificate for each of them.
+    fn leaf(
+        &self,
+        asked: &str,
+        local: IpAddr,
+        now: Duration,
+    ) -> Result<Arc<CertifiedKey>, TlsError> {
+        let place = (asked.to_ascii_lowercase(), local);
+        let known = lock(&self.leaves).get(&place).cloned();
+        if let Some((_, leaf)) = known.filter(|(issued, _)| now.abs_diff(*issued) < FRESH) {
+            return Ok(leaf);
+        }
+        let names = self.names.iter().cloned().chain([place.0.clone(), local.to_string()]);
+        let names = names.filter(|name| !name.is_empty());
+        let Some(authority) = self.secret.keys().first() else {
+            return Err(Error::NoCertificatesPresented.into());
+        };
+        let chain = vec![authority.for_clients(&self.key, names, now)?];
+        let leaf = CertifiedKey::from_der(chain, private(&self.key), &provider())?;
+        let leaf = Arc::new(leaf);
+        let mut leaves = lock(&self.leaves);
+        if leaves.len() >= LEAVES_MAX {
+            leaves.clear();
+        }
+        leaves.insert(place, (now, leaf.clone()));
+        Ok(leaf)
+    }
+
+    /// The key that has signed the certificate of another node.
+    pub(super) fn key_of(&self, certificate: &CertificateDer<'_>) -> Option<KeyId> {
+        let is_signer = |verifier: &Arc<dyn ClientCertVerifier>| {
+            verifier.verify_client_cert(certificate, &[], FixedTime::now()).is_ok()
+        };
+        self.verifiers.iter().find(|(_, verifier)| is_signer(verifier)).map(|(id, _)| *id)
+    }
+
+    /// Whether this node trusts a key now (SC2).
+    pub fn trusts(&self, key: KeyId) -> bool {
+        self.secret.keys().iter().map(Authority::id).any(|id| id == key)
+    }
+}
+
+fn private(key: &KeyPair) -> PrivateKeyDer<'static> {
+    PrivatePkcs8KeyDer::from(key.serialize_der()).into()
+}
+
+/// Accepts the certificate of each node of the cluster, at any address.
+#[derive(Debug)]
+struct AnyNode(Arc<WebPkiServerVerifier>);
+
+impl ServerCertVerifier for AnyNode {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        _dialled: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let name =
+            ServerName::try_from(NODE_NAME).map_err(|why| Error::General(why.to_string()))?;
+        self.0.verify_server_cert(certificate, others, &name, ocsp, now)
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.0.verify_tls12_signature(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.0.verify_tls13_signature(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.supported_verify_schemes()
+    }
+}
+
+/// A moment at which all certificates between nodes are valid, so that no clock matters.
+#[derive(Debug)]
+struct FixedTime;
+
+impl FixedTime {
+    fn now() -> UnixTime {
+        const YEAR: Duration = Duration::from_hours(24 * 365);
+        UnixTime::since_unix_epoch(YEAR * 60)
+    }
+}
+
+impl TimeProvider for FixedTime {
+    fn current_time(&self) -> Option<UnixTime> {
+        Some(Self::now())
+    }
+}
+
+/// How a failed connection to another node has to do with TLS.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TlsFailure {
+    /// The other side does not speak TLS.
+    Plain,
+    /// One side does not trust the other one. In TLS 1.3, the side that connects learns this only
+    /// after it has sent its request, which the other side has not read.
+    Untrusted,
+}
+
+impl TlsFailure {
+    /// Looks for the reason among the causes of an error.
+    pub fn of(error: &(dyn StdError + 'static)) -> Option<Self> {
+        let mut next = Some(error);
+        while let Some(error) = next {
+            // `source` of an I/O error leaves out the error that it contains.
+            let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
+            let tls = inner.and_then(|inner| inner.downcast_ref::<Error>());
+            if let Some(tls) = tls.or_else(|| error.downcast_ref()) {
+                return Self::of_tls(tls);
+            }
+            next = match inner {
+                Some(inner) => Some(inner),
+                None => error.source(),
+            };
+        }
+        None
+    }
+
+    fn of_tls(error: &Error) -> Option<Self> {
+        use AlertDescription::{
+            BadCertificate, CertificateExpired, CertificateRequired, CertificateUnknown,
+            DecryptError, UnknownCA,
+        };
+        match error {
+            Error::InvalidMessage(InvalidMessage::InvalidContentType) => Some(Self::Plain),
+            Error::InvalidCertificate(_)
+            | Error::AlertReceived(
+                BadCertificate | CertificateExpired | CertificateRequired | CertificateUnknown
+                | DecryptError | UnknownCA,
+            ) => Some(Self::Untrusted),
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! The recent changes of all keys. Watches, histories and reads at an old index use them.
+//!
+//! The list is no part of the state hash: a node that allows less memory keeps fewer changes.
+//!
+//! # Invariants
+//! - KC1 The changes are ordered by index. An entry has at most one change of each key. Up to
+//!   [`UNSORTED_MAX`] changes of an entry are in the order in which they were made. Otherwise they
+//!   are in the order of their keys.
+//! - KC2 No change from `complete_from` on is missing. An entry is kept or forgotten as a whole.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use bitacora_types::{Index, Key, KeyEntry};
+use imbl::Vector;
+
+/// Memory of a change, besides its key and its former value: 56 bytes in the list, 64 before the
+/// former value in its buffer, and what the allocator adds. The state, or the next change, shares
+/// the new value.
+const CHANGE_BYTES: u64 = 192;
+
+/// More changes of one entry are sorted by key, so that each watch finds its own quickly.
+pub const UNSORTED_MAX: usize = 256;
+
+/// A compaction keeps this number of changes, because some watches may not have sent them yet.
+const STAY: usize = if cfg!(test) { 2 } else { 1000 };
+/// Each entry after a compaction removes at most this number of old changes. Other requests wait
+/// while the node removes them.
+const AT_ONCE: usize = if cfg!(test) { 1 } else { 32 };
+
+/// What an entry of the log did to a key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KeyChange {
+    /// The index of the entry.
+    pub index: Index,
+    /// The leader's wall clock in milliseconds since 1970. For display only.
+    pub wall_unix_ms: u64,
+    /// The key.
+    pub key: Key,
+    /// The key before the entry; `None` if it did not exist.
+    pub before: Option<KeyEntry>,
+    /// The key after the entry; `None` if the entry removed it.
+    pub after: Option<KeyEntry>,
+}
+
+impl KeyChange {
+    /// Sum of the lengths of both values.
+    pub fn value_bytes(&self) -> usize {
+        let both = [&self.before, &self.after].into_iter().flatten();
+        both.map(|entry| entry.value().stored().len()).sum()
+    }
+
+    /// The memory that it takes.
+    pub(super) fn bytes(&self) -> u64 {
+        let value = self.before.as_ref().map_or(0, |entry| entry.value().stored().len());
+        CHANGE_BYTES.saturating_add(self.key.as_bytes().len() as u64).saturating_add(value as u64)
+    }
+}
+
+/// The recent changes. A clone shares its memory, as the map of keys does.
+#[derive(Debug, Clone)]
+pub(super) struct Changes {
+    list: Vector<KeyChange>,
+    complete_from: Index,
+    /// Changes of the entry that is being applied.
+    of_entry: Vec<KeyChange>,
+    bytes: u64,
+    max_bytes: u64,
+}
+
+impl Default for Changes {
+    fn default() -> Self {
+        Self::from(Index::default())
+    }
+}
+
+impl From<Index> for Changes {
+    /// No changes. The next entry has this index.
+    fn from(next: Index) -> Self {
+        Self {
+            list: Vector::new(),
+            complete_from: next,
+            of_entry: Vec::new(),
+            bytes: 0,
+            max_bytes: u64::MAX,
+        }
+    }
+}
+
+/// Whether the changes of an entry need not be sorted (KC1).
+fn may_stay(of_entry: &[KeyChange]) -> bool {
+    let mut keys = BTreeSet::new();
+    of_entry.len() <= UNSORTED_MAX && of_entry.iter().all(|change| keys.insert(&change.key))
+}
+
+impl Changes {
+    /// The changes of a snapshot. `None` if they cannot be those of a state before `next`.
+    pub(super) fn restored(from: Index, changes: Vec<KeyChange>, next: Index) -> Option<Self> {
+        let fits = |change: &KeyChange| {
+            let numbers = |entry: &Option<KeyEntry>| entry.as_ref().map(KeyEntry::numbers);
+            let [before, after] = [&change.before, &change.after].map(numbers);
+            let is_new = after.is_none_or(|new| new.modify_index == change.index);
+            let was_old = before.is_none_or(|old| {
+                old.create_index <= old.modify_index && old.modify_index < change.index
+            });
+            is_new && was_old && (before.is_some() || after.is_some())
+        };
+        let is_in_order = |of_entry: &[KeyChange]| {
+            of_entry.is_sorted_by(|one, other| one.key < other.key) || may_stay(of_entry)
+        };
+        let is_ordered = changes.is_sorted_by_key(|change| change.index)
+            && changes.chunk_by(|one, other| one.index == other.index).all(is_in_order);
+        let is_within = changes.iter().all(|change| from <= change.index && change.index < next);
+        if from > next || !is_ordered || !is_within || !changes.iter().all(fits) {
+            return None;
+        }
+        let list: Vector<_> = changes.into_iter().collect();
+        let bytes = list.iter().map(KeyChange::bytes).sum();
+        Some(Self { list, bytes, ..Self::from(from) })
+    }
+
+    /// The first index from which no change is missing.
+    pub(super) fn complete_from(&self) -> Index {
+        self.complete_from
+    }
+
+    /// The index of the newest change, also if it is forgotten; 0 before the first one.
+    pub(super) fn newest(&self) -> Index {
+        let forgotten = || self.complete_from.previous().unwrap_or_default();
+        self.list.last().map_or_else(forgotten, |change| change.index)
+    }
+
+    pub(super) fn len(&self) -> u64 {
+        self.list.len() as u64
+    }
+
+    /// Sum of the lengths of all keys and former values in bytes.
+    pub(super) fn content_bytes(&self) -> u64 {
+        self.bytes.saturating_sub(self.len().saturating_mul(CHANGE_BYTES))
+    }
+
+    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = &KeyChange> {
+        self.list.iter()
+    }
+
+    /// The changes of a range of indexes.
+    pub(super) fn within(
+        &self,
+        range: Range<Index>,
+    ) -> impl DoubleEndedIterator<Item = &KeyChange> {
+        let place = |index: Index| {
+            let before = |change: &KeyChange| {
+                if change.index < index {
+                    std::cmp::Ordering::Less
+                } else {
+                    std::cmp::Ordering::Greater
+                }
+            };
+            self.list.binary_search_by(before).unwrap_or_else(|place| place)
+        };
+        let (start, end) = (place(range.start), place(range.end));
+        self.list.focus().narrow(start..end.max(start)).into_iter()
+    }
+
+    /// Adds a change of the entry that is being applied.
+    pub(super) fn push(&mut self, change: KeyChange) {
+        self.of_entry.push(change);
+    }
+
+    /// Ends an entry: joins the changes of each key (KC1), and forgets those before `compacted` and
+    /// those that no longer fit (KC2).
+    pub(super) fn settle(&mut self, compacted: Index) {
+        if self.of_entry.len() > 1 && !may_stay(&self.of_entry) {
+            self.of_entry.sort_by(|one, other| one.key.cmp(&other.key));
+            self.of_entry.dedup_by(|next, kept| {
+                let is_same = next.key == kept.key;
+                if is_same {
+                    kept.after = next.after.take();
+                }
+                is_same
+            });
+            self.of_entry.retain(|change| change.before.is_some() || change.after.is_some());
+        }
+        for change in self.of_entry.drain(..) {
+            self.bytes = self.bytes.saturating_add(change.bytes());
+            self.list.push_back(change);
+        }
+        self.trim(compacted);
+    }
+
+    /// Sets the memory that the changes may take.
+    pub(super) fn limit(&mut self, max_bytes: u64) {
+        self.max_bytes = max_bytes;
+        self.trim(Index::default());
+    }
+
+    fn trim(&mut self, compacted: Index) {
+        let mut left = self.list.len().saturating_sub(STAY).min(AT_ONCE);
+        while let Some(first) = self.list.front() {
+            let is_old = left > 0 && first.index < compacted;
+            let is_too_much = self.bytes > self.max_bytes || first.index < self.complete_from;
+            if !is_old && !is_too_much {
+                return;
+            }
+            left = left.saturating_sub(1);
+            self.bytes = self.bytes.saturating_sub(first.bytes());
+            self.complete_from = first.index.next();
+            self.list.pop_front();
+        }
+    }
+}

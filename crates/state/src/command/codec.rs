@@ -1,0 +1,352 @@
+//! Encodes and decodes a [`Proposal`], as it is stored in the log and sent between nodes.
+//!
+//! The encoding is written by hand, so that an update of a library cannot change it.
+//! `docs/formats.md` specifies the bytes.
+//!
+//! # Invariants
+//! - CC1 All numbers are little endian. `decode(encode(p)) == p`. Equal proposals have equal bytes.
+//! - CC2 No input causes a panic. No memory is allocated for a length before that many bytes are
+//!   available.
+//! - CC3 The numbers of kinds and preconditions never change their meaning. A new kind or field
+//!   requires a new [`Format`].
+
+mod outcome;
+mod token;
+mod txn;
+
+pub use self::outcome::{decode_outcome, encode_outcome};
+pub use self::token::{decode_token, encode_token};
+
+use std::str::FromStr;
+
+use bitacora_types::{Index, Invalid, Key, TokenId, Value};
+use bytes::{BufMut, Bytes, BytesMut};
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::txn::{Txn, TxnKind};
+use super::{
+    Command, Expiry, Format, Precondition, Principal, Proposal, TokenChange, UnsupportedFormat,
+};
+
+/// Set in the length of a value that has a content type.
+const HAS_CONTENT_TYPE: u32 = 1 << 31;
+const KIND_WRITE: u8 = 1;
+const KIND_PUT: u8 = 2;
+const KIND_DELETE: u8 = 3;
+const KIND_BATCH: u8 = 4;
+const KIND_TXN: u8 = 5;
+const KIND_UPGRADE: u8 = 6;
+const KIND_ONCE: u8 = 7;
+const KIND_CANCEL: u8 = 8;
+const KIND_PUT_THAT_ENDS: u8 = 9;
+const KIND_BY_TOKEN: u8 = 10;
+const KIND_CREATE_TOKEN: u8 = 11;
+const KIND_END_TOKEN: u8 = 12;
+
+/// Why bytes cannot be decoded as a proposal.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages explain the errors")]
+pub enum DecodeError {
+    #[error("the proposal ends inside its {what}: expected {expected} more bytes, found {found}")]
+    Truncated { what: &'static str, expected: usize, found: usize },
+    #[error("the log has {0}")]
+    Format(#[from] UnsupportedFormat),
+    #[error("unknown command kind {0}; a newer release may have written it")]
+    UnknownKind(u8),
+    #[error("expected precondition 0 to 3, found {0}; a newer release may have written it")]
+    UnknownPrecondition(u8),
+    #[error("unknown {what} {found}; a newer release may have written it")]
+    Unknown { what: &'static str, found: u8 },
+    #[error("the proposal contains an invalid lease")]
+    NoLease,
+    #[error("a transaction has more than {} others inside each other", super::txn::NESTING_MAX)]
+    TooDeep,
+    #[error("{found} bytes are too few for {count} conditions or operations")]
+    TooMany { count: u32, found: usize },
+    #[error("the proposal contains an invalid {what}")]
+    Invalid {
+        what: &'static str,
+        #[source]
+        source: Invalid,
+    },
+    #[error("the proposal has {0} additional bytes at its end")]
+    TrailingBytes(usize),
+}
+
+/// Encodes a proposal, in the oldest format that has its command. Allocates once.
+pub fn encode_proposal(proposal: &Proposal) -> Bytes {
+    let Proposal { wall_unix_ms, origin, by, command } = proposal;
+    let of_token = by.as_ref().map_or(0, |by| 10 + by.name.as_str().len());
+    let head = 16 + origin.as_str().len() + of_token;
+    let mut out = BytesMut::with_capacity(head + room_for(command));
+    out.put_u8(command.format().get());
+    out.put_u8(if by.is_some() { KIND_BY_TOKEN } else { kind_of(command) });
+    out.put_u64_le(*wall_unix_ms);
+    put_text(&mut out, origin.as_str());
+    if let Some(Principal { token, name }) = by {
+        out.put_u64_le(token.get());
+        put_text(&mut out, name.as_str());
+        out.put_u8(kind_of(command));
+    }
+    put_body(&mut out, command);
+    out.freeze()
+}
+
+/// A hash of what a client asks for.
+pub fn command_hash(command: &Command) -> u128 {
+    let mut out = BytesMut::with_capacity(1 + room_for(command));
+    out.put_u8(kind_of(command));
+    put_body(&mut out, command);
+    xxh3_128(&out)
+}
+
+const fn kind_of(command: &Command) -> u8 {
+    match command {
+        Command::Put { ends: Expiry::Never, .. } => KIND_PUT,
+        Command::Put { .. } => KIND_PUT_THAT_ENDS,
+        Command::Delete { .. } => KIND_DELETE,
+        Command::Txn(txn) => match txn.kind {
+            TxnKind::General => KIND_TXN,
+            TxnKind::Write => KIND_WRITE,
+            TxnKind::Batch => KIND_BATCH,
+        },
+        Command::Upgrade { .. } => KIND_UPGRADE,
+        Command::Once { .. } => KIND_ONCE,
+        Command::Cancel { .. } => KIND_CANCEL,
+        Command::Token(TokenChange::Create(_)) => KIND_CREATE_TOKEN,
+        Command::Token(TokenChange::End { .. }) => KIND_END_TOKEN,
+    }
+}
+
+fn put_body(out: &mut BytesMut, command: &Command) {
+    match command {
+        Command::Put { key, value, precondition, ends } => {
+            let mut put_end = |lease, ttl_ms| {
+                txn::put_lease(out, lease);
+                out.put_u64_le(ttl_ms);
+            };
+            match ends {
+                Expiry::Never => {}
+                Expiry::With(lease) => put_end(Some(*lease), 0),
+                Expiry::After { ttl_ms } => put_end(None, *ttl_ms),
+            }
+            put_precondition(out, *precondition);
+            put_key(out, key);
+            put_value(out, value);
+        }
+        Command::Delete { key, precondition } => {
+            put_precondition(out, *precondition);
+            put_key(out, key);
+        }
+        Command::Txn(txn) => txn::put(out, txn),
+        Command::Upgrade { format } => out.put_u8(format.get()),
+        Command::Once { id, command } => {
+            put_text(out, id.as_str());
+            out.put_u8(kind_of(command));
+            put_body(out, command);
+        }
+        Command::Cancel { id } => put_text(out, id.as_str()),
+        Command::Token(change) => token::put(out, change),
+    }
+}
+
+/// Decodes a proposal.
+pub fn decode_proposal(bytes: &[u8]) -> Result<Proposal, DecodeError> {
+    let mut input = Input(bytes);
+    input.format()?;
+    let kind = input.u8("kind")?;
+    let wall_unix_ms = input.u64("wall clock")?;
+    let origin = input.text("origin")?;
+    let (by, command) = match kind {
+        KIND_BY_TOKEN => {
+            let token = TokenId::new(input.u64("token id")?);
+            let by = Principal { token, name: input.text("token name")? };
+            let kind = input.u8("kind")?;
+            (Some(by), input.command(kind)?)
+        }
+        kind => (None, input.command(kind)?),
+    };
+    let proposal = Proposal { wall_unix_ms, origin, by, command };
+    match input.0.len() {
+        0 => Ok(proposal),
+        trailing => Err(DecodeError::TrailingBytes(trailing)),
+    }
+}
+
+/// At least the size of the encoded command, and hardly more.
+fn room_for(command: &Command) -> usize {
+    let one = |key: &Key, value: Option<&Value>| {
+        16 + key.as_bytes().len() + value.map_or(0, |value| value.stored().len())
+    };
+    match command {
+        Command::Put { key, value, .. } => one(key, Some(value)),
+        Command::Delete { key, .. } => one(key, None),
+        Command::Once { id, command } => 2 + id.as_str().len() + room_for(command),
+        // The buffer grows while they are encoded.
+        Command::Txn(_) | Command::Upgrade { .. } | Command::Cancel { .. } | Command::Token(_) => 0,
+    }
+}
+
+// The limits of names, keys and values are smaller than the maximum of their length fields, so the
+// conversions below never saturate.
+
+fn put_count(out: &mut BytesMut, count: usize) {
+    out.put_u32_le(u32::try_from(count).unwrap_or(u32::MAX));
+}
+
+fn put_text(out: &mut BytesMut, text: &str) {
+    out.put_u8(u8::try_from(text.len()).unwrap_or(u8::MAX));
+    out.put_slice(text.as_bytes());
+}
+
+fn put_key(out: &mut BytesMut, key: &Key) {
+    out.put_u16_le(u16::try_from(key.as_bytes().len()).unwrap_or(u16::MAX));
+    out.put_slice(key.as_bytes());
+}
+
+fn put_value(out: &mut BytesMut, value: &Value) {
+    let length = u32::try_from(value.as_bytes().len()).unwrap_or(u32::MAX);
+    match u8::try_from(value.content_type().len()).unwrap_or(u8::MAX) {
+        0 => out.put_u32_le(length),
+        content_type_len => {
+            out.put_u32_le(length | HAS_CONTENT_TYPE);
+            out.put_u8(content_type_len);
+        }
+    }
+    out.put_slice(value.stored());
+}
+
+fn put_precondition(out: &mut BytesMut, precondition: Precondition) {
+    match precondition {
+        Precondition::None => out.put_u8(0),
+        Precondition::Absent => out.put_u8(1),
+        Precondition::Present => out.put_u8(2),
+        Precondition::ModifiedAt(index) => {
+            out.put_u8(3);
+            out.put_u64_le(index.get());
+        }
+    }
+}
+
+/// The bytes that are not decoded yet.
+struct Input<'a>(&'a [u8]);
+
+impl<'a> Input<'a> {
+    fn take(&mut self, what: &'static str, expected: usize) -> Result<&'a [u8], DecodeError> {
+        let truncated = DecodeError::Truncated { what, expected, found: self.0.len() };
+        let (taken, rest) = self.0.split_at_checked(expected).ok_or(truncated)?;
+        self.0 = rest;
+        Ok(taken)
+    }
+
+    fn array<const N: usize>(&mut self, what: &'static str) -> Result<[u8; N], DecodeError> {
+        let truncated = DecodeError::Truncated { what, expected: N, found: self.0.len() };
+        let (array, rest) = self.0.split_first_chunk::<N>().ok_or(truncated)?;
+        self.0 = rest;
+        Ok(*array)
+    }
+
+    fn u8(&mut self, what: &'static str) -> Result<u8, DecodeError> {
+        Ok(u8::from_le_bytes(self.array(what)?))
+    }
+
+    fn u64(&mut self, what: &'static str) -> Result<u64, DecodeError> {
+        Ok(u64::from_le_bytes(self.array(what)?))
+    }
+
+    fn format(&mut self) -> Result<Format, DecodeError> {
+        Ok(Format::supported(self.u8("format")?)?)
+    }
+
+    /// A name with at most 255 bytes.
+    fn text<T: FromStr<Err = Invalid>>(&mut self, what: &'static str) -> Result<T, DecodeError> {
+        let length = self.u8(what)?;
+        let bytes = self.take(what, usize::from(length))?;
+        // Invalid UTF-8 becomes replacement characters, which no name may contain.
+        let text = String::from_utf8_lossy(bytes);
+        text.parse().map_err(|source| DecodeError::Invalid { what, source })
+    }
+
+    /// The body of any command.
+    fn command(&mut self, kind: u8) -> Result<Command, DecodeError> {
+        Ok(match kind {
+            KIND_UPGRADE => Command::Upgrade { format: self.format()? },
+            KIND_CANCEL => Command::Cancel { id: self.text("write id")? },
+            KIND_ONCE => {
+                let id = self.text("write id")?;
+                let kind = self.u8("kind")?;
+                Command::Once { id, command: Box::new(self.body(kind)?) }
+            }
+            KIND_CREATE_TOKEN => Command::Token(TokenChange::Create(self.new_token()?)),
+            KIND_END_TOKEN => Command::Token(self.end_of_token()?),
+            kind => self.body(kind)?,
+        })
+    }
+
+    /// The body of a command that can have an id.
+    fn body(&mut self, kind: u8) -> Result<Command, DecodeError> {
+        Ok(match kind {
+            KIND_WRITE => Command::Txn(Txn { kind: TxnKind::Write, ..self.txn(0)? }),
+            KIND_DELETE => Command::Delete { precondition: self.precondition()?, key: self.key()? },
+            KIND_PUT => self.put(Expiry::Never)?,
+            KIND_PUT_THAT_ENDS => {
+                let ends = match (self.lease_or_none()?, self.u64("ttl")?) {
+                    (Some(lease), 0) => Expiry::With(lease),
+                    (None, ttl_ms) if ttl_ms > 0 => Expiry::After { ttl_ms },
+                    _ => return Err(DecodeError::NoLease),
+                };
+                self.put(ends)?
+            }
+            KIND_BATCH => Command::Txn(Txn { kind: TxnKind::Batch, ..self.txn(0)? }),
+            KIND_TXN => Command::Txn(self.txn(0)?),
+            unknown => return Err(DecodeError::UnknownKind(unknown)),
+        })
+    }
+
+    fn put(&mut self, ends: Expiry) -> Result<Command, DecodeError> {
+        let (precondition, key) = (self.precondition()?, self.key()?);
+        Ok(Command::Put { key, value: self.value()?, precondition, ends })
+    }
+
+    fn key(&mut self) -> Result<Key, DecodeError> {
+        let length = usize::from(u16::from_le_bytes(self.array("key's length")?));
+        let key = Key::new(self.take("key", length)?);
+        key.map_err(|source| DecodeError::Invalid { what: "key", source })
+    }
+
+    fn value(&mut self) -> Result<Value, DecodeError> {
+        let invalid = |source| DecodeError::Invalid { what: "value", source };
+        let length = u32::from_le_bytes(self.array("value's length")?);
+        let content_type_len = match length & HAS_CONTENT_TYPE {
+            0 => 0,
+            _ => match self.u8("content type's length")? {
+                0 => return Err(invalid(Invalid::ContentType)),
+                content_type_len => content_type_len,
+            },
+        };
+        let length = usize::try_from(length & !HAS_CONTENT_TYPE).unwrap_or(usize::MAX);
+        let both = self.take("value", length.saturating_add(usize::from(content_type_len)))?;
+        Value::joined(both, content_type_len.into()).map_err(invalid)
+    }
+
+    /// Reads a count of elements that need at least `min_bytes` each.
+    fn count(&mut self, what: &'static str, min_bytes: usize) -> Result<usize, DecodeError> {
+        let written = u32::from_le_bytes(self.array(what)?);
+        let count = usize::try_from(written).unwrap_or(usize::MAX);
+        let found = self.0.len();
+        if count > found / min_bytes {
+            return Err(DecodeError::TooMany { count: written, found });
+        }
+        Ok(count)
+    }
+
+    fn precondition(&mut self) -> Result<Precondition, DecodeError> {
+        match self.u8("precondition")? {
+            0 => Ok(Precondition::None),
+            1 => Ok(Precondition::Absent),
+            2 => Ok(Precondition::Present),
+            3 => Ok(Precondition::ModifiedAt(Index::new(self.u64("expected index")?))),
+            unknown => Err(DecodeError::UnknownPrecondition(unknown)),
+        }
+    }
+}

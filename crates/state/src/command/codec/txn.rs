@@ -1,0 +1,276 @@
+//! The encoding of a transaction.
+//!
+//! ```text
+//! txn:       u32 conditions, each as below | two lists of operations: u32 count, each as below
+//! condition: range | u8 relation = 1 equal, 2 not equal, 3 less, 4 greater | u8 field = 1 value:
+//!            value; 2 version, 3 create index, 4 modify index, 5 lease: u64; 6 whole number: i64
+//! operation: u8 kind = 1 put: key, value; 2 add: key, i64; 3 delete: range; 4 get: key;
+//!            5 list: range, u32 limit; 6 txn; 7 put with a lease: u64 lease, key, value;
+//!            8 grant: u64 lease, or 0, u64 ttl_ms; 9 revoke: u64 lease, u8 known, u64 index;
+//!            10 update: key, u8 has a value, value, u8 has a lease, u64 lease, or 0;
+//!            11 compact: u64 index; 12 branch: txn
+//! range:     u16 length, start | u8 = 0 no end, 1 end: u16 length, end; 2 only the key `start`
+//! ```
+
+use bitacora_types::{Index, LeaseId};
+use bytes::{BufMut, BytesMut};
+
+use super::outcome::put_index;
+use super::{DecodeError, Input, put_count, put_key, put_value};
+use crate::command::txn::{Condition, Field, KeyRange, NESTING_MAX, Operand, Relation, Txn, TxnOp};
+
+/// Smallest size of a condition: a range without bounds, a relation, a field and an empty value.
+const CONDITION_MIN_BYTES: usize = 3 + 1 + 1 + 4;
+/// Smallest size of an operation: its kind and a range without bounds.
+const STEP_MIN_BYTES: usize = 1 + 3;
+
+const VALUE: u8 = 1;
+const INTEGER: u8 = 6;
+const PUT: u8 = 1;
+const ADD: u8 = 2;
+const DELETE: u8 = 3;
+const GET: u8 = 4;
+const LIST: u8 = 5;
+const TXN: u8 = 6;
+const PUT_WITH_LEASE: u8 = 7;
+const GRANT: u8 = 8;
+const REVOKE: u8 = 9;
+const UPDATE: u8 = 10;
+const COMPACT: u8 = 11;
+const BRANCH: u8 = 12;
+
+pub(super) fn put(out: &mut BytesMut, Txn { conditions, then, otherwise, .. }: &Txn) {
+    put_count(out, conditions.len());
+    for condition in conditions {
+        put_condition(out, condition);
+    }
+    for steps in [then, otherwise] {
+        put_count(out, steps.len());
+        for step in steps {
+            put_step(out, step);
+        }
+    }
+}
+
+fn put_condition(out: &mut BytesMut, Condition { keys, relation, operand }: &Condition) {
+    put_range(out, keys);
+    out.put_u8(match relation {
+        Relation::Equal => 1,
+        Relation::NotEqual => 2,
+        Relation::Less => 3,
+        Relation::Greater => 4,
+    });
+    match operand {
+        Operand::Value(value) => {
+            out.put_u8(VALUE);
+            put_value(out, value);
+        }
+        Operand::Number(field, number) => {
+            out.put_u8(match field {
+                Field::Version => 2,
+                Field::CreateIndex => 3,
+                Field::ModifyIndex => 4,
+                Field::Lease => 5,
+            });
+            out.put_u64_le(*number);
+        }
+        Operand::Integer(number) => {
+            out.put_u8(INTEGER);
+            out.put_i64_le(*number);
+        }
+    }
+}
+
+fn put_step(out: &mut BytesMut, step: &TxnOp) {
+    match step {
+        TxnOp::Put { key, value, lease } => {
+            out.put_u8(if lease.is_some() { PUT_WITH_LEASE } else { PUT });
+            if lease.is_some() {
+                put_lease(out, *lease);
+            }
+            put_key(out, key);
+            put_value(out, value);
+        }
+        TxnOp::Update { key, value, lease } => {
+            out.put_u8(UPDATE);
+            put_key(out, key);
+            out.put_u8(u8::from(value.is_some()));
+            if let Some(value) = value {
+                put_value(out, value);
+            }
+            out.put_u8(u8::from(lease.is_some()));
+            if let Some(lease) = lease {
+                put_lease(out, *lease);
+            }
+        }
+        TxnOp::Compact { before } => {
+            out.put_u8(COMPACT);
+            out.put_u64_le(before.get());
+        }
+        TxnOp::Add { key, amount } => {
+            out.put_u8(ADD);
+            put_key(out, key);
+            out.put_i64_le(*amount);
+        }
+        TxnOp::Delete { keys } => {
+            out.put_u8(DELETE);
+            put_range(out, keys);
+        }
+        TxnOp::Get { key } => {
+            out.put_u8(GET);
+            put_key(out, key);
+        }
+        TxnOp::List { keys, limit } => {
+            out.put_u8(LIST);
+            put_range(out, keys);
+            out.put_u32_le(*limit);
+        }
+        TxnOp::Grant { lease, ttl_ms } => {
+            out.put_u8(GRANT);
+            put_lease(out, *lease);
+            out.put_u64_le(*ttl_ms);
+        }
+        TxnOp::Revoke { lease, granted } => {
+            out.put_u8(REVOKE);
+            out.put_u64_le(lease.get());
+            put_index(out, *granted);
+        }
+        TxnOp::Txn(txn) | TxnOp::Branch(txn) => {
+            out.put_u8(if matches!(step, TxnOp::Txn(_)) { TXN } else { BRANCH });
+            put(out, txn);
+        }
+    }
+}
+
+pub(super) fn put_lease(out: &mut BytesMut, lease: Option<LeaseId>) {
+    out.put_u64_le(lease.map_or(0, LeaseId::get));
+}
+
+/// The bounds are keys, or at most one byte longer.
+fn put_range(out: &mut BytesMut, keys: &KeyRange) {
+    let put_bound = |out: &mut BytesMut, bound: &[u8]| {
+        out.put_u16_le(u16::try_from(bound.len()).unwrap_or(u16::MAX));
+        out.put_slice(bound);
+    };
+    put_bound(out, &keys.start);
+    match &keys.end {
+        None => out.put_u8(0),
+        Some(_) if keys.key().is_some() => out.put_u8(2),
+        Some(end) => {
+            out.put_u8(1);
+            put_bound(out, end);
+        }
+    }
+}
+
+impl Input<'_> {
+    /// Decodes a transaction that is inside `depth` others.
+    pub(super) fn txn(&mut self, depth: u32) -> Result<Txn, DecodeError> {
+        if depth > NESTING_MAX {
+            return Err(DecodeError::TooDeep);
+        }
+        let count = self.count("number of conditions", CONDITION_MIN_BYTES)?;
+        let conditions = (0..count).map(|_| self.condition()).collect::<Result<_, _>>()?;
+        let (then, otherwise) = (self.steps(depth)?, self.steps(depth)?);
+        Ok(Txn { conditions, then, otherwise, ..Txn::default() })
+    }
+
+    fn steps(&mut self, depth: u32) -> Result<Vec<TxnOp>, DecodeError> {
+        let count = self.count("number of operations", STEP_MIN_BYTES)?;
+        (0..count).map(|_| self.step(depth)).collect()
+    }
+
+    fn condition(&mut self) -> Result<Condition, DecodeError> {
+        let keys = self.range()?;
+        let relation = match self.u8("relation")? {
+            1 => Relation::Equal,
+            2 => Relation::NotEqual,
+            3 => Relation::Less,
+            4 => Relation::Greater,
+            found => return Err(DecodeError::Unknown { what: "relation", found }),
+        };
+        let field = match self.u8("field")? {
+            VALUE => {
+                let operand = Operand::Value(self.value()?);
+                return Ok(Condition { keys, relation, operand });
+            }
+            INTEGER => {
+                let operand = Operand::Integer(i64::from_le_bytes(self.array("whole number")?));
+                return Ok(Condition { keys, relation, operand });
+            }
+            2 => Field::Version,
+            3 => Field::CreateIndex,
+            4 => Field::ModifyIndex,
+            5 => Field::Lease,
+            found => return Err(DecodeError::Unknown { what: "field", found }),
+        };
+        let operand = Operand::Number(field, self.u64("number of a condition")?);
+        Ok(Condition { keys, relation, operand })
+    }
+
+    fn step(&mut self, depth: u32) -> Result<TxnOp, DecodeError> {
+        Ok(match self.u8("operation's kind")? {
+            PUT => TxnOp::Put { key: self.key()?, value: self.value()?, lease: None },
+            PUT_WITH_LEASE => {
+                let lease = Some(self.lease()?);
+                TxnOp::Put { key: self.key()?, value: self.value()?, lease }
+            }
+            GRANT => TxnOp::Grant { lease: self.lease_or_none()?, ttl_ms: self.u64("ttl")? },
+            REVOKE => TxnOp::Revoke { lease: self.lease()?, granted: self.index()? },
+            UPDATE => {
+                let key = self.key()?;
+                let value = if self.flag("value")? { Some(self.value()?) } else { None };
+                let lease = if self.flag("lease")? { Some(self.lease_or_none()?) } else { None };
+                TxnOp::Update { key, value, lease }
+            }
+            COMPACT => TxnOp::Compact { before: Index::new(self.u64("index")?) },
+            ADD => {
+                let key = self.key()?;
+                TxnOp::Add { key, amount: i64::from_le_bytes(self.array("amount")?) }
+            }
+            DELETE => TxnOp::Delete { keys: self.range()? },
+            GET => TxnOp::Get { key: self.key()? },
+            LIST => {
+                let keys = self.range()?;
+                TxnOp::List { keys, limit: u32::from_le_bytes(self.array("limit")?) }
+            }
+            TXN => TxnOp::Txn(self.txn(depth.saturating_add(1))?),
+            BRANCH => TxnOp::Branch(self.txn(depth.saturating_add(1))?),
+            found => return Err(DecodeError::Unknown { what: "operation", found }),
+        })
+    }
+
+    pub(super) fn lease(&mut self) -> Result<LeaseId, DecodeError> {
+        self.lease_or_none()?.ok_or(DecodeError::NoLease)
+    }
+
+    pub(super) fn lease_or_none(&mut self) -> Result<Option<LeaseId>, DecodeError> {
+        match self.u64("lease")? {
+            0 => Ok(None),
+            number => LeaseId::new(number).map(Some).ok_or(DecodeError::NoLease),
+        }
+    }
+
+    fn range(&mut self) -> Result<KeyRange, DecodeError> {
+        let start = self.bound()?;
+        let what = "end of a range";
+        match self.u8(what)? {
+            0 => Ok(KeyRange { start, end: None }),
+            1 => {
+                let keys = KeyRange { start, end: Some(self.bound()?) };
+                // Each range has only one encoding.
+                if keys.key().is_some() {
+                    return Err(DecodeError::Unknown { what, found: 1 });
+                }
+                Ok(keys)
+            }
+            2 if !start.is_empty() => Ok(KeyRange::one(start)),
+            found => Err(DecodeError::Unknown { what, found }),
+        }
+    }
+
+    pub(super) fn bound(&mut self) -> Result<Vec<u8>, DecodeError> {
+        let length = usize::from(u16::from_le_bytes(self.array("length of a bound")?));
+        Ok(self.take("bound", length)?.to_vec())
+    }
+}

@@ -1,0 +1,244 @@
+//! The commands that a client can send to the cluster, and their outcomes.
+//!
+//! A [`Command`] is replicated inside a [`Proposal`]. On every node `state` applies it and returns
+//! an [`Outcome`]. A rejection is not an error but an outcome: every node comes to the same one.
+
+mod batch;
+mod codec;
+mod format;
+mod rights;
+mod token;
+pub mod txn;
+
+pub use self::batch::Operation;
+pub use self::codec::{
+    DecodeError, command_hash, decode_outcome, decode_proposal, decode_token, encode_outcome,
+    encode_proposal, encode_token,
+};
+pub use self::format::{Format, UnsupportedFormat};
+pub use self::rights::Denied;
+pub use self::token::{EndReason, NewToken, Principal, TokenChange, TokenOutcome};
+
+use bitacora_types::{Index, Key, LeaseId, NodeName, Position, Value, WriteId};
+
+use self::txn::{KeyRange, Txn, TxnError, TxnResult};
+
+/// A command with the data that the leader adds.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Proposal {
+    /// The leader's wall clock in milliseconds since 1970. For display only: no decision may depend
+    /// on it.
+    pub wall_unix_ms: u64,
+    /// The node that appended the command to the log.
+    pub origin: NodeName,
+    /// The token of the client's request. `None`: a node has proposed the command by itself, or the
+    /// request had no token. Then everything is allowed.
+    pub by: Option<Principal>,
+    /// The command.
+    pub command: Command,
+}
+
+/// A change that a client asks for. New commands may be added; existing ones never change their
+/// meaning.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Command {
+    /// Sets one key.
+    Put {
+        /// The key.
+        key: Key,
+        /// The new value.
+        value: Value,
+        /// The command changes nothing if this does not hold.
+        precondition: Precondition,
+        /// When the key is removed by itself.
+        ends: Expiry,
+    },
+    /// Removes one key.
+    Delete {
+        /// The key.
+        key: Key,
+        /// The command changes nothing if this does not hold.
+        precondition: Precondition,
+    },
+    /// Changes several keys atomically.
+    Txn(Txn),
+    /// A write that is done only once, also if its client sends it several times.
+    Once {
+        /// Chosen by the client.
+        id: WriteId,
+        /// See [`Command::once`].
+        command: Box<Command>,
+    },
+    /// Makes sure that a write which was not done yet never is.
+    Cancel {
+        /// The id of the write.
+        id: WriteId,
+    },
+    /// From now on, the log may have commands of this format.
+    Upgrade {
+        /// All members know it.
+        format: Format,
+    },
+    /// Creates or ends a token.
+    Token(TokenChange),
+}
+
+/// How much more space the keys and values may need after a command.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Growth {
+    /// No more than before.
+    #[default]
+    None,
+    /// A little more, until a lease ends.
+    Leased,
+    /// More.
+    Lasting,
+}
+
+/// Maximum size of the value that others see of a client in line for a lock.
+pub const LOCK_VALUE_MAX_BYTES: usize = 4 << 10;
+
+impl Growth {
+    /// That of a key with a lease.
+    fn leased(value: &Value) -> Self {
+        let is_small = value.as_bytes().len() <= LOCK_VALUE_MAX_BYTES;
+        if is_small { Self::Leased } else { Self::Lasting }
+    }
+}
+
+impl Command {
+    /// The format that the cluster must have before this command is proposed.
+    pub fn format(&self) -> Format {
+        match self {
+            Self::Once { command, .. } => command.format(),
+            Self::Put { .. }
+            | Self::Delete { .. }
+            | Self::Txn(_)
+            | Self::Cancel { .. }
+            | Self::Upgrade { .. }
+            | Self::Token(_) => Format::OLDEST,
+        }
+    }
+
+    /// A client's write, with the id that the client gave it. A `Cancel` has its own.
+    #[must_use]
+    pub fn once(self, id: Option<WriteId>) -> Self {
+        let Some(id) = id else { return self };
+        match self {
+            Self::Put { .. } | Self::Delete { .. } | Self::Txn(_) => {
+                Self::Once { id, command: Box::new(self) }
+            }
+            Self::Once { .. } | Self::Cancel { .. } | Self::Upgrade { .. } | Self::Token(_) => self,
+        }
+    }
+
+    /// Whether the command sets or removes one of these keys, if its conditions hold. Keys that go
+    /// with their lease do not count.
+    pub fn writes(&self, keys: &KeyRange) -> bool {
+        match self.inner() {
+            Self::Put { key, .. } | Self::Delete { key, .. } => keys.contains(key),
+            Self::Txn(txn) => txn.writes(keys),
+            Self::Once { .. } | Self::Cancel { .. } | Self::Upgrade { .. } | Self::Token(_) => {
+                false
+            }
+        }
+    }
+
+    /// How much space it may need.
+    pub fn growth(&self) -> Growth {
+        match self.inner() {
+            Self::Put { ends: Expiry::Never, .. }
+            | Self::Once { .. }
+            | Self::Token(TokenChange::Create(_)) => Growth::Lasting,
+            Self::Put { value, .. } => Growth::leased(value),
+            Self::Delete { .. }
+            | Self::Upgrade { .. }
+            | Self::Cancel { .. }
+            | Self::Token(TokenChange::End { .. }) => Growth::None,
+            Self::Txn(txn) => txn.growth(),
+        }
+    }
+
+    /// The command itself, without the id of its write.
+    pub fn inner(&self) -> &Self {
+        match self {
+            Self::Once { command, .. } => command,
+            command => command,
+        }
+    }
+}
+
+/// When a key is removed by itself.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Expiry {
+    /// Only a client removes it.
+    #[default]
+    Never,
+    /// When this lease ends.
+    With(LeaseId),
+    /// After this time, unless it is set again. It gets a lease of its own.
+    After {
+        /// In milliseconds.
+        ttl_ms: u64,
+    },
+}
+
+/// A condition on a key that must hold for the command to change it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Precondition {
+    /// No condition.
+    #[default]
+    None,
+    /// The key does not exist (`If-None-Match: *`).
+    Absent,
+    /// The key exists, with any value (`If-Match: *`).
+    Present,
+    /// The last change of the key was at this index (`If-Match: "42"`).
+    ModifiedAt(Index),
+}
+
+/// The result of a command. It is the same on every node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Outcome {
+    /// `Put` set the key.
+    Put {
+        /// The index of the previous change; `None` if the key did not exist.
+        previous: Option<Index>,
+    },
+    /// `Delete` removed the key, or the key did not exist.
+    Deleted {
+        /// The index of the last change; `None` if the key did not exist.
+        previous: Option<Index>,
+    },
+    /// A write or a batch was applied.
+    Applied,
+    /// `Txn` was done.
+    Txn(TxnResult),
+    /// `Txn` could not be done. Nothing changed.
+    TxnFailed(TxnError),
+    /// A precondition did not hold. Nothing changed.
+    Rejected {
+        /// Position of the operation in the batch, from 0. It is the first one whose precondition
+        /// did not hold.
+        operation: u32,
+        /// The index of the key's last change; `None` if the key does not exist.
+        actual: Option<Index>,
+    },
+    /// `Once` was done before.
+    Repeated {
+        /// The entry that did it.
+        position: Position,
+        /// Its outcome.
+        outcome: Box<Outcome>,
+    },
+    /// The id of `Once` belongs to another write. Nothing changed.
+    OtherWrite,
+    /// The write was not done, and will not be.
+    Cancelled,
+    /// `Token` was applied.
+    Token(TokenOutcome),
+    /// The token of the request does not allow the command. Nothing changed.
+    Denied(Denied),
+    /// The entry has no command: it is the first entry of a new leader, or a change of the members.
+    Nothing,
+}

@@ -1,0 +1,283 @@
+//! Which rights a command needs.
+//!
+//! The token of a request is checked when the request arrives, and again when its entry is applied:
+//! the token may have ended meanwhile.
+
+use std::collections::BTreeSet;
+
+use bitacora_types::{Key, LeaseId, Right, Rights};
+
+use super::txn::{KeyRange, Txn, TxnKind, TxnOp};
+use super::{Command, Precondition};
+
+/// Why a token does not allow a command.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Denied {
+    /// There is no such token any more.
+    #[error("the token has expired, or an administrator has ended it; ask for a new one")]
+    Ended,
+    /// Only an administrator may do this.
+    #[error("this needs a token with the right admin")]
+    NotAdmin,
+    /// The command needs a token that may write any key.
+    #[error("the token may write no key; use one that may write")]
+    NoWrites,
+    /// The token lacks a right.
+    #[error("the token has no right to {} {}; use one that has it", .right.as_str(), shown(.keys))]
+    Keys {
+        /// The first right that it lacks.
+        right: Right,
+        /// For these keys.
+        keys: KeyRange,
+    },
+    /// The end of the lease removes other keys too. Their names are not for this client.
+    #[error("lease {0} has keys that the token may not write; use a token that may write all")]
+    KeysOfLease(LeaseId),
+}
+
+fn shown(keys: &KeyRange) -> String {
+    let text = String::from_utf8_lossy;
+    let start = text(&keys.start);
+    match (keys.key(), &keys.end) {
+        (Some(key), _) => format!("the key {:?}", text(key)),
+        _ if keys.start.is_empty() && keys.end.is_none() => "all keys".to_owned(),
+        _ if *keys == KeyRange::prefix(keys.start.clone()) => {
+            format!("all keys that begin with {start:?}")
+        }
+        (None, Some(end)) => format!("all keys from {start:?} to {:?}", text(end)),
+        (None, None) => format!("all keys from {start:?} on"),
+    }
+}
+
+impl Command {
+    /// Why a token with these rights does not allow the command. The state also checks the keys of
+    /// the leases in [`Command::revoked`].
+    pub fn denied(&self, rights: &Rights) -> Option<Denied> {
+        if rights.admin { None } else { Authorizer(rights).check_command(self).err() }
+    }
+
+    /// The leases that the command may end.
+    pub fn revoked(&self) -> BTreeSet<LeaseId> {
+        let mut leases = BTreeSet::new();
+        if let Self::Txn(txn) = self.inner() {
+            collect_revoked(txn, &mut leases);
+        }
+        leases
+    }
+}
+
+fn collect_revoked(txn: &Txn, leases: &mut BTreeSet<LeaseId>) {
+    for step in txn.then.iter().chain(&txn.otherwise) {
+        match step {
+            TxnOp::Revoke { lease, .. } => {
+                leases.insert(*lease);
+            }
+            TxnOp::Txn(txn) | TxnOp::Branch(txn) => collect_revoked(txn, leases),
+            _ => {}
+        }
+    }
+}
+
+impl KeyRange {
+    /// Whether `rights` include `right` for all keys of the range.
+    pub fn is_allowed(&self, right: Right, rights: &Rights) -> bool {
+        let prefixes = match right {
+            Right::Read => &rights.read,
+            Right::Write => &rights.write,
+        };
+        rights.admin || prefixes.iter().any(|prefix| self.is_within(prefix))
+    }
+}
+
+struct Authorizer<'a>(&'a Rights);
+
+impl Authorizer<'_> {
+    fn check(&self, right: Right, keys: &KeyRange) -> Result<(), Denied> {
+        let is_allowed = keys.is_allowed(right, self.0);
+        if is_allowed { Ok(()) } else { Err(Denied::Keys { right, keys: keys.clone() }) }
+    }
+
+    fn check_both(&self, keys: &KeyRange) -> Result<(), Denied> {
+        self.check(Right::Write, keys)?;
+        self.check(Right::Read, keys)
+    }
+
+    fn check_command(&self, command: &Command) -> Result<(), Denied> {
+        match command.inner() {
+            Command::Put { key, precondition, .. } | Command::Delete { key, precondition } => {
+                self.check_change(key, *precondition)
+            }
+            Command::Txn(txn) => self.check_txn(txn),
+            Command::Cancel { .. } => self.check_any_write(),
+            Command::Once { .. } | Command::Upgrade { .. } | Command::Token(_) => {
+                Err(Denied::NotAdmin)
+            }
+        }
+    }
+
+    fn check_change(&self, key: &Key, precondition: Precondition) -> Result<(), Denied> {
+        let keys = KeyRange::from(key);
+        // Whether the condition holds says something about the key.
+        match precondition {
+            Precondition::None => self.check(Right::Write, &keys),
+            _ => self.check_both(&keys),
+        }
+    }
+
+    fn check_any_write(&self) -> Result<(), Denied> {
+        if self.0.write.is_empty() { Err(Denied::NoWrites) } else { Ok(()) }
+    }
+
+    fn check_txn(&self, txn: &Txn) -> Result<(), Denied> {
+        txn.conditions.iter().try_for_each(|condition| self.check(Right::Read, &condition.keys))?;
+        txn.then.iter().chain(&txn.otherwise).try_for_each(|step| match (txn.kind, step) {
+            (TxnKind::Write | TxnKind::Batch, TxnOp::Put { key, .. }) => {
+                self.check(Right::Write, &key.into())
+            }
+            (TxnKind::Batch, TxnOp::Delete { keys }) => self.check(Right::Write, keys),
+            _ => self.check_step(step),
+        })
+    }
+
+    fn check_step(&self, step: &TxnOp) -> Result<(), Denied> {
+        match step {
+            TxnOp::Get { key } => self.check(Right::Read, &key.into()),
+            TxnOp::List { keys, .. } => self.check(Right::Read, keys),
+            // The results say whether the keys existed.
+            TxnOp::Put { key, .. } | TxnOp::Update { key, .. } | TxnOp::Add { key, .. } => {
+                self.check_both(&key.into())
+            }
+            TxnOp::Delete { keys } => self.check_both(keys),
+            TxnOp::Grant { .. } | TxnOp::Revoke { .. } => self.check_any_write(),
+            // A compaction removes the history of all keys.
+            TxnOp::Compact { .. } => self.check(Right::Write, &KeyRange::all()),
+            TxnOp::Txn(txn) | TxnOp::Branch(txn) => self.check_txn(txn),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bitacora_types::{Index, Prefix, TokenId, Value};
+
+    use super::*;
+    use crate::command::txn::{Condition, Field, Operand, Relation};
+    use crate::command::{EndReason, Expiry, Operation, TokenChange};
+
+    fn key(text: &str) -> Key {
+        text.parse().unwrap()
+    }
+
+    fn rights(read: &[&str], write: &[&str]) -> Rights {
+        let prefix = |text: &&str| Prefix::from(text.as_bytes());
+        let (read, write) = (read.iter().map(prefix), write.iter().map(prefix));
+        Rights { read: read.collect(), write: write.collect(), metrics: true, admin: false }
+    }
+
+    fn put(precondition: Precondition) -> Command {
+        Command::Put { key: key("a/1"), value: Value::default(), precondition, ends: Expiry::Never }
+    }
+
+    fn then(step: TxnOp) -> Command {
+        Command::Txn(vec![step].into())
+    }
+
+    #[test]
+    fn a_command_needs_a_right_for_all_that_it_changes_and_all_that_it_tells() {
+        let (one, all) = (key("a/1"), KeyRange::prefix(b"a/".to_vec()));
+        let (lease, value) = (LeaseId::new(7).unwrap(), Value::default());
+        let exists = Condition {
+            keys: all.clone(),
+            relation: Relation::Greater,
+            operand: Operand::Number(Field::Version, 0),
+        };
+        let operation =
+            Operation { key: one.clone(), value: None, precondition: Precondition::None };
+        let get = Txn { otherwise: vec![TxnOp::Get { key: one.clone() }], ..Txn::default() };
+        let update = TxnOp::Update { key: one.clone(), value: None, lease: None };
+        // Each command, and whether it needs the right to read and to write.
+        let table = [
+            (Command::write(vec![(one.clone(), value.clone())]), false, true),
+            (put(Precondition::None), false, true),
+            (put(Precondition::Absent), true, true),
+            (put(Precondition::None).once("id".parse().ok()), false, true),
+            (Command::Cancel { id: "id".parse().unwrap() }, false, true),
+            (Command::Delete { key: one.clone(), precondition: Precondition::Present }, true, true),
+            (Command::batch(vec![operation]), false, true),
+            (Command::Txn(Txn { conditions: vec![exists], ..Txn::default() }), true, false),
+            (then(TxnOp::Get { key: one.clone() }), true, false),
+            (then(TxnOp::List { keys: all.clone(), limit: 1 }), true, false),
+            (then(TxnOp::Put { key: one.clone(), value, lease: None }), true, true),
+            (then(TxnOp::Add { key: one, amount: 1 }), true, true),
+            (then(TxnOp::Delete { keys: all }), true, true),
+            (then(TxnOp::Grant { lease: None, ttl_ms: 1 }), false, true),
+            (then(TxnOp::Revoke { lease, granted: None }), false, true),
+            (then(TxnOp::Txn(get.clone())), true, false),
+            (then(TxnOp::Branch(get)), true, false),
+            (then(update), true, true),
+        ];
+        let compact = then(TxnOp::Compact { before: Index::new(1) });
+        assert!(compact.denied(&rights(&["a/"], &["a/"])).is_some());
+        assert_eq!(compact.denied(&rights(&[], &[""])), None);
+        for (command, reads, writes) in table {
+            for (may_read, may_write) in
+                [(false, false), (true, false), (false, true), (true, true)]
+            {
+                let prefixes = |is_given: bool| if is_given { &["b", "a/"][..] } else { &[] };
+                let denied = command.denied(&rights(prefixes(may_read), prefixes(may_write)));
+                let is_allowed = (may_read || !reads) && (may_write || !writes);
+                assert_eq!(denied.is_none(), is_allowed, "{command:?}: {denied:?}");
+            }
+            assert_eq!(command.denied(&Rights::ADMIN), None);
+        }
+    }
+
+    #[test]
+    fn only_an_administrator_changes_tokens() {
+        let end = TokenChange::End { id: TokenId::new(7), why: EndReason::Revoked };
+        let command = Command::Token(end);
+        assert_eq!(command.denied(&rights(&[""], &[""])), Some(Denied::NotAdmin));
+        assert_eq!(command.denied(&Rights::ADMIN), None);
+    }
+
+    #[test]
+    fn a_refusal_names_the_right_and_the_keys() {
+        let said = |command: Command| {
+            command.denied(&rights(&["a/"], &["b"])).map(|denied| denied.to_string())
+        };
+        let list = |start: &str, end: Option<&str>| {
+            let keys = KeyRange { start: start.into(), end: end.map(Vec::from) };
+            said(then(TxnOp::List { keys, limit: 1 })).unwrap()
+        };
+        let write = said(put(Precondition::None)).unwrap();
+        assert_eq!(write, r#"the token has no right to write the key "a/1"; use one that has it"#);
+        for (start, end, keys) in [
+            ("", None, "all keys"),
+            ("b", Some("c"), r#"all keys that begin with "b""#),
+            ("a/", Some("a1"), r#"all keys from "a/" to "a1""#),
+            ("a/", None, r#"all keys from "a/" on"#),
+        ] {
+            assert!(list(start, end).contains(&format!("no right to read {keys};")), "{start}");
+        }
+        assert_eq!(
+            said(then(TxnOp::List { keys: KeyRange::prefix("a/b".into()), limit: 1 })),
+            None
+        );
+    }
+
+    #[test]
+    fn a_range_is_within_a_prefix_if_all_its_keys_are() {
+        let is_within = |start: &[u8], end: Option<&[u8]>, prefix: &[u8]| {
+            KeyRange { start: start.to_vec(), end: end.map(<[u8]>::to_vec) }.is_within(prefix)
+        };
+        assert!(is_within(b"", None, b""));
+        assert!(is_within(b"a/", Some(b"a0"), b"a/"));
+        assert!(is_within(b"a/x", Some(b"a/y"), b"a/"));
+        assert!(is_within(b"\xff\x01", None, b"\xff"));
+        assert!(!is_within(b"a/", Some(b"a0\0"), b"a/"));
+        assert!(!is_within(b"a/", None, b"a/"));
+        assert!(!is_within(b"a", Some(b"a0"), b"a/"));
+        assert!(KeyRange::from(&key("a/")).is_within(b"a/"));
+        assert!(!KeyRange::from(&key("a")).is_within(b"a/"));
+    }
+}

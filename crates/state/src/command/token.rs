@@ -1,0 +1,64 @@
+//! Commands that create and end tokens, and the token of a request.
+
+use bitacora_types::{Rights, TokenId, TokenName, names};
+
+/// The token of a client's request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Principal {
+    /// Its id.
+    pub token: TokenId,
+    /// Its name, for readers of the log. The token itself may have ended.
+    pub name: TokenName,
+}
+
+/// A change of the tokens.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum TokenChange {
+    /// Creates a token.
+    Create(NewToken),
+    /// Ends a token. It is named by its id, because a newer token may have the same name.
+    End {
+        /// The token.
+        id: TokenId,
+        /// Why it ends.
+        why: EndReason,
+    },
+}
+
+/// A token that does not exist yet.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NewToken {
+    /// Its id, a random number.
+    pub id: TokenId,
+    /// Its name.
+    pub name: TokenName,
+    /// The SHA-256 hash of its text, which only the client knows.
+    pub hash: [u8; 32],
+    /// What it may do.
+    pub rights: Rights,
+    /// When the leader proposes its end, in milliseconds since 1970.
+    pub expires_unix_ms: u64,
+}
+
+names! {
+    /// Why a token ends.
+    EndReason {
+        /// An administrator has ended it.
+        Revoked = "revoked",
+        /// Its time has passed.
+        Expired = "expired",
+    }
+}
+
+/// What a [`TokenChange`] did.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TokenOutcome {
+    /// The token was created or ended.
+    Done,
+    /// Another token has this name or this id. Nothing changed.
+    Exists,
+    /// There are as many tokens as there can be. Nothing changed.
+    TooMany,
+    /// There is no such token. Nothing changed.
+    NotFound,
+}

@@ -1,0 +1,385 @@
+//! A transaction: conditions, the operations to do if all of them hold, and those to do if not.
+//!
+//! Conditions treat missing keys and empty ranges as etcd does, so that etcd's clients can use the
+//! same transactions.
+
+use std::ops::RangeBounds;
+
+use bitacora_types::{Index, Invalid, KEY_MAX_BYTES, Key, KeyEntry, LeaseId, Value, names};
+
+use super::Growth;
+
+/// Maximum depth of transactions inside each other.
+pub const NESTING_MAX: u32 = 8;
+
+/// The request that a transaction was made for. A write and a batch return no results, so they need
+/// no right to read the keys that they change, and a condition that does not hold rejects them.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum TxnKind {
+    /// Returns the result of each operation. All nested transactions have this kind.
+    #[default]
+    General,
+    /// `POST /write`.
+    Write,
+    /// `POST /v1/batch`.
+    Batch,
+}
+
+/// Conditions and operations that are applied atomically.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Txn {
+    /// Decides the form of the outcome.
+    pub kind: TxnKind,
+    /// What must hold for `then`; otherwise `otherwise` is done. Nothing: `then` is done.
+    pub conditions: Vec<Condition>,
+    /// The operations if all conditions hold. Each one sees what the ones before it have done.
+    pub then: Vec<TxnOp>,
+    /// The operations if a condition does not hold.
+    pub otherwise: Vec<TxnOp>,
+}
+
+impl Txn {
+    /// How much space it may need.
+    pub(super) fn growth(&self) -> Growth {
+        let growth = |step: &TxnOp| match step {
+            TxnOp::Put { lease: None, .. }
+            | TxnOp::Add { .. }
+            | TxnOp::Update { value: Some(_), .. } => Growth::Lasting,
+            TxnOp::Put { value, .. } => Growth::leased(value),
+            TxnOp::Grant { .. } => Growth::Leased,
+            TxnOp::Update { value: None, .. }
+            | TxnOp::Delete { .. }
+            | TxnOp::Get { .. }
+            | TxnOp::List { .. }
+            | TxnOp::Revoke { .. }
+            | TxnOp::Compact { .. } => Growth::None,
+            TxnOp::Txn(txn) | TxnOp::Branch(txn) => txn.growth(),
+        };
+        self.then.iter().chain(&self.otherwise).map(growth).max().unwrap_or_default()
+    }
+
+    /// Whether the transaction may set or remove one of these keys.
+    pub(super) fn writes(&self, keys: &KeyRange) -> bool {
+        self.then.iter().chain(&self.otherwise).any(|step| match step {
+            TxnOp::Put { key, .. } | TxnOp::Update { key, .. } | TxnOp::Add { key, .. } => {
+                keys.contains(key)
+            }
+            TxnOp::Delete { keys: deleted } => keys.meets(deleted),
+            TxnOp::Get { .. }
+            | TxnOp::List { .. }
+            | TxnOp::Grant { .. }
+            | TxnOp::Revoke { .. }
+            | TxnOp::Compact { .. } => false,
+            TxnOp::Txn(txn) | TxnOp::Branch(txn) => txn.writes(keys),
+        })
+    }
+}
+
+/// These steps, without a condition.
+impl From<Vec<TxnOp>> for Txn {
+    fn from(then: Vec<TxnOp>) -> Self {
+        Self { then, ..Self::default() }
+    }
+}
+
+/// A condition on one key, or on all keys of a range.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Condition {
+    /// It must hold for each of these keys. An empty range counts as a missing key.
+    pub keys: KeyRange,
+    /// How to compare.
+    pub relation: Relation,
+    /// What to compare the key with.
+    pub operand: Operand,
+}
+
+names! {
+    /// How a field of a key is compared with an operand.
+    Relation {
+        /// They are equal.
+        Equal = "=",
+        /// They differ.
+        NotEqual = "!=",
+        /// The field is smaller. Values are compared byte by byte.
+        Less = "<",
+        /// The field is larger.
+        Greater = ">",
+    }
+}
+
+/// The field that is compared, and with what.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Operand {
+    /// The value. For a missing key, no relation holds.
+    Value(Value),
+    /// A number. For a missing key, each number is 0.
+    Number(Field, u64),
+    /// The value as a whole number, as [`TxnOp::Add`] reads it: 0 for a missing key. For any other
+    /// value, no relation holds.
+    Integer(i64),
+}
+
+names! {
+    /// A number of a key.
+    Field {
+        /// How often the key was set since it was created.
+        Version = "version",
+        /// The index at which it was created.
+        CreateIndex = "create_index",
+        /// The index of its last change.
+        ModifyIndex = "modify_index",
+        /// The number of its lease; 0 if it has none.
+        Lease = "lease",
+    }
+}
+
+/// An operation of a transaction.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum TxnOp {
+    /// Sets a key.
+    Put {
+        /// The key.
+        key: Key,
+        /// The new value.
+        value: Value,
+        /// The key is removed when this lease ends. Without one, the key loses its lease.
+        lease: Option<LeaseId>,
+    },
+    /// Changes a part of a key, which must exist.
+    Update {
+        /// The key.
+        key: Key,
+        /// The new value; `None`: the key keeps its value.
+        value: Option<Value>,
+        /// The new lease, as in `Put`; `None`: the key keeps its lease.
+        lease: Option<Option<LeaseId>>,
+    },
+    /// Adds a number to the value of a key. The value must be a whole number, written as text. If
+    /// the key does not exist, its value counts as 0.
+    Add {
+        /// The key.
+        key: Key,
+        /// What to add.
+        amount: i64,
+    },
+    /// Removes keys.
+    Delete {
+        /// The keys. They need not exist.
+        keys: KeyRange,
+    },
+    /// Reads a key.
+    Get {
+        /// The key.
+        key: Key,
+    },
+    /// Reads keys in order.
+    List {
+        /// The keys.
+        keys: KeyRange,
+        /// Maximum number of keys.
+        limit: u32,
+    },
+    /// Grants a lease.
+    Grant {
+        /// Its id, which must be new. `None`: the state chooses one.
+        lease: Option<LeaseId>,
+        /// How long the lease lasts without a keep-alive, in milliseconds.
+        ttl_ms: u64,
+    },
+    /// Ends a lease and removes its keys. Changes nothing if there is no such lease.
+    Revoke {
+        /// The lease.
+        lease: LeaseId,
+        /// Only if it was granted by this entry. Another lease may have the same id by now.
+        granted: Option<Index>,
+    },
+    /// Forgets the changes before an entry. Then nobody can read the state before it any more.
+    Compact {
+        /// The index of the entry, which must be later than the last one.
+        before: Index,
+    },
+    /// Does another transaction. Its conditions see what was done before it.
+    Txn(Txn),
+    /// Like `Txn`, but its conditions see the state before the whole entry, as in etcd.
+    Branch(Txn),
+}
+
+/// The keys from `start` up to, but without, `end`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KeyRange {
+    /// The first key.
+    pub start: Vec<u8>,
+    /// The key after the last one; `None` for no limit.
+    pub end: Option<Vec<u8>>,
+}
+
+impl KeyRange {
+    /// All keys.
+    pub const fn all() -> Self {
+        Self { start: Vec::new(), end: None }
+    }
+
+    /// The keys that begin with `prefix`.
+    pub fn prefix(prefix: Vec<u8>) -> Self {
+        let mut end = prefix.clone();
+        while end.last() == Some(&u8::MAX) {
+            end.pop();
+        }
+        let is_bounded = end.last_mut().map(|last| *last = last.saturating_add(1)).is_some();
+        Self { start: prefix, end: is_bounded.then_some(end) }
+    }
+
+    /// The range of one key.
+    pub fn one(key: Vec<u8>) -> Self {
+        let end = key.iter().copied().chain([0]).collect();
+        Self { start: key, end: Some(end) }
+    }
+
+    /// The part of the range from `start` on, and before `end`.
+    #[must_use]
+    pub fn within(mut self, start: Vec<u8>, end: Option<Vec<u8>>) -> Self {
+        self.start = self.start.max(start);
+        self.end = match (self.end, end) {
+            (Some(one), Some(other)) => Some(one.min(other)),
+            (one, other) => one.or(other),
+        };
+        self
+    }
+
+    /// Checks the lengths of the bounds.
+    pub fn checked(self) -> Result<Self, Invalid> {
+        // The end of the range of one key is a byte longer than the key.
+        let length = self.start.len().max(self.end.as_ref().map_or(0, Vec::len));
+        if length > KEY_MAX_BYTES.saturating_add(1) {
+            return Err(Invalid::KeyTooLong(length));
+        }
+        Ok(self)
+    }
+
+    /// The key, if the range can have only one.
+    pub fn key(&self) -> Option<&[u8]> {
+        let (last, before) = self.end.as_ref()?.split_last()?;
+        (*last == 0 && before == self.start && !before.is_empty()).then_some(before)
+    }
+
+    /// Whether the range has this key.
+    pub fn contains(&self, key: &Key) -> bool {
+        self.bounds().contains(key.as_bytes())
+    }
+
+    /// Whether each key of the range begins with `prefix`.
+    pub fn is_within(&self, prefix: &[u8]) -> bool {
+        let is_before = |end: Vec<u8>| self.end.as_ref().is_some_and(|own| *own <= end);
+        self.start.starts_with(prefix) && Self::prefix(prefix.to_vec()).end.is_none_or(is_before)
+    }
+
+    /// Whether a key can be in both ranges.
+    fn meets(&self, other: &Self) -> bool {
+        let is_before =
+            |end: &Option<Vec<u8>>, start: &Vec<u8>| end.as_ref().is_some_and(|end| end <= start);
+        !is_before(&self.end, &other.start) && !is_before(&other.end, &self.start)
+    }
+
+    /// The range as bounds for a map.
+    pub fn bounds(&self) -> impl RangeBounds<[u8]> {
+        use std::ops::Bound::{Excluded, Included, Unbounded};
+        // A map refuses bounds in the wrong order.
+        let end = self.end.as_deref().map(|end| end.max(self.start.as_slice()));
+        (Included(self.start.as_slice()), end.map_or(Unbounded, Excluded))
+    }
+}
+
+impl From<&Key> for KeyRange {
+    fn from(key: &Key) -> Self {
+        Self::one(key.as_bytes().to_vec())
+    }
+}
+
+/// What a transaction did.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TxnResult {
+    /// Whether all conditions held.
+    pub succeeded: bool,
+    /// One result for each operation that was done.
+    pub results: Vec<TxnOpResult>,
+}
+
+/// What an operation of a transaction did.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum TxnOpResult {
+    /// A `Put` or an `Update`.
+    Put {
+        /// Whether the key is new.
+        created: bool,
+    },
+    /// An `Add`.
+    Added {
+        /// The new number.
+        value: i64,
+    },
+    /// A `Delete`.
+    Deleted {
+        /// How many keys were removed.
+        count: u64,
+    },
+    /// A `Get`: the key with its entry, if it exists.
+    Got(Option<(Key, KeyEntry)>),
+    /// A `List`.
+    Listed {
+        /// The keys with their entries.
+        items: Vec<(Key, KeyEntry)>,
+        /// The next key, if there are more than the limit.
+        next: Option<Key>,
+    },
+    /// A `Grant`.
+    Granted {
+        /// The id of the lease.
+        lease: LeaseId,
+    },
+    /// A `Revoke`.
+    Revoked {
+        /// How many keys were removed; `None` if there was no such lease.
+        keys: Option<u64>,
+    },
+    /// A `Compact`.
+    Compacted,
+    /// A transaction inside this one.
+    Txn(TxnResult),
+    /// Stands for all results of a transaction that was done long ago.
+    Forgotten,
+}
+
+/// Why a transaction changed nothing, although it was committed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum TxnError {
+    /// An `Add` to something else.
+    #[error("the value of {:?} is not a whole number from -2^63 to 2^63-1", .0.text())]
+    NotANumber(Key),
+    /// The sum does not fit into 64 bits.
+    #[error("the sum for {:?} is not a whole number from -2^63 to 2^63-1", .0.text())]
+    Overflow(Key),
+    /// A key can only get a lease that exists.
+    #[error("there is no lease {0}; it may have ended. Grant a new one with POST /v1/leases")]
+    NoSuchLease(LeaseId),
+    /// An id belongs to one lease at a time.
+    #[error("lease {0} exists already; leave out the id to get a new one")]
+    LeaseExists(LeaseId),
+    /// All keys of a lease are removed in one entry.
+    #[error("lease {0} has 10,000 keys, and cannot have more; grant another one")]
+    LeaseFull(LeaseId),
+    /// A client has chosen all ids of the entry.
+    #[error("no id is free for a new lease; try again")]
+    NoLeaseFree,
+    /// An `Update` changes only keys that exist.
+    #[error("there is no key {:?}, so no part of it can change; use put", .0.text())]
+    NoSuchKey(Key),
+    /// Changes are forgotten once, and only those that have happened.
+    #[error("the changes before {0} are forgotten already, or they have not happened yet")]
+    NotCompacted(Index),
+    /// It would hold up all other requests.
+    #[error("the ranges of the transaction have more than {0} keys; use smaller ranges")]
+    TooManyKeys(usize),
+    /// The answer would be too large.
+    #[error("the transaction reads or compares more than {0} bytes; read fewer or smaller values")]
+    TooManyBytes(usize),
+}

@@ -1,0 +1,166 @@
+//! The leases and their keys. When a lease ends, its keys are removed in one entry.
+//!
+//! There is no clock here: the leader decides when a lease ends, and proposes a `Revoke`
+//! (`store/leases.rs`).
+//!
+//! # Invariants
+//! - KL1 Each key with a lease has one that exists.
+//! - KL2 A lease with `is_of_key` has exactly one key, and ends with it.
+
+use bitacora_types::{Index, Key, LeaseId};
+use imbl::{OrdMap, OrdSet};
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::kv::StateView;
+use crate::command::txn::TxnError;
+
+/// Maximum keys of a lease. They are removed in one entry, and other requests wait meanwhile.
+const KEYS_MAX: u32 = 10_000;
+/// The state can choose the ids of up to 2^12 new leases in one log entry.
+const IDS_BITS: u32 = 12;
+
+/// A lease.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Lease {
+    /// How long it lasts without a keep-alive, in milliseconds.
+    pub ttl_ms: u64,
+    /// The index of the entry that granted it.
+    pub granted: Index,
+    /// `PUT …?ttl=` has made it for a single key.
+    pub is_of_key: bool,
+    /// How many keys it has.
+    pub keys: u32,
+}
+
+/// All leases.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Leases {
+    by_id: OrdMap<LeaseId, Lease>,
+    /// In the order in which they were granted, so that a leader finds the new ones.
+    granted: OrdSet<(Index, LeaseId)>,
+    keys: OrdSet<(LeaseId, Key)>,
+    /// Wrapping sum of the hashes of all leases.
+    digests: u128,
+}
+
+impl Leases {
+    pub(super) fn digests(&self) -> u128 {
+        self.digests
+    }
+
+    /// An id that no lease has. A client may have chosen all ids of this entry; then there is none.
+    pub(super) fn free_id(&self, at: Index) -> Option<LeaseId> {
+        let first = at.get().max(1) << IDS_BITS;
+        let (first, end) = (LeaseId::new(first)?, LeaseId::new(first + (1 << IDS_BITS))?);
+        let Some((last, _)) = self.by_id.range(first..end).next_back() else { return Some(first) };
+        LeaseId::new(last.get().saturating_add(1)).filter(|next| *next < end)
+    }
+
+    /// Also used to load a snapshot, after the keys. False if the id is taken.
+    pub(super) fn grant(&mut self, id: LeaseId, lease: Lease) -> bool {
+        if self.by_id.contains_key(&id) {
+            return false;
+        }
+        let keys = u32::try_from(self.keys_of(id).count()).unwrap_or(u32::MAX);
+        self.by_id.insert(id, Lease { keys, ..lease });
+        self.granted.insert((lease.granted, id));
+        self.digests = self.digests.wrapping_add(digest_of(id, lease));
+        true
+    }
+
+    /// Whether KL1 and KL2 hold.
+    pub(super) fn is_whole(&self) -> bool {
+        self.keys.iter().all(|(lease, _)| self.by_id.contains_key(lease))
+            && self.by_id.values().all(|lease| !lease.is_of_key || lease.keys == 1)
+    }
+
+    /// Whether a key can get this lease.
+    pub(super) fn takes(&self, id: LeaseId, key: &Key) -> Result<(), TxnError> {
+        match self.by_id.get(&id) {
+            Some(Lease { is_of_key: false, .. }) if self.keys.contains(&(id, key.clone())) => {
+                Ok(())
+            }
+            Some(Lease { is_of_key: false, keys: ..KEYS_MAX, .. }) => Ok(()),
+            Some(Lease { is_of_key: false, .. }) => Err(TxnError::LeaseFull(id)),
+            Some(_) | None => Err(TxnError::NoSuchLease(id)),
+        }
+    }
+
+    /// Forgets a lease that has no keys.
+    pub(super) fn forget(&mut self, id: LeaseId) {
+        if let Some(lease) = self.by_id.remove(&id) {
+            self.granted.remove(&(lease.granted, id));
+            self.digests = self.digests.wrapping_sub(digest_of(id, lease));
+        }
+    }
+
+    /// Records that a key has lost one lease and got another one.
+    pub(super) fn move_key(&mut self, key: &Key, from: Option<LeaseId>, to: Option<LeaseId>) {
+        if from == to {
+            return;
+        }
+        if let Some(from) = from {
+            self.keys.remove(&(from, key.clone()));
+            let lease = self.by_id.get_mut(&from);
+            let is_over = lease.is_some_and(|lease| {
+                lease.keys = lease.keys.saturating_sub(1);
+                lease.is_of_key
+            });
+            if is_over {
+                self.forget(from);
+            }
+        }
+        if let Some(to) = to {
+            self.keys.insert((to, key.clone()));
+            if let Some(lease) = self.by_id.get_mut(&to) {
+                lease.keys = lease.keys.saturating_add(1);
+            }
+        }
+    }
+
+    fn keys_of(&self, lease: LeaseId) -> impl Iterator<Item = &Key> {
+        // A key has at least one byte, so no pair is smaller than this one.
+        let smallest = Key::new([0]).ok().map(|key| (lease, key));
+        let range = smallest.into_iter().flat_map(|first| self.keys.range(first..));
+        range.take_while(move |(other, _)| *other == lease).map(|(_, key)| key)
+    }
+}
+
+fn digest_of(id: LeaseId, Lease { ttl_ms, granted, is_of_key, .. }: Lease) -> u128 {
+    let numbers = [id.get(), ttl_ms, granted.get(), u64::from(is_of_key)];
+    xxh3_128(numbers.map(u64::to_le_bytes).as_flattened())
+}
+
+impl StateView {
+    /// A lease.
+    pub fn lease(&self, id: LeaseId) -> Option<Lease> {
+        self.leases.by_id.get(&id).copied()
+    }
+
+    /// How many leases there are.
+    pub fn leases_len(&self) -> usize {
+        self.leases.by_id.len()
+    }
+
+    /// The leases from this id on.
+    pub fn leases(&self, from: Option<LeaseId>) -> impl Iterator<Item = (LeaseId, Lease)> + Send {
+        let first = from.or(LeaseId::new(1));
+        let range = first.into_iter().flat_map(|first| self.leases.by_id.range(first..));
+        range.map(|(id, lease)| (*id, *lease))
+    }
+
+    /// The leases that were granted after this one, the oldest first.
+    pub fn leases_after(
+        &self,
+        last: Option<(Index, LeaseId)>,
+    ) -> impl Iterator<Item = (LeaseId, Lease)> {
+        use std::ops::Bound::{Excluded, Unbounded};
+        let range = self.leases.granted.range((last.map_or(Unbounded, Excluded), Unbounded));
+        range.filter_map(|(_, id)| Some((*id, self.lease(*id)?)))
+    }
+
+    /// The keys of a lease, in order.
+    pub fn keys_of(&self, lease: LeaseId) -> impl Iterator<Item = &Key> {
+        self.leases.keys_of(lease)
+    }
+}

@@ -1,0 +1,383 @@
+//! Decodes a snapshot. Keeps invariants SN2 and SN3, listed in `snapshot.rs`.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io::{self, Read};
+use std::sync::mpsc::{self, Sender};
+
+use bitacora_types::{Index, Key, KeyEntry, KeyMetadata, LeaseId, Position, Term, Value, WriteId};
+
+use super::{ENTRY_FIXED, MAGIC, SnapshotError};
+use crate::State;
+use crate::changes::{Changes, KeyChange};
+use crate::command::{Format, TokenOutcome, decode_outcome, decode_token};
+use crate::kv::{StateView, with_digest};
+use crate::leases::Lease;
+use crate::tokens::Tokens;
+use crate::writes::{KnownWrite, Writes};
+
+/// At most this much memory is allocated in advance because of a length in the input (SN3).
+const TRUSTED_BYTES: u64 = 64 << 10;
+/// Number of entries in a full node of the map.
+const NODE_ENTRIES: usize = 16;
+/// Keys go from the reader to the map in groups of this size.
+const GROUP_ENTRIES: usize = 1024;
+
+/// Runs two closures to their ends: at the same time, or the first one first.
+pub type Join = fn(&mut dyn FnMut(), &mut (dyn FnMut() + Send));
+
+/// Decodes and verifies a snapshot. Returns the state and the caller's `extra` bytes. Makes many
+/// small reads, so `reader` should be buffered. Of the changes, only the newest ones are kept that
+/// take at most `changes_max_bytes` of memory.
+pub fn decode(
+    reader: impl Read,
+    changes_max_bytes: u64,
+) -> Result<(State, Vec<u8>), SnapshotError> {
+    decode_with(reader, changes_max_bytes, |read, insert| {
+        read();
+        insert();
+    })
+}
+
+/// Like [`decode`]. `join` runs the two largest parts: one reads the keys, and one builds the map.
+pub fn decode_with(
+    reader: impl Read,
+    changes_max_bytes: u64,
+    join: Join,
+) -> Result<(State, Vec<u8>), SnapshotError> {
+    let mut input = Input { reader, crc: 0, part: Vec::new() };
+    if &input.array::<8>("head")? != MAGIC {
+        return Err(SnapshotError::NotASnapshot);
+    }
+    let format = match Format::supported(u8::from_le_bytes(input.array("format")?)) {
+        Ok(format) => format,
+        Err(error) => return Err(input.unless_damaged(SnapshotError::Format(error))),
+    };
+    let applied = input.applied()?;
+    let extra_len = input.u64("head")?;
+    let extra = input.bytes(extra_len, "extra bytes")?.to_vec();
+    let mut view = input.entries(applied, join)?;
+    view.upgrade(format);
+    view.writes = input.writes(applied)?;
+    input.leases(&mut view)?;
+    view.tokens = input.tokens(applied)?;
+    view.compacted = Index::new(input.u64("compacted index")?);
+    if input.array::<16>("state hash")? != view.hash().to_bytes() {
+        return Err(SnapshotError::Damaged("its entries do not match its state hash"));
+    }
+    view.changes = input.changes(&view, changes_max_bytes)?;
+    view.changes.limit(changes_max_bytes);
+    let found = input.crc;
+    let expected = u32::from_le_bytes(input.array("checksum")?);
+    if expected != found {
+        return Err(SnapshotError::Checksum { expected, found });
+    }
+    match input.bytes(1, "end") {
+        Err(SnapshotError::Truncated(_)) => Ok((State { now: view }, extra)),
+        Ok(_) => Err(SnapshotError::TrailingBytes),
+        Err(error) => Err(error),
+    }
+}
+
+struct Input<R> {
+    reader: R,
+    crc: u32,
+    /// What [`Input::bytes`] has read.
+    part: Vec<u8>,
+}
+
+impl<R: Read> Input<R> {
+    fn array<const N: usize>(&mut self, what: &'static str) -> Result<[u8; N], SnapshotError> {
+        let mut array = [0; N];
+        read_exact(&mut self.reader, &mut array, what)?;
+        self.crc = crc32c::crc32c_append(self.crc, &array);
+        Ok(array)
+    }
+
+    fn u64(&mut self, what: &'static str) -> Result<u64, SnapshotError> {
+        Ok(u64::from_le_bytes(self.array(what)?))
+    }
+
+    /// Reads `length` bytes. The next call overwrites them.
+    fn bytes(&mut self, length: u64, what: &'static str) -> Result<&[u8], SnapshotError> {
+        self.part.clear();
+        let mut left = length;
+        while left > 0 {
+            let next = left.min(TRUSTED_BYTES);
+            let begin = self.part.len();
+            let end = begin.saturating_add(usize::try_from(next).unwrap_or_default());
+            self.part.resize(end, 0);
+            read_exact(&mut self.reader, self.part.get_mut(begin..).unwrap_or_default(), what)?;
+            left = left.saturating_sub(next);
+        }
+        self.crc = crc32c::crc32c_append(self.crc, &self.part);
+        Ok(&self.part)
+    }
+
+    /// The error for a snapshot in an unsupported format. The checksum tells whether a
+    /// damaged byte only looks like that: every version ends with one.
+    fn unless_damaged(mut self, unsupported: SnapshotError) -> SnapshotError {
+        let mut end = Vec::new();
+        loop {
+            match self.reader.by_ref().take(TRUSTED_BYTES).read_to_end(&mut end) {
+                Err(error) => return SnapshotError::Read(error),
+                Ok(0) if end == self.crc.to_le_bytes() => return unsupported,
+                Ok(0) => return SnapshotError::Damaged("its version is not valid"),
+                Ok(_) => {}
+            }
+            let checked = end.len().saturating_sub(4);
+            let rest = end.split_off(checked);
+            self.crc = crc32c::crc32c_append(self.crc, &end);
+            end = rest;
+        }
+    }
+
+    fn applied(&mut self) -> Result<Option<Position>, SnapshotError> {
+        let [flag] = self.array("head")?;
+        let term = Term::new(self.u64("head")?);
+        let index = Index::new(self.u64("head")?);
+        match (flag, term.get(), index.get()) {
+            (1, _, _) => Ok(Some(Position { term, index })),
+            (0, 0, 0) => Ok(None),
+            _ => Err(SnapshotError::Damaged("its position in the log is not valid")),
+        }
+    }
+
+    fn entries(
+        &mut self,
+        applied: Option<Position>,
+        join: Join,
+    ) -> Result<StateView, SnapshotError> {
+        let mut view = StateView::default();
+        if let Some(applied) = applied {
+            view.advance(applied);
+        }
+        // A limit would block the closures if they run in turn. A waiting key takes less memory
+        // than it will take in the map.
+        let (sender, groups) = mpsc::channel();
+        let (mut sender, mut read, map) = (Some(sender), Ok(()), &mut view);
+        join(
+            // The map is complete when the sender is dropped.
+            &mut || read = sender.take().map_or(Ok(()), |to| self.send_entries(applied, &to)),
+            &mut move || insert_ascending(map, groups.iter().flatten()),
+        );
+        read.map(|()| view)
+    }
+
+    /// Reads and checks the keys.
+    fn send_entries(
+        &mut self,
+        applied: Option<Position>,
+        to: &Sender<Vec<(Key, KeyEntry)>>,
+    ) -> Result<(), SnapshotError> {
+        // The empty start value is smaller than every key.
+        let (mut last, mut group) = (Vec::new(), Vec::new());
+        for left in (0..self.u64("number of entries")?).rev() {
+            let (key, entry) = self.entry()?;
+            let is_valid = |entry: &KeyEntry| {
+                let KeyMetadata { create_index, modify_index, .. } = entry.numbers();
+                create_index <= modify_index
+                    && applied.is_some_and(|applied| modify_index <= applied.index)
+            };
+            let Some(entry) = entry.filter(is_valid) else {
+                return Err(SnapshotError::Damaged("the numbers of a key are not valid"));
+            };
+            if last.as_slice() >= key.as_bytes() {
+                return Err(SnapshotError::Damaged("its keys are not in ascending order"));
+            }
+            last.clear();
+            last.extend_from_slice(key.as_bytes());
+            group.push((key, entry));
+            if group.len() == GROUP_ENTRIES || left == 0 {
+                // The receiver lives longer than this function.
+                let _ = to.send(std::mem::take(&mut group));
+            }
+        }
+        Ok(())
+    }
+
+    fn writes(&mut self, applied: Option<Position>) -> Result<Writes, SnapshotError> {
+        let mut writes = Writes::default();
+        let mut last = None;
+        for _ in 0..self.u64("writes")? {
+            let position = Position {
+                term: Term::new(self.u64("write")?),
+                index: Index::new(self.u64("write")?),
+            };
+            let command_hash = u128::from_le_bytes(self.array("write")?);
+            let [length] = self.array("write")?;
+            let id = self.bytes(u64::from(length), "write")?;
+            let id = String::from_utf8_lossy(id).parse::<WriteId>();
+            let id = id.map_err(|source| SnapshotError::Invalid { what: "write id", source })?;
+            let length = u32::from_le_bytes(self.array("write")?);
+            let outcome: Box<[u8]> = self.bytes(u64::from(length), "outcome")?.into();
+            let is_in_order = last < Some(position) && Some(position) <= applied;
+            if !is_in_order || writes.get(&id).is_some() || decode_outcome(&outcome).is_err() {
+                return Err(SnapshotError::Damaged("a write with an id is not valid"));
+            }
+            last = Some(position);
+            writes.insert(id, KnownWrite { position, command_hash, outcome });
+        }
+        Ok(writes)
+    }
+
+    fn leases(&mut self, view: &mut StateView) -> Result<(), SnapshotError> {
+        let invalid = || SnapshotError::Damaged("a lease is not valid");
+        let mut last = None;
+        for _ in 0..self.u64("leases")? {
+            let id = LeaseId::new(self.u64("lease")?).filter(|id| last < Some(*id));
+            let (ttl_ms, granted) = (self.u64("lease")?, Index::new(self.u64("lease")?));
+            let [flag] = self.array("lease")?;
+            let is_past = view.applied().is_some_and(|applied| granted <= applied.index);
+            let id = id.filter(|_| is_past && flag <= 1).ok_or_else(invalid)?;
+            view.leases.grant(id, Lease { ttl_ms, granted, is_of_key: flag == 1, keys: 0 });
+            last = Some(id);
+        }
+        view.leases.is_whole().then_some(()).ok_or_else(invalid)
+    }
+
+    fn tokens(&mut self, applied: Option<Position>) -> Result<Tokens, SnapshotError> {
+        let invalid = || SnapshotError::Damaged("a token is not valid");
+        let applied = applied.map(|applied| applied.index);
+        let mut tokens = Tokens::default();
+        let mut last = None;
+        for _ in 0..self.u64("tokens")? {
+            let created = Index::new(self.u64("token")?);
+            let length = u32::from_le_bytes(self.array("token")?);
+            let token = decode_token(self.bytes(u64::from(length), "token")?);
+            let token = token.ok().filter(|token| last.as_ref() < Some(&token.name));
+            let token = token.filter(|_| Some(created) <= applied).ok_or_else(invalid)?;
+            last = Some(token.name.clone());
+            if tokens.create(created, token) != TokenOutcome::Done {
+                return Err(invalid());
+            }
+        }
+        Ok(tokens)
+    }
+
+    /// Reads the changes. A snapshot has only the key before each change. The key after the change
+    /// comes from its next change, or from the state. Drops the oldest changes meanwhile, to limit
+    /// the memory.
+    fn changes(&mut self, view: &StateView, max_bytes: u64) -> Result<Changes, SnapshotError> {
+        let invalid = || SnapshotError::Damaged("its changes are not valid");
+        let mut complete_from = Index::new(self.u64("changes")?);
+        let count = self.u64("changes")?;
+        let (mut changes, mut bytes): (VecDeque<KeyChange>, _) = (VecDeque::new(), 0_u64);
+        for _ in 0..count {
+            let index = Index::new(self.u64("change")?);
+            let wall_unix_ms = self.u64("change")?;
+            let (key, before) = self.entry()?;
+            let before = before.map(|entry| with_digest(&key, entry));
+            let change = KeyChange { index, wall_unix_ms, key, before, after: None };
+            bytes = bytes.saturating_add(change.bytes());
+            changes.push_back(change);
+            while bytes > max_bytes
+                && let Some(oldest) = changes.pop_front()
+            {
+                bytes = bytes.saturating_sub(oldest.bytes());
+                complete_from = complete_from.max(oldest.index.next());
+            }
+        }
+        let mut changes = Vec::from(changes);
+        changes.retain(|change| change.index >= complete_from);
+        // The keys that changed last, in the order of their changes. To look up a million keys in
+        // the state would take longer than everything else here.
+        let keys = view.iter().map(|(key, entry)| (entry.numbers().modify_index, key, entry));
+        let mut newest: Vec<_> = keys.filter(|(index, ..)| *index >= complete_from).collect();
+        newest.sort_by_key(|(index, ..)| *index);
+        let mut later: BTreeMap<Key, KeyEntry> = BTreeMap::new();
+        // In the same order: those of an entry may not be sorted by key (KC1).
+        let mut sorted: Vec<_> = changes.iter_mut().collect();
+        sorted.sort_by(|one, other| (one.index, &one.key).cmp(&(other.index, &other.key)));
+        for change in sorted.into_iter().rev() {
+            let is_last = |(index, key, _): &mut (Index, &Key, &KeyEntry)| {
+                (*index, *key) == (change.index, &change.key)
+            };
+            change.after = match newest.pop_if(is_last) {
+                Some((.., entry)) => Some(entry.clone()),
+                None => later.remove(&change.key),
+            };
+            let now = || view.get(&change.key);
+            if change.after.is_none()
+                && now().is_some_and(|now| now.numbers().modify_index <= change.index)
+            {
+                return Err(invalid());
+            }
+            if let Some(before) = &change.before {
+                later.insert(change.key.clone(), before.clone());
+            }
+        }
+        let restored = Changes::restored(complete_from, changes, view.next_index());
+        restored.filter(|_| newest.is_empty()).ok_or_else(invalid)
+    }
+
+    /// Reads a key with its entry; `None` if the key did not exist.
+    fn entry(&mut self) -> Result<(Key, Option<KeyEntry>), SnapshotError> {
+        // Read in one piece, because computing a checksum over many small pieces takes longer than
+        // everything else here.
+        let mut rest: &[u8] = &self.array::<ENTRY_FIXED>("entry")?;
+        let key_len = u16::from_le_bytes(cut(&mut rest));
+        let value_len = u32::from_le_bytes(cut(&mut rest));
+        let create_index = Index::new(u64::from_le_bytes(cut(&mut rest)));
+        let modify_index = Index::new(u64::from_le_bytes(cut(&mut rest)));
+        let version = u64::from_le_bytes(cut(&mut rest));
+        let lease = u64::from_le_bytes(cut(&mut rest));
+        let [content_type_len] = cut(&mut rest);
+        let key = self.bytes(u64::from(key_len), "key")?;
+        let key = Key::new(key).map_err(|source| SnapshotError::Invalid { what: "key", source })?;
+        let value_len = u64::from(value_len).saturating_add(u64::from(content_type_len));
+        let value = self.bytes(value_len, "value")?;
+        let value = Value::joined(value, content_type_len.into())
+            .map_err(|source| SnapshotError::Invalid { what: "value", source })?;
+        let invalid = || SnapshotError::Damaged("the lease of a key is not valid");
+        let lease = match lease {
+            0 => None,
+            number => Some(LeaseId::new(number).ok_or_else(invalid)?),
+        };
+        let numbers = KeyMetadata { create_index, modify_index, version, lease };
+        match version {
+            0 if numbers == KeyMetadata::default() && value == Value::default() => Ok((key, None)),
+            0 => Err(SnapshotError::Damaged("the numbers of a key are not valid")),
+            _ => Ok((key, Some(KeyEntry::new(value, numbers)))),
+        }
+    }
+}
+
+/// Keys in ascending order would leave each node of the map half full. So every second key waits
+/// until its node gets no others, and fills it.
+fn insert_ascending(view: &mut StateView, entries: impl Iterator<Item = (Key, KeyEntry)>) {
+    let mut later = VecDeque::new();
+    for (number, (key, entry)) in entries.enumerate() {
+        let entry = with_digest(&key, entry);
+        if number.is_multiple_of(2) {
+            view.insert_new(key, entry);
+        } else {
+            later.push_back((key, entry));
+        }
+        if later.len() > NODE_ENTRIES
+            && let Some((key, entry)) = later.pop_front()
+        {
+            view.insert_new(key, entry);
+        }
+    }
+    for (key, entry) in later {
+        view.insert_new(key, entry);
+    }
+}
+
+fn read_exact(
+    reader: &mut impl Read,
+    place: &mut [u8],
+    what: &'static str,
+) -> Result<(), SnapshotError> {
+    reader.read_exact(place).map_err(|error| match error.kind() {
+        io::ErrorKind::UnexpectedEof => SnapshotError::Truncated(what),
+        _ => SnapshotError::Read(error),
+    })
+}
+
+/// Takes the next bytes. The caller has checked the length.
+fn cut<const N: usize>(from: &mut &[u8]) -> [u8; N] {
+    let Some((next, rest)) = from.split_first_chunk() else { return [0; N] };
+    *from = rest;
+    *next
+}

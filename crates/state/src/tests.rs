@@ -1,0 +1,1229 @@
+//! Tests of the state: against a simple model, its hash against one computed from all entries, and
+//! damaged snapshots.
+
+#![expect(clippy::unnecessary_wraps, reason = "a history is a list of optional proposals")]
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bitacora_types::{
+    Index, KeyEntry, KeyMetadata, LeaseId, Prefix, Right, Rights, Term, TokenId, TokenName, WriteId,
+};
+use bytes::Bytes;
+use proptest::collection::{btree_map, vec};
+use proptest::option;
+use proptest::prelude::*;
+use proptest::sample::{Index as Any, select};
+
+use super::*;
+use crate::command::txn::{
+    Condition, Field, KeyRange, Operand, Relation, TxnError, TxnOp, TxnOpResult, TxnResult,
+};
+use crate::command::{
+    Denied, EndReason, Format, NewToken, Operation, Principal, TokenChange, TokenOutcome,
+    UnsupportedFormat, decode_proposal, encode_proposal,
+};
+
+fn key(text: &str) -> Key {
+    text.parse().unwrap()
+}
+
+fn value(text: &str) -> Value {
+    Value::new(text).unwrap()
+}
+
+fn at(index: u64) -> Position {
+    Position { term: Term::new(1 + index / 7), index: Index::new(index) }
+}
+
+fn proposal(command: Command) -> Proposal {
+    Proposal { wall_unix_ms: 0, origin: "node1".parse().unwrap(), by: None, command }
+}
+
+fn put(name: &str, text: &str, precondition: Precondition) -> Option<Proposal> {
+    Some(proposal(Command::Put {
+        key: key(name),
+        value: value(text),
+        precondition,
+        ends: Expiry::Never,
+    }))
+}
+
+fn delete(name: &str, precondition: Precondition) -> Option<Proposal> {
+    Some(proposal(Command::Delete { key: key(name), precondition }))
+}
+
+fn write(pairs: &[(&str, &str)]) -> Option<Proposal> {
+    let pairs = pairs.iter().map(|(name, text)| (key(name), value(text))).collect();
+    Some(proposal(Command::write(pairs)))
+}
+
+/// Applies a history from index 0 and returns every outcome.
+fn run(history: &[Option<Proposal>]) -> (State, Vec<Outcome>) {
+    let mut state = State::new();
+    let places = (0..).map(at);
+    let outcomes =
+        history.iter().zip(places).map(|(entry, at)| state.apply(at, entry.clone())).collect();
+    (state, outcomes)
+}
+
+fn snapshot_bytes(view: &StateView, extra: &[u8]) -> Vec<u8> {
+    snapshot::encode(view, extra).flatten().collect()
+}
+
+fn rejected(actual: Option<u64>) -> Outcome {
+    Outcome::Rejected { operation: 0, actual: actual.map(Index::new) }
+}
+
+#[test]
+fn an_entry_without_a_command_advances_applied_and_changes_nothing_s2() {
+    let (state, outcomes) = run(&[None, None]);
+    assert_eq!(outcomes, [Outcome::Nothing, Outcome::Nothing]);
+    assert_eq!(state.current().applied(), Some(at(1)));
+    assert!(state.current().is_empty());
+}
+
+#[test]
+fn a_write_with_a_key_given_twice_keeps_the_last_value_and_counts_one_change() {
+    let (state, outcomes) =
+        run(&[write(&[("a", "1"), ("b", "2"), ("a", "3")]), write(&[("a", "4")])]);
+    assert_eq!(outcomes, [Outcome::Applied, Outcome::Applied]);
+    let entry = state.current().get(&key("a")).unwrap();
+    let (create_index, modify_index) = (Index::new(0), Index::new(1));
+    let numbers = KeyMetadata { create_index, modify_index, version: 2, lease: None };
+    assert_eq!(*entry, KeyEntry::new(value("4"), numbers));
+}
+
+#[test]
+fn a_failed_precondition_changes_nothing_and_names_the_last_change() {
+    let (state, outcomes) = run(&[
+        put("a", "1", Precondition::Present),
+        put("a", "1", Precondition::Absent),
+        put("a", "2", Precondition::Absent),
+        put("a", "2", Precondition::ModifiedAt(Index::new(7))),
+        delete("a", Precondition::ModifiedAt(Index::new(0))),
+        put("a", "2", Precondition::ModifiedAt(Index::new(1))),
+        delete("a", Precondition::Present),
+        delete("a", Precondition::None),
+        delete("a", Precondition::Present),
+    ]);
+    let index = |index| Some(Index::new(index));
+    let expected = [
+        rejected(None),
+        Outcome::Put { previous: None },
+        rejected(Some(1)),
+        rejected(Some(1)),
+        rejected(Some(1)),
+        Outcome::Put { previous: index(1) },
+        Outcome::Deleted { previous: index(5) },
+        Outcome::Deleted { previous: None },
+        rejected(None),
+    ];
+    assert_eq!(outcomes, expected);
+    assert_eq!(state.current().applied(), Some(at(8)));
+    assert_eq!((state.current().key_bytes(), state.current().value_bytes()), (0, 0));
+}
+
+#[test]
+fn a_batch_is_done_whole_or_not_at_all() {
+    let one = |name: &str, text: Option<&str>, precondition| Operation {
+        key: key(name),
+        value: text.map(value),
+        precondition,
+    };
+    let batch = |operations| Some(proposal(Command::batch(operations)));
+    let (state, outcomes) = run(&[
+        None,
+        batch(vec![
+            one("a", Some("1"), Precondition::Absent),
+            one("b", Some("2"), Precondition::None),
+        ]),
+        batch(vec![
+            one("a", None, Precondition::ModifiedAt(Index::new(1))),
+            one("b", Some("3"), Precondition::Absent),
+        ]),
+        batch(vec![
+            one("b", Some("3"), Precondition::Present),
+            one("a", None, Precondition::ModifiedAt(Index::new(1))),
+        ]),
+        batch(vec![one("missing", Some("1"), Precondition::ModifiedAt(Index::new(0)))]),
+    ]);
+    let actual = Some(Index::new(1));
+    let rejected = Outcome::Rejected { operation: 1, actual };
+    let done = Outcome::Applied;
+    assert_eq!(
+        outcomes,
+        [
+            Outcome::Nothing,
+            done.clone(),
+            rejected,
+            done,
+            Outcome::Rejected { operation: 0, actual: None }
+        ]
+    );
+    assert!(state.current().get(&key("a")).is_none());
+    let b = state.current().get(&key("b")).unwrap();
+    assert_eq!((b.value(), b.numbers().version), (&value("3"), 2));
+    assert_eq!(b.numbers().modify_index, Index::new(3));
+}
+
+#[test]
+#[should_panic(expected = "S1")]
+#[cfg(debug_assertions)]
+fn an_entry_that_comes_again_stops_a_debug_build_s1() {
+    let mut state = State::new();
+    state.apply(at(1), None);
+    state.apply(at(1), None);
+}
+
+#[test]
+fn a_view_stays_as_it_was_while_the_state_goes_on_s7() {
+    let (mut state, _) = run(&[write(&[("a", "1")])]);
+    let view = state.view();
+    let before = snapshot_bytes(&view, b"");
+    state.apply(at(1), write(&[("a", "2"), ("b", "3")]));
+    assert_eq!(snapshot_bytes(&view, b""), before);
+    assert_eq!(view.get(&key("b")), None);
+    assert_eq!(view.applied(), Some(at(0)));
+}
+
+#[test]
+fn a_value_that_is_read_and_written_again_changes_no_older_view_s7() {
+    let (mut state, _) = run(&[write(&[("a", "1")])]);
+    let view = state.view();
+    // Shares its buffer with the entry in the state.
+    let read = view.get(&key("a")).unwrap().value().clone();
+    let pairs = vec![(key("a"), read.clone()), (key("b"), read.clone())];
+    state.apply(at(1), Some(proposal(Command::write(pairs))));
+    let numbers = |view: &StateView, name| {
+        let entry = view.get(&key(name)).unwrap();
+        let KeyMetadata { create_index, modify_index, version, .. } = entry.numbers();
+        (create_index.get(), modify_index.get(), version)
+    };
+    assert_eq!((numbers(&view, "a"), read), ((0, 0, 1), value("1")));
+    assert_eq!(numbers(state.current(), "a"), (0, 1, 2));
+    assert_eq!(numbers(state.current(), "b"), (1, 1, 1));
+}
+
+#[test]
+fn the_hash_covers_the_place_in_the_log_too() {
+    let hashes = [run(&[]), run(&[None]), run(&[None, None])].map(|(state, _)| state.view().hash());
+    assert_ne!(hashes[0], hashes[1]);
+    assert_ne!(hashes[1], hashes[2]);
+}
+
+#[test]
+fn a_range_is_bounded_by_start_end_and_prefix_at_once() {
+    let (state, _) = run(&[write(&[("a", ""), ("b/1", ""), ("b/2", ""), ("b/3", ""), ("c", "")])]);
+    let names = |start: &str, end: Option<&str>, prefix: &str| {
+        let keys = KeyRange::prefix(prefix.into()).within(start.into(), end.map(Vec::from));
+        let keys = state.current().range(&keys).map(|(key, _)| key.text().into_owned());
+        keys.collect::<Vec<_>>().join(" ")
+    };
+    assert_eq!(names("", None, ""), "a b/1 b/2 b/3 c");
+    assert_eq!(names("", None, "b/"), "b/1 b/2 b/3");
+    assert_eq!(names("b/2", None, "b/"), "b/2 b/3");
+    assert_eq!(names("", Some("b/3"), "b/"), "b/1 b/2");
+    assert_eq!(names("c", Some("a"), ""), "");
+    assert_eq!(names("a", Some("a"), ""), "");
+    assert_eq!(names("c", None, "b/"), "");
+}
+
+#[test]
+fn a_snapshot_is_cut_into_chunks_and_read_again_from_a_stream() {
+    let big = "x".repeat(400_000);
+    let pairs: Vec<_> = ["a", "b", "c", "d", "e", "f", "g"].map(|name| (name, &*big)).to_vec();
+    let (state, _) = run(&[write(&pairs)]);
+    let chunks: Vec<Bytes> = snapshot::encode(state.current(), b"who is a member").collect();
+    assert_eq!(chunks.len(), 3);
+    assert!(chunks[..2].iter().all(|chunk| chunk.len() == snapshot::CHUNK_BYTES));
+    let bytes = chunks.concat();
+    assert_eq!(bytes.len() as u64, snapshot::encoded_len(state.current(), b"who is a member"));
+    let (decoded, extra) = snapshot::decode(&*bytes, u64::MAX).unwrap();
+    assert_eq!(extra, b"who is a member");
+    assert_eq!(decoded.current(), state.current());
+}
+
+#[test]
+fn a_snapshot_of_many_keys_is_read_as_the_same_state() {
+    let names: Vec<_> = (0..1_001).map(|number| format!("k{number:04}")).collect();
+    let pairs: Vec<_> = names.iter().map(|name| (&**name, "v")).collect();
+    let (state, _) = run(&[write(&pairs)]);
+    let bytes = snapshot_bytes(state.current(), b"");
+    let (decoded, _) = snapshot::decode(&*bytes, u64::MAX).unwrap();
+    assert_eq!(decoded.current(), state.current());
+}
+
+#[test]
+fn a_snapshot_whose_changes_contradict_its_keys_is_refused() {
+    let set = put("k", "1", Precondition::None);
+    let (mut removed, _) = run(&[set.clone(), delete("k", Precondition::None)]);
+    removed.limit_changes(200);
+    let decode = |view: &StateView| snapshot::decode(&*snapshot_bytes(view, b""), u64::MAX);
+    let view = removed.view();
+    assert_eq!((view.changes_kept(), decode(&view).is_ok()), (1, true));
+    let mut still_there = run(&[set, None]).0.view();
+    still_there.changes = view.changes;
+    assert!(decode(&still_there).is_err());
+}
+
+#[test]
+fn a_snapshot_with_any_byte_flipped_or_missing_or_added_is_refused_sn2() {
+    let (state, _) = run(&[write(&[("a", "1"), ("b", "")]), put("a", "2", Precondition::None)]);
+    let bytes = snapshot_bytes(state.current(), b"extra");
+    for place in 0..bytes.len() {
+        for bit in [0x01, 0x80, 0xff] {
+            let mut damaged = bytes.clone();
+            damaged[place] ^= bit;
+            assert!(snapshot::decode(&*damaged, u64::MAX).is_err(), "byte {place} xor {bit:#x}");
+        }
+        assert!(snapshot::decode(&bytes[..place], u64::MAX).is_err(), "cut at {place}");
+    }
+    let mut newer = bytes.clone();
+    newer[8] = 9;
+    let result = snapshot::decode(&*newer, u64::MAX);
+    assert!(matches!(result, Err(snapshot::SnapshotError::Damaged(_))));
+    let end = newer.len() - 4;
+    let checksum = crc32c::crc32c(&newer[..end]).to_le_bytes();
+    newer[end..].copy_from_slice(&checksum);
+    let result = snapshot::decode(&*newer, u64::MAX);
+    assert!(matches!(result, Err(snapshot::SnapshotError::Format(UnsupportedFormat::TooNew(9)))));
+    let longer = [&*bytes, b"\0"].concat();
+    assert!(matches!(
+        snapshot::decode(&*longer, u64::MAX),
+        Err(snapshot::SnapshotError::TrailingBytes)
+    ));
+}
+
+#[test]
+fn a_branch_checks_the_state_before_its_entry() {
+    let keys = KeyRange::from(&key("a"));
+    let operand = Operand::Number(Field::Version, 0);
+    let conditions = vec![Condition { keys, relation: Relation::Equal, operand }];
+    let if_missing = Txn { conditions, ..Txn::default() };
+    let put = TxnOp::Put { key: key("a"), value: value("1"), lease: None };
+    let steps = vec![put, TxnOp::Branch(if_missing.clone()), TxnOp::Txn(if_missing)];
+    let (_, outcomes) = run(&[Some(proposal(Command::Txn(steps.into())))]);
+    let did = |succeeded| TxnOpResult::Txn(TxnResult { succeeded, results: Vec::new() });
+    let results = vec![TxnOpResult::Put { created: true }, did(true), did(false)];
+    assert_eq!(outcomes, [Outcome::Txn(TxnResult { succeeded: true, results })]);
+}
+
+#[test]
+fn a_transaction_looks_at_a_limited_number_of_keys_and_bytes() {
+    let keys: Vec<_> = (0..10_001).map(|number| format!("k{number:05}")).collect();
+    let pairs: Vec<_> = keys.iter().map(|key| (&**key, "v")).collect();
+    let delete = |start: &str| TxnOp::Delete { keys: KeyRange { start: start.into(), end: None } };
+    let then = |step| Some(proposal(Command::Txn(Txn { then: vec![step], ..Txn::default() })));
+    let list = |start: &str| TxnOp::List {
+        keys: KeyRange { start: start.into(), end: None },
+        limit: u32::MAX,
+    };
+    let (state, outcomes) =
+        run(&[write(&pairs), then(list("k")), then(list("k00001")), then(delete("k"))]);
+    assert_eq!(outcomes[1], Outcome::TxnFailed(TxnError::TooManyKeys(10_000)));
+    assert!(matches!(&outcomes[2], Outcome::Txn(_)));
+    assert!(matches!(&outcomes[3], Outcome::Txn(done)
+        if done.results == [TxnOpResult::Deleted { count: 10_001 }]));
+    assert!(state.current().is_empty());
+
+    let long = "x".repeat(800_000);
+    let list = |limit| then(TxnOp::List { keys: KeyRange::prefix(Vec::new()), limit });
+    let (_, outcomes) =
+        run(&[write(&[("a", &long), ("b", &long), ("c", &long)]), list(2), list(3)]);
+    assert!(matches!(&outcomes[1], Outcome::Txn(_)));
+    assert_eq!(outcomes[2], Outcome::TxnFailed(TxnError::TooManyBytes(2 << 20)));
+
+    let update = |key: &str| TxnOp::Update { key: key.parse().unwrap(), value: None, lease: None };
+    let all = |keys: &[&str]| {
+        let then: Vec<_> = keys.iter().map(|key| update(key)).collect();
+        Some(proposal(Command::Txn(then.into())))
+    };
+    let (_, outcomes) = run(&[write(&[("a", &long)]), all(&["a", "a"]), all(&["a", "a", "a"])]);
+    assert!(matches!(&outcomes[1], Outcome::Txn(_)));
+    assert_eq!(outcomes[2], Outcome::TxnFailed(TxnError::TooManyBytes(2 << 20)));
+}
+
+#[test]
+fn after_a_compaction_nobody_reads_what_was_before_it_and_the_rest_stays() {
+    let compact = |before| {
+        let step = TxnOp::Compact { before: Index::new(before) };
+        Some(proposal(Command::Txn(vec![step].into())))
+    };
+    let put = |value| write(&[("a", value)]);
+    let history = [put("0"), put("1"), put("2"), put("3"), compact(2), compact(2), compact(9)];
+    let (mut state, outcomes) = run(&history);
+    let refused = |index| Outcome::TxnFailed(TxnError::NotCompacted(Index::new(index)));
+    let mut digests = Vec::new();
+    assert!(matches!(&outcomes[4], Outcome::Txn(done) if done.results == [TxnOpResult::Compacted]));
+    assert_eq!(outcomes[5..], [refused(2), refused(9)]);
+    for again in [false, true] {
+        let (now, all) = (state.current(), KeyRange::all());
+        let value = |index| {
+            let mut found = now.range_at(Index::new(index), &all).ok()?;
+            found.next().map(|(_, entry)| entry.value().as_bytes().to_vec())
+        };
+        let values: Vec<_> = (0..4).map(value).collect();
+        let known = |value: &str| Some(value.as_bytes().to_vec());
+        assert_eq!(values, [None, None, known("2"), known("3")], "after a snapshot: {again}");
+        assert!(now.changes(Index::new(1), &all, 9, 9).is_err());
+        assert_eq!(now.changes(Index::new(2), &all, 9, 99).unwrap().0.len(), 2);
+        assert_eq!((now.revision(), now.changes_kept()), (Index::new(3), 2));
+        digests.push(now.range_at(Index::new(2), &all).unwrap().next().unwrap().1.digest());
+        state = snapshot::decode(&*snapshot_bytes(now, b""), u64::MAX).unwrap().0;
+    }
+    assert!(digests[0] != 0 && digests[0] == digests[1], "{digests:?}");
+}
+
+/// A simple model of the state.
+#[derive(Debug, Clone, Default, PartialEq)]
+struct Model {
+    keys: BTreeMap<Key, KeyEntry>,
+    /// Whether each belongs to a single key.
+    leases: BTreeMap<LeaseId, bool>,
+}
+
+impl Model {
+    /// If an entry sets a key twice, that counts as one change.
+    fn set(&mut self, index: Index, key: &Key, value: &Value, lease: Option<LeaseId>) {
+        let before = self.keys.remove(key);
+        let before = before.map(|before| before.numbers());
+        let old = before.and_then(|old| old.lease).filter(|old| Some(*old) != lease);
+        self.end_own(old);
+        let (create_index, changed, version) = before.map_or((index, None, 0), |old| {
+            (old.create_index, Some(old.modify_index), old.version)
+        });
+        let version = version + u64::from(changed != Some(index));
+        let numbers = KeyMetadata { create_index, modify_index: index, version, lease };
+        self.keys.insert(key.clone(), KeyEntry::new(value.clone(), numbers));
+    }
+
+    /// A lease of a single key ends with the key.
+    fn remove(&mut self, key: &Key) -> Option<KeyEntry> {
+        let entry = self.keys.remove(key)?;
+        self.end_own(entry.numbers().lease);
+        Some(entry)
+    }
+
+    fn end_own(&mut self, lease: Option<LeaseId>) {
+        if let Some(lease) = lease.filter(|lease| self.leases[lease]) {
+            self.leases.remove(&lease);
+        }
+    }
+
+    fn lease_of(&mut self, index: Index, ends: Expiry) -> Result<Option<LeaseId>, TxnError> {
+        match ends {
+            Expiry::Never => Ok(None),
+            Expiry::With(lease) if self.leases.get(&lease) == Some(&false) => Ok(Some(lease)),
+            Expiry::With(lease) => Err(TxnError::NoSuchLease(lease)),
+            Expiry::After { .. } => {
+                let own = self.free_id(index);
+                self.leases.insert(own, true);
+                Ok(Some(own))
+            }
+        }
+    }
+
+    /// The ids of an entry are used one after the other.
+    fn free_id(&self, index: Index) -> LeaseId {
+        let first = index.get().max(1) << 12;
+        let used = self.leases.keys().filter(|id| id.get() >> 12 == first >> 12).max();
+        LeaseId::new(used.map_or(first, |id| id.get() + 1)).unwrap()
+    }
+
+    fn remove_all(&mut self, is_it: impl Fn(&Key, &KeyEntry) -> bool) -> u64 {
+        let found = self.keys.iter().filter(|(key, entry)| is_it(key, entry));
+        let found: Vec<_> = found.map(|(key, _)| key.clone()).collect();
+        for key in &found {
+            self.remove(key);
+        }
+        found.len() as u64
+    }
+}
+
+fn model_holds(model: &Model, condition: &Condition) -> bool {
+    let in_range = |key: &[u8]| {
+        key >= &*condition.keys.start && condition.keys.end.as_ref().is_none_or(|end| key < &**end)
+    };
+    let holds = |entry: Option<&KeyEntry>| {
+        let order = match &condition.operand {
+            Operand::Integer(wanted) => {
+                let number =
+                    |it: &KeyEntry| std::str::from_utf8(it.value().as_bytes()).ok()?.parse().ok();
+                let found: Option<i64> = entry.map_or(Some(0), number);
+                let Some(found) = found else { return false };
+                found.cmp(wanted)
+            }
+            Operand::Value(wanted) => match entry {
+                None => return false,
+                Some(entry) => entry.value().as_bytes().cmp(wanted.as_bytes()),
+            },
+            Operand::Number(field, wanted) => entry
+                .map(KeyEntry::numbers)
+                .map_or(0, |numbers| match field {
+                    Field::Version => numbers.version,
+                    Field::CreateIndex => numbers.create_index.get(),
+                    Field::ModifyIndex => numbers.modify_index.get(),
+                    Field::Lease => numbers.lease.map_or(0, LeaseId::get),
+                })
+                .cmp(wanted),
+        };
+        match condition.relation {
+            Relation::Equal => order.is_eq(),
+            Relation::NotEqual => order.is_ne(),
+            Relation::Less => order.is_lt(),
+            Relation::Greater => order.is_gt(),
+        }
+    };
+    let found: Vec<_> = model.keys.iter().filter(|(key, _)| in_range(key.as_bytes())).collect();
+    if found.is_empty() { holds(None) } else { found.iter().all(|(_, entry)| holds(Some(entry))) }
+}
+
+fn model_lease(model: &mut Model, index: Index, step: &TxnOp) -> Result<TxnOpResult, TxnError> {
+    match step {
+        TxnOp::Grant { lease, .. } => {
+            let lease = lease.unwrap_or_else(|| model.free_id(index));
+            if model.leases.insert(lease, false).is_some() {
+                return Err(TxnError::LeaseExists(lease));
+            }
+            Ok(TxnOpResult::Granted { lease })
+        }
+        TxnOp::Revoke { lease, granted: None } => {
+            let exists = model.leases.contains_key(lease);
+            let count = model.remove_all(|_, entry| entry.numbers().lease == Some(*lease));
+            model.leases.remove(lease);
+            Ok(TxnOpResult::Revoked { keys: exists.then_some(count) })
+        }
+        _ => unreachable!("only leaders know by which entry a lease was granted"),
+    }
+}
+
+fn in_range(keys: &KeyRange, key: &Key) -> bool {
+    let bytes = key.as_bytes();
+    bytes >= &*keys.start && keys.end.as_ref().is_none_or(|end| bytes < &**end)
+}
+
+fn model_read(model: &Model, step: &TxnOp) -> TxnOpResult {
+    match step {
+        TxnOp::Get { key } => {
+            TxnOpResult::Got(model.keys.get(key).map(|found| (key.clone(), found.clone())))
+        }
+        TxnOp::List { keys, limit } => {
+            let found = model.keys.iter().filter(|(key, _)| in_range(keys, key));
+            let mut items: Vec<_> =
+                found.map(|(key, found)| (key.clone(), found.clone())).collect();
+            let limit = usize::try_from(*limit).unwrap();
+            let next = items.get(limit).map(|(key, _)| key.clone());
+            items.truncate(limit);
+            TxnOpResult::Listed { items, next }
+        }
+        _ => unreachable!("the others change something"),
+    }
+}
+
+/// `seen` is what the conditions look at, and `first` the model before the entry.
+fn model_txn(
+    model: &mut Model,
+    [first, seen]: [&Model; 2],
+    index: Index,
+    txn: &Txn,
+) -> Result<TxnResult, TxnError> {
+    let succeeded = txn.conditions.iter().all(|condition| model_holds(seen, condition));
+    let steps = if succeeded { &txn.then } else { &txn.otherwise };
+    let mut results = Vec::new();
+    for step in steps {
+        results.push(match step {
+            TxnOp::Put { key, value, lease } => {
+                if let Some(lease) = lease.filter(|lease| model.leases.get(lease) != Some(&false)) {
+                    return Err(TxnError::NoSuchLease(lease));
+                }
+                let created = !model.keys.contains_key(key);
+                model.set(index, key, value, *lease);
+                TxnOpResult::Put { created }
+            }
+            TxnOp::Grant { .. } | TxnOp::Revoke { .. } => model_lease(model, index, step)?,
+            TxnOp::Add { key, amount } => {
+                let found = model.keys.get(key);
+                let lease = found.and_then(|found| found.numbers().lease);
+                let text = found.map_or("0".into(), |found| {
+                    String::from_utf8_lossy(found.value().as_bytes()).into_owned()
+                });
+                let before: i64 =
+                    text.trim_ascii().parse().map_err(|_| TxnError::NotANumber(key.clone()))?;
+                let sum = before.checked_add(*amount).ok_or(TxnError::Overflow(key.clone()))?;
+                model.set(index, key, &value(&sum.to_string()), lease);
+                TxnOpResult::Added { value: sum }
+            }
+            TxnOp::Delete { keys } => {
+                TxnOpResult::Deleted { count: model.remove_all(|key, _| in_range(keys, key)) }
+            }
+            TxnOp::Get { .. } | TxnOp::List { .. } => model_read(model, step),
+            TxnOp::Update { key, value, lease } => {
+                let Some(found) = model.keys.get(key).cloned() else {
+                    return Err(TxnError::NoSuchKey(key.clone()));
+                };
+                let is_free = |lease: &LeaseId| model.leases.get(lease) != Some(&false);
+                let lease = match lease {
+                    None => found.numbers().lease,
+                    Some(Some(lease)) if is_free(lease) => {
+                        return Err(TxnError::NoSuchLease(*lease));
+                    }
+                    Some(lease) => *lease,
+                };
+                model.set(index, key, value.as_ref().unwrap_or(found.value()), lease);
+                TxnOpResult::Put { created: false }
+            }
+            TxnOp::Compact { .. } => unreachable!("the model has no history"),
+            TxnOp::Txn(txn) => {
+                TxnOpResult::Txn(model_txn(model, [first, &model.clone()], index, txn)?)
+            }
+            TxnOp::Branch(txn) => TxnOpResult::Txn(model_txn(model, [first; 2], index, txn)?),
+        });
+    }
+    Ok(TxnResult { succeeded, results })
+}
+
+fn model_apply(model: &mut Model, index: Index, command: &Command) -> Outcome {
+    let holds = |model: &Model, key, precondition| {
+        let actual = model.keys.get(key).map(|entry| entry.numbers().modify_index);
+        let holds = match precondition {
+            Precondition::None => true,
+            Precondition::Absent => actual.is_none(),
+            Precondition::Present => actual.is_some(),
+            Precondition::ModifiedAt(index) => actual == Some(index),
+        };
+        (actual, holds)
+    };
+    match command {
+        Command::Put { key, value, precondition, ends } => match holds(model, key, *precondition) {
+            (actual, false) => Outcome::Rejected { operation: 0, actual },
+            (previous, true) => {
+                let lease = match model.lease_of(index, *ends) {
+                    Ok(lease) => lease,
+                    Err(undone) => return Outcome::TxnFailed(undone),
+                };
+                model.set(index, key, value, lease);
+                Outcome::Put { previous }
+            }
+        },
+        Command::Delete { key, precondition } => match holds(model, key, *precondition) {
+            (actual, false) => Outcome::Rejected { operation: 0, actual },
+            (previous, true) => {
+                model.remove(key);
+                Outcome::Deleted { previous }
+            }
+        },
+        Command::Txn(txn) if txn.kind != TxnKind::General => {
+            let operations: &Vec<_> = &txn.batch_operations().collect();
+            let checked = operations.iter().map(|one| holds(model, &one.key, one.precondition));
+            if let Some((operation, (actual, _))) = (0..).zip(checked).find(|(_, (_, ok))| !ok) {
+                return Outcome::Rejected { operation, actual };
+            }
+            for Operation { key, value, .. } in operations {
+                match value {
+                    Some(value) => model.set(index, key, value, None),
+                    None => drop(model.remove(key)),
+                }
+            }
+            Outcome::Applied
+        }
+        Command::Txn(txn) => {
+            let before = model.clone();
+            match model_txn(model, [&before; 2], index, txn) {
+                Ok(done) => Outcome::Txn(done),
+                Err(undone) => {
+                    *model = before;
+                    Outcome::TxnFailed(undone)
+                }
+            }
+        }
+        Command::Upgrade { .. } => Outcome::Nothing,
+        Command::Once { .. } | Command::Cancel { .. } | Command::Token(_) => {
+            unreachable!("the model has neither ids nor tokens")
+        }
+    }
+}
+
+#[test]
+fn an_id_belongs_to_one_write_and_the_oldest_are_forgotten_wr1() {
+    let once = |id: &str, name: &str| {
+        let command = Box::new(put(name, "1", Precondition::None).unwrap().command);
+        proposal(Command::Once { id: id.parse().unwrap(), command })
+    };
+    let cancel = |id: &str| proposal(Command::Cancel { id: id.parse().unwrap() });
+    let (mut state, mut index) = (State::new(), 0);
+    let mut apply = |entry: &Proposal| {
+        index += 1;
+        state.apply(at(index), Some(entry.clone()))
+    };
+    assert_eq!(apply(&once("a", "k")), Outcome::Put { previous: None });
+    assert_eq!(apply(&once("a", "other")), Outcome::OtherWrite);
+    let outcome = Box::new(Outcome::Put { previous: None });
+    assert_eq!(apply(&cancel("a")), Outcome::Repeated { position: at(1), outcome });
+    assert_eq!(apply(&cancel("b")), Outcome::Cancelled);
+    assert_eq!(apply(&once("b", "k")), Outcome::Cancelled);
+    for number in 0..WRITES_MAX {
+        apply(&once(&format!("n{number}"), "k"));
+    }
+    let is_known = |id: &str| state.current().write(&id.parse().unwrap()).is_some();
+    assert!(!is_known("a") && !is_known("b") && is_known("n0"));
+}
+
+#[test]
+fn what_transactions_return_is_forgotten_before_their_ids_wr2() {
+    const VALUE_BYTES: usize = 1 << 20;
+    let once = |id: &str, command| {
+        proposal(Command::Once { id: id.parse().unwrap(), command: Box::new(command) })
+    };
+    let txn = |step| Command::Txn(Txn { then: vec![step], ..Txn::default() });
+    let value = "x".repeat(VALUE_BYTES);
+    let mut state = State::new();
+    let mut apply = |index, entry: &Proposal| state.apply(at(index), Some(entry.clone()));
+    apply(1, &put("large", &value, Precondition::None).unwrap());
+    apply(2, &once("first", txn(TxnOp::Add { key: key("n"), amount: 1 })));
+    // Fails with a long outcome, and changes nothing.
+    apply(3, &once("failed", txn(TxnOp::Add { key: key("large"), amount: 1 })));
+    let get = || txn(TxnOp::Get { key: key("large") });
+    for index in 4..104 {
+        apply(index, &once(&format!("get{index}"), get()));
+    }
+    let repeated = |outcome| match outcome {
+        Outcome::Repeated { outcome, .. } => match *outcome {
+            Outcome::Txn(TxnResult { succeeded: true, results }) => results,
+            other => panic!("{other:?}"),
+        },
+        other => panic!("{other:?}"),
+    };
+    let add = txn(TxnOp::Add { key: key("n"), amount: 1 });
+    assert_eq!(repeated(apply(104, &once("first", add))), [TxnOpResult::Added { value: 1 }]);
+    assert_eq!(repeated(apply(105, &once("get4", get()))), [TxnOpResult::Forgotten]);
+    let newest = repeated(apply(106, &once("get103", get())));
+    assert!(matches!(&newest[..], [TxnOpResult::Got(Some(_))]));
+    assert!(state.current().writes.bytes() <= 64 << 20);
+}
+
+#[test]
+fn thousands_of_changes_are_found_again_kc2() {
+    let mut state = State::new();
+    state.limit_changes(1 << 20);
+    let mut seen = Vec::new();
+    for index in 0..10_000 {
+        let name = format!("key{}", index * 7 % 100);
+        state.apply(at(index), put(&name, &index.to_string(), Precondition::None));
+        seen.push((index, state.view()));
+    }
+    let (now, all) = (state.current(), KeyRange::prefix(vec![]));
+    let from = now.changes_from().get();
+    assert!((3_000..7_000).contains(&from), "changes are kept from {from}");
+    for (index, then) in seen.iter().filter(|(index, _)| *index >= from && index % 100 == 0) {
+        assert!(now.range_at(Index::new(*index), &all).unwrap().eq(then.range(&all)), "{index}");
+        let (found, next) = now.changes(Index::new(*index), &all, 64, usize::MAX).unwrap();
+        let indexes = found.iter().map(|change| change.index.get());
+        assert!(indexes.eq(*index..next.get()), "{index} to {next}");
+    }
+}
+
+fn create(id: u64, name: &str, rights: Rights) -> Option<Proposal> {
+    let (id, name) = (TokenId::new(id), name.parse().unwrap());
+    let new = NewToken { id, name, hash: [7; 32], rights, expires_unix_ms: 1 };
+    Some(proposal(Command::Token(TokenChange::Create(new))))
+}
+
+fn end(id: u64) -> Option<Proposal> {
+    let (id, why) = (TokenId::new(id), EndReason::Revoked);
+    Some(proposal(Command::Token(TokenChange::End { id, why })))
+}
+
+/// The same entry, as a client with this token asks for it.
+fn by(token: u64, entry: Option<Proposal>) -> Option<Proposal> {
+    let by = Some(Principal { token: TokenId::new(token), name: "ci".parse().unwrap() });
+    entry.map(|entry| Proposal { by, ..entry })
+}
+
+#[test]
+fn the_ids_and_names_of_tokens_are_unique_tn1() {
+    use TokenOutcome::{Done, Exists, NotFound};
+    let create = |id, name| create(id, name, Rights::default());
+    let (state, outcomes) = run(&[
+        create(1, "ci"),
+        create(2, "ci"),
+        create(1, "other"),
+        create(0, "other"),
+        create(3, "admin"),
+        create(3, "backup"),
+        end(2),
+        end(1),
+        create(4, "ci"),
+        end(1),
+    ]);
+    let expected = [Done, Exists, Exists, Exists, Exists, Done, NotFound, Done, Done, NotFound];
+    assert_eq!(outcomes, expected.map(Outcome::Token));
+    let now = state.current();
+    let tokens = now.tokens().map(|(id, token)| (token.name.as_str(), id.get()));
+    assert_eq!(tokens.collect::<Vec<_>>(), [("backup", 3), ("ci", 4)]);
+    let token = now.token(TokenId::new(4)).unwrap();
+    assert_eq!((token.created, token.hash, token.expires_unix_ms), (Index::new(8), [7; 32], 1));
+}
+
+#[test]
+fn there_are_at_most_10000_tokens_and_without_them_the_state_is_as_before() {
+    let mut state = State::new();
+    let mut apply = |index, entry| state.apply(at(index), entry);
+    for id in 1..=TOKENS_MAX as u64 {
+        apply(id, create(id, &id.to_string(), Rights::default()));
+    }
+    let one_more = create(20_000, "more", Rights::default());
+    assert_eq!(apply(20_000, one_more.clone()), Outcome::Token(TokenOutcome::TooMany));
+    apply(20_001, end(7));
+    assert_eq!(apply(20_002, one_more), Outcome::Token(TokenOutcome::Done));
+    let mut empty = State::new();
+    empty.apply(at(20_002), None);
+    assert_ne!(state.current().hash(), empty.current().hash());
+    state.forget_tokens();
+    assert_eq!(state.current().hash(), empty.current().hash());
+    assert_eq!(state.current().bytes(), 0);
+}
+
+#[test]
+fn a_command_changes_nothing_if_its_token_lacks_a_right_or_has_ended_tn3() {
+    let put = |name: &str| put(name, "1", Precondition::None);
+    let lease = LeaseId::new(7).unwrap();
+    let then = |step| Some(proposal(Command::Txn(Txn { then: vec![step], ..Txn::default() })));
+    let with_lease = |name: &str| {
+        let (key, ends) = (key(name), Expiry::With(lease));
+        let (value, precondition) = (value("1"), Precondition::None);
+        Some(proposal(Command::Put { key, value, precondition, ends }))
+    };
+    let revoke = || then(TxnOp::Revoke { lease, granted: None });
+    let once = || {
+        let command = put("a/2").unwrap().command.once("id".parse().ok());
+        Some(proposal(command))
+    };
+    let rights = Rights { write: vec![Prefix::from(*b"a/")], ..Rights::default() };
+    let (state, outcomes) = run(&[
+        by(1, put("a/1")),
+        create(1, "ci", rights),
+        by(1, put("a/1")),
+        by(1, put("b")),
+        by(1, end(1)),
+        then(TxnOp::Grant { lease: Some(lease), ttl_ms: 1 }),
+        by(1, with_lease("a/1")),
+        with_lease("b"),
+        by(1, revoke()),
+        by(1, once()),
+        end(1),
+        by(1, once()),
+        by(1, put("a/1")),
+        by(0, put("a/1")),
+        revoke(),
+    ]);
+    let denied = Outcome::Denied;
+    let keys = KeyRange::from(&key("b"));
+    let done = |result| Outcome::Txn(TxnResult { succeeded: true, results: vec![result] });
+    let expected = [
+        denied(Denied::Ended),
+        Outcome::Token(TokenOutcome::Done),
+        Outcome::Put { previous: None },
+        denied(Denied::Keys { right: Right::Write, keys }),
+        denied(Denied::NotAdmin),
+        done(TxnOpResult::Granted { lease }),
+        Outcome::Put { previous: Some(Index::new(2)) },
+        Outcome::Put { previous: None },
+        denied(Denied::KeysOfLease(lease)),
+        Outcome::Put { previous: None },
+        Outcome::Token(TokenOutcome::Done),
+        denied(Denied::Ended),
+        denied(Denied::Ended),
+        Outcome::Put { previous: Some(Index::new(6)) },
+        done(TxnOpResult::Revoked { keys: Some(1) }),
+    ];
+    assert_eq!(outcomes, expected);
+    assert_eq!(state.current().revision(), Index::new(14));
+}
+
+#[test]
+fn a_snapshot_has_the_tokens_and_none_that_cannot_be() {
+    let admin = Rights { read: vec![Prefix::from(*b"a/")], ..Rights::ADMIN };
+    let (state, _) = run(&[create(1, "ci", admin), create(2, "backup", Rights::default()), None]);
+    let bytes = snapshot_bytes(state.current(), b"");
+    assert_eq!(bytes.len() as u64, snapshot::encoded_len(state.current(), b""));
+    let (decoded, _) = snapshot::decode(&*bytes, u64::MAX).unwrap();
+    assert!(decoded.current().tokens().eq(state.current().tokens()));
+    // A reader that has seen the tokens at index 1 must look again.
+    // Changes a byte, counted back from the first one of a name.
+    let is_refused = |name: &str, back: usize, byte: u8| {
+        let place = bytes.windows(name.len()).position(|part| part == name.as_bytes()).unwrap();
+        let mut bytes = bytes.clone();
+        bytes[place - back] = byte;
+        let error = snapshot::decode(&*bytes, u64::MAX).err().unwrap();
+        error.to_string().contains("a token is not valid")
+    };
+    assert!(is_refused("backup", 0, b'd'), "not in the order of their names");
+    assert!(is_refused("backup", 0, b' '), "not a name");
+    assert!(is_refused("ci", 9, 0), "the id of the admin token");
+    assert!(is_refused("ci", 9, 2), "the id of another token");
+    assert!(is_refused("ci", 21, 3), "created by a later entry");
+}
+
+fn any_key() -> impl Strategy<Value = Key> {
+    // Some keys are too long to be stored inside the map.
+    let binary = Just(Key::new(b"a\xff").unwrap());
+    prop_oneof![9 => "[ab]{1,3}|a{21,24}".prop_map(|text| key(&text)), 1 => binary]
+}
+
+fn any_value() -> impl Strategy<Value = Value> {
+    let plain = vec(any::<u8>(), 0..20).prop_map(|bytes| Value::new(bytes).unwrap());
+    (plain, "|a/b|text/plain").prop_map(|(value, media)| Value::typed(value, &media).unwrap())
+}
+
+fn any_precondition() -> impl Strategy<Value = Precondition> {
+    prop_oneof![
+        3 => Just(Precondition::None),
+        1 => Just(Precondition::Absent),
+        1 => Just(Precondition::Present),
+        2 => (0..40_u64).prop_map(|index| Precondition::ModifiedAt(Index::new(index))),
+    ]
+}
+
+/// Operations on different keys, as the API requires.
+fn batch(operations: BTreeMap<Key, (Option<Value>, Precondition)>) -> Vec<Operation> {
+    let operation = |(key, (value, precondition))| Operation { key, value, precondition };
+    operations.into_iter().map(operation).collect()
+}
+
+fn any_range() -> impl Strategy<Value = KeyRange> {
+    prop_oneof![
+        any_key().prop_map(|key| KeyRange::from(&key)),
+        "[ab]{0,2}".prop_map(|prefix| KeyRange::prefix(prefix.into())),
+        ("[ab]{0,2}", option::of("[ab]{0,2}")).prop_map(|(start, end)| {
+            KeyRange::prefix(Vec::new()).within(start.into(), end.map(Vec::from))
+        }),
+    ]
+}
+
+fn any_condition() -> impl Strategy<Value = Condition> {
+    let any_field = select(Field::ALL);
+    let operand = prop_oneof![
+        any_number().prop_map(Operand::Value),
+        (-2..10_i64).prop_map(Operand::Integer),
+        (any_field, 0..9_u64).prop_map(|(field, number)| Operand::Number(field, number)),
+    ];
+    (any_range(), select(Relation::ALL), operand).prop_map(|(keys, relation, operand)| Condition {
+        keys,
+        relation,
+        operand,
+    })
+}
+
+/// Mostly numbers, which `TxnOp::Add` needs.
+fn any_number() -> impl Strategy<Value = Value> {
+    "[0-9]|-[1-9]|x|9223372036854775807".prop_map(|text| value(&text))
+}
+
+/// Some of them are those that the state chooses.
+fn any_lease() -> impl Strategy<Value = LeaseId> {
+    prop_oneof![1..4_u64, (1..9_u64).prop_map(|index| index << 12)]
+        .prop_map(|number| LeaseId::new(number).unwrap())
+}
+
+fn any_end() -> impl Strategy<Value = Expiry> {
+    prop_oneof![
+        2 => Just(Expiry::Never),
+        1 => any_lease().prop_map(Expiry::With),
+        1 => Just(Expiry::After { ttl_ms: 1000 }),
+    ]
+}
+
+fn any_txn() -> impl Strategy<Value = Txn> {
+    let step = prop_oneof![
+        (any_key(), any_number(), option::of(any_lease()))
+            .prop_map(|(key, value, lease)| TxnOp::Put { key, value, lease }),
+        (any_key(), option::of(any_number()), option::of(option::of(any_lease())))
+            .prop_map(|(key, value, lease)| TxnOp::Update { key, value, lease }),
+        option::of(any_lease()).prop_map(|lease| TxnOp::Grant { lease, ttl_ms: 1000 }),
+        any_lease().prop_map(|lease| TxnOp::Revoke { lease, granted: None }),
+        (any_key(), -2..3_i64).prop_map(|(key, amount)| TxnOp::Add { key, amount }),
+        any_range().prop_map(|keys| TxnOp::Delete { keys }),
+        any_key().prop_map(|key| TxnOp::Get { key }),
+        (any_range(), 1..4_u32).prop_map(|(keys, limit)| TxnOp::List { keys, limit }),
+    ];
+    let txn = |step: BoxedStrategy<TxnOp>| {
+        (vec(any_condition(), 0..3), vec(step.clone(), 0..4), vec(step, 0..4)).prop_map(
+            |(conditions, then, otherwise)| Txn { conditions, then, otherwise, ..Txn::default() },
+        )
+    };
+    let inner = txn(step.clone().boxed()).prop_map(TxnOp::Txn);
+    let branch = txn(step.clone().boxed()).prop_map(TxnOp::Branch);
+    txn(prop_oneof![8 => step, 1 => inner, 1 => branch].boxed())
+}
+
+fn any_entry() -> impl Strategy<Value = Option<Proposal>> {
+    let command = prop_oneof![
+        vec((any_key(), any_value()), 0..5).prop_map(Command::write),
+        (any_key(), any_value(), any_precondition(), any_end()).prop_map(
+            |(key, value, precondition, ends)| Command::Put { key, value, precondition, ends }
+        ),
+        (any_key(), any_precondition())
+            .prop_map(|(key, precondition)| Command::Delete { key, precondition }),
+        btree_map(any_key(), (option::of(any_value()), any_precondition()), 0..5)
+            .prop_map(|operations| Command::batch(batch(operations))),
+        any_txn().prop_map(Command::Txn),
+        any_txn().prop_map(Command::Txn),
+        Just(Command::Upgrade { format: Format::NEWEST }),
+    ];
+    prop_oneof![9 => command.prop_map(|command| Some(proposal(command))), 1 => Just(None)]
+}
+
+/// The id of the admin token, or of one that may exist.
+fn any_token() -> impl Strategy<Value = TokenId> {
+    (0..4_u64).prop_map(TokenId::new)
+}
+
+fn any_token_change() -> impl Strategy<Value = TokenChange> {
+    let prefixes = || vec("[ab]{0,2}".prop_map(|text| Prefix::from(text.into_bytes())), 0..3);
+    let rights = (prefixes(), prefixes(), any::<bool>(), any::<bool>())
+        .prop_map(|(read, write, metrics, admin)| Rights { read, write, metrics, admin });
+    let name = "[ab]".prop_map(|name| name.parse::<TokenName>().unwrap());
+    let create = (any_token(), name, rights).prop_map(|(id, name, rights)| {
+        TokenChange::Create(NewToken { id, name, hash: [7; 32], rights, expires_unix_ms: 1 })
+    });
+    let end =
+        (any_token(), select(EndReason::ALL)).prop_map(|(id, why)| TokenChange::End { id, why });
+    prop_oneof![2 => create, 1 => end]
+}
+
+/// Some writes have an id, and some of them come again or are cancelled. Some have a token.
+fn any_history() -> impl Strategy<Value = Vec<Option<Proposal>>> {
+    let id = || select(vec!["a", "b", "c"]).prop_map(|id| id.parse::<WriteId>().unwrap());
+    let once = (any_entry(), option::of(id())).prop_map(|(entry, id)| match (entry, id) {
+        (Some(entry), Some(id)) if !matches!(entry.command, Command::Upgrade { .. }) => {
+            Some(proposal(Command::Once { id, command: Box::new(entry.command) }))
+        }
+        (entry, _) => entry,
+    });
+    let cancel = id().prop_map(|id| Some(proposal(Command::Cancel { id })));
+    let change = any_token_change().prop_map(|change| Some(proposal(Command::Token(change))));
+    let compact = (0..40_u64).prop_map(|before| TxnOp::Compact { before: Index::new(before) });
+    let compact = compact.prop_map(|step| Some(proposal(Command::Txn(vec![step].into()))));
+    let entry = prop_oneof![9 => once, 1 => cancel, 1 => change, 1 => compact];
+    let by = |(entry, token): (Option<Proposal>, Option<TokenId>)| match token {
+        Some(token) => by(token.get(), entry),
+        None => entry,
+    };
+    vec((entry, option::weighted(0.2, any_token())).prop_map(by), 0..40)
+}
+
+proptest! {
+    #[test]
+    fn the_state_agrees_with_a_naive_model(history in vec(any_entry(), 0..40)) {
+        let (state, outcomes) = run(&history);
+        let mut model = Model::default();
+        for (number, (entry, outcome)) in history.iter().zip(outcomes).enumerate() {
+            let expected = entry.as_ref().map_or(Outcome::Nothing, |proposal| {
+                model_apply(&mut model, Index::new(number as u64), &proposal.command)
+            });
+            prop_assert_eq!(outcome, expected);
+        }
+        let now = state.current();
+        let seen = Model {
+            keys: now.iter().map(|(key, entry)| (key.clone(), entry.clone())).collect(),
+            leases: now.leases(None).map(|(id, lease)| (id, lease.is_of_key)).collect(),
+        };
+        let lengths = |length: fn(&Key, &Value) -> usize| {
+            model.keys.iter().map(|(key, entry)| length(key, entry.value()) as u64).sum::<u64>()
+        };
+        prop_assert_eq!(now.key_bytes(), lengths(|key, _| key.as_bytes().len()));
+        prop_assert_eq!(now.value_bytes(), lengths(|_, value| value.stored().len()));
+        prop_assert_eq!(now.len(), model.keys.len());
+        prop_assert_eq!(seen, model);
+    }
+
+    #[test]
+    fn every_command_of_a_history_survives_its_bytes(history in any_history()) {
+        for proposal in history.into_iter().flatten() {
+            prop_assert_eq!(decode_proposal(&encode_proposal(&proposal)), Ok(proposal));
+        }
+    }
+
+    #[test]
+    fn the_same_history_twice_gives_equal_outcomes_hashes_and_snapshot_bytes_s3(
+        history in any_history(), extra in vec(any::<u8>(), 0..30)
+    ) {
+        let (one, outcomes_one) = run(&history);
+        let (two, outcomes_two) = run(&history);
+        prop_assert_eq!(outcomes_one, outcomes_two);
+        prop_assert_eq!(one.view().hash(), two.view().hash());
+        let bytes = [one, two].map(|state| snapshot_bytes(state.current(), &extra));
+        prop_assert_eq!(&bytes[0], &bytes[1]);
+    }
+
+    #[test]
+    fn a_snapshot_survives_its_bytes_and_its_hash_is_computed_from_scratch_s4(
+        history in any_history(), more in any_history(), extra in vec(any::<u8>(), 0..30)
+    ) {
+        let (mut state, _) = run(&history);
+        let bytes = snapshot_bytes(state.current(), &extra);
+        prop_assert_eq!(bytes.len() as u64, snapshot::encoded_len(state.current(), &extra));
+        let (mut decoded, decoded_extra) = snapshot::decode(&*bytes, u64::MAX).unwrap();
+        prop_assert_eq!(decoded_extra, extra);
+        prop_assert_eq!(decoded.current(), state.current());
+        // Decoding adds the entries one by one to an empty state, so this hash is computed from all
+        // entries.
+        prop_assert_eq!(decoded.current().hash(), state.current().hash());
+        for (entry, place) in more.iter().zip(history.len() as u64..) {
+            let here = state.apply(at(place), entry.clone());
+            prop_assert_eq!(decoded.apply(at(place), entry.clone()), here);
+        }
+        prop_assert_eq!(decoded.current().hash(), state.current().hash());
+    }
+
+    #[test]
+    fn a_history_with_snapshots_anywhere_in_it_ends_in_the_same_state_s3_s4(
+        history in vec((any_entry(), any::<bool>()), 0..40),
+    ) {
+        let (mut whole, mut pieces) = (State::new(), State::new());
+        for (index, (entry, is_cut)) in (0..).zip(&history) {
+            let outcome = whole.apply(at(index), entry.clone());
+            prop_assert_eq!(pieces.apply(at(index), entry.clone()), outcome);
+            if *is_cut {
+                let bytes = snapshot_bytes(pieces.current(), b"extra");
+                pieces = snapshot::decode(&*bytes, u64::MAX).unwrap().0;
+            }
+            prop_assert_eq!(pieces.current().hash(), whole.current().hash());
+        }
+        prop_assert_eq!(pieces.current(), whole.current());
+    }
+
+    #[test]
+    fn the_past_is_what_a_reader_saw_then_also_after_snapshots_kc1_kc2(
+        history in vec((any_entry(), any::<bool>()), 1..40), keys in any_range(),
+    ) {
+        let mut state = State::new();
+        let mut seen = Vec::new();
+        for (index, (entry, is_cut)) in (0..).zip(&history) {
+            state.apply(at(index), entry.clone());
+            if *is_cut {
+                let bytes = snapshot_bytes(state.current(), b"");
+                state = snapshot::decode(&*bytes, u64::MAX).unwrap().0;
+            }
+            seen.push(state.view());
+        }
+        let (now, mut changed, mut revision) = (state.current(), 0, Index::default());
+        prop_assert_eq!(now.changes_from(), Index::new(0));
+        for ((index, then), place) in (0..).map(Index::new).zip(&seen).zip(0_usize..) {
+            let range: Vec<_> = now.range_at(index, &keys).unwrap().collect();
+            prop_assert_eq!(range, then.range(&keys).collect::<Vec<_>>());
+            let before = place.checked_sub(1).map(|place| &seen[place]);
+            let (changes, next) = now.changes(index, &KeyRange::prefix(vec![]), 1, 1).unwrap();
+            let changes: Vec<_> = changes.iter().filter(|change| change.index == index).collect();
+            prop_assert!(next > index);
+            changed += changes.len() as u64;
+            revision = if changes.is_empty() { revision } else { index };
+            prop_assert_eq!(then.revision(), revision);
+            for change in &changes {
+                let key = &change.key;
+                prop_assert_eq!(change.before.as_ref(), before.and_then(|view| view.get(key)));
+                prop_assert_eq!(change.after.as_ref(), then.get(key));
+                prop_assert!(now.history(&change.key, index.next()).next() == Some(change));
+            }
+            let differ = |key: &&Key| before.and_then(|view| view.get(key)) != then.get(key);
+            let old = before.into_iter().flat_map(StateView::iter).map(|(key, _)| key);
+            let all: BTreeSet<_> = old.chain(then.iter().map(|(key, _)| key)).collect();
+            prop_assert_eq!(all.into_iter().filter(differ).count(), changes.len());
+        }
+        prop_assert_eq!(now.changes_kept(), changed);
+    }
+
+    #[test]
+    fn what_is_forgotten_is_forgotten_by_whole_entries_and_said_kc2(
+        history in any_history(), max_bytes in 0..4_000_u64,
+    ) {
+        let (whole, _) = run(&history);
+        let (mut state, all) = (State::new(), KeyRange::prefix(vec![]));
+        state.limit_changes(max_bytes);
+        for (index, entry) in (0..).zip(&history) {
+            state.apply(at(index), entry.clone());
+        }
+        prop_assert_eq!(state.current().revision(), whole.current().revision());
+        let from = state.current().changes_from();
+        let kept = state.current().changes(from, &all, usize::MAX, usize::MAX);
+        let whole = whole.current().changes(from, &all, usize::MAX, usize::MAX);
+        prop_assert_eq!(kept, whole);
+        if let Some(before) = from.previous() {
+            let forgotten = Some(Forgotten { complete_from: from });
+            prop_assert_eq!(state.current().changes(before, &all, 1, 1).err(), forgotten);
+            let is_compacted = before < state.current().compacted().min(state.current().revision());
+            prop_assert_eq!(state.current().range_at(before, &all).is_err(), is_compacted);
+        }
+    }
+
+    #[test]
+    fn a_write_with_an_id_is_done_once_and_always_has_the_same_outcome_wr1(
+        commands in vec(any_entry(), 1..30), again in vec(any::<Any>(), 1..20),
+    ) {
+        let once = |(number, entry): (usize, Option<Proposal>)| match entry?.command {
+            Command::Upgrade { .. } => None,
+            command => {
+                let id = number.to_string().parse().unwrap();
+                Some(proposal(Command::Once { id, command: Box::new(command) }))
+            }
+        };
+        let history: Vec<_> = commands.into_iter().enumerate().map(once).collect();
+        let (mut state, outcomes) = run(&history);
+        let before: Vec<_> = state.current().iter().map(|(k, e)| (k.clone(), e.clone())).collect();
+        for (index, number) in (history.len() as u64..).zip(&again) {
+            let number = number.index(history.len());
+            let Some(entry) = &history[number] else { continue };
+            let repeated = state.apply(at(index), Some(entry.clone()));
+            let outcome = Box::new(outcomes[number].clone());
+            prop_assert_eq!(repeated, Outcome::Repeated { position: at(number as u64), outcome });
+            state = snapshot::decode(&*snapshot_bytes(state.current(), b""), u64::MAX).unwrap().0;
+        }
+        let after: Vec<_> = state.current().iter().map(|(k, e)| (k.clone(), e.clone())).collect();
+        prop_assert_eq!(after, before);
+    }
+
+    #[test]
+    fn only_the_changes_that_fit_are_kept_of_a_snapshot_kc2(
+        history in any_history(), max_bytes in 0_u64..4000,
+    ) {
+        let mut state = State::new();
+        for (index, entry) in (0..).zip(&history) {
+            state.apply(at(index), entry.clone());
+        }
+        let bytes = snapshot_bytes(state.current(), b"");
+        let decoded = snapshot::decode(&*bytes, max_bytes).unwrap().0;
+        state.limit_changes(max_bytes);
+        let changes = |view: &StateView| {
+            let all = KeyRange::prefix(Vec::new());
+            view.changes(view.changes_from(), &all, usize::MAX, usize::MAX).unwrap()
+        };
+        prop_assert_eq!(decoded.current().changes_from(), state.current().changes_from());
+        prop_assert_eq!(changes(decoded.current()), changes(state.current()));
+    }
+
+    #[test]
+    fn a_range_is_what_a_naive_filter_finds(
+        history in any_history(),
+        (start, end, prefix) in ("[ab]{0,3}", option::of("[ab]{0,3}"), "[ab]{0,2}"),
+    ) {
+        let (state, _) = run(&history);
+        let view = state.current();
+        let in_range = |key: &&Key| {
+            let key = key.as_bytes();
+            key >= start.as_bytes()
+                && end.as_ref().is_none_or(|end| key < end.as_bytes())
+                && key.starts_with(prefix.as_bytes())
+        };
+        let wanted: Vec<_> = view.iter().map(|(key, _)| key).filter(in_range).cloned().collect();
+        let keys = KeyRange::prefix(prefix.into()).within(start.into(), end.map(Vec::from));
+        let found: Vec<_> = view.range(&keys).map(|(key, _)| key.clone()).collect();
+        prop_assert_eq!(found, wanted);
+    }
+
+    #[test]
+    fn arbitrary_bytes_are_never_a_snapshot_and_never_panic(bytes in vec(any::<u8>(), 0..200)) {
+        prop_assert!(snapshot::decode(&*bytes, u64::MAX).is_err());
+        let with_head = [&b"BITASNAP\x01\x00"[..], &bytes].concat();
+        prop_assert!(snapshot::decode(&*with_head, u64::MAX).is_err());
+    }
+}

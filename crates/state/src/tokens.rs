@@ -1,0 +1,150 @@
+//! The tokens of clients, and whether they allow a command.
+//!
+//! There is no clock here: the leader decides when a token expires, and proposes its end.
+//!
+//! # Invariants
+//! - TN1 No two tokens have the same id or the same name, and none has those of the admin token.
+//! - TN2 A token never changes. It exists from the entry that creates it to the entry that ends it.
+//! - TN3 A command changes nothing if its token has ended or lacks a right for it.
+
+use std::sync::Arc;
+
+use bitacora_types::{Index, Key, LeaseId, Right, Rights, TokenId, TokenName};
+use imbl::OrdMap;
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::kv::StateView;
+use crate::command::txn::KeyRange;
+use crate::command::{Command, Denied, NewToken, TokenChange, TokenOutcome, encode_token};
+
+/// Maximum number of keys of leases that are checked for one command. Meanwhile, other requests
+/// wait.
+const LOOKS_MAX: u32 = 20_000;
+/// Maximum number of tokens.
+pub const TOKENS_MAX: usize = 10_000;
+
+/// A token.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Token {
+    /// Its name.
+    pub name: TokenName,
+    /// The SHA-256 hash of its text, which only the client knows.
+    pub hash: [u8; 32],
+    /// What it may do.
+    pub rights: Rights,
+    /// The index of the entry that created it.
+    pub created: Index,
+    /// When the leader proposes its end, in milliseconds since 1970.
+    pub expires_unix_ms: u64,
+}
+
+impl Token {
+    /// The token, encoded as in the command that created it.
+    pub(super) fn encoded(&self, id: TokenId) -> Vec<u8> {
+        let Self { name, hash, rights, created: _, expires_unix_ms } = self.clone();
+        encode_token(&NewToken { id, name, hash, rights, expires_unix_ms })
+    }
+}
+
+/// All tokens.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Tokens {
+    by_id: OrdMap<TokenId, Arc<Token>>,
+    ids: OrdMap<TokenName, TokenId>,
+    /// Sum of the lengths of all encoded tokens.
+    bytes: u64,
+    /// Wrapping sum of the hashes of all tokens.
+    digests: u128,
+}
+
+impl Tokens {
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub(super) fn digests(&self) -> u128 {
+        self.digests
+    }
+
+    pub(super) fn change(&mut self, at: Index, change: TokenChange) -> TokenOutcome {
+        match change {
+            TokenChange::Create(new) => self.create(at, new),
+            TokenChange::End { id, .. } => self.end(id),
+        }
+    }
+
+    /// Also used to load a snapshot.
+    pub(super) fn create(&mut self, created: Index, new: NewToken) -> TokenOutcome {
+        let encoded = encode_token(&new);
+        let NewToken { id, name, hash, rights, expires_unix_ms } = new;
+        let is_admin = id == TokenId::ADMIN || name == TokenName::admin();
+        if is_admin || self.by_id.contains_key(&id) || self.ids.contains_key(&name) {
+            return TokenOutcome::Exists;
+        }
+        if self.by_id.len() >= TOKENS_MAX {
+            return TokenOutcome::TooMany;
+        }
+        self.bytes = self.bytes.saturating_add(encoded.len() as u64);
+        self.digests = self.digests.wrapping_add(digest_of(created, &encoded));
+        self.ids.insert(name.clone(), id);
+        let token = Token { name, hash, rights, created, expires_unix_ms };
+        self.by_id.insert(id, Arc::new(token));
+        TokenOutcome::Done
+    }
+
+    fn end(&mut self, id: TokenId) -> TokenOutcome {
+        let Some(token) = self.by_id.remove(&id) else { return TokenOutcome::NotFound };
+        let encoded = token.encoded(id);
+        self.bytes = self.bytes.saturating_sub(encoded.len() as u64);
+        self.digests = self.digests.wrapping_sub(digest_of(token.created, &encoded));
+        self.ids.remove(&token.name);
+        TokenOutcome::Done
+    }
+}
+
+fn digest_of(created: Index, encoded: &[u8]) -> u128 {
+    xxh3_128(&[&created.get().to_le_bytes()[..], encoded].concat())
+}
+
+impl StateView {
+    /// A token, if it has not ended.
+    pub fn token(&self, id: TokenId) -> Option<&Arc<Token>> {
+        self.tokens.by_id.get(&id)
+    }
+
+    /// How many tokens there are.
+    pub fn tokens_len(&self) -> usize {
+        self.tokens.by_id.len()
+    }
+
+    /// The tokens in the order of their names.
+    pub fn tokens(&self) -> impl Iterator<Item = (TokenId, &Arc<Token>)> + Send {
+        self.tokens.ids.values().filter_map(|id| Some((*id, self.token(*id)?)))
+    }
+
+    /// Why the token of a request does not allow its command (TN3).
+    pub fn denied(&self, token: TokenId, command: &Command) -> Option<Denied> {
+        if token == TokenId::ADMIN {
+            return None;
+        }
+        let Some(token) = self.token(token) else { return Some(Denied::Ended) };
+        if token.rights.admin {
+            return None;
+        }
+        command.denied(&token.rights).or_else(|| {
+            let mut looks_left = LOOKS_MAX;
+            let is_denied = |lease: &LeaseId| {
+                let keys = self.lease(*lease).map_or(0, |lease| lease.keys);
+                let Some(left) = looks_left.checked_sub(keys) else { return true };
+                looks_left = left;
+                !self.may_end(&token.rights, *lease)
+            };
+            command.revoked().into_iter().find(is_denied).map(Denied::KeysOfLease)
+        })
+    }
+
+    /// Whether a token may write all keys of a lease.
+    pub fn may_end(&self, rights: &Rights, lease: LeaseId) -> bool {
+        self.keys_of(lease).all(|key: &Key| KeyRange::from(key).is_allowed(Right::Write, rights))
+    }
+}

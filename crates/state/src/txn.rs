@@ -1,0 +1,243 @@
+//! Applies transactions: checks the conditions and does the operations in order.
+//!
+//! While a transaction runs, all other requests wait. So the number of keys and bytes that it reads
+//! is limited. All nodes have the same limits, because all nodes must get the same outcome.
+
+use bitacora_types::{Index, Key, KeyEntry, LeaseId, Value};
+
+use super::kv::{Source, StateView};
+use super::leases::Lease;
+use crate::command::txn::{
+    Condition, Field, KeyRange, Operand, Relation, Txn, TxnError, TxnOp, TxnOpResult, TxnResult,
+};
+
+/// Maximum number of keys in all ranges of a transaction.
+const KEYS_MAX: usize = 10_000;
+/// Maximum number of keys that a transaction deletes by ranges.
+const DELETED_MAX: usize = 250_000;
+/// Maximum number of bytes that a transaction reads or compares.
+const READ_MAX_BYTES: usize = 2 << 20;
+/// Maximum length of a number with white space around it.
+const NUMBER_MAX_BYTES: usize = 64;
+/// Counted for each key in a result, besides its key and its value.
+const ITEM_BYTES: usize = 100;
+
+/// Does a transaction. `before` is a copy of `state`. After an error, `state` has changed in part
+/// and must be thrown away.
+pub(super) fn run(
+    state: &mut StateView,
+    before: &StateView,
+    by: Source,
+    txn: &Txn,
+) -> Result<TxnResult, TxnError> {
+    let (keys_left, deleted_left, bytes_left) = (KEYS_MAX, DELETED_MAX, READ_MAX_BYTES);
+    Run { state, before, by, keys_left, deleted_left, bytes_left }.txn(txn, None)
+}
+
+impl StateView {
+    /// What a transaction would do now. Changes nothing.
+    ///
+    /// # Errors
+    /// Why it would change nothing.
+    pub fn try_txn(&self, txn: &Txn) -> Result<TxnResult, TxnError> {
+        run(&mut self.clone(), self, Source { index: self.next_index(), wall_unix_ms: 0 }, txn)
+    }
+}
+
+struct Run<'a> {
+    state: &'a mut StateView,
+    before: &'a StateView,
+    by: Source,
+    keys_left: usize,
+    deleted_left: usize,
+    bytes_left: usize,
+}
+
+impl Run<'_> {
+    /// The conditions look at `seen`, or else at the current state.
+    fn txn(&mut self, txn: &Txn, seen: Option<&StateView>) -> Result<TxnResult, TxnError> {
+        let mut succeeded = true;
+        for condition in &txn.conditions {
+            succeeded = succeeded && self.holds(condition, seen)?;
+        }
+        let steps = if succeeded { &txn.then } else { &txn.otherwise };
+        let results = steps.iter().map(|step| self.step(step)).collect::<Result<_, _>>()?;
+        Ok(TxnResult { succeeded, results })
+    }
+
+    fn holds(
+        &mut self,
+        condition: &Condition,
+        state: Option<&StateView>,
+    ) -> Result<bool, TxnError> {
+        let compared = match &condition.operand {
+            Operand::Value(value) => value.as_bytes().len(),
+            Operand::Number(..) | Operand::Integer(_) => 0,
+        };
+        let mut seen = 0_usize;
+        let entries = state.unwrap_or(self.state).range(&condition.keys).take(self.one_too_many());
+        let holds = entries.map(|(_, entry)| entry).all(|entry| {
+            seen = seen.saturating_add(1);
+            compare(condition, Some(entry))
+        });
+        self.look_at(seen)?;
+        self.read(seen.saturating_mul(compared))?;
+        Ok(if seen == 0 { compare(condition, None) } else { holds })
+    }
+
+    fn step(&mut self, step: &TxnOp) -> Result<TxnOpResult, TxnError> {
+        match step {
+            TxnOp::Put { key, value, lease } => {
+                lease.map_or(Ok(()), |lease| self.state.leases.takes(lease, key))?;
+                let created = self.state.set(self.by, key, value.clone(), *lease).is_none();
+                Ok(TxnOpResult::Put { created })
+            }
+            TxnOp::Update { key, value, lease } => {
+                let Some(entry) = self.state.get(key).cloned() else {
+                    return Err(TxnError::NoSuchKey(key.clone()));
+                };
+                if let Some(Some(lease)) = lease {
+                    self.state.leases.takes(*lease, key)?;
+                }
+                if value.is_none() {
+                    // The new entry gets a copy of the value.
+                    self.read(size_of(key, &entry))?;
+                }
+                let lease = lease.unwrap_or(entry.numbers().lease);
+                let value = value.clone().unwrap_or_else(|| entry.value().clone());
+                self.state.set(self.by, key, value, lease);
+                Ok(TxnOpResult::Put { created: false })
+            }
+            TxnOp::Compact { before } => {
+                let is_new = *before > self.state.compacted && *before <= self.by.index;
+                if !is_new {
+                    return Err(TxnError::NotCompacted(*before));
+                }
+                self.state.compacted = *before;
+                Ok(TxnOpResult::Compacted)
+            }
+            TxnOp::Grant { lease, ttl_ms } => {
+                let (ttl_ms, granted) = (*ttl_ms, self.by.index);
+                let id = lease.or_else(|| self.state.leases.free_id(granted));
+                let lease = id.ok_or(TxnError::NoLeaseFree)?;
+                let new = Lease { ttl_ms, granted, is_of_key: false, keys: 0 };
+                let is_new = self.state.leases.grant(lease, new);
+                is_new.then_some(TxnOpResult::Granted { lease }).ok_or(TxnError::LeaseExists(lease))
+            }
+            TxnOp::Revoke { lease, granted } => Ok(self.revoke(*lease, *granted)),
+            TxnOp::Add { key, amount } => self.add(key, *amount),
+            TxnOp::Delete { keys } => self.delete(keys),
+            TxnOp::Get { key } => {
+                let Some(entry) = self.state.get(key).cloned() else {
+                    return Ok(TxnOpResult::Got(None));
+                };
+                self.read(size_of(key, &entry))?;
+                Ok(TxnOpResult::Got(Some((key.clone(), entry))))
+            }
+            TxnOp::List { keys, limit } => self.list(keys, *limit),
+            TxnOp::Txn(txn) => self.txn(txn, None).map(TxnOpResult::Txn),
+            TxnOp::Branch(txn) => self.txn(txn, Some(self.before)).map(TxnOpResult::Txn),
+        }
+    }
+
+    fn add(&mut self, key: &Key, amount: i64) -> Result<TxnOpResult, TxnError> {
+        let (before, lease) = match self.state.get(key) {
+            None => (0, None),
+            Some(entry) => {
+                let found = number(entry.value());
+                (found.ok_or_else(|| TxnError::NotANumber(key.clone()))?, entry.numbers().lease)
+            }
+        };
+        let value = before.checked_add(amount).ok_or_else(|| TxnError::Overflow(key.clone()))?;
+        self.state.set(self.by, key, Value::from(value), lease);
+        Ok(TxnOpResult::Added { value })
+    }
+
+    /// Removes all keys of the lease, however many there are: they go in one entry.
+    fn revoke(&mut self, lease: LeaseId, granted: Option<Index>) -> TxnOpResult {
+        let found = self.state.lease(lease);
+        if found.is_none_or(|found| granted.is_some_and(|granted| granted != found.granted)) {
+            return TxnOpResult::Revoked { keys: None };
+        }
+        let keys: Vec<Key> = self.state.keys_of(lease).cloned().collect();
+        for key in &keys {
+            self.state.remove(self.by, key);
+        }
+        self.state.leases.forget(lease);
+        TxnOpResult::Revoked { keys: Some(keys.len() as u64) }
+    }
+
+    fn delete(&mut self, keys: &KeyRange) -> Result<TxnOpResult, TxnError> {
+        let left = &mut self.deleted_left;
+        let found = self.state.range(keys).map(|(key, _)| key.clone());
+        let found: Vec<Key> = found.take(left.saturating_add(1)).collect();
+        *left = left.checked_sub(found.len()).ok_or(TxnError::TooManyKeys(DELETED_MAX))?;
+        for key in &found {
+            self.state.remove(self.by, key);
+        }
+        Ok(TxnOpResult::Deleted { count: found.len() as u64 })
+    }
+
+    fn list(&mut self, keys: &KeyRange, limit: u32) -> Result<TxnOpResult, TxnError> {
+        let limit = usize::try_from(limit).unwrap_or(usize::MAX);
+        let needed = limit.saturating_add(1).min(self.one_too_many());
+        let found = self.state.range(keys).take(needed);
+        let mut items: Vec<_> = found.map(|(key, entry)| (key.clone(), entry.clone())).collect();
+        let next = if items.len() > limit { items.pop().map(|(key, _)| key) } else { None };
+        self.look_at(items.len())?;
+        self.read(items.iter().map(|(key, entry)| size_of(key, entry)).sum())?;
+        Ok(TxnOpResult::Listed { items, next })
+    }
+
+    /// With this many keys, `look_at` fails.
+    fn one_too_many(&self) -> usize {
+        self.keys_left.saturating_add(1)
+    }
+
+    fn look_at(&mut self, keys: usize) -> Result<(), TxnError> {
+        self.keys_left = self.keys_left.checked_sub(keys).ok_or(TxnError::TooManyKeys(KEYS_MAX))?;
+        Ok(())
+    }
+
+    fn read(&mut self, bytes: usize) -> Result<(), TxnError> {
+        let left = self.bytes_left.checked_sub(bytes);
+        self.bytes_left = left.ok_or(TxnError::TooManyBytes(READ_MAX_BYTES))?;
+        Ok(())
+    }
+}
+
+fn size_of(key: &Key, entry: &KeyEntry) -> usize {
+    let bytes = key.as_bytes().len().saturating_add(entry.value().stored().len());
+    bytes.saturating_add(ITEM_BYTES)
+}
+
+fn compare(condition: &Condition, entry: Option<&KeyEntry>) -> bool {
+    let found = match (&condition.operand, entry) {
+        (Operand::Value(_), None) => return false,
+        (Operand::Value(wanted), Some(entry)) => entry.value().as_bytes().cmp(wanted.as_bytes()),
+        (Operand::Number(_, wanted), None) => 0.cmp(wanted),
+        (Operand::Integer(wanted), None) => 0.cmp(wanted),
+        (Operand::Integer(wanted), Some(entry)) => match number(entry.value()) {
+            Some(found) => found.cmp(wanted),
+            None => return false,
+        },
+        (Operand::Number(field, wanted), Some(entry)) => match field {
+            Field::Version => entry.numbers().version.cmp(wanted),
+            Field::CreateIndex => entry.numbers().create_index.get().cmp(wanted),
+            Field::ModifyIndex => entry.numbers().modify_index.get().cmp(wanted),
+            Field::Lease => entry.numbers().lease.map_or(0, LeaseId::get).cmp(wanted),
+        },
+    };
+    match condition.relation {
+        Relation::Equal => found.is_eq(),
+        Relation::NotEqual => found.is_ne(),
+        Relation::Less => found.is_lt(),
+        Relation::Greater => found.is_gt(),
+    }
+}
+
+/// The whole number in a value. A long value is none, so that a transaction cannot take long.
+fn number(value: &Value) -> Option<i64> {
+    let text = Some(value.as_bytes()).filter(|bytes| bytes.len() <= NUMBER_MAX_BYTES)?;
+    std::str::from_utf8(text.trim_ascii()).ok()?.parse().ok()
+}

@@ -1,0 +1,443 @@
+//! Background tasks. Each has a name, a policy for errors, and an end. No other module spawns
+//! tasks.
+//!
+//! A [`Tasks`] belongs to one node and is passed down. `node` awaits [`Tasks::failed`], and calls
+//! [`Tasks::shutdown`] at the end.
+//!
+//! # Invariants
+//! - TK1 If a task fails or panics, this is logged once, with the name of the task. The same is
+//!   true for blocking closures. In a running node, only the tasks of [`Tasks::for_requests`]
+//!   survive a panic (`os::panic`).
+//! - TK2 With [`OnError::StopNode`], the first failure reaches [`Tasks::failed`] and stays there.
+//! - TK3 After [`Tasks::shutdown`] no spawned future runs: it has ended or was aborted. A blocking
+//!   closure cannot be aborted. [`Tasks::shutdown`] waits for it until the deadline and then leaves
+//!   it running.
+
+mod worker;
+
+use std::any::Any;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::future::Future;
+use std::panic::AssertUnwindSafe;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+
+use bitacora_os::panic::OnPanic;
+use bitacora_os::{lock, scope};
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use tokio::runtime::Handle;
+use tokio::sync::{oneshot, watch};
+use tokio::task::AbortHandle;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+pub use self::worker::Worker;
+
+/// Maximum time to drop aborted tasks.
+const ABORT_GRACE: Duration = Duration::from_secs(1);
+
+/// What happens when a task fails.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OnError {
+    /// The failure is logged, and the node goes on.
+    Log,
+    /// The node needs this task, so it stops.
+    StopNode,
+}
+
+/// A task that failed, and why.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("task {task}: {cause}")]
+pub struct TaskFailure {
+    /// The task's name.
+    pub task: &'static str,
+    /// The error, or the message of the panic.
+    pub cause: String,
+}
+
+/// The tasks of one node. Clones share the same tasks.
+#[derive(Clone)]
+pub struct Tasks {
+    shared: Arc<Shared>,
+    on_panic: OnPanic,
+}
+
+struct Shared {
+    /// The runtime of the first task: a node's main thread. The threads of clients may end first.
+    home: OnceLock<Handle>,
+    /// Cancels its token also when the last clone of `Tasks` is dropped.
+    stop: DropGuard,
+    failed: watch::Sender<Option<TaskFailure>>,
+    /// Whether no task runs.
+    is_idle: watch::Sender<bool>,
+    running: Mutex<Running>,
+}
+
+#[derive(Default)]
+struct Running {
+    /// Set when the tasks that were late are aborted. Later tasks are aborted at once.
+    is_over: bool,
+    next_id: u64,
+    tasks: BTreeMap<u64, (&'static str, Option<AbortHandle>)>,
+}
+
+impl Tasks {
+    /// Starts without any task.
+    pub fn new() -> Self {
+        let shared = Shared {
+            home: OnceLock::new(),
+            stop: CancellationToken::new().drop_guard(),
+            failed: watch::Sender::new(None),
+            is_idle: watch::Sender::new(true),
+            running: Mutex::default(),
+        };
+        Self { shared: Arc::new(shared), on_panic: OnPanic::Abort }
+    }
+
+    /// A handle whose tasks serve clients: a panic ends only the task.
+    #[must_use]
+    pub fn for_requests(&self) -> Self {
+        Self { shared: self.shared.clone(), on_panic: OnPanic::Unwind }
+    }
+
+    /// Signals a task when it must end.
+    pub fn stop(&self) -> Stop {
+        Stop(self.shared.stop.token().clone())
+    }
+
+    /// Starts a task on the main thread, whichever thread calls this. The task should end soon
+    /// after [`Stop::requested`]. A task that ends without an error has not failed.
+    pub fn spawn<F, E>(&self, name: &'static str, on_error: OnError, future: F)
+    where
+        F: Future<Output = Result<(), E>> + Send + 'static,
+        E: fmt::Display + Send + 'static,
+    {
+        self.start(name, on_error, future, |run| match scope::Scope::current() {
+            Some(process) => process.spawn(run).abort_handle(),
+            None => self.home().spawn(run).abort_handle(),
+        });
+    }
+
+    /// Like [`Self::spawn`], but on another thread. Objects that belong to a runtime, such as
+    /// sockets, must be created inside the task.
+    pub fn spawn_on<F, E>(&self, worker: &Worker, name: &'static str, on_error: OnError, future: F)
+    where
+        F: Future<Output = Result<(), E>> + Send + 'static,
+        E: fmt::Display + Send + 'static,
+    {
+        self.start(name, on_error, future, |run| worker.spawn(run));
+    }
+
+    /// Counts a task as running, and reports its failure (TK1, TK2).
+    fn start<F, E>(
+        &self,
+        name: &'static str,
+        on_error: OnError,
+        future: F,
+        start: impl FnOnce(BoxFuture<'static, ()>) -> AbortHandle,
+    ) where
+        F: Future<Output = Result<(), E>> + Send + 'static,
+        E: fmt::Display + Send + 'static,
+    {
+        let (entered, tasks) = (self.enter(name), self.clone());
+        let id = entered.id;
+        let run = async move {
+            // Dropped last, also if the task is aborted. Then the task no longer counts as running.
+            let _entered = entered;
+            let cause = match AssertUnwindSafe(future).catch_unwind().await {
+                Ok(Ok(())) => return,
+                Ok(Err(error)) => error.to_string(),
+                Err(panic) => panic_text(&*panic),
+            };
+            tasks.report(TaskFailure { task: name, cause }, on_error);
+        };
+        let handle = start(self.on_panic.scope(run.boxed()).boxed());
+        let mut running = lock(&self.shared.running);
+        if running.is_over {
+            handle.abort();
+        }
+        // If the task has already ended, there is nothing to abort.
+        if let Some((_, abort)) = running.tasks.get_mut(&id) {
+            *abort = Some(handle);
+        }
+    }
+
+    /// Runs a closure that blocks or computes for long on another thread, in the current span. The
+    /// closure runs to its end, even if the returned future is dropped.
+    pub fn spawn_blocking<T, F>(
+        &self,
+        name: &'static str,
+        closure: F,
+    ) -> impl Future<Output = Result<T, TaskFailure>> + Send + use<T, F>
+    where
+        T: Send + 'static,
+        F: FnOnce() -> T + Send + 'static,
+    {
+        let entered = self.enter(name);
+        let tasks = self.clone();
+        let (sender, receiver) = oneshot::channel();
+        let span = tracing::Span::current();
+        // Boxed, so that tokio's code for a task is compiled once for all closures.
+        let run: Box<dyn FnOnce() + Send> = Box::new(move || {
+            let _entered = entered;
+            let closure = AssertUnwindSafe(|| tasks.on_panic.call(|| span.in_scope(closure)));
+            let result = std::panic::catch_unwind(closure).map_err(|panic| {
+                let failure = TaskFailure { task: name, cause: panic_text(&*panic) };
+                tasks.report(failure.clone(), OnError::Log);
+                failure
+            });
+            // Fails if the future was dropped.
+            let _ = sender.send(result);
+        });
+        match scope::Scope::current() {
+            Some(process) => process.work(name, run),
+            None => drop(self.home().spawn_blocking(run)),
+        }
+        let lost =
+            move |_| Err(TaskFailure { task: name, cause: "the runtime has ended".to_owned() });
+        async move { receiver.await.unwrap_or_else(lost) }
+    }
+
+    /// Waits for the first failure of a task that the node needs (TK2).
+    pub fn failed(&self) -> impl Future<Output = TaskFailure> + Send + 'static {
+        let (tasks, mut failed) = (self.clone(), self.shared.failed.subscribe());
+        async move {
+            let failure = failed.wait_for(Option::is_some).await.ok().and_then(|it| it.clone());
+            // Until here `tasks` keeps the sender alive, so there is a failure.
+            drop(tasks);
+            match failure {
+                Some(failure) => failure,
+                None => std::future::pending().await,
+            }
+        }
+    }
+
+    /// Asks all tasks to end, waits until the deadline, and aborts the rest (TK3). Returns the
+    /// names of the tasks that did not end by themselves.
+    pub async fn shutdown(&self, deadline: Duration) -> Vec<&'static str> {
+        self.shared.stop.token().cancel();
+        if tokio::time::timeout(deadline, self.all_ended()).await.is_ok() {
+            return Vec::new();
+        }
+        let mut late = Vec::new();
+        {
+            let mut running = lock(&self.shared.running);
+            running.is_over = true;
+            for (name, abort) in running.tasks.values() {
+                late.push(*name);
+                if let Some(abort) = abort {
+                    abort.abort();
+                }
+            }
+        }
+        // A closure that blocks still counts, and may run longer than this.
+        let _ = tokio::time::timeout(ABORT_GRACE, self.all_ended()).await;
+        late
+    }
+
+    async fn all_ended(&self) {
+        let mut is_idle = self.shared.is_idle.subscribe();
+        // The sender lives in `self`, so this does not fail.
+        let _ = is_idle.wait_for(|is_idle| *is_idle).await;
+    }
+
+    fn home(&self) -> &Handle {
+        self.shared.home.get_or_init(Handle::current)
+    }
+
+    fn enter(&self, name: &'static str) -> TaskGuard {
+        let mut running = lock(&self.shared.running);
+        let id = running.next_id;
+        running.next_id = id.wrapping_add(1);
+        if running.tasks.is_empty() {
+            self.shared.is_idle.send_replace(false);
+        }
+        running.tasks.insert(id, (name, None));
+        drop(running);
+        TaskGuard { id, shared: Arc::clone(&self.shared) }
+    }
+
+    fn report(&self, failure: TaskFailure, on_error: OnError) {
+        match on_error {
+            OnError::Log => {
+                tracing::warn!(task = failure.task, error = failure.cause, "a task failed");
+            }
+            OnError::StopNode => {
+                let TaskFailure { task, cause } = &failure;
+                tracing::error!(task, error = cause, "a task failed, so the node stops");
+                self.shared.failed.send_if_modified(|first| {
+                    let is_first = first.is_none();
+                    first.get_or_insert(failure);
+                    is_first
+                });
+            }
+        }
+    }
+}
+
+impl Default for Tasks {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+/// A task counts as running while this exists.
+struct TaskGuard {
+    id: u64,
+    shared: Arc<Shared>,
+}
+
+impl Drop for TaskGuard {
+    fn drop(&mut self) {
+        let mut running = lock(&self.shared.running);
+        running.tasks.remove(&self.id);
+        if running.tasks.is_empty() {
+            self.shared.is_idle.send_replace(true);
+        }
+    }
+}
+
+fn panic_text(panic: &(dyn Any + Send)) -> String {
+    let text = panic.downcast_ref::<&str>().copied();
+    let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
+    format!("it panicked: {}", text.unwrap_or("no message"))
+}
+
+/// Signals when a task must end. Clones share the same signal.
+#[derive(Debug, Clone)]
+pub struct Stop(CancellationToken);
+
+impl Stop {
+    /// Waits until the task must end. Returns at once if that is already so. Cancel-safe.
+    pub async fn requested(&self) {
+        self.0.cancelled().await;
+    }
+
+    /// Waits for this time, or until the task must end. Returns whether the task may go on.
+    pub async fn pause(&self, time: Duration) -> bool {
+        tokio::time::timeout(time, self.requested()).await.is_err()
+    }
+
+    /// Whether the task must end.
+    pub fn is_requested(&self) -> bool {
+        self.0.is_cancelled()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use super::*;
+
+    const MINUTE: Duration = Duration::from_mins(1);
+
+    #[tokio::test(start_paused = true)]
+    async fn a_task_that_hears_the_stop_ends_and_nothing_is_aborted() {
+        let tasks = Tasks::new();
+        let ended = Arc::new(AtomicBool::new(false));
+        let (stop, flag) = (tasks.stop(), Arc::clone(&ended));
+        tasks.spawn("listener", OnError::StopNode, async move {
+            stop.requested().await;
+            tokio::time::sleep(MINUTE / 2).await;
+            flag.store(true, Ordering::SeqCst);
+            Ok::<(), Infallible>(())
+        });
+        assert!(!tasks.stop().is_requested());
+        assert_eq!(tasks.shutdown(MINUTE).await, Vec::<&str>::new());
+        assert!(ended.load(Ordering::SeqCst));
+        assert!(tasks.stop().is_requested());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_task_that_does_not_end_in_time_is_aborted_and_named_tk3() {
+        let tasks = Tasks::new();
+        let (alive, dropped) = oneshot::channel::<()>();
+        tasks.spawn("deaf", OnError::Log, async move {
+            let _alive = alive;
+            std::future::pending::<Result<(), Infallible>>().await
+        });
+        let before = tokio::time::Instant::now();
+        assert_eq!(tasks.shutdown(MINUTE).await, ["deaf"]);
+        assert_eq!(before.elapsed(), MINUTE);
+        assert!(dropped.await.is_err(), "the future was dropped");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_first_failure_under_stop_node_is_reported_with_its_name_tk2() {
+        let tasks = Tasks::new();
+        tasks.spawn("harmless", OnError::Log, async { Err("not so bad") });
+        let early = tasks.failed();
+        tasks.spawn("vital", OnError::StopNode, async {
+            tokio::time::sleep(MINUTE).await;
+            Err("disk is gone")
+        });
+        let expected = TaskFailure { task: "vital", cause: "disk is gone".to_owned() };
+        assert_eq!(early.await, expected);
+        tasks.spawn("second", OnError::StopNode, async { Err("too late") });
+        assert_eq!(tasks.shutdown(MINUTE).await, Vec::<&str>::new());
+        assert_eq!(tasks.failed().await, expected);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_panic_is_a_failure_with_its_text_tk1() {
+        let tasks = Tasks::new();
+        tasks.spawn("vital", OnError::StopNode, async {
+            "not a number, by design".parse::<u8>().expect("by design");
+            Ok::<(), Infallible>(())
+        });
+        let failure = tasks.failed().await;
+        assert_eq!(failure.task, "vital");
+        assert!(failure.cause.contains("by design"), "{failure}");
+    }
+
+    #[tokio::test]
+    async fn a_blocking_closure_answers_or_says_why_not() {
+        let tasks = Tasks::new();
+        assert_eq!(tasks.spawn_blocking("sum", || 1 + 1).await, Ok(2));
+        let failure = tasks.spawn_blocking("broken", || -> u8 { panic!("by design") }).await;
+        assert_eq!(failure.unwrap_err().task, "broken");
+        assert_eq!(tasks.shutdown(MINUTE).await, Vec::<&str>::new());
+    }
+
+    #[tokio::test]
+    async fn a_blocking_closure_belongs_to_the_span_that_starts_it() {
+        let registry = tracing::Dispatch::new(tracing_subscriber::registry());
+        let current = |registry: &tracing::Dispatch| {
+            tracing::dispatcher::with_default(registry, || tracing::Span::current().id())
+        };
+        let (span, found) = tracing::dispatcher::with_default(&registry, || {
+            let (span, registry) = (tracing::info_span!("request"), registry.clone());
+            let look = move || current(&registry);
+            (span.id(), span.in_scope(|| Tasks::new().spawn_blocking("look", look)))
+        });
+        assert!(span.is_some());
+        assert_eq!(found.await, Ok(span));
+    }
+
+    #[tokio::test]
+    async fn a_task_on_another_thread_is_counted_and_ended_like_any_other_tk3() {
+        let tasks = Tasks::new();
+        let worker = Worker::start("test-worker".to_owned()).unwrap();
+        let (alive, dropped) = oneshot::channel::<()>();
+        let (tell, told) = oneshot::channel();
+        tasks.spawn_on(&worker, "deaf", OnError::Log, async move {
+            let _alive = alive;
+            let thread = std::thread::current();
+            tell.send(thread.name().map(str::to_owned)).unwrap();
+            std::future::pending::<Result<(), Infallible>>().await
+        });
+        assert_eq!(told.await.unwrap().as_deref(), Some("test-worker"));
+        assert_eq!(tasks.shutdown(Duration::from_millis(1)).await, ["deaf"]);
+        assert!(dropped.await.is_err(), "the future was dropped");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn without_a_failure_failed_waits() {
+        let tasks = Tasks::new();
+        tasks.spawn("fine", OnError::StopNode, async { Ok::<(), Infallible>(()) });
+        assert!(tokio::time::timeout(MINUTE, tasks.failed()).await.is_err());
+    }
+}

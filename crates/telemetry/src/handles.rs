@@ -1,0 +1,100 @@
+//! All metrics of a node, created once and passed to the other modules.
+//!
+//! While a request is processed, no text is built and no name is looked up.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use bitacora_types::{ClusterId, NodeName};
+
+use super::metrics::{
+    ApiMetrics, BUILD_INFO, CLUSTER_INFO, FaultMetrics, FollowerMetrics, METRICS, MachineMetrics,
+    OutputMetrics, RaftMetrics, StateMetrics, WalMetrics,
+};
+use super::peers::Peer;
+use super::recorder::{Gauge, Recorder, Series};
+use super::text::{self, Format};
+use super::vitals::Vitals;
+
+/// All metrics of one node. Share it in an `Arc`. The help texts in [`super::metrics`] say what
+/// each metric means.
+pub struct Metrics {
+    /// Recent measurements, for the doctor.
+    pub vitals: Vitals,
+    /// Requests, writes and reads.
+    pub api: ApiMetrics,
+    /// Leadership, elections and the log indexes.
+    pub raft: RaftMetrics,
+    /// What a follower measures about its leader.
+    pub follower: FollowerMetrics,
+    /// The write-ahead log.
+    pub wal: WalMetrics,
+    /// The state and its snapshots.
+    pub state: StateMetrics,
+    /// The disk, the runtime and the process.
+    pub machine: MachineMetrics,
+    /// Diagnostic lines and traces.
+    pub output: OutputMetrics,
+    pub(super) peers: Mutex<BTreeMap<NodeName, Peer>>,
+    pub(super) recorder: Arc<Recorder>,
+}
+
+impl Metrics {
+    /// The metrics of a new node. All counters are 0.
+    pub fn new() -> Self {
+        let recorder = Arc::new(Recorder::new(METRICS));
+        let build = [
+            ("version", env!("CARGO_PKG_VERSION")),
+            ("revision", option_env!("BITACORA_REVISION").unwrap_or("unknown")),
+            ("rustc", env!("BITACORA_RUSTC")),
+            ("profile", env!("BITACORA_PROFILE")),
+        ];
+        Gauge::new(&recorder, &BUILD_INFO, &build).set(1);
+        Self {
+            vitals: Vitals::default(),
+            api: ApiMetrics::new(&recorder, &[]),
+            raft: RaftMetrics::new(&recorder, &[]),
+            follower: FollowerMetrics::new(&recorder, &[]),
+            wal: WalMetrics::new(&recorder, &[]),
+            state: StateMetrics::new(&recorder, &[]),
+            machine: MachineMetrics::new(&recorder, &[]),
+            output: OutputMetrics::new(&recorder, &[]),
+            peers: Mutex::default(),
+            recorder,
+        }
+    }
+
+    /// Publishes the id of the cluster and the name of this node.
+    pub fn show_cluster(&self, cluster: ClusterId, name: &NodeName) {
+        let cluster = cluster.to_string();
+        let labels = [("cluster_id", cluster.as_str()), ("node_id", name.as_str())];
+        Gauge::new(&self.recorder, &CLUSTER_INFO, &labels).set(1);
+    }
+
+    /// Returns the metrics of injected faults. Their series exist from the first call on.
+    pub fn fault_lab(&self) -> FaultMetrics {
+        FaultMetrics::new(&self.recorder, &[])
+    }
+
+    /// All series in the Prometheus text format.
+    pub fn render(&self) -> String {
+        text::render(&self.recorder, Format::Prometheus, &self.hidden_peers())
+    }
+
+    /// All series in the OpenMetrics format, which can link buckets to traces.
+    pub fn render_open_metrics(&self) -> String {
+        text::render(&self.recorder, Format::OpenMetrics, &self.hidden_peers())
+    }
+
+    /// Sorts the observations of histograms into their buckets. Call it regularly: until then, or
+    /// until the next scrape, each observation takes 16 bytes.
+    pub fn run_upkeep(&self) {
+        self.recorder.run_upkeep();
+    }
+}
+
+impl Default for Metrics {
+    fn default() -> Self {
+        Self::new()
+    }
+}

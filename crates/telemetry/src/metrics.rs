@@ -1,0 +1,428 @@
+//! The table of all metrics: field, kind, labels, name and help text. One macro makes the typed
+//! handles from it, and `docs/metrics.md`.
+//!
+//! # Invariants
+//! - M1 Every name begins with `bitacora_`, or with `process_` for the standard metrics of a
+//!   process. Names of counters end in `_total`, other names never do. The unit comes last.
+//! - M2 Histograms have fixed buckets; there are no summaries. Every threshold of an alert is the
+//!   bound of a bucket.
+//! - M3 Label values are closed enums (`labels`), never keys, ids or error texts. The exceptions
+//!   are `peer`, whose values are the members, and the labels of the two `_info` metrics.
+//! - M4 All series whose labels have a fixed set of values exist from the start, with the value 0.
+
+use std::fmt::Write as _;
+
+use bitacora_config::TimingConfig;
+
+pub use super::labels::*;
+pub use super::recorder::{Buckets, MetricKind, Row};
+
+use super::recorder::{Counter, Gauge, Histogram, Labeled, Recorder, SecondsCounter, Series};
+
+/// The type of a handle: one series, or one for each value of each label.
+macro_rules! handle {
+    ($series:ident) => { $series };
+    ($series:ident $label:ident $($more:ident)*) => { Labeled<$label, handle!($series $($more)*)> };
+}
+
+macro_rules! row {
+    ($kind:ident $(($buckets:ident))? [$($text:literal)* $($label:ident)*]
+        $name:literal $help:literal) => {
+        Row {
+            name: $name,
+            kind: MetricKind::$kind $((Buckets::$buckets))?,
+            labels: &[$($text,)* $($label::NAME,)*],
+            help: $help,
+        }
+    };
+}
+
+macro_rules! table {
+    (
+        // Rows whose series are created by hand.
+        rows { $($row:ident: $row_kind:ident $(($row_buckets:ident))? [$($row_label:literal)*]
+            = $row_name:literal $row_help:literal;)+ }
+        $($(#[$doc:meta])* $group:ident {
+            $($field:ident: $kind:ident $(($buckets:ident))? [$($text:literal)* $($label:ident)*]
+                = $name:literal $help:literal;)+
+        })+
+    ) => {
+        $(pub(super) const $row: Row =
+            row!($row_kind $(($row_buckets))? [$($row_label)*] $row_name $row_help);)+
+
+        /// All metrics.
+        pub const METRICS: &[Row] = &[
+            $($row,)+
+            $($(row!($kind $(($buckets))? [$($text)* $($label)*] $name $help),)+)+
+        ];
+
+        $($(#[$doc])*
+        #[derive(Debug, Clone)]
+        pub struct $group {
+            $(#[doc = $help] pub $field: handle!($kind $($label)*),)+
+        }
+
+        impl $group {
+            /// `with` are the labels that all series of the group have.
+            pub(super) fn new(recorder: &Recorder, with: &[(&'static str, &str)]) -> Self {
+                Self { $($field: Series::new(
+                    recorder,
+                    &row!($kind $(($buckets))? [$($text)* $($label)*] $name $help),
+                    with,
+                ),)+ }
+            }
+        })+
+
+        /// Lists the values of all labels for the reference page.
+        fn list_values(out: &mut String) {
+            $($($(values::<$label>(out, $name);)*)+)+
+        }
+    };
+}
+
+table! {
+    rows {
+        HTTP_REQUESTS: Counter ["method" "route" "code"] = "bitacora_http_requests_total"
+            "Answered HTTP requests, by route and status code.";
+        HTTP_REQUEST_DURATION: Histogram(Net) ["method" "route"]
+            = "bitacora_http_request_duration_seconds"
+            "Time from the head of a request to the head of its response.";
+        CLUSTER_INFO: Gauge ["cluster_id" "node_id"] = "bitacora_cluster_info"
+            "Always 1. The labels are the cluster id and the name of this node. Missing until the \
+             node belongs to a cluster.";
+        BUILD_INFO: Gauge ["version" "revision" "rustc" "profile"] = "bitacora_build_info"
+            "Always 1. The labels describe the running program.";
+    }
+    /// Requests, writes and reads.
+    ApiMetrics {
+        http_in_flight: Gauge [] = "bitacora_http_requests_in_flight"
+            "HTTP requests that are being processed.";
+        http_connections: Gauge [] = "bitacora_http_connections"
+            "Open HTTP connections from clients and other nodes.";
+        http_received: Counter [] = "bitacora_http_received_bytes_total"
+            "Bytes received on connections that clients and other nodes have opened.";
+        http_sent: Counter [] = "bitacora_http_sent_bytes_total"
+            "Bytes sent on connections that clients and other nodes have opened.";
+        writes: Counter [WriteOp WriteResult] = "bitacora_writes_total"
+            "Writes by operation and result, counted on the leader that processed them.";
+        write_duration: Histogram(Net) [WriteOp] = "bitacora_write_duration_seconds"
+            "Time from receiving a write to its result, on the leader that processed it.";
+        write_phases: Histogram(Disk) [WritePhase] = "bitacora_write_phase_duration_seconds"
+            "Time of each phase of a write. The phases follow each other; together they are the \
+             whole write except the parsing of its request. Shows why writes are slow.";
+        write_bytes: Counter [] = "bitacora_write_bytes_total"
+            "Size of the bodies of acknowledged writes, on the leader that processed them.";
+        proposals_pending: Gauge [] = "bitacora_proposals_pending"
+            "Writes in progress, including those forwarded to the leader. The option \
+             `proposals_max` limits them.";
+        proposals_pending_bytes: Gauge [] = "bitacora_proposals_pending_bytes"
+            "Size of the bodies of the writes in progress. The option `proposals_max_bytes` limits \
+             it.";
+        forwarded: Counter [OkOrError] = "bitacora_forwarded_requests_total"
+            "Requests that this node forwarded to the leader. `error`: the other node did not \
+             answer, or was not the leader.";
+        reads: Counter [ReadConsistency ReadResult] = "bitacora_reads_total"
+            "Reads by consistency and result, counted on the node that served them.";
+        read_duration: Histogram(Net) [ReadConsistency] = "bitacora_read_duration_seconds"
+            "Time from receiving a read to its result.";
+        read_barrier_duration: Histogram(Net) [] = "bitacora_read_barrier_duration_seconds"
+            "Time that a linearizable read waits until a majority has confirmed the leader.";
+        read_staleness: Histogram(Net) [] = "bitacora_read_staleness_seconds"
+            "Maximum age of the state that a stale read has returned.";
+        log_tails: Gauge [] = "bitacora_log_tails"
+            "Clients that follow the log or watch keys.";
+        log_entries_served: Counter [] = "bitacora_log_entries_served_total"
+            "Entries read for clients of the log. Clients that follow it share them.";
+        peer_messages_refused: Counter [RefusedReason] = "bitacora_peer_messages_refused_total"
+            "Messages from other nodes that were refused: sent to the wrong node or cluster, or \
+             not understood.";
+    }
+    /// Leadership, elections and the log indexes.
+    RaftMetrics {
+        is_leader: Gauge [] = "bitacora_raft_is_leader"
+            "1 if this node is the leader, otherwise 0.";
+        has_leader: Gauge [] = "bitacora_raft_has_leader"
+            "1 if this node is in contact with a leader, otherwise 0. On the leader: 1 if it is in \
+             contact with a majority.";
+        state: Gauge [RaftState] = "bitacora_raft_state"
+            "1 for the current role of this node, 0 for the other roles.";
+        term: Gauge [] = "bitacora_raft_term"
+            "Current term of this node. It increases with every election: many new terms mean that \
+             elections fail.";
+        leader_changes: Counter [] = "bitacora_raft_leader_changes_total"
+            "Changes of the leader that this node has seen. The first leader after a start does \
+             not count.";
+        elections: Counter [ElectionResult] = "bitacora_raft_elections_total"
+            "Elections in which this node was a candidate, by result.";
+        votes: Counter [VoteKind VoteResult] = "bitacora_raft_votes_total"
+            "Responses of this node to candidates that asked for its vote.";
+        stepdowns: Counter [] = "bitacora_raft_stepdowns_total"
+            "Number of times that this node stopped being the leader.";
+        transfers: Counter [OkOrError] = "bitacora_raft_leadership_transfers_total"
+            "Attempts of this node to hand leadership over to another node.";
+        leaderless: Gauge [] = "bitacora_raft_leaderless_seconds"
+            "Time since the last contact with a leader; 0 while there is a leader.";
+        election_duration: Histogram(Long) [] = "bitacora_raft_election_duration_seconds"
+            "Time without a leader: from the last contact with the old leader to the first contact \
+             with the new one.";
+        leader_start: Gauge [] = "bitacora_raft_leader_start_timestamp_seconds"
+            "Unix time at which this node became the leader; 0 if it is not the leader.";
+        commit_index: Gauge [] = "bitacora_raft_commit_index"
+            "Last committed index: a majority has all entries up to it.";
+        applied_index: Gauge [] = "bitacora_raft_applied_index"
+            "Last index applied to the state. If it stays far behind the commit index, this node \
+             is too slow.";
+        first_log_index: Gauge [] = "bitacora_raft_first_log_index"
+            "First index in this node's log; the next index if the log is empty.";
+        last_log_index: Gauge [] = "bitacora_raft_last_log_index"
+            "Last index in this node's log.";
+        snapshot_index: Gauge [] = "bitacora_raft_snapshot_index"
+            "Last index contained in this node's newest snapshot.";
+        quorum_duration: Histogram(Net) [] = "bitacora_replication_quorum_duration_seconds"
+            "Time from appending a write to the leader's log until a majority has it on disk.";
+        heartbeat_send_delays: Counter [] = "bitacora_heartbeat_send_delays_total"
+            "Number of times that this leader sent no heartbeat for more than two intervals. If it \
+             increases, the leader itself is too slow.";
+        members: Gauge [MemberRole] = "bitacora_cluster_members"
+            "Members of the cluster by role, as this node knows them.";
+        quorum_size: Gauge [] = "bitacora_cluster_quorum_size"
+            "Number of voters that form a majority.";
+        voters_well: Gauge [] = "bitacora_cluster_voters_well"
+            "Voters that can acknowledge writes now: in contact, not far behind, and with enough \
+             disk space. Includes the leader; 0 on other nodes.";
+    }
+    /// What the leader measures about one other node.
+    PeerMetrics {
+        acks: Counter ["peer" AckResult] = "bitacora_replication_acks_total"
+            "Messages with entries to a follower, by result: `timeout` and `error` have failed.";
+        ack_duration: Histogram(Net) ["peer"] = "bitacora_replication_ack_duration_seconds"
+            "Time from sending entries to a follower until it acknowledges them as durable.";
+        entries: Counter ["peer"] = "bitacora_replication_entries_total"
+            "Entries delivered to a follower, including those that were sent again.";
+        bytes: Counter ["peer"] = "bitacora_replication_bytes_total"
+            "Size of the messages of the log to a follower, also those without entries.";
+        inflight: Gauge ["peer"] = "bitacora_replication_inflight_requests"
+            "Messages with entries that a follower has not answered yet.";
+        match_index: Gauge ["peer"] = "bitacora_replication_match_index"
+            "Last index that is known to be on a follower's disk.";
+        lag_entries: Gauge ["peer"] = "bitacora_replication_lag_entries"
+            "Entries that a follower has not acknowledged yet. Until its first response to a new \
+             leader, only the newest entries count.";
+        lag_bytes: Gauge ["peer"] = "bitacora_replication_lag_bytes"
+            "Size of the entries that a follower has not acknowledged yet. Entries from before the \
+             start of this process are not included.";
+        lag_seconds: Gauge ["peer"] = "bitacora_replication_lag_seconds"
+            "Age of the oldest entry that a follower has not acknowledged yet. If it keeps \
+             growing, the follower cannot keep up.";
+        snapshot_size: Gauge ["peer"] = "bitacora_replication_snapshot_size_bytes"
+            "Size of the snapshot that is being sent to a follower; 0 if there is none.";
+        snapshot_received: Gauge ["peer"] = "bitacora_replication_snapshot_received_bytes"
+            "Bytes that a follower has received of the snapshot that is being sent to it.";
+        snapshot_decoded: Gauge ["peer"] = "bitacora_replication_snapshot_decoded_bytes"
+            "Bytes that a follower has decoded of the snapshot that is being sent to it. Decoding \
+             starts when it has received all of it.";
+        last_ack: Gauge ["peer"] = "bitacora_replication_last_ack_timestamp_seconds"
+            "Unix time at which a follower last acknowledged entries; 0 if it has not since this \
+             node became the leader.";
+        heartbeats_sent: Counter ["peer"] = "bitacora_heartbeats_sent_total"
+            "Heartbeats sent to a follower.";
+        heartbeat_misses: Counter ["peer" MissReason] = "bitacora_heartbeat_misses_total"
+            "Heartbeats that a follower did not answer, or not successfully, by reason.";
+        heartbeat_rtt: Histogram(Net) ["peer"] = "bitacora_heartbeat_rtt_seconds"
+            "Time from sending a heartbeat to a follower until its response.";
+    }
+    /// What a follower measures about its leader. [`PeerMetrics`] is the opposite.
+    FollowerMetrics {
+        append_requests: Counter [AppendResult] = "bitacora_append_requests_total"
+            "Messages with entries from the leader that this node has answered, by result.";
+        append_duration: Histogram(Disk) [] = "bitacora_append_handler_duration_seconds"
+            "Time to process a message with entries from the leader, including the fdatasync.";
+        truncations: Counter [] = "bitacora_log_truncations_total"
+            "Number of times that entries at the end of the log were replaced by those of a new \
+             leader.";
+        heartbeats: Counter [] = "bitacora_leader_heartbeats_received_total"
+            "Heartbeats that this node received from the leader.";
+        heartbeat_misses: Counter [] = "bitacora_leader_heartbeat_misses_total"
+            "Heartbeats from the leader that did not arrive in time. Not counted on the leader.";
+        heartbeat_gap: Histogram(Net) [] = "bitacora_leader_heartbeat_gap_seconds"
+            "Time between two heartbeats from the leader.";
+        last_heartbeat: Gauge [] = "bitacora_leader_last_heartbeat_timestamp_seconds"
+            "Unix time of the last heartbeat from a leader; 0 if there was none yet.";
+        heartbeat_interval: Gauge [] = "bitacora_config_heartbeat_interval_seconds"
+            "Value of the option `heartbeat_interval_ms`, in seconds.";
+        election_timeout_min: Gauge [] = "bitacora_config_election_timeout_min_seconds"
+            "Value of the option `election_timeout_min_ms`, in seconds.";
+        election_timeout_max: Gauge [] = "bitacora_config_election_timeout_max_seconds"
+            "Value of the option `election_timeout_max_ms`, in seconds.";
+    }
+    /// The write-ahead log.
+    WalMetrics {
+        fsync_duration: Histogram(Disk) [] = "bitacora_wal_fsync_duration_seconds"
+            "Duration of one fdatasync of the log. It is high if the disk is slow or shared.";
+        append_duration: Histogram(Disk) [] = "bitacora_wal_append_duration_seconds"
+            "Duration of one write to the log, without the fdatasync.";
+        batch_entries: Histogram(Size) [] = "bitacora_wal_batch_entries"
+            "Number of entries that one fdatasync made durable.";
+        append_bytes: Counter [] = "bitacora_wal_append_bytes_total"
+            "Bytes written to the log.";
+        append_entries: Counter [] = "bitacora_wal_append_entries_total"
+            "Entries made durable in the log.";
+        errors: Counter [] = "bitacora_wal_errors_total"
+            "Failed writes and syncs of the log. The first one stops the node.";
+        segments: Gauge [] = "bitacora_wal_segments"
+            "Log files that contain entries.";
+        segments_rolled: Counter [] = "bitacora_wal_segments_rolled_total"
+            "Number of times that a log file was full and the next one was started.";
+        segments_retired: Counter [] = "bitacora_wal_segments_retired_total"
+            "Log files that were removed or reused after their entries were purged.";
+        recovery_duration: Gauge [] = "bitacora_wal_recovery_duration_seconds"
+            "Time that the last start needed to read the log.";
+        recovered_entries: Gauge [] = "bitacora_wal_recovered_entries"
+            "Number of entries that the last start read from the log.";
+        torn_tail: Gauge [] = "bitacora_wal_torn_tail"
+            "1 if the last start cut off an incomplete write at the end of the log, otherwise 0. \
+             This can happen after a crash.";
+        lost_entries: Gauge [] = "bitacora_wal_lost_entries"
+            "Entries that this node had acknowledged but that are missing on its disk; 0 again \
+             when the node has joined the cluster again.";
+    }
+    /// The state and its snapshots.
+    StateMetrics {
+        apply_duration: Histogram(Disk) [] = "bitacora_apply_duration_seconds"
+            "Time to read and apply one batch of committed entries.";
+        applied_entries: Counter [] = "bitacora_applied_entries_total"
+            "Entries applied to the state.";
+        keys: Gauge [] = "bitacora_keys"
+            "Number of keys.";
+        key_value_bytes: Gauge [] = "bitacora_key_value_bytes"
+            "Total size of all keys and values.";
+        size: Gauge [] = "bitacora_state_size_bytes"
+            "Size that counts towards `state_max_bytes`: keys and values, and 192 bytes more for \
+             each key and lease.";
+        max: Gauge [] = "bitacora_state_max_bytes"
+            "The limit of this size (`state_max_bytes`). At the limit, the leader refuses writes.";
+        snapshots: Counter [SnapshotOp OkOrError] = "bitacora_snapshots_total"
+            "Snapshots created (also as scheduled backups), sent and installed, by result.";
+        snapshot_duration: Histogram(Long) [SnapshotOp] = "bitacora_snapshot_duration_seconds"
+            "Time to create, send or install a snapshot, also if it failed.";
+        snapshot_size: Gauge [] = "bitacora_snapshot_size_bytes"
+            "Size of this node's newest snapshot.";
+        snapshot_timestamp: Gauge [] = "bitacora_snapshot_timestamp_seconds"
+            "Unix time at which this node wrote its newest snapshot; 0 if there is none.";
+        snapshot_sent_bytes: Counter [] = "bitacora_snapshot_sent_bytes_total"
+            "Bytes of snapshots that followers have received from this node.";
+        incoming_size: Gauge [] = "bitacora_snapshot_incoming_size_bytes"
+            "Size of the snapshot that this node is receiving; 0 if there is none.";
+        incoming_received: Gauge [] = "bitacora_snapshot_incoming_received_bytes"
+            "Bytes that this node has received of the snapshot that is being sent to it.";
+        incoming_decoded: Gauge [] = "bitacora_snapshot_incoming_decoded_bytes"
+            "Bytes that this node has decoded of the snapshot that is being sent to it. Decoding \
+             starts when it has received all of it.";
+    }
+    /// The disk, the runtime and the process.
+    MachineMetrics {
+        disk_free: Gauge [] = "bitacora_disk_free_bytes"
+            "Free space on the file system of the data directory, as available to this process.";
+        disk_size: Gauge [] = "bitacora_disk_size_bytes"
+            "Size of the file system of the data directory.";
+        disk_reserve: Gauge [] = "bitacora_disk_reserve_bytes"
+            "Disk space that is kept free. If less is free, this node refuses writes when it is \
+             the leader.";
+        disk_short: Gauge [] = "bitacora_disk_short"
+            "1 if the disk has too little free space, so that this node would refuse writes, \
+             otherwise 0.";
+        storage: Gauge [StorageComponent] = "bitacora_storage_size_bytes"
+            "Size of this node's files, including the empty log files that are ready for use.";
+        insecure: Gauge [] = "bitacora_config_insecure"
+            "Who may use this node without a proof: 0 nobody, 1 clients, 2 clients and nodes. A \
+             node that only its own machine can reach has 0.";
+        certificate_expires: Gauge [] = "bitacora_tls_certificate_expires_seconds"
+            "Unix time at which the certificate of `tls_cert` expires; 0 without one.";
+        loop_lag: Histogram(Disk) [] = "bitacora_runtime_loop_lag_seconds"
+            "Delay of a timer on the main thread and on those for clients. Up to 1 ms is normal. \
+             More means that a thread is busy or does not get the CPU.";
+        alive_tasks: Gauge [] = "bitacora_runtime_alive_tasks"
+            "Number of tasks on the main thread.";
+        cpu: SecondsCounter [] = "process_cpu_seconds_total"
+            "CPU time used by the process.";
+        open_fds: Gauge [] = "process_open_fds"
+            "Open file descriptors.";
+        max_fds: Gauge [] = "process_max_fds"
+            "Maximum number of open file descriptors.";
+        resident: Gauge [] = "process_resident_memory_bytes"
+            "Memory of the process in RAM.";
+        virtual_memory: Gauge [] = "process_virtual_memory_bytes"
+            "Virtual memory of the process.";
+        started: Gauge [] = "process_start_time_seconds"
+            "Unix time at which the process started.";
+        threads: Gauge [] = "process_threads"
+            "Number of threads of the process.";
+    }
+    /// Diagnostic lines and traces.
+    OutputMetrics {
+        log_events: Counter [EventLevel] = "bitacora_log_events_total"
+            "Diagnostic events by level. Events below the configured level are not counted.";
+        log_lines_dropped: Counter [] = "bitacora_log_lines_dropped_total"
+            "Diagnostic lines that were lost because standard error was not read fast enough.";
+        trace_spans_exported: Counter [] = "bitacora_trace_spans_exported_total"
+            "Spans sent to the trace collector.";
+        trace_spans_dropped: Counter [] = "bitacora_trace_spans_dropped_total"
+            "Spans that were lost because the queue was full or the trace collector did not accept \
+             them.";
+    }
+    /// Injected faults. These series exist only with `enable_faults`.
+    FaultMetrics {
+        active: Gauge [LastingFault] = "bitacora_fault_active"
+            "1 while an injected fault of this kind is active, otherwise 0. Only exists with the \
+             option `enable_faults`.";
+        start: Gauge [] = "bitacora_fault_start_timestamp_seconds"
+            "Unix time at which the last injected fault began, including pauses; 0 if there was \
+             none. Only exists with the option `enable_faults`.";
+    }
+}
+
+impl FollowerMetrics {
+    /// Publishes the options for heartbeats and elections, so that dashboards can compare with
+    /// them.
+    pub fn show_timing(&self, timing: &TimingConfig) {
+        self.heartbeat_interval.set_duration(timing.heartbeat_interval);
+        self.election_timeout_min.set_duration(timing.election_timeout_min);
+        self.election_timeout_max.set_duration(timing.election_timeout_max);
+    }
+}
+
+/// The content of `docs/metrics.md`.
+pub fn reference() -> String {
+    let mut out = String::from(
+        "# Metrics\n\n\
+         <!-- Generated from crates/telemetry/src/metrics.rs by:\n\
+         UPDATE_GENERATED=1 cargo test --test telemetry -->\n\n\
+         `GET /metrics` returns the Prometheus text format. All series exist from the start with\n\
+         the value 0, except those for rare values of `code`. Series with the label `peer` show\n\
+         the leader's view of its followers, and exist only on the leader.\n\n\
+         | metric | kind | labels | meaning |\n|---|---|---|---|\n",
+    );
+    for row in METRICS {
+        let kind = match row.kind {
+            MetricKind::Histogram(buckets) => format!("histogram ({buckets:?})"),
+            other => other.as_str().to_owned(),
+        };
+        let labels: Vec<_> = row.labels.iter().map(|label| format!("`{label}`")).collect();
+        let (name, labels, help) = (row.name, labels.join(", "), row.help);
+        // Writing to a String does not fail.
+        let _ = writeln!(out, "| `{name}` | {kind} | {labels} | {help} |");
+    }
+    out.push_str("\n## Buckets\n\n");
+    for buckets in [Buckets::Disk, Buckets::Net, Buckets::Size, Buckets::Long] {
+        let bounds: Vec<_> = buckets.bounds().iter().map(f64::to_string).collect();
+        let _ = writeln!(out, "- {buckets:?}: {}", bounds.join(", "));
+    }
+    out.push_str("\n## Label values\n\n");
+    list_values(&mut out);
+    out
+}
+
+fn values<L: Label>(out: &mut String, name: &str) {
+    let values: Vec<_> = L::ALL.iter().map(|value| format!("`{}`", value.as_str())).collect();
+    let _ = writeln!(out, "- `{name}` `{}`: {}", L::NAME, values.join(", "));
+}

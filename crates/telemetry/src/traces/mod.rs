@@ -1,0 +1,210 @@
+//! Traces: the operations that a request caused, the node of each one, and its duration.
+//!
+//! Requests and the functions that they call have `tracing` spans (`requests`). The span of an
+//! operation for many requests, like a batch of the log, comes from [`Traces::follow`]. The node
+//! that receives a request decides whether its trace is recorded. A request that is not recorded
+//! has no spans.
+//!
+//! # Invariants
+//! - R1 A span that is not recorded allocates nothing.
+//! - R2 Recording never waits: finished spans go into a bounded queue. Spans that do not fit are
+//!   dropped and counted.
+//! - R3 A span is recorded when it is dropped, so the span of a cancelled request is recorded too.
+
+mod otlp;
+pub(super) mod requests;
+mod settings;
+mod span;
+#[cfg(any(test, feature = "test-util"))]
+pub mod testing;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, SystemTime};
+
+use bitacora_os::Os;
+use bitacora_os::clock::Clock;
+use bitacora_os::random::Random;
+use bitacora_types::NodeName;
+use opentelemetry::Context;
+pub use opentelemetry::TraceId;
+pub use opentelemetry::trace::SpanKind as Kind;
+use opentelemetry::trace::{TraceContextExt, Tracer as _};
+use opentelemetry_sdk::trace::SdkTracer;
+
+pub use self::otlp::Exporter;
+pub use self::requests::{RequestLayer, current_trace, open};
+pub use self::settings::{Sampler, Settings};
+pub use self::span::{Span, Value};
+
+use super::context::Exemplar;
+pub use super::context::{TRACEPARENT, TraceContext};
+
+use super::handles::Metrics;
+
+/// If the wall clock differs this much from its expected time, it was changed.
+const WALL_STEP: Duration = Duration::from_micros(100);
+
+/// Creates spans. Clones are the same. [`Traces::off`] creates none.
+#[derive(Clone)]
+pub struct Traces(Option<Arc<Tracer>>);
+
+struct Tracer {
+    clock: Arc<dyn Clock>,
+    /// Add this to the monotonic clock to get the wall clock, in nanoseconds.
+    wall_ns: AtomicU64,
+    random: Random,
+    sampler: Sampler,
+    spans: SdkTracer,
+}
+
+/// Why traces cannot be started.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot send traces: {0}")]
+pub struct TracesError(#[from] opentelemetry_otlp::ExporterBuildError);
+
+impl Traces {
+    /// Traces that record nothing.
+    pub const fn off() -> Self {
+        Self(None)
+    }
+
+    /// Starts to send spans with this node's name, as configured by `settings` and the standard
+    /// `OTEL_*` variables.
+    ///
+    /// # Errors
+    /// The address of the collector is not valid.
+    pub fn start(
+        settings: &Settings,
+        node: &NodeName,
+        os: &Os,
+        metrics: &Metrics,
+    ) -> Result<(Self, Option<Exporter>), TracesError> {
+        if !settings.is_on {
+            return Ok((Self::off(), None));
+        }
+        let exporter = Exporter::start(settings, node, metrics.output.clone())?;
+        let (clock, random) = (os.clock.clone(), os.random.clone());
+        let traces = Self::into(exporter.tracer(), settings.sampler, clock, random);
+        Ok((traces, Some(exporter)))
+    }
+
+    fn into(spans: SdkTracer, sampler: Sampler, clock: Arc<dyn Clock>, random: Random) -> Self {
+        let wall_ns = AtomicU64::new(0);
+        Self(Some(Arc::new(Tracer { clock, wall_ns, random, sampler, spans })))
+    }
+
+    /// Whether spans can be recorded at all.
+    pub const fn are_on(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// The exemplar for an observation that is made now in this trace; `None` if the trace is not
+    /// recorded.
+    pub fn exemplar(&self, context: Option<TraceContext>) -> Option<Exemplar> {
+        let (tracer, context) = self.0.as_ref().zip(context)?;
+        let unix = tracer.clock.monotonic().saturating_add(tracer.wall());
+        context.is_sampled.then_some(Exemplar { trace: context.trace, unix })
+    }
+
+    /// Whether to record a received request. `incoming` is the trace context that its sender sent.
+    pub fn is_sampled(&self, incoming: Option<TraceContext>) -> bool {
+        self.0.as_ref().is_some_and(|tracer| {
+            let trace = incoming.map_or_else(|| tracer.random_trace(), |it| it.trace);
+            tracer.sampler.is_sampled(incoming, trace)
+        })
+    }
+
+    /// Opens a span with a parent on another node, or one that was remembered. Returns an empty
+    /// span if the trace is not recorded. `began` is on this node's monotonic clock; `None` is now.
+    pub fn follow(
+        &self,
+        parent: Option<TraceContext>,
+        name: &'static str,
+        kind: Kind,
+        began: Option<Duration>,
+    ) -> Span {
+        let parent = parent.filter(|parent| parent.is_sampled);
+        let Some((tracer, parent)) = self.0.as_ref().zip(parent) else { return Span::none() };
+        let parent = otlp::place(parent, kind == Kind::Server);
+        let mut span = tracer.spans.span_builder(name).with_kind(kind);
+        span.start_time = began.map(|at| tracer.time(at));
+        let parent = Context::new().with_remote_span_context(parent);
+        Span(Context::new().with_span(span.start_with_context(&tracer.spans, &parent)))
+    }
+
+    /// Ends a span at this time on this node's monotonic clock.
+    pub fn end(&self, span: &Span, at: Duration) {
+        if let Some(tracer) = &self.0 {
+            span.0.span().end_with_timestamp(tracer.time(at));
+        }
+    }
+}
+
+impl Tracer {
+    fn random_trace(&self) -> TraceId {
+        // 0 is not a valid id. It occurs once in 2^128.
+        TraceId::from(u128::from_be_bytes(self.random.next_bytes16()).max(1))
+    }
+
+    fn time(&self, at: Duration) -> SystemTime {
+        SystemTime::UNIX_EPOCH + self.wall() + at
+    }
+
+    /// The difference between the wall clock and the monotonic clock. It changes only if the wall
+    /// clock was changed, so that the spans of one node do not overlap because of measuring errors.
+    fn wall(&self) -> Duration {
+        let known = Duration::from_nanos(self.wall_ns.load(Ordering::Relaxed));
+        let before = self.clock.monotonic();
+        let wall = self.clock.wall_unix().saturating_sub(before);
+        // If the thread was interrupted between the two readings, the difference means nothing.
+        let looked = self.clock.monotonic().saturating_sub(before);
+        if wall.abs_diff(known) < WALL_STEP || (looked > WALL_STEP / 2 && !known.is_zero()) {
+            return known;
+        }
+        let wall_ns = u64::try_from(wall.as_nanos()).unwrap_or(u64::MAX);
+        self.wall_ns.store(wall_ns, Ordering::Relaxed);
+        wall
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use opentelemetry::KeyValue;
+
+    use super::testing::collecting;
+    use super::*;
+
+    fn incoming(is_sampled: bool) -> TraceContext {
+        TraceContext { trace: TraceId::from(5), span: 9, is_sampled }
+    }
+
+    #[test]
+    fn a_span_is_recorded_with_its_parent_when_it_is_dropped_r3() {
+        let (traces, kept) = collecting(Sampler::default());
+        let message = traces.follow(Some(incoming(true)), "POST /replicate", Kind::Server, None);
+        let at = Duration::from_millis;
+        let batch = traces.follow(message.context(), "wal.fsync", Kind::Internal, Some(at(2)));
+        batch.set("bitacora.raft.first_index", 7);
+        traces.end(&batch, at(5));
+        drop(message);
+        let spans = kept.take();
+        let [batch, message] = &spans[..] else { panic!("{spans:?}") };
+        assert_eq!((message.context.trace, message.parent), (TraceId::from(5), incoming(true)));
+        assert_eq!((batch.context.trace, batch.parent), (TraceId::from(5), message.context));
+        assert_eq!(batch.attributes, vec![KeyValue::new("bitacora.raft.first_index", 7)]);
+        assert_eq!((batch.began, batch.ended), (at(2), at(5)));
+    }
+
+    #[test]
+    fn what_is_not_sampled_has_no_span_r1() {
+        let (traces, kept) = collecting(Sampler::default());
+        let message = traces.follow(Some(incoming(false)), "POST /replicate", Kind::Server, None);
+        assert_eq!(message.context(), None);
+        drop(traces.follow(message.context(), "wal.fsync", Kind::Internal, None));
+        drop(message);
+        assert!(kept.take().is_empty());
+        assert!(traces.is_sampled(None) && !traces.is_sampled(Some(incoming(false))));
+        assert!(!Traces::off().is_sampled(Some(incoming(true))));
+    }
+}

@@ -1,0 +1,212 @@
+//! Sends spans to the trace collector: OTLP over HTTP, with a queue and a separate thread.
+//!
+//! The OpenTelemetry libraries do the work. This file configures them and counts the spans.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use bitacora_types::NodeName;
+use opentelemetry::trace::{SpanContext, TraceFlags, TraceState, TracerProvider};
+use opentelemetry::{Context, InstrumentationScope, Key, KeyValue};
+use opentelemetry_otlp::WithHttpConfig as _;
+use opentelemetry_sdk::Resource;
+use opentelemetry_sdk::error::OTelSdkResult;
+use opentelemetry_sdk::trace::{
+    BatchConfigBuilder, BatchSpanProcessor, Sampler, SdkTracer, SdkTracerProvider, Span, SpanData,
+    SpanExporter, SpanProcessor,
+};
+use reqwest::blocking::Client;
+
+use super::requests::{self, RequestLayer};
+use super::{Settings, TracesError};
+use crate::context::TraceContext;
+use crate::metrics::OutputMetrics;
+
+const NAME: &str = "bitacora";
+/// The library's default.
+const SEND_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Sends the spans of one node.
+pub struct Exporter {
+    provider: SdkTracerProvider,
+    queue: Arc<Queue>,
+}
+
+/// What waits for the collector.
+#[derive(Debug)]
+struct Queue {
+    waiting: AtomicUsize,
+    most: usize,
+    fails: AtomicBool,
+    metrics: OutputMetrics,
+}
+
+impl Exporter {
+    /// Starts to send. The collector does not have to be reachable.
+    pub(super) fn start(
+        settings: &Settings,
+        node: &NodeName,
+        metrics: OutputMetrics,
+    ) -> Result<Self, TracesError> {
+        bitacora_security::install_provider();
+        let exporter = || opentelemetry_otlp::SpanExporter::builder().with_http();
+        let inner = match exporter().build() {
+            Ok(exporter) => exporter,
+            Err(why) => match client_without_roots() {
+                Some(client) => exporter().with_http_client(client).build()?,
+                None => return Err(why.into()),
+            },
+        };
+        let (waiting, fails) = (AtomicUsize::new(0), AtomicBool::new(false));
+        let queue = Arc::new(Queue { waiting, most: settings.queue_spans, fails, metrics });
+        let config = BatchConfigBuilder::default()
+            .with_max_queue_size(settings.queue_spans)
+            .with_max_export_batch_size(settings.batch_spans)
+            .with_scheduled_delay(settings.delay);
+        let exporter = Counted { inner, queue: queue.clone() };
+        let inner = BatchSpanProcessor::new(exporter, config.build());
+        let provider = SdkTracerProvider::builder()
+            // What is not recorded has no span.
+            .with_sampler(Sampler::AlwaysOn)
+            .with_resource(resource(node))
+            .with_span_processor(Counted { inner, queue: queue.clone() });
+        Ok(Self { provider: provider.build(), queue })
+    }
+
+    /// Creates the spans of this node.
+    pub(super) fn tracer(&self) -> SdkTracer {
+        let scope = InstrumentationScope::builder(NAME).with_version(env!("CARGO_PKG_VERSION"));
+        self.provider.tracer_with_scope(scope.build())
+    }
+
+    /// The layer that sends the spans of requests, for
+    /// [`start`](crate::diagnostics::start).
+    pub fn layer(&self) -> RequestLayer {
+        requests::layer(self.tracer())
+    }
+
+    /// Sends the waiting spans, but at most for `deadline`. Blocks.
+    pub fn close(&self, deadline: Duration) {
+        if let Err(error) = self.provider.shutdown_with_timeout(deadline) {
+            let left = self.queue.waiting.load(Ordering::Relaxed);
+            tracing::warn!(event = "traces_lost", %error, left, "the last spans could not be sent");
+        }
+    }
+}
+
+/// The HTTP client for a machine without CA certificates, such as a container that has only this
+/// program: the library's own client does not start there. It reaches collectors without TLS.
+fn client_without_roots() -> Option<Client> {
+    let build = || Client::builder().tls_certs_only([]).timeout(SEND_TIMEOUT).build();
+    // This client must not be created on a thread that runs tasks.
+    let thread = std::thread::Builder::new().name("traces-client".to_owned()).spawn(build);
+    thread.ok()?.join().ok()?.ok()
+}
+
+/// A processor or an exporter of the library. Counts the spans that pass through it.
+#[derive(Debug)]
+struct Counted<T> {
+    inner: T,
+    queue: Arc<Queue>,
+}
+
+/// Counts the waiting spans, because the library drops spans silently if its queue is full.
+impl SpanProcessor for Counted<BatchSpanProcessor> {
+    fn on_start(&self, _span: &mut Span, _context: &Context) {}
+
+    fn on_end(&self, span: SpanData) {
+        if self.queue.waiting.fetch_add(1, Ordering::Relaxed) >= self.queue.most {
+            self.queue.waiting.fetch_sub(1, Ordering::Relaxed);
+            self.queue.metrics.trace_spans_dropped.increment();
+            return;
+        }
+        self.inner.on_end(span);
+    }
+
+    fn force_flush(&self) -> OTelSdkResult {
+        self.inner.force_flush()
+    }
+
+    fn shutdown_with_timeout(&self, timeout: Duration) -> OTelSdkResult {
+        self.inner.shutdown_with_timeout(timeout)
+    }
+
+    fn set_resource(&mut self, resource: &Resource) {
+        self.inner.set_resource(resource);
+    }
+}
+
+/// Describes the sender: the attributes from the standard variables, and this node's name and
+/// version.
+fn resource(node: &NodeName) -> Resource {
+    let told = Resource::builder().build();
+    let service = told.get(&Key::from_static_str("service.name")).map(|name| name.to_string());
+    let is_named = service.is_some_and(|name| !name.starts_with("unknown_service"));
+    let mut all = Resource::builder()
+        .with_attribute(KeyValue::new("service.version", env!("CARGO_PKG_VERSION")))
+        .with_attribute(KeyValue::new("service.instance.id", node.to_string()));
+    if !is_named {
+        all = all.with_service_name(NAME);
+    }
+    all.build()
+}
+
+/// Converts a trace context to the type of the library.
+pub(super) fn place(context: TraceContext, is_remote: bool) -> SpanContext {
+    let flags = TraceFlags::default().with_sampled(context.is_sampled);
+    SpanContext::new(context.trace, context.span.into(), flags, is_remote, TraceState::NONE)
+}
+
+/// Converts a trace context of the library to ours.
+pub(super) fn known(place: &SpanContext) -> TraceContext {
+    TraceContext {
+        trace: place.trace_id(),
+        span: u64::from_be_bytes(place.span_id().to_bytes()),
+        is_sampled: place.is_sampled(),
+    }
+}
+
+/// Counts and logs successes and failures.
+impl SpanExporter for Counted<opentelemetry_otlp::SpanExporter> {
+    async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
+        let spans = batch.len();
+        self.queue.waiting.fetch_sub(spans, Ordering::Relaxed);
+        let exported = self.inner.export(batch).await;
+        self.queue.tell(spans as u64, &exported);
+        exported
+    }
+
+    fn shutdown_with_timeout(&self, timeout: Duration) -> OTelSdkResult {
+        self.inner.shutdown_with_timeout(timeout)
+    }
+
+    fn set_resource(&mut self, resource: &Resource) {
+        self.inner.set_resource(resource);
+    }
+}
+
+impl Queue {
+    /// Logs one line when the collector stops accepting spans, and one when it accepts them again.
+    fn tell(&self, spans: u64, exported: &OTelSdkResult) {
+        let failed_before = self.fails.swap(exported.is_err(), Ordering::Relaxed);
+        match exported {
+            Ok(()) => {
+                self.metrics.trace_spans_exported.add(spans);
+                if failed_before {
+                    tracing::info!(event = "traces_sent", "the collector accepts spans again");
+                }
+            }
+            Err(error) => {
+                self.metrics.trace_spans_dropped.add(spans);
+                if !failed_before {
+                    tracing::warn!(
+                        event = "traces_lost",
+                        %error,
+                        "the collector does not accept spans; they are dropped until it does"
+                    );
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,247 @@
+//! The standard `OTEL_*` variables, which configure the traces.
+//!
+//! Their meaning:
+//! <https://opentelemetry.io/docs/specs/otel/configuration/sdk-environment-variables/>. As
+//! specified there, an invalid value is reported and ignored, so that a node always starts. The
+//! library reads the address of the collector, its headers and its timeouts.
+
+use std::time::Duration;
+
+use opentelemetry::TraceId;
+use opentelemetry::trace::SpanKind;
+use opentelemetry_sdk::trace::{Sampler as SdkSampler, SamplingDecision, ShouldSample};
+
+use crate::context::TraceContext;
+
+const ENDPOINTS: [&str; 2] = ["OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "OTEL_EXPORTER_OTLP_ENDPOINT"];
+const PROTOCOLS: [&str; 2] = ["OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "OTEL_EXPORTER_OTLP_PROTOCOL"];
+const PROTOCOL: &str = "http/protobuf";
+/// Maximum number of spans that wait for the exporter: minimum, default and maximum of the option.
+/// The library allocates the memory for them at the start.
+const QUEUE_SPANS: (usize, usize, usize) = (1, 8192, 65_536);
+/// Maximum number of spans in one export.
+const BATCH_SPANS: (usize, usize, usize) = (1, 512, 8192);
+/// Milliseconds between two exports. Short enough that a trace is visible when a person looks for
+/// it, and never 0.
+const DELAY_MS: (usize, usize, usize) = (10, 1000, 3_600_000);
+
+/// The settings from the environment.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Settings {
+    /// Whether spans are recorded: a collector is configured and traces are not disabled.
+    pub is_on: bool,
+    /// Decides which requests are recorded.
+    pub sampler: Sampler,
+    /// Maximum number of spans that wait for the exporter.
+    pub queue_spans: usize,
+    /// Maximum number of spans in one export.
+    pub batch_spans: usize,
+    /// Time between two exports.
+    pub delay: Duration,
+    /// Messages about invalid values, for the log.
+    pub complaints: Vec<String>,
+}
+
+/// Decides which traces are recorded.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Sampler {
+    /// Whether the decision of the sender is used.
+    follows_parent: bool,
+    /// The share of the other traces that is recorded, from 0 to 1.
+    ratio: f64,
+}
+
+impl Default for Sampler {
+    fn default() -> Self {
+        Self { follows_parent: true, ratio: 1.0 }
+    }
+}
+
+impl Settings {
+    /// Reads the variables with the function `lookup`.
+    pub fn read(lookup: impl Fn(&str) -> Option<String>) -> Self {
+        let get = |name: &str| lookup(name).filter(|value| !value.trim().is_empty());
+        let mut complaints = Vec::new();
+        let (name, arg) = (get("OTEL_TRACES_SAMPLER"), get("OTEL_TRACES_SAMPLER_ARG"));
+        let sampler = sampler(name.as_deref(), arg.as_deref(), &mut complaints);
+        let mut number = |name: &str, (least, default, most): (usize, usize, usize)| {
+            let Some(text) = get(name) else { return default };
+            match text.trim().parse::<usize>() {
+                Ok(number) if (least..=most).contains(&number) => number,
+                _ => {
+                    let wrong = format!("{name} must be {least} to {most}, found {text:?}");
+                    complaints.push(format!("{wrong}; using {default}"));
+                    default
+                }
+            }
+        };
+        let queue_spans = number("OTEL_BSP_MAX_QUEUE_SIZE", QUEUE_SPANS);
+        let batch_spans = number("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", BATCH_SPANS).min(queue_spans);
+        let delay = Duration::from_millis(number("OTEL_BSP_SCHEDULE_DELAY", DELAY_MS) as u64);
+        let endpoint = ENDPOINTS.iter().find_map(|name| get(name));
+        let protocol = PROTOCOLS.iter().find_map(|name| get(name));
+        let is_disabled = get("OTEL_SDK_DISABLED")
+            .is_some_and(|it| it.eq_ignore_ascii_case("true"))
+            || get("OTEL_TRACES_EXPORTER").is_some_and(|it| it == "none");
+        // With `always_off`, traces that other nodes record are not recorded here either.
+        let is_off = name.as_deref() == Some("always_off");
+        let mut is_on = endpoint.is_some() && !is_disabled && !is_off;
+        if let Some(protocol) = protocol.filter(|protocol| is_on && protocol != PROTOCOL) {
+            complaints.push(format!(
+                "traces are off: OTEL_EXPORTER_OTLP_PROTOCOL is {protocol}, but this program only \
+                 supports {PROTOCOL}. Set it to that, and the endpoint to the collector's HTTP \
+                 port (4318 by default)"
+            ));
+            is_on = false;
+        }
+        let is_url = |it: &str| it.starts_with("http://") || it.starts_with("https://");
+        if endpoint.is_some_and(|it| is_on && !is_url(&it.to_ascii_lowercase())) {
+            complaints.push(
+                "traces are off: the address of the collector must begin with http:// or https://"
+                    .to_owned(),
+            );
+            is_on = false;
+        }
+        Self { is_on, sampler, queue_spans, batch_spans, delay, complaints }
+    }
+}
+
+fn sampler(name: Option<&str>, arg: Option<&str>, complaints: &mut Vec<String>) -> Sampler {
+    let name = name.unwrap_or("parentbased_always_on");
+    let root = name.strip_prefix("parentbased_");
+    let ratio = match root.unwrap_or(name) {
+        "always_on" => 1.0,
+        "always_off" => 0.0,
+        "traceidratio" => match arg.unwrap_or("1").parse::<f64>() {
+            Ok(ratio) if (0.0..=1.0).contains(&ratio) => ratio,
+            _ => {
+                let arg = arg.unwrap_or_default();
+                complaints.push(format!(
+                    "OTEL_TRACES_SAMPLER_ARG must be a number from 0 to 1, found {arg:?}; every \
+                     trace is recorded"
+                ));
+                1.0
+            }
+        },
+        _ => {
+            complaints.push(format!(
+                "unknown OTEL_TRACES_SAMPLER {name:?}; using parentbased_always_on. Possible \
+                 values: always_on, always_off, traceidratio, and each of them with the prefix \
+                 parentbased_"
+            ));
+            return Sampler::default();
+        }
+    };
+    Sampler { follows_parent: root.is_some(), ratio }
+}
+
+impl Sampler {
+    /// Whether to record the trace of a request that arrived with the context `incoming`.
+    pub(super) fn is_sampled(self, incoming: Option<TraceContext>, trace: TraceId) -> bool {
+        match incoming {
+            Some(incoming) if self.follows_parent => incoming.is_sampled,
+            _ if self.ratio <= 0.0 => false,
+            // The trace id decides, so that all nodes and programs decide the same for one trace.
+            _ => {
+                let sampler = SdkSampler::TraceIdRatioBased(self.ratio);
+                let result = sampler.should_sample(None, trace, "", &SpanKind::Server, &[], &[]);
+                result.decision == SamplingDecision::RecordAndSample
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(variables: &[(&str, &str)]) -> Settings {
+        Settings::read(|name| {
+            let found = variables.iter().find(|(known, _)| *known == name);
+            found.map(|(_, value)| (*value).to_owned())
+        })
+    }
+
+    const ON: (&str, &str) = ("OTEL_EXPORTER_OTLP_ENDPOINT", "http://localhost:4318");
+
+    #[test]
+    fn traces_are_on_when_a_collector_is_named_and_nothing_forbids_it() {
+        assert!(!read(&[]).is_on);
+        assert!(read(&[ON]).is_on);
+        assert!(read(&[("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "http://c/v1/traces")]).is_on);
+        assert!(!read(&[("OTEL_EXPORTER_OTLP_ENDPOINT", "  ")]).is_on);
+        assert!(!read(&[ON, ("OTEL_SDK_DISABLED", "TRUE")]).is_on);
+        assert!(!read(&[ON, ("OTEL_TRACES_EXPORTER", "none")]).is_on);
+        assert!(
+            read(&[ON, ("OTEL_EXPORTER_OTLP_PROTOCOL", "http/protobuf")]).complaints.is_empty()
+        );
+    }
+
+    #[test]
+    fn what_cannot_be_done_is_told_and_does_not_stop_the_node() {
+        for variables in [
+            vec![ON, ("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc")],
+            vec![("OTEL_EXPORTER_OTLP_ENDPOINT", "collector:4318")],
+        ] {
+            let settings = read(&variables);
+            assert!(!settings.is_on);
+            assert!(settings.complaints[0].starts_with("traces are off"), "{settings:?}");
+        }
+        for (name, arg) in [("traceidratio", "2"), ("traceidratio", "x"), ("jaeger_remote", "1")] {
+            let variables = [ON, ("OTEL_TRACES_SAMPLER", name), ("OTEL_TRACES_SAMPLER_ARG", arg)];
+            let settings = read(&variables);
+            assert!(settings.is_on && settings.complaints.len() == 1, "{settings:?}");
+            assert!(settings.sampler.is_sampled(None, TraceId::from(1)));
+        }
+    }
+
+    #[test]
+    fn what_would_harm_the_node_is_told_and_not_done() {
+        for (name, value) in [
+            ("OTEL_BSP_MAX_QUEUE_SIZE", "99999999999"),
+            ("OTEL_BSP_MAX_QUEUE_SIZE", "0"),
+            ("OTEL_BSP_MAX_QUEUE_SIZE", "many"),
+            ("OTEL_BSP_SCHEDULE_DELAY", "0"),
+            ("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", "0"),
+        ] {
+            let settings = read(&[ON, (name, value)]);
+            assert_eq!(settings.complaints.len(), 1, "{settings:?}");
+            assert_eq!((settings.queue_spans, settings.batch_spans), (8192, 512));
+            assert_eq!(settings.delay, Duration::from_secs(1));
+        }
+        let settings = read(&[ON, ("OTEL_BSP_MAX_QUEUE_SIZE", "100")]);
+        assert_eq!((settings.queue_spans, settings.batch_spans), (100, 100));
+        assert!(!read(&[ON, ("OTEL_TRACES_SAMPLER", "always_off")]).is_on);
+    }
+
+    #[test]
+    fn the_standard_samplers_decide_as_they_are_named() {
+        let parent =
+            |is_sampled| Some(TraceContext { trace: TraceId::from(1), span: 1, is_sampled });
+        for (name, arg, alone, sampled, unsampled) in [
+            ("always_on", "", true, true, true),
+            ("always_off", "", false, false, false),
+            ("parentbased_always_on", "", true, true, false),
+            ("parentbased_always_off", "", false, true, false),
+            ("traceidratio", "0", false, false, false),
+            ("traceidratio", "1", true, true, true),
+            ("parentbased_traceidratio", "0", false, true, false),
+        ] {
+            let sampler =
+                read(&[("OTEL_TRACES_SAMPLER", name), ("OTEL_TRACES_SAMPLER_ARG", arg)]).sampler;
+            let decisions = [None, parent(true), parent(false)];
+            let decisions =
+                decisions.map(|incoming| sampler.is_sampled(incoming, TraceId::from(1)));
+            assert_eq!(decisions, [alone, sampled, unsampled], "{name} {arg}");
+        }
+    }
+
+    #[test]
+    fn a_ratio_records_about_that_share_of_traces() {
+        let sampler = Sampler { follows_parent: true, ratio: 0.01 };
+        let random = bitacora_os::random::Random::from_seed(3);
+        let trace = || TraceId::from_bytes(random.next_bytes16());
+        let recorded = (0..100_000).filter(|_| sampler.is_sampled(None, trace())).count();
+        assert!((800..1200).contains(&recorded), "{recorded}");
+    }
+}

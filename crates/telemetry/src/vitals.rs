@@ -1,0 +1,119 @@
+//! Recent measurements of this node, for the doctor. Histograms are no use there, because they
+//! count since the start of the process.
+//!
+//! # Invariants
+//! - MV1 Memory is bounded: at most `KEPT` samples of each kind.
+
+use std::collections::VecDeque;
+use std::sync::Mutex;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use bitacora_os::disk::Space;
+use bitacora_os::lock;
+
+/// Maximum number of samples of each kind.
+const KEPT: usize = 1024;
+
+/// The last durations of one kind, each with the time at which it ended.
+#[derive(Default)]
+pub struct DurationWindow(Mutex<VecDeque<(Duration, Duration)>>);
+
+/// Statistics of the last durations.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct DurationStats {
+    /// The median.
+    pub usual: Duration,
+    /// The 95th percentile.
+    pub p95: Duration,
+    /// The maximum.
+    pub worst: Duration,
+}
+
+impl DurationWindow {
+    /// Adds a duration that ended at `at`, on this node's monotonic clock.
+    pub fn add(&self, at: Duration, took: Duration) {
+        let mut samples = lock(&self.0);
+        if samples.len() >= KEPT {
+            samples.pop_front();
+        }
+        samples.push_back((at, took));
+    }
+
+    /// Statistics of the durations that ended at `since` or later; `None` if there are none.
+    pub fn pace(&self, since: Duration) -> Option<DurationStats> {
+        let samples = lock(&self.0);
+        let recent = samples.iter().filter(|(at, _)| *at >= since);
+        let mut took: Vec<_> = recent.map(|(_, took)| *took).collect();
+        drop(samples);
+        took.sort_unstable();
+        let at = |of_hundred: usize| took.get(took.len() * of_hundred / 100).copied();
+        Some(DurationStats { usual: at(50)?, p95: at(95)?, worst: *took.last()? })
+    }
+}
+
+/// The recent measurements of a node.
+#[derive(Default)]
+pub struct Vitals {
+    /// Durations of syncs of the log.
+    pub syncs: DurationWindow,
+    /// Delays of a timer on the main thread and on those for clients.
+    pub lateness: DurationWindow,
+    /// Size of the data that the node has set aside, because its disk lost entries.
+    pub set_aside_bytes: AtomicU64,
+    space: Mutex<Option<Space>>,
+}
+
+impl Vitals {
+    /// Sets the free space of the disk.
+    pub fn set_space(&self, space: Space) {
+        *lock(&self.space) = Some(space);
+    }
+
+    /// The free space of the disk when it was last measured.
+    pub fn space(&self) -> Option<Space> {
+        *lock(&self.space)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn ms(ms: u64) -> Duration {
+        Duration::from_millis(ms)
+    }
+
+    #[test]
+    fn only_what_is_recent_counts_and_memory_is_bounded_mv1() {
+        let recent = DurationWindow::default();
+        assert_eq!(recent.pace(ms(0)), None);
+        for (at, took) in [(10, 900), (100, 1), (110, 7), (120, 3)] {
+            recent.add(ms(at), ms(took));
+        }
+        assert_eq!(
+            recent.pace(ms(50)),
+            Some(DurationStats { usual: ms(3), p95: ms(7), worst: ms(7) })
+        );
+        for at in 0..2 * KEPT as u64 {
+            recent.add(ms(1000 + at), ms(2));
+        }
+        assert_eq!(
+            recent.pace(ms(0)),
+            Some(DurationStats { usual: ms(2), p95: ms(2), worst: ms(2) })
+        );
+    }
+
+    #[test]
+    fn one_that_took_long_is_the_worst_and_only_one_in_twenty_is_a_habit() {
+        let pace = |long: u64| {
+            let recent = DurationWindow::default();
+            for at in 0..100 {
+                recent.add(ms(at), ms(if at < long { 90 } else { 1 }));
+            }
+            recent.pace(ms(0)).unwrap()
+        };
+        assert_eq!(pace(1), DurationStats { usual: ms(1), p95: ms(1), worst: ms(90) });
+        assert_eq!(pace(5), DurationStats { usual: ms(1), p95: ms(90), worst: ms(90) });
+    }
+}

@@ -1,0 +1,520 @@
+//! Validated types for names, numbers, keys and values.
+//!
+//! All modules use them. A value of one of these types is always valid, so input is checked once,
+//! where it enters the program.
+
+mod key;
+mod token;
+mod value;
+
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::num::NonZeroU64;
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub use self::key::Key;
+pub use self::token::{PREFIXES_MAX, Prefix, Right, Rights, TokenId, TokenName};
+pub use self::value::{KeyEntry, KeyMetadata, Value};
+
+/// Maximum length of a key in bytes.
+pub const KEY_MAX_BYTES: usize = 4096;
+/// Maximum length of a value in bytes.
+pub const VALUE_MAX_BYTES: usize = 3 << 19;
+/// Maximum length of a [`WriteId`] in bytes.
+pub const WRITE_ID_MAX_BYTES: usize = 128;
+/// Maximum length of a node name in bytes, as for a DNS label.
+pub const NODE_NAME_MAX_BYTES: usize = 63;
+
+/// The addresses that the name `localhost` resolves to, in order. 127.0.0.1 comes first, because a
+/// node listens there by default. Most systems resolve it to `::1` first, where another program may
+/// use the port (on macOS one uses port 5000).
+pub const LOCALHOST: [SocketAddr; 2] = [
+    SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0),
+    SocketAddr::new(IpAddr::V6(Ipv6Addr::LOCALHOST), 0),
+];
+
+/// Maximum length of a node URL in bytes. A DNS name has at most 253.
+pub const NODE_URL_MAX_BYTES: usize = 512;
+
+/// The port of a URL without a port.
+const HTTP_PORT: &str = "80";
+
+impl From<Invalid> for String {
+    fn from(invalid: Invalid) -> Self {
+        invalid.to_string()
+    }
+}
+
+/// Defines an enum whose values have names.
+#[macro_export]
+macro_rules! names {
+    ($(#[$meta:meta])* $name:ident { $($(#[$doc:meta])* $value:ident = $text:literal,)+ }) => {
+        $(#[$meta])*
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum $name { $($(#[$doc])* #[doc = concat!("`", $text, "`")] $value,)+ }
+
+        impl $name {
+            /// Every value.
+            pub const ALL: &'static [Self] = &[$(Self::$value,)+];
+
+            /// The name.
+            pub const fn as_str(self) -> &'static str {
+                match self { $(Self::$value => $text,)+ }
+            }
+        }
+
+        $crate::json_string!($name, {"type": "string", "enum": [$($text,)+]});
+    };
+}
+
+/// Serializes a type as the result of its `as_str`, with this JSON schema.
+#[macro_export]
+macro_rules! json_string {
+    ($name:ident, $schema:tt) => {
+        const _: () = {
+            use $crate::__private::{schemars as schema, serde as ser};
+
+            impl ser::Serialize for $name {
+                fn serialize<S: ser::Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+                    out.serialize_str(self.as_str())
+                }
+            }
+
+            impl schema::JsonSchema for $name {
+                fn schema_name() -> ::std::borrow::Cow<'static, str> {
+                    stringify!($name).into()
+                }
+
+                fn json_schema(_: &mut schema::SchemaGenerator) -> schema::Schema {
+                    schema::json_schema!($schema)
+                }
+            }
+        };
+    };
+}
+
+/// For the macros.
+#[doc(hidden)]
+pub mod __private {
+    pub use {schemars, serde};
+}
+
+json_string!(NodeName, {"type": "string", "maxLength": NODE_NAME_MAX_BYTES});
+json_string!(TokenName, {"type": "string", "maxLength": NODE_NAME_MAX_BYTES});
+
+/// Why a value was refused. The text says what is allowed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages explain the errors")]
+pub enum Invalid {
+    #[error("a key must have at least one byte")]
+    KeyEmpty,
+    #[error("a key may have at most {KEY_MAX_BYTES} bytes; this one has {0}")]
+    KeyTooLong(usize),
+    #[error("a value may have at most {VALUE_MAX_BYTES} bytes; this one has {0}")]
+    ValueTooLong(usize),
+    #[error("a content type is text like application/json, of at most 255 bytes")]
+    ContentType,
+    #[error(
+        "a node name has 1 to {NODE_NAME_MAX_BYTES} characters of a-z A-Z 0-9 . _ -; found {0:?}"
+    )]
+    NodeName(String),
+    #[error(
+        "a token name has 1 to {NODE_NAME_MAX_BYTES} characters of a-z A-Z 0-9 . _ -; found {0:?}"
+    )]
+    TokenName(String),
+    #[error("a token may have at most {PREFIXES_MAX} prefixes; this one has {0}")]
+    TooManyPrefixes(usize),
+    #[error(
+        "an Idempotency-Key has 1 to {WRITE_ID_MAX_BYTES} characters of a-z A-Z 0-9 - _ ~ . : and \
+         not only dots; found {0:?}"
+    )]
+    WriteId(String),
+    #[error("a cluster id has 32 hexadecimal digits; found {0:?}")]
+    ClusterId(String),
+    #[error("{0:?} is not a node URL like http://host:port: {1}")]
+    NodeUrl(String, &'static str),
+    #[error("a node URL may have at most {NODE_URL_MAX_BYTES} bytes; this one has {0}")]
+    NodeUrlTooLong(usize),
+    #[error("{0:?} is not the id of a lease: 1 to 16 hexadecimal digits, at most 7fffffffffffffff")]
+    LeaseId(String),
+    #[error("{0:?} is not a duration like 500ms, 2s, 1m or 24h")]
+    Duration(String),
+}
+
+/// Parses a duration like `500ms`, `2s`, `1m` or `24h`. The unit is required.
+pub fn parse_duration(text: &str) -> Result<Duration, Invalid> {
+    let invalid = || Invalid::Duration(text.to_owned());
+    let unit_at = text.find(|c: char| !c.is_ascii_digit()).ok_or_else(invalid)?;
+    let (number, unit) = text.split_at(unit_at);
+    let number: u64 = number.parse().map_err(|_| invalid())?;
+    let unit_ms = match unit {
+        "ms" => 1,
+        "s" => 1_000,
+        "m" => 60_000,
+        "h" => 3_600_000,
+        _ => return Err(invalid()),
+    };
+    number.checked_mul(unit_ms).map(Duration::from_millis).ok_or_else(invalid)
+}
+
+/// A duration in whole milliseconds.
+pub fn whole_ms(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Whether a node or a token can have this name.
+fn is_name(text: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    (1..=NODE_NAME_MAX_BYTES).contains(&text.len()) && text.bytes().all(is_allowed)
+}
+
+/// The name of a node, chosen by the operator. Unique among the members of a cluster.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct NodeName(Arc<str>);
+
+impl NodeName {
+    /// The name as text.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl FromStr for NodeName {
+    type Err = Invalid;
+
+    fn from_str(text: &str) -> Result<Self, Invalid> {
+        if is_name(text) { Ok(Self(text.into())) } else { Err(Invalid::NodeName(text.to_owned())) }
+    }
+}
+
+impl fmt::Display for NodeName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+/// A name that a client gives to a write, so that it can send the write again.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct WriteId(Arc<str>);
+
+impl WriteId {
+    /// The id as text.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl fmt::Display for WriteId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl FromStr for WriteId {
+    type Err = Invalid;
+
+    fn from_str(text: &str) -> Result<Self, Invalid> {
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_~.:".contains(&byte);
+        // A path with only dots means another directory.
+        let is_valid = (1..=WRITE_ID_MAX_BYTES).contains(&text.len())
+            && text.bytes().all(is_allowed)
+            && text.bytes().any(|byte| byte != b'.');
+        if is_valid { Ok(Self(text.into())) } else { Err(Invalid::WriteId(text.to_owned())) }
+    }
+}
+
+/// The id of a lease, from 1 to 2^63-1, so that it fits into a signed number of etcd's API. As text
+/// it has 16 hexadecimal digits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct LeaseId(NonZeroU64);
+
+impl LeaseId {
+    /// Checks the number.
+    pub fn new(number: u64) -> Option<Self> {
+        NonZeroU64::new(number).filter(|id| id.get() <= i64::MAX.cast_unsigned()).map(Self)
+    }
+
+    /// The number.
+    pub const fn get(self) -> u64 {
+        self.0.get()
+    }
+}
+
+impl fmt::Display for LeaseId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+impl FromStr for LeaseId {
+    type Err = Invalid;
+
+    fn from_str(text: &str) -> Result<Self, Invalid> {
+        let is_hex = (1..=16).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_hexdigit());
+        let number = u64::from_str_radix(text, 16).ok().filter(|_| is_hex);
+        number.and_then(Self::new).ok_or_else(|| Invalid::LeaseId(text.to_owned()))
+    }
+}
+
+/// The identity of a cluster: 128 random bits, created with the cluster.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ClusterId([u8; 16]);
+
+impl ClusterId {
+    /// Wraps the 16 bytes.
+    pub const fn from_bytes(bytes: [u8; 16]) -> Self {
+        Self(bytes)
+    }
+
+    /// The 16 bytes, as in files and in messages between nodes.
+    pub const fn to_bytes(self) -> [u8; 16] {
+        self.0
+    }
+}
+
+impl FromStr for ClusterId {
+    type Err = Invalid;
+
+    fn from_str(text: &str) -> Result<Self, Invalid> {
+        let invalid = || Invalid::ClusterId(text.to_owned());
+        if text.len() != 32 || !text.chars().all(|c| c.is_ascii_hexdigit()) {
+            return Err(invalid());
+        }
+        let number = u128::from_str_radix(text, 16).map_err(|_| invalid())?;
+        Ok(Self(number.to_be_bytes()))
+    }
+}
+
+impl fmt::Display for ClusterId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}", u128::from_be_bytes(self.0))
+    }
+}
+
+impl fmt::Debug for ClusterId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "ClusterId({self})")
+    }
+}
+
+/// Defines a type for numbers of one kind.
+macro_rules! number {
+    ($(#[$doc:meta])* $name:ident) => {
+        $(#[$doc])*
+        #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        pub struct $name(u64);
+
+        impl $name {
+            /// Wraps the number.
+            pub const fn new(number: u64) -> Self {
+                Self(number)
+            }
+
+            /// The number.
+            pub const fn get(self) -> u64 {
+                self.0
+            }
+        }
+
+        impl fmt::Display for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                write!(f, "{}", self.0)
+            }
+        }
+    };
+}
+
+number! {
+    /// The number of a node in the consensus protocol. Never reused: a node that starts with an
+    /// empty disk gets a new number.
+    RaftId
+}
+number! {
+    /// A random number for one run of a node's process. A node that receives its own number from an
+    /// address knows that the address is its own, however it was written.
+    Instance
+}
+number! {
+    /// A period in which at most one node leads. Increases with every election.
+    Term
+}
+number! {
+    /// The position of an entry in the replicated log. Indexes are consecutive and start at 0.
+    Index
+}
+
+impl Index {
+    /// The next index. Saturates at 2^64-1, which no log reaches.
+    #[must_use]
+    pub const fn next(self) -> Self {
+        Self(self.0.saturating_add(1))
+    }
+
+    /// The previous index; `None` for index 0.
+    pub const fn previous(self) -> Option<Self> {
+        match self.0.checked_sub(1) {
+            Some(previous) => Some(Self(previous)),
+            None => None,
+        }
+    }
+}
+
+/// The index of an entry and the term in which it was appended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Position {
+    /// Term of the leader that appended the entry.
+    pub term: Term,
+    /// Index of the entry.
+    pub index: Index,
+}
+
+/// The root of a node's HTTP server, in the normal form `http://host:port`. Two different URLs can
+/// still reach the same node (`localhost` and `127.0.0.1`); [`Instance`] detects that.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct NodeUrl(Arc<str>);
+
+impl NodeUrl {
+    /// The URL as text.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    /// Host and port, like `host1:5000`.
+    pub fn authority(&self) -> &str {
+        self.0.strip_prefix("http://").unwrap_or_default()
+    }
+
+    /// The host name, or the IP address without brackets.
+    pub fn host(&self) -> &str {
+        let host = self.authority().rsplit_once(':');
+        host.map_or("", |(host, _)| host.trim_start_matches('[').trim_end_matches(']'))
+    }
+
+    /// The same URL for TLS: it begins with `https://`.
+    pub fn with_tls(&self) -> String {
+        self.0.replacen("http://", "https://", 1)
+    }
+
+    /// Whether the URL leads to the machine that uses it.
+    pub fn is_loopback(&self) -> bool {
+        let host = self.host();
+        host == "localhost" || host.parse::<Ipv4Addr>().is_ok_and(|ip| ip.is_loopback())
+    }
+}
+
+impl FromStr for NodeUrl {
+    type Err = Invalid;
+
+    fn from_str(text: &str) -> Result<Self, Invalid> {
+        // Membership entries store the length of a URL in two bytes, so longer texts are refused
+        // here.
+        if text.len() > NODE_URL_MAX_BYTES {
+            return Err(Invalid::NodeUrlTooLong(text.len()));
+        }
+        let invalid = |why| Invalid::NodeUrl(text.to_owned(), why);
+        let scheme_and_rest = text.split_once("://");
+        let rest = scheme_and_rest.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("http"));
+        let Some((_, rest)) = rest else { return Err(invalid("it must begin with http://")) };
+        let authority = rest.strip_suffix('/').unwrap_or(rest);
+        let (host, port) = match authority.rsplit_once(':') {
+            // Otherwise the last colon belongs to an IPv6 address.
+            Some((host, port)) if !port.ends_with(']') => (host, port),
+            _ => (authority, HTTP_PORT),
+        };
+        let bare_ipv6 = host.contains(':') && !host.starts_with('[');
+        let forbidden = |c: char| c.is_whitespace() || c.is_control() || "/?#@\\".contains(c);
+        if host.is_empty() || bare_ipv6 || host.chars().any(forbidden) {
+            return Err(invalid("the host must be a name or an IP address"));
+        }
+        if !host.is_ascii() {
+            return Err(invalid("the host must be ASCII: write the form that begins with xn--"));
+        }
+        let Some(port) = port.parse::<u16>().ok().filter(|port| *port != 0) else {
+            return Err(invalid("the port must be a number from 1 to 65535"));
+        };
+        let host = host.to_ascii_lowercase();
+        let ipv6 = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+        let written = match ipv6.and_then(|ipv6| ipv6.parse::<Ipv6Addr>().ok()) {
+            // Nodes and clients try all addresses of `localhost`, and a node listens at only one.
+            Some(Ipv6Addr::LOCALHOST) => format!("http://localhost:{port}"),
+            Some(ipv6) => format!("http://[{ipv6}]:{port}"),
+            None => format!("http://{host}:{port}"),
+        };
+        match written.len() {
+            0..=NODE_URL_MAX_BYTES => Ok(Self(written.into())),
+            long => Err(Invalid::NodeUrlTooLong(long)),
+        }
+    }
+}
+
+impl fmt::Display for NodeUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_with_its_entry_is_small_because_a_state_has_millions_of_them() {
+        assert_eq!((size_of::<(Key, KeyEntry)>(), size_of::<Option<KeyEntry>>()), (32, 8));
+    }
+
+    #[test]
+    fn a_node_name_is_a_label_and_the_seeds_names_are_valid() {
+        assert!("node_1".parse::<NodeName>().is_ok());
+        for wrong in ["", "a b", "ñ", "a/b", &"x".repeat(64)] {
+            assert!(wrong.parse::<NodeName>().is_err(), "{wrong:?}");
+        }
+    }
+
+    #[test]
+    fn a_node_url_is_written_in_one_way_however_it_was_given() {
+        for (given, written) in [
+            ("http://localhost:5001/", "http://localhost:5001"),
+            ("HTTP://LocalHost:05001", "http://localhost:5001"),
+            ("http://Node1.Example", "http://node1.example:80"),
+            ("http://[::1]:5000", "http://localhost:5000"),
+            ("http://[0FD0:0::0001]/", "http://[fd0::1]:80"),
+        ] {
+            let url: NodeUrl = given.parse().unwrap();
+            assert_eq!(url.as_str(), written, "{given}");
+            assert_eq!(written.parse(), Ok(url));
+        }
+        for wrong in
+            ["localhost:5000", "https://a:1", "http://", "http://:1", "http://a:0", "http://a:1/x"]
+        {
+            assert!(wrong.parse::<NodeUrl>().is_err(), "{wrong}");
+        }
+        assert!("http://::1:5000".parse::<NodeUrl>().is_err(), "an IPv6 address without brackets");
+        let foreign = "http://b\u{fc}cher:5000".parse::<NodeUrl>().unwrap_err().to_string();
+        assert!(foreign.contains("xn--"), "{foreign}");
+        // An HTTP client ignores these zeros, so such a URL could even be reachable.
+        let long = format!("http://{}127.0.0.1:5000", "0".repeat(70_000));
+        assert_eq!(long.parse::<NodeUrl>(), Err(Invalid::NodeUrlTooLong(70_021)));
+    }
+
+    #[test]
+    fn a_duration_is_a_number_with_its_unit() {
+        assert_eq!(parse_duration("500ms"), Ok(Duration::from_millis(500)));
+        assert_eq!(parse_duration("2s"), Ok(Duration::from_secs(2)));
+        assert_eq!(parse_duration("1m"), Ok(Duration::from_mins(1)));
+        assert_eq!(parse_duration("24h"), Ok(Duration::from_hours(24)));
+        let wrong =
+            ["", "5", "s", "-1s", "+1s", "1.5s", "1 s", "1d", "1S", "18446744073709551615m"];
+        for wrong in wrong {
+            assert_eq!(parse_duration(wrong), Err(Invalid::Duration(wrong.to_owned())));
+        }
+    }
+
+    #[test]
+    fn a_cluster_id_survives_its_text() {
+        let id = ClusterId::from_bytes([7; 16]);
+        assert_eq!(id.to_string().parse::<ClusterId>(), Ok(id));
+        assert!("+0000000000000000000000000000000".parse::<ClusterId>().is_err());
+    }
+}

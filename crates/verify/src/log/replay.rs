@@ -1,0 +1,197 @@
+//! Replays the log: applies the entries in order, as a node does, and compares the results.
+
+use std::collections::HashMap;
+
+use super::Merged;
+use crate::history::{Change, Found, History, Item, Operation, Outcome, Scan};
+use crate::verdict::Coverage;
+use crate::violation::{Rule, Violation, shown};
+
+/// A key after the entries that were applied so far, or as a node showed it.
+#[derive(Clone, Copy, Default, PartialEq)]
+struct KeyState<'a> {
+    value: &'a str,
+    modified: u64,
+    created: u64,
+    /// 0 if it is not known.
+    version: u64,
+}
+
+#[derive(Default)]
+struct State<'a>(HashMap<&'a str, KeyState<'a>>);
+
+impl<'a> State<'a> {
+    fn modified(&self, key: &str) -> Option<u64> {
+        self.0.get(key).map(|held| held.modified)
+    }
+
+    /// Applies a change. Returns whether it changed anything.
+    fn apply(&mut self, index: u64, change: &'a Change) -> bool {
+        for (key, value) in change.effects() {
+            if !change.condition().holds(self.modified(key)) {
+                return false;
+            }
+            let before = self.0.remove(key);
+            if let Some(value) = value {
+                let created = before.map_or(index, |before| before.created);
+                let version = before.map_or(0, |before| before.version).saturating_add(1);
+                self.0.insert(key, KeyState { value, modified: index, created, version });
+            }
+        }
+        true
+    }
+}
+
+/// What must be compared after an index was applied.
+enum Checkpoint<'a> {
+    Read(usize, &'a str, Option<&'a Found>),
+    Scan(&'a Scan),
+}
+
+/// Compares every read and every scan with the result of the log.
+pub(super) fn check(
+    history: &History,
+    merged: &Merged<'_>,
+    by_index: &HashMap<u64, usize>,
+    coverage: &mut Coverage,
+    out: &mut Vec<Violation>,
+) {
+    let mut looks = looks(history).into_iter().peekable();
+    let mut state = State::default();
+    for (index, entry) in merged {
+        while let Some((_, look)) = looks.next_if(|(at, _)| at < index) {
+            compare(&state, &look, coverage, out);
+        }
+        let Some(change) = &entry.change else { continue };
+        let key = change.effects().next().map_or("", |(key, _)| key);
+        let before = state.modified(key);
+        let changed = state.apply(*index, change);
+        if let Some(number) = by_index.get(index)
+            && let Some(operation) = history.operations.get(*number)
+            && let Some(says) = told_wrong(operation, changed, before)
+        {
+            let says = format!("{says} at index {index}");
+            out.push(Violation::new(Rule::Replay, [*number], says).of_key(key));
+        }
+    }
+    let last = merged.keys().next_back().copied().unwrap_or(0);
+    for (index, look) in looks {
+        if index <= last {
+            compare(&state, &look, coverage, out);
+            continue;
+        }
+        let says = format!("data was read at index {index}, but the log ends at {last}");
+        let read = if let Checkpoint::Read(number, ..) = look { Some(number) } else { None };
+        out.push(Violation::new(Rule::Replay, read, says));
+    }
+}
+
+/// Reads and scans, ordered by their index.
+fn looks(history: &History) -> Vec<(u64, Checkpoint<'_>)> {
+    let reads = history.operations.iter().enumerate().filter_map(|(number, operation)| {
+        let (key, _) = operation.read_key()?;
+        match &operation.outcome {
+            Outcome::Read { index, found } => {
+                Some((*index, Checkpoint::Read(number, key, found.as_ref())))
+            }
+            _ => None,
+        }
+    });
+    let scans = history.scans.iter().map(|scan| (scan.index, Checkpoint::Scan(scan)));
+    let mut looks: Vec<_> = reads.chain(scans).collect();
+    looks.sort_by_key(|(index, _)| *index);
+    looks
+}
+
+/// Explains how an answer contradicts the replay of its entry.
+fn told_wrong(operation: &Operation, changed: bool, before: Option<u64>) -> Option<String> {
+    match &operation.outcome {
+        Outcome::Changed { .. } if !changed => {
+            Some("the change was acknowledged, but its condition did not hold".to_owned())
+        }
+        Outcome::Changed { existed: Some(existed), .. } if *existed != before.is_some() => {
+            let was = if *existed { "existed" } else { "did not exist" };
+            Some(format!("the answer says that the key {was}, but the log says otherwise"))
+        }
+        Outcome::PreconditionFailed { .. } if changed => {
+            Some("the answer says that the precondition failed, but it held".to_owned())
+        }
+        Outcome::PreconditionFailed { actual } if *actual != before => Some(format!(
+            "the answer says that the key's last change was {}, but the log says {}",
+            index_text(*actual),
+            index_text(before)
+        )),
+        _ => None,
+    }
+}
+
+fn index_text(index: Option<u64>) -> String {
+    index.map_or_else(|| "none (no such key)".to_owned(), |index| format!("at {index}"))
+}
+
+fn compare(
+    state: &State<'_>,
+    look: &Checkpoint<'_>,
+    coverage: &mut Coverage,
+    out: &mut Vec<Violation>,
+) {
+    match look {
+        Checkpoint::Read(number, key, found) => {
+            coverage.reads += 1;
+            let held = state.0.get(key);
+            let read = found.map(|Found { value, modify_index }| KeyState {
+                value,
+                modified: *modify_index,
+                ..held.copied().unwrap_or_default()
+            });
+            if read.as_ref() != held {
+                let (read, held) = (text(read.as_ref()), text(held));
+                let says = format!("the read shows {read}, but the log says {held}");
+                out.push(Violation::new(Rule::Replay, [*number], says).of_key(*key));
+            }
+        }
+        Checkpoint::Scan(scan) => {
+            coverage.scans += 1;
+            out.extend(scanned_wrong(state, scan));
+        }
+    }
+}
+
+fn text(held: Option<&KeyState<'_>>) -> String {
+    match held {
+        None => "nothing".to_owned(),
+        Some(KeyState { value, modified, version: 0, .. }) => {
+            format!("{}, changed at {modified}", shown(value))
+        }
+        Some(KeyState { value, modified, created, version }) => {
+            let value = shown(value);
+            format!("{value}, changed at {modified}, created at {created}, version {version}")
+        }
+    }
+}
+
+/// The first key of a scan that differs from the log.
+fn scanned_wrong(state: &State<'_>, scan: &Scan) -> Option<Violation> {
+    let mut there: HashMap<&str, KeyState<'_>> = HashMap::new();
+    for Item { key, value, modify_index, create_index, version } in &scan.items {
+        let log = state.0.get(key.as_str()).copied().unwrap_or_default();
+        let held = KeyState {
+            value,
+            modified: *modify_index,
+            created: create_index.unwrap_or(log.created),
+            version: version.unwrap_or(log.version),
+        };
+        there.insert(key, held);
+    }
+    let mut keys: Vec<&str> = there.keys().chain(state.0.keys()).copied().collect();
+    keys.sort_unstable();
+    let key = keys.into_iter().find(|key| there.get(key) != state.0.get(key))?;
+    let says = format!(
+        "at index {} {} has {}, but the log says {}",
+        scan.index,
+        shown(&scan.node),
+        text(there.get(key)),
+        text(state.0.get(key))
+    );
+    Some(Violation::new(Rule::Replay, [], says).of_key(key))
+}

@@ -1,0 +1,157 @@
+//! The errors of the log, worded for the operator.
+//!
+//! Errors can be cloned, because every waiting request receives the first disk failure. After such
+//! a failure `consensus` stops the node, and the process exits with code 74 or 75.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bitacora_os::disk;
+use bitacora_types::Index;
+
+/// Why a log operation failed or was refused.
+#[derive(Debug, Clone, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages explain the errors")]
+pub enum WalError {
+    /// The operating system reported an error. After a failed write or sync the log stops (W3).
+    #[error("cannot {doing} {path}: {source}")]
+    Io {
+        doing: &'static str,
+        path: PathBuf,
+        #[source]
+        source: Arc<io::Error>,
+    },
+    #[error("the log stopped after a disk failure: {first}")]
+    Poisoned {
+        #[source]
+        first: Arc<WalError>,
+    },
+    #[error("the log is closed")]
+    Closed,
+    #[error("the log's queue is full")]
+    Full,
+    #[error("the next entry must have index {expected}, not {found}")]
+    Gap { expected: Index, found: Index },
+    #[error("the record has {bytes} bytes; the limit is {limit}")]
+    TooLarge { bytes: u64, limit: u64 },
+    #[error("entries up to index {upto} are purged")]
+    Purged { upto: Index },
+    #[error("invalid log options: {0}")]
+    Options(&'static str),
+    #[error(
+        "the log is damaged in segment {segment} at byte {offset}{}: {damage}",
+        at_index(*index)
+    )]
+    Corrupt {
+        segment: u64,
+        offset: u64,
+        /// The first entry that cannot be trusted, if known.
+        index: Option<Index>,
+        damage: Damage,
+    },
+    #[error(
+        "{file} belongs to {found}, but this is {expected}: the data directories of two nodes \
+         were mixed up. Start this node with its own data directory"
+    )]
+    Foreign { file: String, found: String, expected: String },
+    #[error(
+        "{file} has format version {found}; this release reads versions up to {known}. Start this \
+         node with the newer release"
+    )]
+    Version { file: String, found: u16, known: u16 },
+    #[error("unknown file {0:?} in the log directory: move it to another directory")]
+    UnknownFile(String),
+    #[error("no log in {0}, although this node has run before: its entries and votes are lost")]
+    Missing(PathBuf),
+}
+
+impl WalError {
+    /// Whether the files themselves are wrong, so that opening the log again does not help.
+    pub fn is_damage(&self) -> bool {
+        match self {
+            Self::Corrupt { .. }
+            | Self::Foreign { .. }
+            | Self::Version { .. }
+            | Self::UnknownFile(_)
+            | Self::Missing(_) => true,
+            Self::Io { .. }
+            | Self::Poisoned { .. }
+            | Self::Closed
+            | Self::Full
+            | Self::Gap { .. }
+            | Self::TooLarge { .. }
+            | Self::Purged { .. }
+            | Self::Options(_) => false,
+        }
+    }
+
+    /// Whether the disk is full. This can pass, and the log is not damaged by it.
+    pub fn is_full(&self) -> bool {
+        match self {
+            Self::Io { source, .. } => disk::is_full(source),
+            Self::Poisoned { first } => first.is_full(),
+            Self::Closed
+            | Self::Full
+            | Self::Gap { .. }
+            | Self::TooLarge { .. }
+            | Self::Purged { .. }
+            | Self::Options(_)
+            | Self::Corrupt { .. }
+            | Self::Foreign { .. }
+            | Self::Version { .. }
+            | Self::UnknownFile(_)
+            | Self::Missing(_) => false,
+        }
+    }
+
+    pub(crate) fn io(doing: &'static str, path: &Path, source: io::Error) -> Self {
+        Self::Io { doing, path: path.to_owned(), source: Arc::new(source) }
+    }
+
+    /// The error for requests that arrive after the failure `first`.
+    pub(crate) fn poisoned(first: &Self) -> Self {
+        match first {
+            Self::Poisoned { .. } | Self::Closed => first.clone(),
+            first => Self::Poisoned { first: Arc::new(first.clone()) },
+        }
+    }
+}
+
+fn at_index(index: Option<Index>) -> String {
+    index.map_or(String::new(), |index| format!(" (entries from index {index} on)"))
+}
+
+/// What is wrong with a segment file.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages explain the errors")]
+pub enum Damage {
+    #[error("the file's header is unreadable")]
+    Header,
+    #[error("the file has {found} bytes, expected {expected}")]
+    Length { expected: u64, found: u64 },
+    #[error("the header says that this is segment {0}: the file was renamed or copied")]
+    Name(u64),
+    /// A segment number is missing between the others.
+    #[error("the file is missing")]
+    Absent,
+    #[error("the segment does not continue the one before it")]
+    Chain,
+    /// Both batches are valid, but one between them is missing.
+    #[error("a batch does not continue the one before it")]
+    BatchChain,
+    #[error("a batch is damaged, although the batch at byte {later} says that it was durable")]
+    Rot { later: u64 },
+    #[error("the segment has no seal, although the next segment contains data")]
+    Unsealed,
+    /// The oldest segment is empty. Older segments are removed only after the next one repeats
+    /// their votes and purge frontier.
+    #[error("the oldest segment has no valid batch")]
+    NoState,
+    #[error("{0}")]
+    Records(&'static str),
+    #[error("the entry's checksum is wrong")]
+    Entry,
+    #[error("the entry is in none of the files")]
+    EntryAbsent,
+}

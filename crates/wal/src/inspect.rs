@@ -1,0 +1,129 @@
+//! Reads the log of a stopped node for `bitacora check`. Changes nothing.
+//!
+//! It takes the owner from the headers of the files, and checks them with the code that
+//! [`super::open`] uses.
+
+use std::path::Path;
+
+use bitacora_os::disk::{Disk, OpenMode};
+use bitacora_types::{ClusterId, Index, RaftId};
+
+use super::error::{Damage, WalError};
+use super::scan::{Listing, Loaded, Torn, Walk, remains};
+use super::segment::{Map, Segment};
+
+/// What a log contains, and whether it is damaged.
+#[derive(Debug, Clone, Default)]
+pub struct Report {
+    /// The cluster and the node that own the log, from its oldest segment.
+    pub owner: Option<(ClusterId, RaftId)>,
+    /// The segments that could be read, oldest first.
+    pub segments: Vec<SegmentReport>,
+    /// The result for the whole log.
+    pub verdict: Verdict,
+    /// Last purged index.
+    pub purged: Option<Index>,
+    /// First entry.
+    pub first: Option<Index>,
+    /// Last entry.
+    pub last: Option<Index>,
+    /// Whether a vote is saved.
+    pub has_vote: bool,
+    /// Whether a committed hint is saved.
+    pub has_committed: bool,
+    /// Number of spare files.
+    pub spares: usize,
+}
+
+/// One segment.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SegmentReport {
+    /// Segment number.
+    pub id: u64,
+    /// Lowest index that was appended in this segment. The entry may have been truncated or purged
+    /// since.
+    pub first: Option<Index>,
+    /// Index that was appended last in this segment.
+    pub last: Option<Index>,
+    /// Number of valid batches, not counting the seal.
+    pub batches: u64,
+    /// Offset of the end of the last valid batch.
+    pub used_bytes: u64,
+    /// Size of the file.
+    pub size_bytes: u64,
+    /// Whether the segment was closed because the log continues in the next one.
+    pub sealed: bool,
+}
+
+/// What would happen if the log were opened.
+#[derive(Debug, Clone, Default)]
+pub enum Verdict {
+    /// It opens without repairs.
+    #[default]
+    Clean,
+    /// It opens after the incomplete last write is cut off.
+    TornTail(Torn),
+    /// It does not open.
+    Refused(WalError),
+}
+
+/// Reads the whole log of a stopped node.
+///
+/// # Errors
+/// The directory cannot be listed, or contains an unknown file. Damage is not an error here: it is
+/// in the report.
+pub fn inspect(disk: &dyn Disk, dir: &Path) -> Result<Report, WalError> {
+    let listing = Listing::read(disk, dir)?;
+    let mut report = Report { spares: listing.spares.len(), ..Report::default() };
+    let read = read_all(disk, dir, &listing, &mut report);
+    report.verdict = read.unwrap_or_else(Verdict::Refused);
+    Ok(report)
+}
+
+fn read_all(
+    disk: &dyn Disk,
+    dir: &Path,
+    listing: &Listing,
+    report: &mut Report,
+) -> Result<Verdict, WalError> {
+    let mut walk: Option<Walk> = None;
+    let mut map = Map::default();
+    let mut verdict = Verdict::Clean;
+    for id in &listing.segments {
+        let loaded = Loaded::read(disk, dir, *id, OpenMode::Read)?;
+        let owner = (loaded.header.cluster, loaded.header.node);
+        report.owner.get_or_insert(owner);
+        let walk = walk.get_or_insert_with(|| Walk::new(owner.0, owner.1));
+        let is_last = Some(id) == listing.segments.last();
+        let stepped = walk.step(&loaded, is_last);
+        report.purged = walk.content.purged_upto();
+        report.first = walk.content.range.map(|(first, _)| first);
+        report.last = walk.content.range.map(|(_, last)| last);
+        report.has_vote = walk.content.vote.is_some();
+        report.has_committed = walk.content.committed.is_some();
+        let scan = stepped?;
+        map.push_segment(Segment::new(*id, loaded.file.clone()));
+        walk.changes.drain(..).for_each(|change| map.change(change));
+        report.segments.push(SegmentReport {
+            id: scan.id,
+            first: scan.first,
+            last: scan.last,
+            batches: scan.batches,
+            used_bytes: scan.end,
+            size_bytes: loaded.header.size,
+            sealed: scan.sealed,
+        });
+        if is_last && let (_, Some(torn)) = remains(&loaded, &scan) {
+            verdict = Verdict::TornTail(torn);
+        }
+    }
+    match walk {
+        Some(walk) => walk.check_complete(map.first_absent(walk.content.range))?,
+        None if listing.spares.is_empty() => {}
+        None => {
+            let damage = Damage::Absent;
+            return Err(WalError::Corrupt { segment: 1, offset: 0, index: None, damage });
+        }
+    }
+    Ok(verdict)
+}

@@ -1,0 +1,247 @@
+//! The requests to the writer. Each is answered exactly once.
+//!
+//! Keeps invariant W4, listed in `mod.rs`: [`Callback`] runs after the bytes are durable, or with
+//! an error. It also runs if the request is dropped.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bitacora_types::Index;
+use bytes::Bytes;
+
+use super::error::WalError;
+
+/// Called once with the result of a request: `Ok` only after its bytes are durable. Runs on the
+/// writer's thread, or on the caller's thread if the request is refused. It must return quickly.
+pub type Callback = Box<dyn FnOnce(Result<(), WalError>) + Send>;
+
+/// The two values that the log keeps in addition to its entries.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Slot {
+    /// The vote. Durable when its request is done.
+    Vote,
+    /// The committed index, a hint. Written with the next batch and durable with the next sync
+    /// after that.
+    Committed,
+}
+
+/// What the writer should do.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Work {
+    Append { first: Index, payloads: Vec<Bytes> },
+    TruncateFrom(Index),
+    Save(Slot, Bytes),
+    Purge { upto: Index, note: Bytes },
+}
+
+/// The state that the caller saw. With it, the writer's report about an old request is not mistaken
+/// for one about current entries.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Stamp {
+    /// Increases when entries are removed from the end.
+    pub(crate) generation: u64,
+    /// The last entry, or the purge frontier, after this request.
+    pub(crate) last: Option<Index>,
+}
+
+/// One request to the writer. A [`Queue`] only transports it.
+pub struct Request {
+    pub(crate) work: Work,
+    pub(crate) stamp: Stamp,
+    pub(crate) completion: Completion,
+}
+
+impl Request {
+    /// Number of payload bytes, for the limits of queues and batches.
+    pub fn payload_bytes(&self) -> u64 {
+        let bytes = match &self.work {
+            Work::Append { payloads, .. } => {
+                payloads.iter().fold(0, |sum: usize, payload| sum.saturating_add(payload.len()))
+            }
+            Work::TruncateFrom(_) => 0,
+            Work::Save(_, bytes) | Work::Purge { note: bytes, .. } => bytes.len(),
+        };
+        u64::try_from(bytes).unwrap_or(u64::MAX)
+    }
+
+    /// Whether it may be answered before a sync.
+    pub(crate) fn is_hint(&self) -> bool {
+        matches!(self.work, Work::Save(Slot::Committed, _))
+    }
+}
+
+impl std::fmt::Debug for Request {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Request").field("work", &self.work).finish_non_exhaustive()
+    }
+}
+
+/// Holds a [`Callback`]. If it is dropped without a result, it reports [`WalError::Closed`].
+pub(crate) struct Completion {
+    done: Option<Callback>,
+    /// The requests that this one replaces.
+    older: Vec<Completion>,
+}
+
+impl Completion {
+    pub(crate) fn new(done: Callback) -> Self {
+        Self { done: Some(done), older: Vec::new() }
+    }
+
+    pub(crate) fn finish(mut self, result: Result<(), WalError>) {
+        for older in self.older.drain(..) {
+            older.finish(result.clone());
+        }
+        if let Some(done) = self.done.take() {
+            done(result);
+        }
+    }
+
+    /// Answers another request together with this one.
+    fn join(&mut self, mut older: Self) {
+        self.older.append(&mut older.older);
+        self.older.push(older);
+    }
+}
+
+impl Drop for Completion {
+    fn drop(&mut self) {
+        if let Some(done) = self.done.take() {
+            done(Err(WalError::Closed));
+        }
+    }
+}
+
+/// Delays hints on their way to the writer, so that a hint is written together with the next
+/// request and costs no write of its own. A newer hint replaces an older one, and at most one is in
+/// the queue. Implementations of [`Queue`] call it with their lock held.
+#[derive(Debug, Default)]
+pub struct Hints {
+    waiting: Option<Request>,
+    /// A hint is in the queue or is being written.
+    is_queued: Arc<AtomicBool>,
+    writer_is_idle: bool,
+}
+
+impl Hints {
+    /// Returns the request if it must be queued now. Hints are kept, unless the writer is idle:
+    /// then there may be no next request for a long time.
+    pub fn keep(&mut self, mut request: Request) -> Option<Request> {
+        if !request.is_hint() {
+            return Some(request);
+        }
+        if let Some(older) = self.waiting.take() {
+            request.completion.join(older.completion);
+        }
+        self.waiting = Some(request);
+        if self.writer_is_idle { self.take() } else { None }
+    }
+
+    /// Returns the hint that must be queued before the next request.
+    pub fn take(&mut self) -> Option<Request> {
+        if self.is_queued.load(Ordering::Relaxed) {
+            return None;
+        }
+        let mut hint = self.waiting.take()?;
+        self.is_queued.store(true, Ordering::Relaxed);
+        let is_queued = self.is_queued.clone();
+        let written = Box::new(move |_| is_queued.store(false, Ordering::Relaxed));
+        hint.completion.join(Completion::new(written));
+        Some(hint)
+    }
+
+    /// Takes a hint back that the queue refused.
+    pub(crate) fn put_back(&mut self, hint: Request) {
+        self.is_queued.store(false, Ordering::Relaxed);
+        self.waiting = Some(hint);
+    }
+
+    /// Returns the remaining hint when the queue closes.
+    pub fn last(&mut self) -> Option<Request> {
+        self.waiting.take()
+    }
+
+    /// Called when the writer has had no requests for a while. Returns the hint that it should
+    /// write now.
+    pub fn idle(&mut self) -> Option<Request> {
+        self.writer_is_idle = true;
+        self.take()
+    }
+
+    /// Called when the writer has requests again.
+    pub fn busy(&mut self) {
+        self.writer_is_idle = false;
+    }
+}
+
+/// Why a queue refused a request. It contains the request.
+#[derive(Debug)]
+pub enum Refused {
+    /// Too many requests are waiting.
+    Full(Request),
+    /// The writer has ended.
+    Closed(Request),
+}
+
+/// Transports requests to the writer, in the order of submission.
+pub trait Queue: Send + Sync + 'static {
+    /// Takes a request. Must not block or process it, because the view is locked during the call.
+    fn submit(&self, request: Request) -> Result<(), Refused>;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::Mutex;
+
+    #[test]
+    fn a_dropped_request_is_answered_with_an_error_w4() {
+        let heard = Arc::new(Mutex::new(Vec::new()));
+        let ear = heard.clone();
+        let done: Callback = Box::new(move |result| ear.lock().unwrap().push(result.is_ok()));
+        let work = Work::TruncateFrom(Index::new(0));
+        let stamp = Stamp::default();
+        drop(Request { work, stamp, completion: Completion::new(done) });
+        assert_eq!(*heard.lock().unwrap(), [false]);
+    }
+
+    fn request(work: Work, name: &'static str, heard: &Arc<Mutex<Vec<String>>>) -> Request {
+        let ear = heard.clone();
+        let done: Callback =
+            Box::new(move |result| ear.lock().unwrap().push(format!("{name} {}", result.is_ok())));
+        Request { work, stamp: Stamp::default(), completion: Completion::new(done) }
+    }
+
+    #[test]
+    fn the_newest_hint_waits_for_the_next_request_and_stands_for_those_before() {
+        let heard = Arc::default();
+        let hint = |name: &'static str| {
+            let work = Work::Save(Slot::Committed, Bytes::from_static(name.as_bytes()));
+            request(work, name, &heard)
+        };
+        let mut hints = Hints::default();
+        for name in ["1", "2", "3"] {
+            assert!(hints.keep(hint(name)).is_none());
+        }
+        assert!(hints.keep(request(Work::TruncateFrom(Index::new(0)), "cut", &heard)).is_some());
+        let newest = hints.take().unwrap();
+        assert_eq!(newest.work, Work::Save(Slot::Committed, Bytes::from_static(b"3")));
+        assert!(hints.keep(hint("4")).is_none());
+        assert!(hints.take().is_none(), "one is in the queue");
+        newest.completion.finish(Ok(()));
+        assert_eq!(*heard.lock().unwrap(), ["cut false", "1 true", "2 true", "3 true"]);
+        assert!(hints.take().is_some());
+    }
+
+    #[test]
+    fn a_hint_does_not_wait_when_the_writer_has_nothing_to_do() {
+        let heard = Arc::default();
+        let hint = |name| request(Work::Save(Slot::Committed, Bytes::new()), name, &heard);
+        let mut hints = Hints::default();
+        assert!(hints.keep(hint("1")).is_none());
+        drop(hints.idle().unwrap());
+        drop(hints.keep(hint("2")).unwrap());
+        hints.busy();
+        assert!(hints.keep(hint("3")).is_none());
+    }
+}

@@ -1,0 +1,489 @@
+//! The segment files: their names, how they are created and reused, and the position of each entry.
+//!
+//! Keeps invariants W5 and W6, listed in `mod.rs`. Because of W6, an entry costs four bytes of
+//! memory here: its offset.
+
+use std::collections::VecDeque;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Condvar, Mutex};
+use std::time::Duration;
+
+use bitacora_os::disk::{self, Disk, DiskFile, OpenMode};
+use bitacora_os::lock;
+use bitacora_types::Index;
+
+use super::Observer;
+use super::error::WalError;
+use super::format::Header;
+
+/// Spare segments to keep when the disk is short of space.
+const SPARES_MIN: usize = 2;
+/// Maximum number of spare segments. The log grows until the next snapshot, and a reused file does
+/// not have to be filled with zeros again.
+pub(crate) const SPARES_MAX: usize = 8;
+/// New files are filled with zeros in pieces of this size. Linux may cache each piece as one unit
+/// (a folio), and then visits all its blocks for each later write and sync of a single block.
+const ZERO_PIECE_BYTES: usize = 32 << 10;
+/// While commits are running, zeros are synced in steps of this size, because the syncs of commits
+/// queue behind them in the disk.
+const GENTLE_STEP_BYTES: u64 = 8 * ZERO_PIECE_BYTES as u64;
+/// Pause after each of these steps.
+const GENTLE_PAUSE: Duration = Duration::from_millis(2);
+/// How often to check whether a full disk has room again.
+const LOOK_FOR_ROOM: Duration = Duration::from_millis(100);
+
+/// What a file name in the log directory means.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Name {
+    Segment(u64),
+    Spare(u64),
+    Temporary,
+}
+
+impl Name {
+    pub(crate) fn parse(name: &str) -> Option<Self> {
+        if let Some(digits) = name.strip_suffix(".wal") {
+            let id = digits.parse().ok()?;
+            return (segment_name(id) == name).then_some(Self::Segment(id));
+        }
+        if let Some(rest) = name.strip_suffix(".tmp") {
+            return Self::parse(rest).map(|_| Self::Temporary);
+        }
+        let number = name.strip_prefix("spare.")?.parse().ok()?;
+        (spare_name(number) == name).then_some(Self::Spare(number))
+    }
+}
+
+pub(crate) fn segment_name(id: u64) -> String {
+    format!("{id:020}.wal")
+}
+
+pub(crate) fn spare_name(number: u64) -> String {
+    format!("spare.{number}")
+}
+
+/// Creates a file of `size` zeros. Its bytes are durable on return, its name is not.
+pub(crate) fn create_zeroed(
+    disk: &dyn Disk,
+    path: &Path,
+    size: u64,
+) -> Result<Arc<dyn DiskFile>, WalError> {
+    create_in_steps(disk, path, size, |_| Ok(()))
+}
+
+/// Like [`create_zeroed`], with a function to call after each step.
+fn create_in_steps(
+    disk: &dyn Disk,
+    path: &Path,
+    size: u64,
+    between: impl Fn(&dyn DiskFile) -> io::Result<()>,
+) -> Result<Arc<dyn DiskFile>, WalError> {
+    let file = disk.open(path, OpenMode::CreateNew).map_err(|e| WalError::io("create", path, e))?;
+    let write = || -> io::Result<()> {
+        let piece = vec![0; ZERO_PIECE_BYTES];
+        let mut at = 0_u64;
+        while at < size {
+            let wanted = usize::try_from(size.saturating_sub(at)).unwrap_or(usize::MAX);
+            let part = piece.get(..wanted.min(piece.len())).unwrap_or(&piece);
+            file.write_all_at(part, at)?;
+            at = at.saturating_add(part.len() as u64);
+            if at.is_multiple_of(GENTLE_STEP_BYTES) {
+                between(&*file)?;
+            }
+        }
+        file.sync_data()
+    };
+    write().map_err(|e| WalError::io("fill with zeros", path, e))?;
+    Ok(file)
+}
+
+/// Files that are ready to become the next segment. The writer shares them with the thread that
+/// prepares them, so that filling a file with zeros does not delay a commit.
+pub(crate) struct Spares {
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
+    size: u64,
+    ready: Mutex<VecDeque<PathBuf>>,
+    /// Notified when there may be a new spare, and when waiting ends.
+    changed: Condvar,
+    next_number: AtomicU64,
+    /// Whether to wait for room on a full disk and to prepare spares. False when the log closes.
+    waits: AtomicBool,
+    /// Free bytes in the current segment.
+    left: AtomicU64,
+    /// Current maximum number of spares.
+    most: AtomicUsize,
+}
+
+impl Spares {
+    /// Starts with the spares found in the directory.
+    pub(crate) fn new(disk: Arc<dyn Disk>, dir: &Path, size: u64, numbers: &[u64]) -> Self {
+        let ready = numbers.iter().map(|number| dir.join(spare_name(*number))).collect();
+        let next = numbers.iter().max().map_or(0, |number| number.saturating_add(1));
+        Self {
+            disk,
+            dir: dir.to_owned(),
+            size,
+            ready: Mutex::new(ready),
+            changed: Condvar::new(),
+            next_number: AtomicU64::new(next),
+            waits: AtomicBool::new(false),
+            left: AtomicU64::new(0),
+            most: AtomicUsize::new(SPARES_MAX),
+        }
+    }
+
+    /// Sets the number of free bytes in the current segment.
+    pub(crate) fn set_left(&self, bytes: u64) {
+        self.left.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Bytes that the log can write without allocating more disk space.
+    pub(crate) fn room(&self) -> u64 {
+        let spares = lock(&self.ready).len() as u64;
+        spares.saturating_mul(self.size).saturating_add(self.left.load(Ordering::Relaxed))
+    }
+
+    /// From now on, a full disk is waited for: the rest of the node may free space.
+    pub(crate) fn wait_for_room(&self) {
+        self.waits.store(true, Ordering::Relaxed);
+    }
+
+    /// From now on, a full disk is an error, also for callers that are already waiting, and no
+    /// spares are prepared.
+    pub(crate) fn stop_waiting(&self) {
+        self.waits.store(false, Ordering::Relaxed);
+        self.changed.notify_all();
+    }
+
+    /// Waits a moment for room on the disk or for a new spare.
+    pub(crate) fn pause(&self) {
+        self.wait(LOOK_FOR_ROOM);
+    }
+
+    /// Waits for a change, unless the log closes.
+    fn wait(&self, timeout: Duration) {
+        // Not `os::lock`, because a `Condvar` needs the plain guard.
+        if let Ok(ready) = self.ready.lock()
+            && self.waits.load(Ordering::Relaxed)
+        {
+            drop(self.changed.wait_timeout(ready, timeout));
+        }
+    }
+
+    fn next_path(&self) -> PathBuf {
+        self.dir.join(spare_name(self.next_number.fetch_add(1, Ordering::Relaxed)))
+    }
+
+    pub(crate) fn segment_path(&self, id: u64) -> PathBuf {
+        self.dir.join(segment_name(id))
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        lock(&self.ready).is_empty()
+    }
+
+    /// Prepares one spare if there is none, in small steps, so that commits are hardly delayed.
+    /// Without the pauses if the current segment is more than half full. Stops early when the log
+    /// closes: the next start removes the incomplete file.
+    pub(crate) fn prepare_gently(&self) -> Result<(), WalError> {
+        let closes = || !self.waits.load(Ordering::Relaxed);
+        if closes() || !self.is_empty() {
+            return Ok(());
+        }
+        let made = self.make(self.size, |file| {
+            if closes() {
+                return Err(io::ErrorKind::Interrupted.into());
+            }
+            if self.left.load(Ordering::Relaxed) > self.size / 2 {
+                file.sync_data()?;
+                self.wait(GENTLE_PAUSE);
+            }
+            Ok(())
+        });
+        match made {
+            Ok(path) => lock(&self.ready).push_back(path),
+            Err(_) if closes() => {}
+            Err(error) => return Err(error),
+        }
+        self.changed.notify_all();
+        Ok(())
+    }
+
+    /// Creates a file that can become a segment. Its name need not be durable: if it is lost,
+    /// another spare is created.
+    fn make(
+        &self,
+        size: u64,
+        between: impl Fn(&dyn DiskFile) -> io::Result<()>,
+    ) -> Result<PathBuf, WalError> {
+        let path = self.next_path();
+        let mut temporary = path.clone().into_os_string();
+        temporary.push(".tmp");
+        let temporary = PathBuf::from(temporary);
+        self.look_for_room(&temporary, size)?;
+        let created = create_in_steps(&*self.disk, &temporary, size, between);
+        if let Err(error) = created {
+            // An incomplete spare is useless and takes space on the full disk.
+            if error.is_full() {
+                let _ = self.disk.remove(&temporary);
+            }
+            return Err(error);
+        }
+        let renamed = self.disk.rename(&temporary, &path);
+        renamed.map_err(|e| WalError::io("rename", &temporary, e))?;
+        Ok(path)
+    }
+
+    /// Checks the free space first, so that the last bytes of a disk are not spent on an incomplete
+    /// spare.
+    fn look_for_room(&self, path: &Path, size: u64) -> Result<(), WalError> {
+        let Ok(space) = self.disk.space(&self.dir) else { return Ok(()) };
+        if space.free >= size {
+            return Ok(());
+        }
+        Err(WalError::io("fill with zeros", path, disk::no_room(size, space.free)))
+    }
+
+    /// Returns the file for the next segment: a spare, or a new file if no spare is ready or the
+    /// segment must be larger. If the disk is full it waits for room, if allowed. Nothing can be
+    /// lost meanwhile, because nothing was written yet.
+    pub(crate) fn take(&self, size: u64, observer: &dyn Observer) -> Result<PathBuf, WalError> {
+        let mut is_told = false;
+        loop {
+            if size == self.size
+                && let Some(path) = lock(&self.ready).pop_front()
+            {
+                return Ok(path);
+            }
+            match self.make(size, |_| Ok(())) {
+                Err(error) if error.is_full() && self.waits.load(Ordering::Relaxed) => {
+                    if !std::mem::replace(&mut is_told, true) {
+                        observer.waits_for_room(&error);
+                    }
+                    self.pause();
+                }
+                made => return made,
+            }
+        }
+    }
+
+    /// Says whether the disk has room for the maximum number of spares. If not, surplus spares are
+    /// removed. Returns whether any were removed.
+    pub(crate) fn allow_many(&self, allowed: bool) -> Result<bool, WalError> {
+        let most = if allowed { SPARES_MAX } else { SPARES_MIN };
+        self.most.store(most, Ordering::Relaxed);
+        let mut ready = lock(&self.ready);
+        let keep = ready.len().min(most);
+        // Files are removed without the lock, because this is slow and the writer must not wait for
+        // it.
+        let too_many = ready.split_off(keep);
+        drop(ready);
+        let remove = |path: &PathBuf| match self.disk.remove(path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                Some(WalError::io("remove", path, error))
+            }
+            _ => None,
+        };
+        let mut errors: Vec<_> = too_many.iter().filter_map(remove).collect();
+        errors.pop().map_or(Ok(!too_many.is_empty()), Err)
+    }
+
+    /// Keeps the file of a purged segment as a spare, or removes it. The directory is synced before
+    /// the file can be written again, so that its old name is durably gone.
+    pub(crate) fn retire(&self, segment: &Segment) -> Result<(), WalError> {
+        let path = self.segment_path(segment.id);
+        let length = segment.file.len().map_err(|e| WalError::io("look at", &path, e))?;
+        let wanted =
+            length == self.size && lock(&self.ready).len() < self.most.load(Ordering::Relaxed);
+        let kept = wanted.then(|| self.next_path());
+        let result = match &kept {
+            Some(spare) => self.disk.rename(&path, spare),
+            None => self.disk.remove(&path),
+        };
+        result.map_err(|e| WalError::io("retire", &path, e))?;
+        self.disk.sync_dir(&self.dir).map_err(|e| WalError::io("sync", &self.dir, e))?;
+        if let Some(spare) = kept {
+            lock(&self.ready).push_back(spare);
+            self.changed.notify_all();
+        }
+        Ok(())
+    }
+
+    /// Turns the file at `from` into the segment that `header` describes: writes and syncs the
+    /// header, then renames the file and syncs the directory (W5). Returns the file and the CRC
+    /// that the first batch needs.
+    pub(crate) fn install(
+        &self,
+        from: &Path,
+        header: &Header,
+    ) -> Result<(Arc<dyn DiskFile>, u32), WalError> {
+        let to = self.segment_path(header.segment);
+        let (block, crc) = header.encode();
+        let open = self.disk.open(from, OpenMode::Write);
+        let file = open.map_err(|e| WalError::io("open", from, e))?;
+        file.write_all_at(&block, 0).map_err(|e| WalError::io("write", from, e))?;
+        file.sync_data().map_err(|e| WalError::io("sync", from, e))?;
+        self.disk.rename(from, &to).map_err(|e| WalError::io("rename", from, e))?;
+        self.disk.sync_dir(&self.dir).map_err(|e| WalError::io("sync", &self.dir, e))?;
+        Ok((file, crc))
+    }
+}
+
+/// One segment and the positions of its entries.
+pub(crate) struct Segment {
+    pub(crate) id: u64,
+    pub(crate) file: Arc<dyn DiskFile>,
+    first: Index,
+    offsets: Vec<u32>,
+}
+
+impl Segment {
+    pub(crate) fn new(id: u64, file: Arc<dyn DiskFile>) -> Self {
+        Self { id, file, first: Index::default(), offsets: Vec::new() }
+    }
+
+    /// First and last index in this segment.
+    pub(crate) fn range(&self) -> Option<(Index, Index)> {
+        let more = u64::try_from(self.offsets.len()).ok()?.checked_sub(1)?;
+        Some((self.first, Index::new(self.first.get().saturating_add(more))))
+    }
+
+    /// Offsets of the entries from index `from` on.
+    pub(crate) fn offsets_from(&self, from: Index) -> &[u32] {
+        let skip = from.get().checked_sub(self.first.get());
+        let skip = skip.and_then(|skip| usize::try_from(skip).ok());
+        skip.and_then(|skip| self.offsets.get(skip..)).unwrap_or_default()
+    }
+
+    fn truncate_from(&mut self, from: Index) {
+        let keep = from.get().saturating_sub(self.first.get());
+        self.offsets.truncate(usize::try_from(keep).unwrap_or(usize::MAX));
+    }
+
+    fn push(&mut self, index: Index, offset: u32) {
+        // If the new entry does not follow the others, those were purged, or truncated below the
+        // purge frontier. They are never read again.
+        let follows = self.range().is_some_and(|(_, last)| last.next() == index);
+        if !follows {
+            self.offsets.clear();
+            self.first = index;
+        }
+        self.offsets.push(offset);
+    }
+}
+
+/// A change to the positions of entries.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Change {
+    /// The entry at this index begins at this offset of the newest segment.
+    Entry(Index, u32),
+    /// Entries from this index on were removed.
+    TruncateFrom(Index),
+    /// All entries were removed.
+    Clear,
+}
+
+/// The position of each durable entry.
+#[derive(Default)]
+pub(crate) struct Map {
+    segments: VecDeque<Segment>,
+}
+
+impl Map {
+    pub(crate) fn push_segment(&mut self, segment: Segment) {
+        self.segments.push_back(segment);
+    }
+
+    pub(crate) fn change(&mut self, change: Change) {
+        match change {
+            Change::Entry(index, offset) => {
+                if let Some(newest) = self.segments.back_mut() {
+                    newest.push(index, offset);
+                }
+            }
+            Change::TruncateFrom(from) => {
+                self.segments.iter_mut().for_each(|segment| segment.truncate_from(from));
+            }
+            Change::Clear => {
+                self.segments.iter_mut().for_each(|segment| segment.offsets.clear());
+            }
+        }
+    }
+
+    /// The segment that contains the entry.
+    pub(crate) fn find(&self, index: Index) -> Option<&Segment> {
+        let has = |segment: &&Segment| {
+            segment.range().is_some_and(|(first, last)| first <= index && index <= last)
+        };
+        self.segments.iter().rev().find(has)
+    }
+
+    /// Removes and returns the oldest segment if all its entries are purged. Never returns the
+    /// newest segment.
+    pub(crate) fn pop_purged(&mut self, purged: Index) -> Option<Segment> {
+        let oldest = self.segments.front()?;
+        let needed = oldest.range().is_some_and(|(_, last)| last > purged);
+        if needed || self.segments.len() < 2 {
+            return None;
+        }
+        self.segments.pop_front()
+    }
+
+    /// The first index of the range that is in no segment.
+    pub(crate) fn first_absent(&self, range: Option<(Index, Index)>) -> Option<Index> {
+        let (mut wanted, last) = range?;
+        for segment in &self.segments {
+            let Some((first, end)) = segment.range() else {
+                continue;
+            };
+            if first <= wanted && wanted <= end {
+                wanted = end.next();
+            }
+        }
+        (wanted <= last).then_some(wanted)
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.segments.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bitacora_os::fake::MemDisk;
+
+    use super::*;
+
+    #[test]
+    fn a_log_that_closes_does_not_fill_a_file_to_its_end() {
+        let (disk, dir) = (Arc::new(MemDisk::new()), Path::new("log"));
+        // With the pauses, filling this file takes at least eight seconds.
+        let size = 1 << 30;
+        let spares = Spares::new(disk.clone(), dir, size, &[]);
+        spares.wait_for_room();
+        spares.set_left(size);
+        std::thread::scope(|scope| {
+            let filled = scope.spawn(|| spares.prepare_gently());
+            while disk.list(dir).unwrap().is_empty() {
+                std::thread::yield_now();
+            }
+            spares.stop_waiting();
+            filled.join().unwrap().unwrap();
+        });
+        assert!(spares.is_empty(), "the file was filled completely");
+    }
+
+    #[test]
+    fn only_names_that_we_write_are_ours() {
+        assert_eq!(Name::parse(&segment_name(7)), Some(Name::Segment(7)));
+        assert_eq!(Name::parse("spare.3"), Some(Name::Spare(3)));
+        assert_eq!(Name::parse("spare.3.tmp"), Some(Name::Temporary));
+        assert_eq!(Name::parse("00000000000000000001.wal.tmp"), Some(Name::Temporary));
+        for other in ["1.wal", "spare.03", "spare.x", "notes", "+0000000000000000001.wal", ".tmp"] {
+            assert_eq!(Name::parse(other), None, "{other}");
+        }
+    }
+}

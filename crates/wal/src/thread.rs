@@ -1,0 +1,327 @@
+//! Runs the writer in production: the thread `wal` takes requests from a bounded queue and writes
+//! them, and the thread `wal-spare` fills spare segments with zeros.
+//!
+//! While one batch is being synced, the requests for the next batch gather in the queue.
+
+use std::io;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::{
+    Receiver, RecvTimeoutError, SendError, Sender, SyncSender, channel, sync_channel,
+};
+use std::sync::{Arc, Mutex};
+use std::thread::{Builder, JoinHandle};
+use std::time::Duration;
+
+use bitacora_os::lock;
+
+use super::error::WalError;
+use super::recovery::Opened;
+use super::request::{Hints, Queue, Refused, Request};
+use super::segment::Spares;
+use super::view::Handle;
+use super::{Driver, Observer, Writer};
+
+/// Limits of the queue and of a batch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Limits {
+    /// Maximum number of waiting requests. Further ones are refused with `Full`.
+    pub queue_requests: usize,
+    /// A batch takes no more requests when it has this many payload bytes.
+    pub batch_bytes: u64,
+    /// After this time without requests, a marker is written.
+    pub idle_after: Duration,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        let idle_after = Duration::from_millis(50);
+        Self { queue_requests: 16_384, batch_bytes: 4 << 20, idle_after }
+    }
+}
+
+/// The running threads. Dropping it processes the queued requests and closes the log.
+pub struct LogThread {
+    queue: Arc<ThreadQueue>,
+    writer: Option<JoinHandle<Result<(), WalError>>>,
+    spare: Option<JoinHandle<()>>,
+    spares: Arc<Spares>,
+}
+
+/// Starts the threads for an opened log.
+///
+/// # Errors
+/// The operating system cannot start a thread.
+pub fn spawn(opened: Opened, limits: Limits) -> io::Result<(Handle, LogThread)> {
+    let Opened { writer, log, .. } = opened;
+    let (sender, receiver) = channel();
+    let end = Mutex::new(End { sender: Some(sender), hints: Hints::default() });
+    let (waiting, most) = (AtomicUsize::new(0), limits.queue_requests);
+    let queue = Arc::new(ThreadQueue { end, waiting, most });
+    let handle = log.handle(queue.clone());
+    let (wake, woken) = sync_channel(1);
+    let (spares, observer) = (writer.spare_maker(), writer.observer());
+    spares.wait_for_room();
+    let of_writer = spares.clone();
+    let spare = Builder::new()
+        .name("wal-spare".to_owned())
+        .spawn(move || prepare_spares(&woken, &spares, &*observer))?;
+    let writer = Builder::new().name("wal".to_owned()).spawn({
+        let queue = queue.clone();
+        move || drive(writer, &receiver, &queue, &wake, limits)
+    })?;
+    let threads = LogThread { queue, writer: Some(writer), spare: Some(spare), spares: of_writer };
+    Ok((handle, threads))
+}
+
+impl Driver for LogThread {
+    fn stop_waiting(&self) {
+        self.spares.stop_waiting();
+    }
+
+    fn close(self: Box<Self>) -> Result<(), WalError> {
+        (*self).close()
+    }
+}
+
+impl LogThread {
+    /// Processes the queued requests, closes the log and waits for the threads.
+    ///
+    /// # Errors
+    /// The first disk failure, even if it happened earlier.
+    pub fn close(mut self) -> Result<(), WalError> {
+        self.stop()
+    }
+
+    fn stop(&mut self) -> Result<(), WalError> {
+        self.spares.stop_waiting();
+        self.queue.close();
+        let result = match self.writer.take().map(JoinHandle::join) {
+            Some(Ok(result)) => result,
+            Some(Err(_)) => Err(WalError::Closed),
+            None => Ok(()),
+        };
+        if let Some(spare) = self.spare.take() {
+            let _ended = spare.join();
+        }
+        result
+    }
+}
+
+impl Drop for LogThread {
+    fn drop(&mut self) {
+        // Callers that need the result call `close`. The observer was told about a failure.
+        let _closed = self.stop();
+    }
+}
+
+/// The sending side of the queue. It enforces the limit itself: a bounded channel allocates all its
+/// slots at once, which took an eighth of an idle node's memory.
+struct ThreadQueue {
+    end: Mutex<End>,
+    /// Requests that the writer has not taken yet.
+    waiting: AtomicUsize,
+    most: usize,
+}
+
+struct End {
+    /// `None` when the log is closed.
+    sender: Option<Sender<Queued>>,
+    hints: Hints,
+}
+
+/// A request, and the hint that is written before it. They travel together, so that the writer
+/// wakes once and has both in one batch.
+struct Queued {
+    hint: Option<Request>,
+    request: Request,
+}
+
+impl ThreadQueue {
+    /// The hint to write now, because no requests arrive. `None` while requests are queued: a hint
+    /// must not be on disk before the entry that it refers to.
+    fn last_hint(&self) -> Option<Request> {
+        let mut end = lock(&self.end);
+        if self.waiting.load(Ordering::Relaxed) > 0 { None } else { end.hints.idle() }
+    }
+
+    /// The writer took this many requests from the queue.
+    fn took(&self, requests: usize) {
+        self.waiting.fetch_sub(requests, Ordering::Relaxed);
+    }
+
+    fn close(&self) {
+        let mut end = lock(&self.end);
+        let last = (end.sender.take(), end.hints.last());
+        // Callbacks run without the lock.
+        drop(end);
+        if let (Some(sender), Some(hint)) = last {
+            self.waiting.fetch_add(1, Ordering::Relaxed);
+            // If this hint is lost, a restart only takes a little longer.
+            let _sent = sender.send(Queued { hint: None, request: hint });
+        }
+    }
+}
+
+impl Queue for ThreadQueue {
+    fn submit(&self, request: Request) -> Result<(), Refused> {
+        let mut end = lock(&self.end);
+        let End { sender: Some(sender), hints } = &mut *end else {
+            return Err(Refused::Closed(request));
+        };
+        let Some(request) = hints.keep(request) else { return Ok(()) };
+        // Checked with the lock held, so that two callers cannot take the last slot.
+        if self.waiting.load(Ordering::Relaxed) >= self.most {
+            return Err(Refused::Full(request));
+        }
+        self.waiting.fetch_add(1, Ordering::Relaxed);
+        sender.send(Queued { hint: hints.take(), request }).map_err(|SendError(lost)| {
+            if let Some(hint) = lost.hint {
+                hints.put_back(hint);
+            }
+            Refused::Closed(lost.request)
+        })
+    }
+}
+
+/// Processes requests until the queue is closed and empty.
+fn drive(
+    mut writer: Writer,
+    requests: &Receiver<Queued>,
+    queue: &ThreadQueue,
+    wake: &SyncSender<()>,
+    limits: Limits,
+) -> Result<(), WalError> {
+    let mut batch = Vec::new();
+    let mut is_idle = false;
+    loop {
+        if writer.wants_spare() {
+            // If the channel is full, the thread is already notified. If it is disconnected, the
+            // thread has ended.
+            let _told = wake.try_send(());
+        }
+        let first = if is_idle {
+            requests.recv().map_err(|_| RecvTimeoutError::Disconnected)
+        } else {
+            requests.recv_timeout(limits.idle_after)
+        };
+        match first {
+            Ok(first) => {
+                if std::mem::take(&mut is_idle) {
+                    lock(&queue.end).hints.busy();
+                }
+                queue.took(gather(first, requests, &mut batch, limits));
+                writer.process(&mut batch);
+            }
+            Err(RecvTimeoutError::Timeout) => {
+                if let Some(hint) = queue.last_hint() {
+                    batch.push(hint);
+                    writer.process(&mut batch);
+                }
+                writer.idle();
+                is_idle = true;
+            }
+            Err(RecvTimeoutError::Disconnected) => return writer.close(),
+        }
+    }
+}
+
+/// Adds the requests that are already waiting, up to a size that does not delay the next batch for
+/// long. Never waits for more requests. Returns how many slots of the queue are free again.
+fn gather(
+    first: Queued,
+    more: &Receiver<Queued>,
+    batch: &mut Vec<Request>,
+    limits: Limits,
+) -> usize {
+    let (mut bytes, mut slots) = (0_u64, 0_usize);
+    for Queued { hint, request } in std::iter::once(first).chain(more.try_iter()) {
+        (bytes, slots) = (bytes.saturating_add(request.payload_bytes()), slots.saturating_add(1));
+        batch.extend(hint);
+        batch.push(request);
+        if bytes >= limits.batch_bytes {
+            break;
+        }
+    }
+    slots
+}
+
+/// Prepares a spare at each notification. After a failure because of a full disk it tries again,
+/// because there may be room later. Any other failure ends this thread. That breaks no promise: the
+/// writer then creates its own segments, and its failures are final.
+fn prepare_spares(woken: &Receiver<()>, spares: &Spares, observer: &dyn Observer) {
+    let mut is_told = false;
+    while woken.recv().is_ok() {
+        match spares.prepare_gently() {
+            Ok(()) => is_told = false,
+            Err(error) => {
+                if !std::mem::replace(&mut is_told, true) {
+                    observer.spare_failed(&error);
+                }
+                if !error.is_full() {
+                    return;
+                }
+                spares.pause();
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bitacora_types::Index;
+    use bytes::Bytes;
+
+    use super::super::request::{Completion, Slot, Stamp, Work};
+    use super::*;
+
+    fn queue(most: usize) -> (ThreadQueue, Receiver<Queued>) {
+        let (sender, requests) = channel();
+        let end = Mutex::new(End { sender: Some(sender), hints: Hints::default() });
+        (ThreadQueue { end, waiting: AtomicUsize::new(0), most }, requests)
+    }
+
+    fn submit(queue: &ThreadQueue, work: Work) -> Result<(), Refused> {
+        let completion = Completion::new(Box::new(|_| ()));
+        queue.submit(Request { work, stamp: Stamp::default(), completion })
+    }
+
+    #[test]
+    fn a_full_queue_gives_requests_back_until_the_writer_has_taken_some() {
+        let (queue, requests) = queue(2);
+        let submit = || submit(&queue, Work::TruncateFrom(Index::new(0)));
+        assert!(submit().is_ok() && submit().is_ok());
+        assert!(matches!(submit(), Err(Refused::Full(_))));
+        let mut batch = Vec::new();
+        queue.took(gather(requests.recv().unwrap(), &requests, &mut batch, Limits::default()));
+        assert!(submit().is_ok() && submit().is_ok());
+        drop(requests);
+        queue.took(2);
+        assert!(matches!(submit(), Err(Refused::Closed(_))));
+    }
+
+    #[test]
+    fn a_hint_comes_with_the_next_request_and_stays_if_that_is_refused() {
+        let (queue, requests) = queue(1);
+        let submit_next = || submit(&queue, Work::TruncateFrom(Index::new(0)));
+        submit_next().unwrap();
+        submit(&queue, Work::Save(Slot::Committed, Bytes::from_static(b"7"))).unwrap();
+        assert!(matches!(submit_next(), Err(Refused::Full(_))));
+        assert!(requests.try_recv().unwrap().hint.is_none());
+        queue.took(1);
+        submit_next().unwrap();
+        let mut batch = Vec::new();
+        gather(requests.try_recv().unwrap(), &requests, &mut batch, Limits::default());
+        assert_eq!(batch.iter().map(Request::is_hint).collect::<Vec<_>>(), [true, false]);
+    }
+
+    #[test]
+    fn a_hint_does_not_overtake_the_entry_that_comes_when_the_writer_has_stopped_waiting() {
+        let (queue, _requests) = queue(9);
+        let payloads = vec![Bytes::from_static(b"entry")];
+        submit(&queue, Work::Append { first: Index::new(7), payloads }).unwrap();
+        submit(&queue, Work::Save(Slot::Committed, Bytes::from_static(b"7"))).unwrap();
+        assert!(queue.last_hint().is_none(), "the entry is not written yet");
+        queue.took(1);
+        assert!(queue.last_hint().is_some());
+    }
+}

@@ -1,0 +1,419 @@
+//! The writer: takes a batch of requests, does one write and one sync, and answers the requests.
+//!
+//! Synchronous code. [`super::thread`] runs it in production, a task in the simulator. Nothing else
+//! writes to the segments after recovery.
+//!
+//! Keeps invariants W3, W4 and W9, listed in `mod.rs`. [`super::view`] has checked the requests.
+
+use std::sync::Arc;
+
+use bitacora_os::clock::Clock;
+use bitacora_os::disk::DiskFile;
+use bitacora_types::Index;
+
+use super::content::Content;
+use super::error::WalError;
+use super::format::{
+    BATCH_HEADER_BYTES, BatchBuilder, HEADER_BYTES, Header, Kind, Link, NOTE_BATCH_BYTES,
+    SegmentRef, record_bytes,
+};
+use super::request::{Completion, Request, Slot, Stamp, Work};
+use super::scan::Scan;
+use super::segment::{Change, Segment, Spares};
+use super::view::{SLOT_MAX_BYTES, View};
+use super::{Observer, Options, Synced};
+
+/// A batch is written when it has this many bytes, even if more requests are waiting.
+const BATCH_MAX_BYTES: usize = 4 << 20;
+/// Space kept free at the end of a segment, for a marker and the seal.
+const TAIL_BYTES: u64 = NOTE_BATCH_BYTES * 2;
+/// Space that the first batch of a segment may need to repeat the vote, the committed hint and the
+/// purge frontier.
+const STATE_BYTES: usize = record_bytes(SLOT_MAX_BYTES) * 3;
+
+/// Size of a file that can hold this entry and everything else that its first batch may contain.
+fn file_bytes(payload: usize) -> u64 {
+    let batch =
+        BATCH_HEADER_BYTES.saturating_add(STATE_BYTES).saturating_add(record_bytes(payload));
+    HEADER_BYTES
+        .saturating_add(batch.next_multiple_of(8) as u64)
+        .saturating_add(TAIL_BYTES)
+        .next_multiple_of(4096)
+}
+
+/// The segment that is being written.
+pub(crate) struct Active {
+    file: Arc<dyn DiskFile>,
+    place: SegmentRef,
+    size: u64,
+    /// Offset of the next batch.
+    end: u64,
+    /// Check of the last batch, which the next batch stores.
+    chain: u32,
+    /// Everything before this offset is durable.
+    synced_to: u64,
+    ends_with_marker: bool,
+    /// Whether older segments may have become unnecessary.
+    pub(super) retire_due: bool,
+}
+
+impl Active {
+    /// Starts a segment that has no batches yet.
+    pub(crate) fn begin(file: Arc<dyn DiskFile>, header: &Header, header_crc: u32) -> Self {
+        Self {
+            file,
+            place: SegmentRef { salt: header.salt, segment: header.segment },
+            size: header.size,
+            end: HEADER_BYTES,
+            chain: header_crc,
+            synced_to: HEADER_BYTES,
+            ends_with_marker: false,
+            retire_due: false,
+        }
+    }
+
+    /// Continues at the end that recovery found. Recovery has made everything before it durable.
+    pub(crate) fn resume(&mut self, scan: &Scan) {
+        self.end = scan.end;
+        self.chain = scan.chain;
+        self.synced_to = scan.end;
+        self.ends_with_marker = scan.ends_with_marker;
+    }
+
+    fn is_blank(&self) -> bool {
+        self.end == HEADER_BYTES
+    }
+
+    fn has_room(&self, bytes: usize, tail: u64) -> bool {
+        let bytes = bytes.next_multiple_of(8) as u64;
+        self.end.saturating_add(bytes).saturating_add(tail) <= self.size
+    }
+
+    pub(crate) fn left(&self) -> u64 {
+        self.size.saturating_sub(self.end).saturating_sub(TAIL_BYTES)
+    }
+}
+
+/// The requests since the last write.
+#[derive(Default)]
+pub(crate) struct Round {
+    builder: BatchBuilder,
+    changes: Vec<Change>,
+    answers: Vec<Completion>,
+    stamp: Option<Stamp>,
+    entries: usize,
+    /// Bytes that were written but not yet reported to the observer, because hints are written
+    /// without a sync.
+    bytes: u64,
+    needs_sync: bool,
+}
+
+/// Writes the log.
+pub struct Writer {
+    pub(super) view: Arc<View>,
+    pub(super) spares: Arc<Spares>,
+    pub(super) clock: Arc<dyn Clock>,
+    pub(super) observer: Arc<dyn Observer>,
+    pub(super) options: Options,
+    pub(super) active: Active,
+    /// What the file contains, including the current round.
+    pub(super) content: Content,
+    /// The last durable index.
+    pub(super) synced: Option<Index>,
+    pub(super) round: Round,
+    pub(super) failed: Option<WalError>,
+}
+
+impl Writer {
+    /// Processes all requests in order and empties `batch`. Every request is answered when this
+    /// returns.
+    pub fn process(&mut self, batch: &mut Vec<Request>) {
+        for request in batch.drain(..) {
+            let staged = match &self.failed {
+                Some(first) => Err(WalError::poisoned(first)),
+                None => self.stage(&request),
+            };
+            match staged {
+                Ok(()) => {
+                    // Also for a request that changes nothing, because `Ok` covers all requests
+                    // before it.
+                    if !request.is_hint() {
+                        self.round.stamp = Some(request.stamp);
+                        self.round.needs_sync = true;
+                    }
+                    self.round.answers.push(request.completion);
+                }
+                Err(error) => {
+                    self.fail(&error);
+                    request.completion.finish(Err(error));
+                }
+            }
+        }
+        if self.failed.is_none()
+            && let Err(error) = self.flush().and_then(|()| self.retire())
+        {
+            self.fail(&error);
+        }
+    }
+
+    /// Called when no request has arrived for a while. Writes a marker, which says that everything
+    /// before it was durable. If the last batch is damaged later, it is then not mistaken for a
+    /// torn write. Needs no sync.
+    pub fn idle(&mut self) {
+        if self.failed.is_none()
+            && let Err(error) = self.mark()
+        {
+            self.fail(&error);
+        }
+    }
+
+    /// Closes the log cleanly, with a marker and a sync.
+    ///
+    /// # Errors
+    /// The first disk failure, even if it happened earlier.
+    pub fn close(mut self) -> Result<(), WalError> {
+        if let Some(first) = &self.failed {
+            return Err(WalError::poisoned(first));
+        }
+        let closed = self.mark().and_then(|()| self.sync_all()).map(|_| ());
+        if let Err(error) = &closed {
+            self.fail(error);
+        } else {
+            self.view.poison(&WalError::Closed);
+        }
+        closed
+    }
+
+    /// Whether no spare segment is ready. Without one, the writer has to create the next segment
+    /// itself.
+    pub fn wants_spare(&self) -> bool {
+        self.failed.is_none() && self.spares.is_empty()
+    }
+
+    /// Prepares spare segments, also from another thread.
+    pub(crate) fn spare_maker(&self) -> Arc<Spares> {
+        self.spares.clone()
+    }
+
+    pub(crate) fn observer(&self) -> Arc<dyn Observer> {
+        self.observer.clone()
+    }
+
+    fn stage(&mut self, request: &Request) -> Result<(), WalError> {
+        match &request.work {
+            Work::Append { first, payloads } => {
+                let mut index = *first;
+                for payload in payloads {
+                    let offset = self.put(Kind::Entry, index, payload)?;
+                    self.content.append(index);
+                    self.round.changes.push(Change::Entry(index, offset));
+                    self.round.entries = self.round.entries.saturating_add(1);
+                    index = index.next();
+                }
+            }
+            Work::TruncateFrom(from) => {
+                self.put(Kind::Truncate, *from, b"")?;
+                self.content.truncate_from(*from);
+                self.round.changes.push(Change::TruncateFrom(*from));
+            }
+            Work::Save(slot, bytes) => {
+                let kind = match slot {
+                    Slot::Vote => Kind::Vote,
+                    Slot::Committed => Kind::Committed,
+                };
+                self.put(kind, Index::default(), bytes)?;
+                self.content.save(*slot, bytes.clone());
+            }
+            Work::Purge { upto, note } => {
+                if self.content.purged_upto().is_some_and(|known| known >= *upto) {
+                    return Ok(());
+                }
+                self.put(Kind::Purge, *upto, note)?;
+                self.content.purge(*upto, note.clone());
+                if self.content.range.is_none() {
+                    self.round.changes.push(Change::Clear);
+                }
+                self.active.retire_due = true;
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds a record to the current batch. If the batch or the segment is full, it first writes the
+    /// batch or starts the next segment. Returns the offset of the record in the file.
+    fn put(&mut self, kind: Kind, index: Index, payload: &[u8]) -> Result<u32, WalError> {
+        if self.round.builder.len() >= BATCH_MAX_BYTES || !self.fits(payload.len()) {
+            self.flush()?;
+        }
+        if !self.fits(payload.len()) {
+            self.roll(payload.len())?;
+        }
+        if self.round.builder.is_empty() && self.active.is_blank() {
+            self.repeat_state();
+        }
+        // A hint becomes durable with the next sync. Every other record requires a sync.
+        self.round.needs_sync |= kind != Kind::Committed;
+        let begin = self.round.builder.push(kind, index, payload) as u64;
+        Ok(u32::try_from(self.active.end.saturating_add(begin)).unwrap_or(u32::MAX))
+    }
+
+    fn fits(&self, payload: usize) -> bool {
+        let is_first = self.round.builder.is_empty() && self.active.is_blank();
+        let state = if is_first { STATE_BYTES } else { 0 };
+        let bytes = self.round.builder.len().saturating_add(state);
+        self.active.has_room(bytes.saturating_add(record_bytes(payload)), TAIL_BYTES)
+    }
+
+    /// The first batch of each segment repeats everything that is not an entry, so that older
+    /// segments can be removed.
+    fn repeat_state(&mut self) {
+        let builder = &mut self.round.builder;
+        if let Some(vote) = &self.content.vote {
+            builder.push(Kind::Vote, Index::default(), vote);
+        }
+        if let Some(committed) = &self.content.committed {
+            builder.push(Kind::Committed, Index::default(), committed);
+        }
+        if let Some(frontier) = &self.content.purged {
+            builder.push(Kind::Purge, frontier.upto, &frontier.note);
+        }
+    }
+
+    fn io(&self, doing: &'static str, error: std::io::Error) -> WalError {
+        WalError::io(doing, &self.spares.segment_path(self.active.place.segment), error)
+    }
+
+    /// Writes the current batch after the previous one. Returns its length.
+    fn write_batch(&mut self) -> Result<u64, WalError> {
+        let active = &mut self.active;
+        let synced_offset = u32::try_from(active.synced_to).unwrap_or(u32::MAX);
+        let link = Link { previous: active.chain, synced_offset, synced: self.synced };
+        let (bytes, check) = self.round.builder.finish(active.place, active.end, link);
+        let length = bytes.len() as u64;
+        // Zeros after the batch mark the end of the log, even if the file is reused and has old
+        // bytes there.
+        if active.end.saturating_add(length).saturating_add(8) <= active.size {
+            bytes.extend_from_slice(&[0; 8]);
+        }
+        let written = active.file.write_all_at(bytes, active.end);
+        self.round.builder.clear();
+        written.map_err(|error| self.io("write", error))?;
+        self.active.end = self.active.end.saturating_add(length);
+        self.active.chain = check;
+        self.active.ends_with_marker = false;
+        self.spares.set_left(self.active.left());
+        Ok(length)
+    }
+
+    /// Makes all written bytes durable. Returns whether a sync was necessary.
+    fn sync_all(&mut self) -> Result<bool, WalError> {
+        if self.active.synced_to == self.active.end {
+            return Ok(false);
+        }
+        self.active.file.sync_data().map_err(|error| self.io("sync", error))?;
+        self.active.synced_to = self.active.end;
+        self.synced = self.content.last_or_purged();
+        Ok(true)
+    }
+
+    /// One write, one sync, then the answers.
+    fn flush(&mut self) -> Result<(), WalError> {
+        let began = self.clock.monotonic();
+        if !self.round.builder.is_empty() {
+            let bytes = self.write_batch()?;
+            self.round.bytes = self.round.bytes.saturating_add(bytes);
+        }
+        let written = self.clock.monotonic();
+        if std::mem::take(&mut self.round.needs_sync) && self.sync_all()? {
+            let sync = self.clock.monotonic().saturating_sub(written);
+            let write = written.saturating_sub(began);
+            let (requests, entries) = (self.round.answers.len(), self.round.entries);
+            let bytes = std::mem::take(&mut self.round.bytes);
+            let upto = self.synced;
+            self.observer.synced(Synced { began, write, sync, upto, bytes, requests, entries });
+            self.round.entries = 0;
+        }
+        self.view.publish(&mut self.round.changes, self.round.stamp.take());
+        self.round.answers.drain(..).for_each(|answer| answer.finish(Ok(())));
+        Ok(())
+    }
+
+    /// Starts the next segment, with room for `payload`. The order matters: all batches of this
+    /// segment are durable, then the header of the next one, then its name, then the seal of this
+    /// segment. Only then is a batch written to the next segment.
+    fn roll(&mut self, payload: usize) -> Result<(), WalError> {
+        if self.active.is_blank() {
+            // This segment is too small for its first entry and stays without entries. It may
+            // become the oldest file later, so it must repeat the state.
+            self.repeat_state();
+            self.round.builder.push(Kind::Marker, Index::default(), b"");
+            self.write_batch()?;
+        }
+        self.sync_all()?;
+        // The files of purged segments may be the only room that is left.
+        self.retire()?;
+        let id = self.active.place.segment.saturating_add(1);
+        let header = Header {
+            cluster: self.options.cluster,
+            node: self.options.node,
+            segment: id,
+            first_index: self.content.range.map(|(first, _)| first),
+            next_index: self.content.expected(),
+            salt: self.options.salt(id),
+            size: self.options.segment_size_bytes.max(file_bytes(payload)),
+            chain: self.active.chain,
+        };
+        let spare = self.spares.take(header.size, &*self.observer)?;
+        let (file, crc) = self.spares.install(&spare, &header)?;
+        self.round.builder.push(Kind::Seal, Index::default(), b"");
+        self.write_batch()?;
+        self.sync_all()?;
+        self.active = Active::begin(file.clone(), &header, crc);
+        self.spares.set_left(self.active.left());
+        self.view.push_segment(Segment::new(id, file));
+        self.active.retire_due = self.content.purged.is_some();
+        self.observer.rolled(id);
+        Ok(())
+    }
+
+    fn mark(&mut self) -> Result<(), WalError> {
+        let room = self.active.has_room(0, TAIL_BYTES);
+        let blank = self.active.is_blank() || self.active.synced_to == HEADER_BYTES;
+        if blank || self.active.ends_with_marker || !room {
+            return Ok(());
+        }
+        self.round.builder.push(Kind::Marker, Index::default(), b"");
+        self.write_batch()?;
+        self.active.ends_with_marker = true;
+        Ok(())
+    }
+
+    /// Removes the segments whose entries are all before the durable purge frontier (W9).
+    fn retire(&mut self) -> Result<(), WalError> {
+        let Some(upto) = self.content.purged_upto().filter(|_| self.active.retire_due) else {
+            return Ok(());
+        };
+        // Until the first batch of the current segment is durable, the state is only in the older
+        // segments.
+        if self.active.synced_to == HEADER_BYTES {
+            return Ok(());
+        }
+        while let Some(segment) = self.view.pop_purged(upto) {
+            self.spares.retire(&segment)?;
+            self.observer.retired(segment.id);
+        }
+        self.active.retire_due = false;
+        Ok(())
+    }
+
+    /// Stops the log. All waiting requests receive the first cause.
+    fn fail(&mut self, error: &WalError) {
+        if self.failed.is_some() {
+            return;
+        }
+        self.failed = Some(error.clone());
+        self.view.poison(error);
+        self.observer.failed(error);
+        self.round.answers.drain(..).for_each(|answer| answer.finish(Err(error.clone())));
+    }
+}

@@ -1,0 +1,174 @@
+//! `bitacora restore FILE`: creates a new cluster of one node from a backup.
+
+use std::fs;
+use std::io;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use bitacora_cli::exit::Exit;
+use bitacora_cli::failure::Failure;
+use bitacora_cli::options::parse_url;
+use bitacora_cli::output::{self, Format};
+use bitacora_client::tools::authority;
+use bitacora_consensus::archive::backup::Head;
+use bitacora_consensus::archive::restore::{self, Target};
+use bitacora_consensus::error::{StartError, WalError};
+use bitacora_consensus::identity::{Identity, IdentityError};
+use bitacora_os::Os;
+use bitacora_os::disk::has_failed;
+use bitacora_types::{NodeName, NodeUrl};
+use serde_json::json;
+
+use super::backup;
+use crate::node::{LOCK_FILE, LOG_FOLDER};
+
+/// The directory that a new file system contains.
+const LOST_AND_FOUND: &str = "lost+found";
+
+/// `bitacora restore`.
+#[derive(Debug, clap::Args)]
+pub struct RestoreArgs {
+    /// The backup file, or - for stdin
+    file: PathBuf,
+    /// The data directory of the new node: it must be empty or not exist
+    #[arg(long, value_name = "DIRECTORY")]
+    data_dir: PathBuf,
+    /// The name of the new node
+    #[arg(long, value_name = "NAME", default_value = "node1")]
+    node_id: NodeName,
+    /// The URL at which other nodes and clients will reach the new node
+    #[arg(
+        long, value_name = "URL", default_value = "http://127.0.0.1:5000", value_parser = parse_url
+    )]
+    advertise: NodeUrl,
+    /// Output format
+    #[arg(short, long, value_enum, default_value = "table")]
+    output: Format,
+}
+
+/// Restores a backup into an empty data directory.
+pub fn restore(args: &RestoreArgs) -> Result<Exit, Failure> {
+    let dir = args.data_dir.display();
+    let used = |error| Failure::machine(format!("cannot use {dir}"), error);
+    if let Some(found) = first_file(&args.data_dir).map_err(used)? {
+        return Err(Failure::Failed(format!(
+            "{dir} is not empty (it contains {found}): choose an empty or a new directory"
+        )));
+    }
+    let contents = backup::read(&args.file)?;
+    let os = Os::system();
+    os.disk.create_dir_all(&args.data_dir).map_err(used)?;
+    let _lock = os.disk.lock(&args.data_dir.join(LOCK_FILE)).map_err(used)?;
+    let head = &contents.head;
+    let log_dir = args.data_dir.join(LOG_FOLDER);
+    let target = Target {
+        data_dir: &args.data_dir,
+        log_dir: &log_dir,
+        name: args.node_id.clone(),
+        url: args.advertise.clone(),
+    };
+    let identity = match restore::restore(&os, &contents, &target) {
+        Ok(identity) => identity,
+        Err(error) => {
+            let why = format!("cannot restore into {dir}: {error}. Empty it before you try again");
+            output::note(&format!("bitacora: {why}"));
+            if args.output == Format::Json {
+                output::line(&json!({"code": "failed", "detail": why}).to_string());
+            }
+            return Ok(if is_disk(&error) { Exit::Disk } else { Exit::Error });
+        }
+    };
+    show(args, head, &identity);
+    Ok(Exit::Ok)
+}
+
+/// Prints what was created and how to start it.
+fn show(args: &RestoreArgs, head: &Head, identity: &Identity) {
+    let (dir, old) = (args.data_dir.display(), &head.cluster_id);
+    let (name, url) = (&args.node_id, &args.advertise);
+    if args.output == Format::Json {
+        let document = json!({
+            "node": name.as_str(), "data_dir": dir.to_string(), "url": url.as_str(),
+            "cluster_id": identity.cluster.to_string(), "from_cluster_id": old,
+            "keys": head.keys, "index": head.index,
+        });
+        output::line(&document.to_string());
+        return;
+    }
+    output::say(&format!(
+        "restored {} keys as of index {} into {dir}: node {name} of the new cluster {}\n\
+         (the backup comes from cluster {old}; nodes of the two clusters refuse each other)\n\
+         \n\
+         Start this node:\n\
+         \x20 bitacora serve --node-id {name} --data-dir {dir} --advertise {url} --listen {}\n\
+         Then start each other node with an empty data directory:\n\
+         \x20 BITACORA_JOIN={url} bitacora serve --node-id NAME --data-dir DIRECTORY \
+         --advertise URL --listen ADDRESS:PORT\n\
+         \n\
+         Or, if the data directory is called DIR/node1, start three nodes on this machine:\n\
+         \x20 bitacora up --data-dir DIR",
+        head.keys,
+        head.index,
+        identity.cluster,
+        listen_for(url),
+    ));
+}
+
+/// The listen address for a URL: all interfaces, unless the URL is local.
+fn listen_for(url: &NodeUrl) -> String {
+    let authority = authority(url.as_str());
+    let (host, port) = authority.rsplit_once(':').unwrap_or((authority, "80"));
+    let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    match address {
+        Ok(address) if address.is_loopback() => format!("{host}:{port}"),
+        _ if host == "localhost" => format!("127.0.0.1:{port}"),
+        _ => format!("0.0.0.0:{port}"),
+    }
+}
+
+/// The name of any file in the directory.
+fn first_file(dir: &Path) -> io::Result<Option<String>> {
+    let entries = match fs::read_dir(dir) {
+        Ok(entries) => entries,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(error),
+    };
+    for entry in entries {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        if name != LOST_AND_FOUND {
+            return Ok(Some(name));
+        }
+    }
+    Ok(None)
+}
+
+/// Whether another disk, or more free space, would solve the problem.
+fn is_disk(error: &StartError) -> bool {
+    match error {
+        StartError::Wal(error) => is_disk_of_log(error),
+        StartError::Io(error) | StartError::Identity(IdentityError::Io(error)) => has_failed(error),
+        _ => false,
+    }
+}
+
+fn is_disk_of_log(error: &WalError) -> bool {
+    match error {
+        WalError::Io { source, .. } => has_failed(source),
+        WalError::Poisoned { first } => is_disk_of_log(first),
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_printed_command_listens_where_the_url_says() {
+        let of = |url: &str| listen_for(&url.parse().unwrap());
+        assert_eq!(of("http://127.0.0.1:5000"), "127.0.0.1:5000");
+        assert_eq!(of("http://localhost:5000"), "127.0.0.1:5000");
+        assert_eq!(of("http://[::1]:5000"), "127.0.0.1:5000");
+        assert_eq!(of("http://node1:5001"), "0.0.0.0:5001");
+    }
+}

@@ -1,0 +1,143 @@
+//! `bitacora serve`: runs one node until it is asked to stop.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bitacora_cli::exit::Exit;
+use bitacora_cli::failure::Failure;
+use bitacora_config::legacy_env;
+use bitacora_config::load::{self, ServeArgs};
+use bitacora_os::{Os, process, signal};
+use bitacora_telemetry::traces::{Exporter, Settings};
+use bitacora_telemetry::{Metrics, Telemetry, Traces, diagnostics};
+use bitacora_types::NodeName;
+
+use super::check::DAMAGED;
+use crate::node::{self, NodeError};
+
+/// Open files that are not connections of clients: the log, snapshots, connections to other nodes.
+const OTHER_FILES: u64 = 256;
+/// How long a node that stops waits for its last trace spans to be sent.
+const TRACES_DEADLINE: Duration = Duration::from_secs(2);
+
+/// `bitacora serve`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = variables_help())]
+pub struct ServeCommand {
+    #[command(flatten)]
+    options: ServeArgs,
+    /// Stop when the process with this id ends. `bitacora up` sets it for its nodes
+    #[arg(long, value_name = "PID", hide = true)]
+    exit_with_parent: Option<u32>,
+}
+
+fn variables_help() -> String {
+    let lines =
+        legacy_env::VARIABLES.map(|(name, text)| format!("  {name:<18}  {text}")).join("\n");
+    format!(
+        "Variables of the original Python program (guía en español: docs/es/README.md):\n{lines}"
+    )
+}
+
+/// Runs a node in the foreground.
+pub async fn serve(command: ServeCommand) -> Result<Exit, Failure> {
+    if let Some(parent) = command.exit_with_parent {
+        let tied = process::end_with_parent(parent);
+        tied.map_err(|error| Failure::machine("cannot watch the parent process", error))?;
+    }
+    let environment: BTreeMap<_, _> = load::environment().into_iter().collect();
+    let config = load::load(&command.options, environment.clone());
+    let mut config = config.map_err(|error| Failure::Usage(error.to_string()))?;
+    // The default limit of 1024 open files is too low for many connections.
+    let files = process::raise_open_files();
+    let metrics = Arc::new(Metrics::new());
+    let os = Os::system();
+    let ((traces, exporter), complaints) = trace(&environment, &config.node.name, &os, &metrics);
+    let name = Some(&config.node.name);
+    let layer = exporter.as_ref().map(Exporter::layer);
+    let guard = diagnostics::start(&config.telemetry, name, &metrics, layer);
+    let _guard = guard.map_err(|error| Failure::Usage(error.to_string()))?;
+    for complaint in complaints {
+        tracing::warn!(event = "traces_config", "{complaint}");
+    }
+    config.limits.connections_max = connections(config.limits.connections_max, files);
+    let stop = async {
+        match signal::stop_requested().await {
+            Ok(asked) => tracing::info!(event = "signal", signal = asked.as_str(), "asked to stop"),
+            Err(error) => {
+                // Without signals the node cannot be stopped cleanly, but it can serve.
+                tracing::error!(event = "signal", %error, "cannot wait for signals");
+                std::future::pending::<()>().await;
+            }
+        }
+    };
+    let ended = node::run(config, os, Telemetry { metrics, traces }, stop).await;
+    // The node has ended, so this delays no request.
+    if let Some(exporter) = exporter {
+        exporter.close(TRACES_DEADLINE);
+    }
+    match ended {
+        Ok(()) => Ok(Exit::Ok),
+        Err(error) => Ok(fail(&error)),
+    }
+}
+
+/// Limits the number of connections to the open files that the system allows. Without this limit,
+/// the log might fail to open its next file, which ends the node.
+fn connections(wanted: u64, files: u64) -> u64 {
+    // Half as many requests may be forwarded, each over another connection.
+    let most = (files.saturating_sub(OTHER_FILES) / 8 * 5).max(1);
+    if wanted > most {
+        tracing::warn!(
+            event = "few_files",
+            connections_max = most,
+            "the system allows {files} open files, which is enough for {most} connections instead \
+             of {wanted}. Raise the limit (`ulimit -n`, `LimitNOFILE=`)"
+        );
+    }
+    wanted.min(most)
+}
+
+/// Starts traces as the standard `OTEL_*` variables say. Without these variables, traces are off.
+/// Wrong variables never stop a node: they are returned as warnings.
+fn trace(
+    environment: &BTreeMap<String, String>,
+    node: &NodeName,
+    os: &Os,
+    metrics: &Metrics,
+) -> ((Traces, Option<Exporter>), Vec<String>) {
+    let mut settings = Settings::read(|name| environment.get(name).cloned());
+    let mut complaints = std::mem::take(&mut settings.complaints);
+    let started = Traces::start(&settings, node, os, metrics).unwrap_or_else(|error| {
+        complaints.push(format!("traces are off: {error}"));
+        (Traces::off(), None)
+    });
+    (started, complaints)
+}
+
+fn fail(error: &NodeError) -> Exit {
+    tracing::error!(event = "node_failed", %error, "the node failed and stops");
+    if error.is_damage() && !error.says_what_to_do() {
+        tracing::error!(event = "damaged", "this node's copy of the data is damaged. {DAMAGED}");
+    }
+    if error.is_damage() {
+        return Exit::Damaged;
+    }
+    if matches!(error, NodeError::Removed { .. }) {
+        return Exit::Removed;
+    }
+    if error.is_disk_failure() { Exit::Disk } else { Exit::Error }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connections_leave_files_for_the_log() {
+        assert_eq!(connections(1024, u64::MAX), 1024);
+        assert_eq!(connections(1024, 1024), 480);
+        assert_eq!(connections(1024, 20), 1);
+    }
+}

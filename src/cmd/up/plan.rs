@@ -1,0 +1,327 @@
+//! The nodes that `up` starts: their names, ports, directories, arguments and environment.
+//!
+//! `up.json` in the data directory keeps the number of nodes and their ports. They cannot change
+//! later, because the nodes know each other by their ports.
+
+use std::ffi::{OsStr, OsString};
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::path::{Path, PathBuf};
+
+use bitacora_cli::failure::Failure;
+use bitacora_config::legacy_env;
+use bitacora_config::options::{OPTIONS, OptionRow};
+use bitacora_consensus::identity;
+use bitacora_os::disk::{Disk, SystemDisk, read_whole, replace_file};
+use bitacora_types::NodeUrl;
+use serde::{Deserialize, Serialize};
+
+const SHAPE_FILE: &str = "up.json";
+const DEFAULT_NODES: u16 = 3;
+const DEFAULT_BASE_PORT: u16 = 5000;
+/// What `up` decides itself. Its nodes need no secret, because only this machine reaches them.
+const OPTIONS_OF_UP: [&str; 13] = [
+    "node_id",
+    "listen",
+    "etcd_listen",
+    "advertise",
+    "advertise_client",
+    "peers",
+    "join",
+    "join_as",
+    "data_dir",
+    "cluster_secret_file",
+    "insecure",
+    "tls_cert",
+    "tls_key",
+];
+
+/// The number of nodes and their ports.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Topology {
+    /// The number of nodes.
+    pub nodes: u16,
+    /// The port of the first node. The other nodes use the next ports.
+    pub base_port: u16,
+}
+
+/// The options of `up` that decide the shape.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::Args)]
+pub struct TopologyOptions {
+    /// Number of nodes [default: as in the data directory, 3 if it is new]
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=9))]
+    pub nodes: Option<u16>,
+    /// Port of the first node; the others use the next ports [default: as in the data directory,
+    /// 5000 if it is new]
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    pub base_port: Option<u16>,
+}
+
+impl Topology {
+    /// The shape that the directory has. For a new directory, the requested shape or the default.
+    /// An error if the request contradicts the directory.
+    fn decide(asked: TopologyOptions, kept: Option<Self>) -> Result<Self, String> {
+        let Some(kept) = kept else {
+            let shape = Self {
+                nodes: asked.nodes.unwrap_or(DEFAULT_NODES),
+                base_port: asked.base_port.unwrap_or(DEFAULT_BASE_PORT),
+            };
+            return match shape.base_port.checked_add(shape.nodes.saturating_sub(1)) {
+                Some(_) => Ok(shape),
+                None => Err(format!(
+                    "{} ports from {} on go beyond 65535",
+                    shape.nodes, shape.base_port
+                )),
+            };
+        };
+        let same = asked.nodes.is_none_or(|nodes| nodes == kept.nodes)
+            && asked.base_port.is_none_or(|port| port == kept.base_port);
+        if same {
+            return Ok(kept);
+        }
+        Err(format!(
+            "this directory has a cluster of {} nodes, the first one on port {}: leave out --nodes \
+             and --base-port to start it again, or choose another --data-dir",
+            kept.nodes, kept.base_port
+        ))
+    }
+}
+
+/// A node to run.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PlannedNode {
+    /// `node1`, `node2`, …
+    pub name: String,
+    /// The address on which it listens.
+    pub listen: SocketAddr,
+    /// Its URL.
+    pub url: NodeUrl,
+}
+
+/// The nodes to run.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Plan {
+    /// The directory for the data and the logs of all nodes.
+    pub dir: PathBuf,
+    /// The nodes.
+    pub nodes: Vec<PlannedNode>,
+    /// Additional arguments for `serve`.
+    pub extra: Vec<String>,
+    /// Whether the directory already contained this cluster.
+    pub resumes: bool,
+}
+
+impl Plan {
+    /// Decides what to run in `dir`, and saves the decision there.
+    pub fn make(dir: &Path, asked: TopologyOptions, extra: Vec<String>) -> Result<Self, Failure> {
+        if extra.iter().any(|argument| argument.starts_with("--cluster-secret-file")) {
+            let why = "the nodes of `up` have no secret, because only this machine reaches them. \
+                       Start each node with `bitacora serve`: docs/security.md";
+            return Err(Failure::Usage(why.to_owned()));
+        }
+        if dir.join(identity::FILE_NAME).exists() {
+            return Err(Failure::Usage(format!(
+                "{} has the data of one node, and `up` needs the directory above: for DIR/node1, \
+                 run `bitacora up --data-dir DIR`. If only the directory has another name, first \
+                 move it to DIR/node1, with a new DIR. If the node is not called node1, use \
+                 `bitacora serve`, or restore its backup again: into DIR/node1, without --node-id",
+                dir.display()
+            )));
+        }
+        let io = |error| Failure::machine(format!("cannot use {}", dir.display()), error);
+        SystemDisk.create_dir_all(dir).map_err(io)?;
+        let kept = kept_shape(dir)?;
+        let shape = Topology::decide(asked, kept)
+            .map_err(|why| Failure::Usage(format!("{}: {why}", dir.display())))?;
+        if kept.is_none() {
+            let text = format!("{}\n", serde_json::json!(shape));
+            replace_file(&SystemDisk, dir, SHAPE_FILE, text.as_bytes()).map_err(io)?;
+        }
+        let nodes = planned(shape)?;
+        Ok(Self { dir: dir.to_owned(), nodes, extra, resumes: kept.is_some() })
+    }
+
+    /// The arguments for the process of one node. That process ends when the process `parent` ends.
+    pub fn arguments(&self, node: &PlannedNode, parent: u32) -> Vec<OsString> {
+        let peers: Vec<String> =
+            self.nodes.iter().map(|peer| format!("{}={}", peer.name, peer.url)).collect();
+        let mut arguments: Vec<OsString> = vec![
+            "serve".into(),
+            "--node-id".into(),
+            node.name.clone().into(),
+            "--listen".into(),
+            node.listen.to_string().into(),
+            "--peers".into(),
+            peers.join(",").into(),
+            "--data-dir".into(),
+            self.dir.join(&node.name).into(),
+            "--exit-with-parent".into(),
+            parent.to_string().into(),
+        ];
+        arguments.extend(self.extra.iter().map(OsString::from));
+        arguments
+    }
+
+    /// The addresses of all nodes, as `--url` expects them.
+    pub fn addresses(&self) -> String {
+        let addresses: Vec<_> = self.nodes.iter().map(|node| node.listen.to_string()).collect();
+        addresses.join(",")
+    }
+
+    /// The file for the diagnostics of one node.
+    pub fn log_file(&self, node: &PlannedNode) -> PathBuf {
+        self.dir.join(format!("{}.log", node.name))
+    }
+
+    /// The nodes whose port is in use.
+    pub fn taken_ports(&self) -> Vec<&PlannedNode> {
+        // Any other error is reported by the node itself.
+        let is_taken = |node: &&PlannedNode| {
+            let bound = TcpListener::bind(node.listen);
+            bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
+        };
+        self.nodes.iter().filter(is_taken).collect()
+    }
+}
+
+fn planned(shape: Topology) -> Result<Vec<PlannedNode>, Failure> {
+    let ports = shape.base_port..=shape.base_port.saturating_add(shape.nodes.saturating_sub(1));
+    let node = |(number, port): (usize, u16)| {
+        let listen = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        let url = format!("http://{listen}").parse();
+        let url =
+            url.map_err(|error: bitacora_types::Invalid| Failure::Usage(error.to_string()))?;
+        Ok(PlannedNode { name: format!("node{}", number.saturating_add(1)), listen, url })
+    };
+    ports.enumerate().map(node).collect()
+}
+
+fn kept_shape(dir: &Path) -> Result<Option<Topology>, Failure> {
+    let path = dir.join(SHAPE_FILE);
+    let bytes = match read_whole(&path) {
+        Ok(bytes) => bytes,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => {
+            return Err(Failure::machine(format!("cannot read {}", path.display()), error));
+        }
+    };
+    let wrong = |error| Failure::Failed(format!("{} is damaged: {error}", path.display()));
+    serde_json::from_slice(&bytes).map(Some).map_err(wrong)
+}
+
+/// Whether the nodes must not get an environment variable: it is about a single node, about the
+/// cluster that `up` makes, or no option at all. They get all other options.
+pub fn is_withheld(variable: &OsStr) -> bool {
+    let Some(name) = variable.to_str() else {
+        return false;
+    };
+    let is_for_all = |row: &OptionRow| row.variable() == name && !OPTIONS_OF_UP.contains(&row.name);
+    legacy_env::VARIABLES.iter().any(|(variable, _)| *variable == name)
+        || (name.starts_with("BITACORA_") && !OPTIONS.iter().any(is_for_all))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cluster_secret_is_refused_with_the_command_to_use_instead() {
+        let (dir, secret) = (tempfile::tempdir().unwrap(), "--cluster-secret-file=s".to_owned());
+        let made = Plan::make(dir.path(), TopologyOptions::default(), vec![secret]);
+        assert!(matches!(made, Err(Failure::Usage(why)) if why.contains("bitacora serve")));
+    }
+
+    const KEPT: Topology = Topology { nodes: 3, base_port: 5000 };
+
+    fn asked(nodes: Option<u16>, base_port: Option<u16>) -> TopologyOptions {
+        TopologyOptions { nodes, base_port }
+    }
+
+    #[test]
+    fn a_new_directory_takes_what_is_asked_or_the_default() {
+        assert_eq!(Topology::decide(asked(None, None), None), Ok(KEPT));
+        let five = Topology { nodes: 5, base_port: 6000 };
+        assert_eq!(Topology::decide(asked(Some(5), Some(6000)), None), Ok(five));
+        assert!(Topology::decide(asked(Some(5), Some(65_534)), None).is_err());
+    }
+
+    #[test]
+    fn a_directory_is_resumed_in_its_own_shape_and_no_other() {
+        assert_eq!(Topology::decide(asked(None, None), Some(KEPT)), Ok(KEPT));
+        assert_eq!(Topology::decide(asked(Some(3), None), Some(KEPT)), Ok(KEPT));
+        assert!(
+            Topology::decide(asked(Some(5), None), Some(KEPT)).unwrap_err().contains("3 nodes")
+        );
+        assert!(Topology::decide(asked(None, Some(6000)), Some(KEPT)).is_err());
+    }
+
+    #[test]
+    fn a_second_start_finds_what_the_first_one_wrote() {
+        let dir = tempfile::tempdir().unwrap();
+        let first = Plan::make(dir.path(), asked(Some(2), Some(7000)), Vec::new()).unwrap();
+        assert!(!first.resumes);
+        let second = Plan::make(dir.path(), TopologyOptions::default(), Vec::new()).unwrap();
+        assert!(second.resumes);
+        assert_eq!(second.nodes, first.nodes);
+        assert!(Plan::make(dir.path(), asked(Some(3), None), Vec::new()).is_err());
+    }
+
+    #[test]
+    fn the_data_directory_of_a_node_is_refused_and_nothing_is_written_there() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("identity"), "").unwrap();
+        let refused = Plan::make(dir.path(), TopologyOptions::default(), Vec::new()).unwrap_err();
+        assert!(refused.to_string().contains("first move it to DIR/node1"), "{refused}");
+        // The node would refuse the data of a node with another name.
+        assert!(refused.to_string().contains("into DIR/node1, without --node-id"), "{refused}");
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn every_node_gets_the_same_list_of_peers_and_its_own_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        let extra = vec!["--log-level".to_owned(), "debug".to_owned()];
+        let plan = Plan::make(dir.path(), asked(Some(2), Some(5000)), extra).unwrap();
+        let arguments = plan.arguments(&plan.nodes[1], 77);
+        let expected = format!(
+            "serve --node-id node2 --listen 127.0.0.1:5001 \
+             --peers node1=http://127.0.0.1:5000,node2=http://127.0.0.1:5001 \
+             --data-dir {}/node2 --exit-with-parent 77 --log-level debug",
+            dir.path().display()
+        );
+        assert_eq!(arguments.join(OsStr::new(" ")).to_str(), Some(expected.as_str()));
+    }
+
+    #[test]
+    fn a_taken_port_is_found_before_anything_starts() {
+        let dir = tempfile::tempdir().unwrap();
+        let holder = TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = holder.local_addr().unwrap().port();
+        let plan = Plan::make(dir.path(), asked(Some(1), Some(port)), Vec::new()).unwrap();
+        assert_eq!(plan.taken_ports().len(), 1);
+    }
+
+    #[test]
+    fn variables_meant_for_other_nodes_are_known() {
+        for name in [
+            "BITACORA_PEERS",
+            "BITACORA_IMAGE",
+            "BITACORA_URL",
+            "BITACORA_CLUSTER_SECRET_FILE",
+            "ES_LIDER",
+            "PUERTO",
+        ] {
+            assert!(is_withheld(OsStr::new(name)), "{name}");
+        }
+        for name in ["BITACORA_STATE_MAX_BYTES", "PATH"] {
+            assert!(!is_withheld(OsStr::new(name)), "{name}");
+        }
+    }
+
+    #[test]
+    fn by_default_the_nodes_of_up_are_asked() {
+        let dir = tempfile::tempdir().unwrap();
+        let plan = Plan::make(dir.path(), TopologyOptions::default(), Vec::new()).unwrap();
+        assert_eq!(bitacora_client::tools::LOCAL_NODES, plan.addresses());
+    }
+}
