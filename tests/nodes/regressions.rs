@@ -1,4 +1,4 @@
-//! Replays bugs that the program once had. `docs/found-bugs.md` describes each bug.
+//! Replays bugs that the program once had.
 
 use std::time::{Duration, Instant};
 
