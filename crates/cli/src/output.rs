@@ -154,6 +154,7 @@ mod tests {
 
     #[test]
     fn a_command_in_a_text_names_the_program_as_it_was_started() {
+        set_is_command(|word| ["status", "up"].contains(&word));
         let text = |text: &str| with_program(text, "target/release/bitacora");
         assert_eq!(text("see `bitacora status`"), "see `target/release/bitacora status`");
         assert_eq!(text("bitacora up\nbitacora up --nodes 5").matches("release").count(), 2);

@@ -89,10 +89,16 @@ impl StreamClient<'_> {
         loop {
             self.fill();
             let may_send = !self.is_full() && !self.shared.pace.is_over();
-            // Both branches are cancel-safe.
+            // All branches are cancel-safe.
             let event = tokio::select! {
                 biased;
                 event = timeout_at(self.deadline(), self.response.next()) => event,
+                // Sends only after all responses that have arrived are read. One of them may be the
+                // end of the stream, which hyper would drop after a failed write.
+                () = tokio::task::yield_now(), if !self.chunk.is_empty() => {
+                    self.flush();
+                    continue;
+                }
                 due = self.shared.pace.next(), if may_send => {
                     if let Some(due) = due {
                         self.ask(due);
@@ -131,21 +137,25 @@ impl StreamClient<'_> {
         Ok(ConnectionState::Busy)
     }
 
+    fn flush(&mut self) {
+        let chunk = std::mem::take(&mut self.chunk);
+        if let Some(body) = &self.body {
+            // If the connection is lost, the response reports it.
+            let _ = body.send(chunk.into());
+        }
+    }
+
     fn is_full(&self) -> bool {
         self.sent.len() >= usize::from(self.shared.load.args.window)
     }
 
-    /// Sends the lines that are due, up to the window. At the end of the run, closes the stream
+    /// Takes the lines that are due, up to the window. At the end of the run, closes the stream
     /// when all lines are answered.
     fn fill(&mut self) {
         while !self.is_full()
             && let Some(due) = self.shared.pace.next_now()
         {
             self.ask(due);
-        }
-        if let Some(body) = self.body.as_ref().filter(|_| !self.chunk.is_empty()) {
-            // If the connection is lost, the response reports it.
-            let _ = body.send(std::mem::take(&mut self.chunk).into());
         }
         if self.sent.is_empty() && self.shared.pace.is_over() {
             self.body = None;
