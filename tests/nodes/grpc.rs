@@ -576,3 +576,13 @@ fn a_client_may_send_thousands_of_keep_alives_at_once() {
     (0..COUNT).for_each(|_| leases.send(&LeaseRequest { id: 1, keys: false }, false));
     (0..COUNT).for_each(|_| assert_eq!(leases.next::<LeaseGrantResponse>().unwrap().id, 1));
 }
+
+#[test]
+fn an_unknown_method_is_unimplemented_also_if_its_message_comes_late() {
+    let cluster = Cluster::start(1, &[]);
+    let mut client = Client::connect(cluster.nodes[0].port);
+    let mut stream = client.begin("Auth/UserList");
+    set(&mut client, "a", "1");
+    stream.send(&Empty {}, true);
+    assert_eq!(stream.next::<Empty>().unwrap_err().0, 12);
+}

@@ -139,6 +139,7 @@ impl Stream {
     async fn read(&mut self) -> Result<Bytes, Status> {
         if let Some(answer) = self.answer.take() {
             let (head, body) = answer.await.unwrap().into_parts();
+            assert!(!head.headers.contains_key("content-length") || body.is_end_stream());
             if let Some(status) = status(&head.headers) {
                 return Err(status);
             }

@@ -66,7 +66,7 @@ impl Call {
     /// Reads and decodes the only message of a request.
     pub(super) async fn read<T: Message>(
         app: App,
-        method: Method,
+        limit: BodyLimit,
         request: Request,
     ) -> Result<(Self, T), ApiError> {
         let (head, body) = request.into_parts();
@@ -74,7 +74,7 @@ impl Call {
         let mut params = Params::parse(&head.uri)?;
         let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
         params.finish(PARAMS)?;
-        let (body, max_bytes) = match method.spec().body {
+        let (body, max_bytes) = match limit {
             BodyLimit::Large => {
                 (body::read(body, &head, &app, deadline).await?, app.config.limits.body_max_bytes)
             }

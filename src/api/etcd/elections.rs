@@ -90,7 +90,7 @@ fn leader_response(header: ResponseHeader, (key, entry): &(Key, KeyEntry)) -> Le
 
 /// A stream with the current leader, and with each later leader or value.
 pub(super) async fn observe(app: App, request: Request) -> Result<Response, Status> {
-    let (call, request) = Call::read(app, Method::Observe, request).await?;
+    let (call, request) = Call::read(app, Method::Observe.spec().body, request).await?;
     let (app, encoding, name) = (&call.app, call.encoding, readable_name(&call, request)?);
     let place = feed::acquire_permit(app)?;
     // The stream must not begin with a leader that has resigned before this call.

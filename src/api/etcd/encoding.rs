@@ -129,8 +129,9 @@ fn from_json<T: Message>(body: &[u8]) -> Result<T, ApiError> {
     }
     let mut json = serde_json::from_slice(body).map_err(invalid)?;
     remove_nulls(&mut json);
-    serde_json::from_value(json)
-        .map_err(|error| invalid(format_args!("{error} (keys and values must be base64)")))
+    serde_json::from_value(json).map_err(|error| {
+        invalid(format_args!("{error}; see docs/etcd.md, and send bytes as base64"))
+    })
 }
 
 /// In protobuf's JSON mapping, `null` is the default value. pbjson refuses it.

@@ -73,7 +73,9 @@ fn timeout_ms(text: &[u8]) -> Option<u64> {
 }
 
 /// Ends a successful response with trailers. An error has only headers, and the HTTP status 200.
-pub(crate) fn finish_response(response: Response) -> Response {
+pub(crate) fn finish_response(mut response: Response) -> Response {
+    // The router adds it, and some clients would then stop reading before the trailers.
+    response.headers_mut().remove(header::CONTENT_LENGTH);
     if response.status() == StatusCode::OK {
         // A stream that ends without a status ends because this node stops. The client then
         // continues at another node.
@@ -83,7 +85,6 @@ pub(crate) fn finish_response(response: Response) -> Response {
     }
     let (mut head, _) = to_etcd_error(response, Encoding::Grpc).into_parts();
     head.status = StatusCode::OK;
-    head.headers.remove(header::CONTENT_LENGTH);
     head.headers.insert(header::CONTENT_TYPE, Encoding::Grpc.media());
     head.headers.entry(GRPC_STATUS).or_insert_with(|| (Code::Unknown as i32).into());
     Response::from_parts(head, Body::empty())

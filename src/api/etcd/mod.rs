@@ -31,7 +31,7 @@ pub(super) use self::call::PARAMS;
 pub(super) use self::cluster::{health, version};
 pub(super) use self::encoding::Encoding;
 use self::encoding::Message;
-use self::method::Method;
+use self::method::{BodyLimit, Method};
 use self::reply::Reply;
 pub(super) use self::schemas::schemas;
 use self::status::Status;
@@ -53,7 +53,11 @@ pub(super) async fn handle(State(app): State<App>, request: Request) -> Response
     let path = percent_decode_str(request.uri().path()).decode_utf8_lossy();
     let result = match Method::from_path(path.strip_prefix(ETCD).unwrap_or_default()) {
         Ok(method) => dispatch(app, method, request).await.map_err(|it| it.for_method(method)),
-        Err(error) => Err(error.into()),
+        Err(error) => {
+            // With an unread body, HTTP/2 resets the stream, and the client may lose the error.
+            let _ = Call::read::<proto::Empty>(app, BodyLimit::Small, request).await;
+            Err(error.into())
+        }
     };
     result.unwrap_or_else(|status| status.into_response(encoding))
 }
@@ -108,7 +112,8 @@ impl Incoming {
     where
         F: Future<Output = Result<Reply<R>, Status>>,
     {
-        let (call, request) = Call::read(self.app.clone(), self.method, self.request).await?;
+        let (call, request) =
+            Call::read(self.app.clone(), self.method.spec().body, self.request).await?;
         let encoding = call.encoding;
         // Boxed: otherwise each request would allocate the size of the largest handler.
         let reply = Box::pin(handler(call, request)).await?;

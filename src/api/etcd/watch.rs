@@ -61,7 +61,7 @@ pub(super) async fn watch(app: App, request: Request) -> Result<Response, Status
         (Watches::new(app.clone(), access, encoding, Some(MessageStream::new(body))), None)
     } else {
         let (call, WatchRequest { request }) =
-            Call::read(app.clone(), Method::Watch, request).await?;
+            Call::read(app.clone(), Method::Watch.spec().body, request).await?;
         let Some(CreateRequest(request)) = request else {
             let detail = "a watch begins with create_request; to end it, close the connection";
             return Err(ApiError::new(ErrorCode::BadRequest, detail).into());
