@@ -208,16 +208,22 @@ fn every_endpoint_refuses_every_token_that_may_not_use_it_on_every_node() {
         cluster.nodes[follower].whole_kv()
     };
     let before = keys();
-    for is_refused in [true, false] {
-        std::thread::scope(|scope| {
-            for at in [leader, follower] {
-                for token in &tokens {
-                    scope.spawn(move || ask(at, token, is_refused));
-                }
-            }
-        });
-        assert!(!is_refused || keys() == before, "a request was refused, and has written");
+    // One at a time: a node that is saturated with TLS handshakes cannot confirm before its
+    // deadline that a token is unknown.
+    for at in [leader, follower] {
+        for token in &tokens {
+            ask(at, token, true);
+        }
     }
+    assert!(keys() == before, "a request was refused, and has written");
+    // In parallel, because some allowed requests wait.
+    std::thread::scope(|scope| {
+        for at in [leader, follower] {
+            for token in &tokens {
+                scope.spawn(move || ask(at, token, false));
+            }
+        }
+    });
     let tried = tried.into_inner();
     eprintln!("{tried} combinations of an endpoint, a token and a node");
     assert!(tried > 2 * TOKENS.len() * endpoints.len(), "{tried}");
