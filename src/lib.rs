@@ -8,7 +8,7 @@
 //!                       └─ response ◄── outcome ◄───┘
 //! ```
 //! `ARCHITECTURE.md` follows one write through these modules and the libraries in `crates/`. This
-//! library exists for the program and its tests, and has no stable API.
+//! library exists for the binary and its tests, and has no stable API.
 
 pub mod api;
 pub mod cmd;

@@ -1,4 +1,4 @@
-//! The program `bitacora`: runs the command line and exits with its exit code.
+//! The binary `bitacora`: runs the command line and exits with its exit code.
 
 use std::process::ExitCode;
 

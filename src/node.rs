@@ -46,16 +46,16 @@ use crate::api::server::threads::Threads;
 use crate::api::{self, App, AuthPolicy, FaultInjector, NodeInfo, Routes};
 use crate::store::Store;
 
-/// The log's folder inside the data directory.
+/// The log's directory inside the data directory.
 pub const LOG_FOLDER: &str = "log";
 /// Lock file of the process that uses the data directory.
 pub const LOCK_FILE: &str = "lock";
 /// Default of `state_max_bytes` on a machine with much memory.
 const STATE_MAX_BYTES: u64 = 8 << 30;
-/// A disk that has lost or damaged a node's data so often is not used any more. Otherwise the old
+/// A disk that has lost or corrupted a node's data so often is not used any more. Otherwise the old
 /// data would fill it.
 const SET_ASIDE_MAX: usize = 3;
-/// Maximum time for a hand-over of leadership. After it the node stops anyway.
+/// Maximum time for a leadership transfer. After it the node stops anyway.
 const HAND_OVER: Duration = Duration::from_secs(2);
 
 /// Runs a node until `stop` completes or the node fails. The node gets everything it needs through
@@ -69,7 +69,7 @@ pub async fn run(
     run_in(config, os, Arc::new(SystemEnvironment), telemetry, stop).await
 }
 
-/// Adapts limits to the memory of this machine. With larger ones, the system would end the node
+/// Adapts limits to the memory of this machine. With larger ones, the system would kill the node
 /// before clients get a 507.
 fn fit_into(memory: u64, config: &mut Config) {
     let (state, changes) = (&mut config.limits.state_max_bytes, &mut config.log.changes_max_bytes);
@@ -80,7 +80,7 @@ fn fit_into(memory: u64, config: &mut Config) {
     *changes = (*changes).min(memory / 8);
 }
 
-/// Like [`run`], but `outside` brings the network and the driver of the log.
+/// Like [`run`], with a custom network and log driver.
 pub async fn run_in(
     mut config: Config,
     os: Os,
@@ -100,9 +100,9 @@ pub async fn run_in(
     }
 }
 
-/// How a node ended without an error.
+/// Why a node exited without an error.
 enum ExitReason {
-    /// It was asked to stop.
+    /// A shutdown was requested.
     Asked,
     /// The node must start again: its state in memory, or all of its data, must not be used any
     /// more.
@@ -138,8 +138,7 @@ async fn live(node: Node, mut stop: ShutdownSignal<'_>) -> Result<ExitReason, No
         why = running.consensus.cluster.dismissed() => node.dismissed(why),
         failure = tasks.failed() => Err(NodeError::Task(failure)),
     };
-    // Decided before the stop. The stop may also fail because of the disk, but that did not end the
-    // node.
+    // Decided before the stop. The stop may also fail because of the disk, but that did not stop the node.
     let ended = ended.map_err(|error| match error {
         NodeError::Consensus(_) | NodeError::Task(_) => node.cause(error),
         error => error,
@@ -158,7 +157,7 @@ struct Node {
     me: NodeInfo,
     instance: Instance,
     health: DiskHealth,
-    /// `None` if the fault lab is off.
+    /// `None` if fault injection is disabled.
     faults: Option<Faults>,
 }
 
@@ -175,7 +174,7 @@ impl Node {
         if config.enable_faults {
             tracing::warn!(
                 event = "fault_lab",
-                "the fault lab is on: anyone who can reach this node can disturb it; start it \
+                "fault injection is enabled: anyone who can reach this node can disturb it; start it \
                  without enable_faults if its data matters"
             );
         }
@@ -227,7 +226,7 @@ impl Node {
         Some(FaultInjector::new(faults, self.metrics.fault_lab(), self.os.clock.clone()))
     }
 
-    /// The disk for the log. The fault lab can make it slow.
+    /// The disk for the log. Fault injection can make it slow.
     fn log_disk(&self) -> Arc<dyn Disk> {
         let disk = self.os.disk.clone();
         match &self.faults {
@@ -236,7 +235,7 @@ impl Node {
         }
     }
 
-    /// `None` if the node's data is damaged and must be set aside.
+    /// `None` if the node's data is corrupt and must be quarantined.
     async fn start(&self) -> Result<Option<Running>, NodeError> {
         let lock = self.take_data_dir()?;
         let (disk, mut place) = (&*self.os.disk, self.config.node.clone());
@@ -251,8 +250,8 @@ impl Node {
         };
         let threads = threads.map_err(NodeError::Thread)?;
         let transport = self.transport(threads.for_peers(), guard.keyring());
-        // Read before the node answers anything: a node with an identity must not answer like one
-        // without.
+        // Read before the node serves any request: a node with an identity must not respond like
+        // one without.
         let known = self.known_identity()?;
         let (os, instance) = (self.os.clone(), self.instance);
         let founder = Bootstrapper::new(place, cluster, os, transport.clone(), instance);
@@ -291,7 +290,7 @@ impl Node {
         {
             consensus.cluster.look_at_join(urls);
         }
-        // `begin` is safe to cancel: each of its steps may be repeated.
+        // Both branches are cancel-safe: each startup step may be repeated.
         tokio::select! {
             begun = consensus.begin() => begun?,
             why = consensus.raft.failed() => return Err(NodeError::Consensus(why)),
@@ -326,7 +325,7 @@ impl Node {
         Ok((first, second))
     }
 
-    /// Opens the keys, and reads them again while the node runs.
+    /// Loads the TLS keys, and reloads them while the node runs.
     fn guard(&self) -> Result<AuthPolicy, NodeError> {
         let keyring = tls_keys::open(&self.config, &self.os, &self.metrics)?;
         if let Some(keyring) = &keyring {
@@ -348,7 +347,7 @@ impl Node {
         Ok((self.consensus(identity.clone(), log, transport, spans).await?, driver))
     }
 
-    /// Waits until the cluster works without this node, and decides to set its data aside.
+    /// Waits until the cluster works without this node, and decides to quarantine its data.
     async fn come_back(
         &self,
         founder: &Bootstrapper,
@@ -362,7 +361,7 @@ impl Node {
         }
     }
 
-    /// Records that this node's data must be set aside. The next start does that.
+    /// Records that this node's data must be quarantined. The next start does that.
     fn set_aside(&self, how: &RejoinPlan) -> Result<(), NodeError> {
         let (disk, dir) = (&*self.os.disk, &self.config.node.data_dir);
         let Some(identity) = self.known_identity()? else { return Ok(()) };
@@ -375,8 +374,7 @@ impl Node {
         tracing::warn!(
             event = "set_aside",
             folder = %dir.join(set_aside::FOLDER).display(),
-            "this node has lost data that the cluster still has; what is left is set aside, and \
-             the node joins again with an empty disk"
+            "this node has lost data that the cluster still has; what is left is quarantined, and the node rejoins with an empty disk"
         );
         Ok(())
     }
@@ -468,7 +466,7 @@ impl Node {
 }
 
 impl Running {
-    /// Stops in order: hands leadership over, drains the connections, stops consensus, closes the
+    /// Stops in order: transfers leadership, drains the connections, stops consensus, closes the
     /// log.
     async fn stop(self, node: &Node, hand_over: bool) {
         tracing::info!(event = "shutdown", "the node is stopping");
@@ -484,10 +482,10 @@ impl Running {
             tracing::warn!(
                 event = "tasks_late",
                 late = late.join(", "),
-                "some tasks did not end in time"
+                "some tasks did not finish in time"
             );
         }
-        // A successor that was late may have taken over while this node answered its last requests.
+        // A successor that was late may have taken over while this node served its last requests.
         let status = self.consensus.raft.status();
         let leads = status.role == Role::Leader && status.voters() > 1;
         let has_failed =

@@ -57,7 +57,7 @@ const RESTRICTED: &[(&str, &[&str])] = &[
     ),
     ("SystemTime::now", &["crates/os/src/clock.rs"]),
     ("std::time::Instant", &[]),
-    // `os/process.rs`: the fault lab's process that stands still.
+    // `os/process.rs`: the injected fault that pauses the process.
     (
         "std::thread",
         &[
@@ -156,7 +156,7 @@ fn sources() -> Vec<Source> {
     paths.into_iter().map(read).collect()
 }
 
-/// Collects the files with this ending in a folder, as paths relative to `root`.
+/// Collects the files with this extension in a directory, as paths relative to `root`.
 fn collect(root: &str, dir: &Path, ending: &str, paths: &mut Vec<String>) {
     for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
@@ -426,7 +426,7 @@ fn the_files_of_api_import_each_other_in_no_circle() {
         names.extend(names.contains("App").then(|| "common/app".to_owned()));
         imported.insert((*file).to_owned(), names);
     }
-    // Removes the files that import none of the others, until only circles are left.
+    // Removes the files that import none of the others, until only cycles are left.
     loop {
         let left: BTreeSet<_> = imported.keys().cloned().collect();
         imported.retain(|_, names| !names.is_disjoint(&left));
@@ -434,7 +434,7 @@ fn the_files_of_api_import_each_other_in_no_circle() {
             break;
         }
     }
-    let problem = |(file, names)| format!("src/api/{file}.rs: in a circle with some of {names:?}");
+    let problem = |(file, names)| format!("src/api/{file}.rs: in a cycle with some of {names:?}");
     check(&imported.into_iter().map(problem).collect::<Vec<_>>());
 }
 
@@ -477,14 +477,14 @@ fn every_link_between_pages_leads_to_a_file() {
     check(&problems);
 }
 
-/// Cargo builds one program for all tests. If the package's dev-dependencies enable a feature of
-/// bitacora, this program gets the feature too.
+/// Cargo builds one binary for all tests. If the package's dev-dependencies enable a feature of
+/// bitacora, this binary gets the feature too.
 #[test]
 fn the_program_that_tests_start_has_the_features_that_people_get() {
     let manifest = fs::read_to_string("Cargo.toml").unwrap();
     let is_ours = |line: &&str| line.starts_with("bitacora ") || line.starts_with("bitacora=");
     let itself = manifest.lines().find(is_ours);
-    assert_eq!(itself, None, "this switches features on for the program of the tests too");
+    assert_eq!(itself, None, "this also enables features in the tested binary");
     let is_fuzzed = cfg!(feature = "fuzzing");
     assert!(!is_fuzzed, "built with --features or --all-features");
 }

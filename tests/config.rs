@@ -1,5 +1,5 @@
-//! Options from the file, the environment, flags and the variables of the original Python program
-//! (the seed). Also the example file and the reference page.
+//! Options from the file, the environment, flags and the legacy Python program's variables. Also
+//! the example file and the configuration reference.
 
 #![expect(clippy::unwrap_used, clippy::panic, reason = "a test stops at the first surprise")]
 
@@ -50,7 +50,7 @@ fn generated(path: &str, content: &str) {
     }
     let found = std::fs::read_to_string(Path::new(path)).unwrap_or_default();
     let command = "UPDATE_GENERATED=1 cargo test --test config";
-    assert!(found == content, "{path} is not what the options say; run: {command}");
+    assert!(found == content, "{path} is out of date; run: {command}");
 }
 
 const PAGE: &str = "docs/configuration.md";
@@ -143,13 +143,13 @@ fn unknown_names_are_errors_that_suggest_the_nearest() {
     in_file("\nlog_levle = \"info\"\nbananas = 1\nconfig = \"x\"", |args| {
         let error = load(args, owned(&[("BITACORA_PEER", "")])).unwrap_err().to_string();
         assert!(
-            error.contains("line 2, log_levle: no option has this name; did you mean log_level?"),
+            error.contains("line 2, log_levle: unknown option; did you mean log_level?"),
             "{error}"
         );
-        assert!(error.contains("line 3, bananas: no option has this name\n"), "{error}");
-        assert!(error.contains("a file cannot name another file"), "{error}");
+        assert!(error.contains("line 3, bananas: unknown option\n"), "{error}");
+        assert!(error.contains("not allowed in a configuration file"), "{error}");
         assert!(
-            error.contains("BITACORA_PEER: no option has this name; did you mean BITACORA_PEERS?"),
+            error.contains("BITACORA_PEER: unknown option; did you mean BITACORA_PEERS?"),
             "{error}"
         );
     });
@@ -169,7 +169,7 @@ fn variables_of_an_orchestrator_or_of_the_command_line_are_not_options() {
         ("BITACORA_PORT_5000_TCP", "tcp://10.0.0.1:5000"),
         ("BITACORA_PORT_5000_TCP_ADDR", "10.0.0.1"),
     ]);
-    assert!(refused(&[("BITACORA_PORT", "5001")]).contains("no option has this name"));
+    assert!(refused(&[("BITACORA_PORT", "5001")]).contains("unknown option"));
 }
 
 #[test]
@@ -209,7 +209,7 @@ fn a_broken_file_is_reported_with_its_line() {
     });
     in_file("log_level = 3\nproposals_max = \"3\"\nlisten = \"[::1]:5003\"", |args| {
         let error = load(args, []).unwrap_err().to_string();
-        assert!(error.contains("expected a text in quotes (LEVEL), found integer"), "{error}");
+        assert!(error.contains("expected a quoted string (LEVEL), found integer"), "{error}");
         assert!(error.contains("expected a whole number of writes, found string"), "{error}");
     });
     let missing = load(&flags("--config /nonexistent/x.toml"), []).unwrap_err().to_string();

@@ -1,4 +1,4 @@
-//! Generated options: no text causes a panic, every way to write a value means the same, and a
+//! Property tests of the options: no text causes a panic, every way to write a value means the same, and a
 //! printed configuration is read back unchanged.
 
 #![cfg(test)]
@@ -44,7 +44,7 @@ fn printed(config: &Config) -> String {
         Bootstrap::Join(urls) if urls.is_empty() => text("join", "wait"),
         Bootstrap::Join(urls) => text("join", &listed(urls)),
         Bootstrap::Leader(_) | Bootstrap::Follower(_) => {
-            panic!("the seed's, which no file can say")
+            panic!("a file cannot express a legacy bootstrap")
         }
     }
     let path = |path: Option<&PathBuf>| path.map_or("", |path| path.to_str().unwrap()).to_owned();

@@ -1,6 +1,6 @@
 //! The data format: golden files and round trips.
 //!
-//! If this program writes other bytes than a golden file has, the change breaks all existing logs
+//! If the encoding differs from a golden file, the change breaks all existing logs
 //! and snapshots, and needs a new `Format` (docs/formats.md).
 //! `UPDATE_GENERATED=1 cargo test --test formats` writes golden files that do not exist yet.
 
@@ -77,7 +77,7 @@ fn golden_batches() -> Vec<(&'static str, Proposal)> {
     vec![("proposal-batch.bin", proposal(Command::batch(operations)))]
 }
 
-/// They have all kinds of conditions and operations.
+/// Covers all kinds of conditions and operations.
 fn golden_txns() -> Vec<(&'static str, Proposal)> {
     let one = || KeyRange::from(&key("clave"));
     let condition = |keys, relation, operand| Condition { keys, relation, operand };
@@ -135,7 +135,7 @@ fn golden_txns() -> Vec<(&'static str, Proposal)> {
     ]
 }
 
-/// The last one is allowed by the token of the first one.
+/// The last proposal is authorized by the token that the first one creates.
 fn golden_tokens() -> Vec<(&'static str, Proposal)> {
     let prefix = |text: &str| text.as_bytes().into();
     let (id, name) = (TokenId::new(0x0123_4567_89ab_cdef), "ci".parse().unwrap());

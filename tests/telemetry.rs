@@ -25,7 +25,7 @@ fn the_reference_page_is_made_from_the_table() {
     }
     let found = std::fs::read_to_string(path).unwrap_or_default();
     let command = "UPDATE_GENERATED=1 cargo test --test telemetry";
-    assert!(found == content, "{path} is not what the table says; run: {command}");
+    assert!(found == content, "{path} is out of date; run: {command}");
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn every_combination_exists_from_the_start_m4() {
     let rejected = "bitacora_writes_total{op=\"delete\",result=\"rejected\"} 0";
     assert!(text.contains(rejected), "{text}");
     assert!(text.contains("bitacora_snapshots_total{op=\"install\",result=\"error\"} 0"));
-    assert!(!text.contains("peer=\""), "nobody leads yet");
+    assert!(!text.contains("peer=\""), "there is no leader yet");
     let (node2, node3): (NodeName, NodeName) = ("node2".parse().unwrap(), "node3".parse().unwrap());
     metrics.peer(&node2);
     metrics.peer(&node3);

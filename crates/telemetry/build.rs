@@ -1,4 +1,4 @@
-//! Passes the version and the profile of the compiler to the program. Works without git: the
+//! Passes the version and the profile of the compiler to the binary. Works without git: the
 //! revision comes from the variable `BITACORA_REVISION`, if it is set.
 
 #![expect(

@@ -1,4 +1,4 @@
-//! Fuzz target for everything that people and programs write: queries, headers, bodies, options.
+//! Fuzz target for all external input: queries, headers, bodies, options.
 //!
 //! Used by [`crate::fuzzing`] only; not part of the product.
 //!

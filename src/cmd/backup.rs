@@ -27,14 +27,13 @@ const TELL_EVERY: Duration = Duration::from_secs(1);
 pub struct BackupArgs {
     #[command(subcommand)]
     verb: Option<Verb>,
-    /// The file to write, or - for stdout
+    /// Output file, or - for stdout
     #[arg(required = true)]
     file: Option<PathBuf>,
-    /// Replace the file if it exists
+    /// Overwrite the file if it exists
     #[arg(long)]
     force: bool,
-    /// Accept the data of the node even if it has no contact with a leader. Newer writes may be
-    /// missing
+    /// Allow a backup from a node that has no contact with a leader. Recent writes may be missing
     #[arg(long)]
     stale: bool,
     #[command(flatten)]
@@ -43,11 +42,11 @@ pub struct BackupArgs {
 
 #[derive(Debug, clap::Subcommand)]
 enum Verb {
-    /// Read and check a backup, and show what it contains
+    /// Verify a backup and summarize its contents
     ///
     /// Example: bitacora backup verify state.bitacora
     Verify {
-        /// The backup, or - for stdin
+        /// Backup file, or - for stdin
         file: PathBuf,
         /// Output format
         #[arg(short, long, value_enum, default_value = "table")]

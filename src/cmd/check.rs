@@ -16,12 +16,9 @@ use serde_json::{Value as Json, json};
 
 use crate::node::{LOCK_FILE, LOG_FOLDER};
 
-/// The advice for a damaged directory.
+/// The advice for a corrupt data directory.
 pub const DAMAGED: &str = "Do not delete or edit anything in the data directory. If the log or a \
-     snapshot is damaged, start the node: it gets its data from the other members, and sets the \
-     damaged data aside. If it does not know them, add --join with the URL of one. If a majority \
-     is damaged, start all nodes and run `bitacora doctor`. Never start a node from data that was \
-     set aside. A node without other members needs a backup.";
+     snapshot is corrupt, start the node: it gets its data from the other members, and quarantines the corrupt data. If it does not know them, add --join with the URL of one. If a majority is corrupt, start all nodes and run `bitacora doctor`. Never start a node from quarantined data. A node without other members needs a backup.";
 
 /// `bitacora check`.
 #[derive(Debug, clap::Args)]
@@ -128,7 +125,7 @@ fn members(identity: &Identity) -> Vec<String> {
 fn told(identity: &Identity) -> String {
     let members = members(identity).join(", ");
     let since = match identity.joined {
-        None => format!("founded by {members}"),
+        None => format!("bootstrapped by {members}"),
         Some(joined) => format!("joined at index {}; members at that time: {members}", joined.at),
     };
     format!(
@@ -185,7 +182,7 @@ fn log_part(disk: &SystemDisk, dir: &Path) -> Part {
             lines.push(format!(
                 "log        the last write, at byte {offset} of segment {segment} ({bytes} bytes), \
                  is incomplete. The next start removes it. Either a crash interrupted the write, \
-                 and the node had not acknowledged it. Or the disk has damaged the write later. \
+                 and the node had not acknowledged it. Or the disk corrupted the write later. \
                  The files do not show which. When the node starts, the other nodes tell it \
                  whether it had acknowledged the write"
             ));
@@ -269,7 +266,7 @@ mod tests {
             joined: None,
             members: vec![InitialMember { node, name, url }],
         };
-        assert!(told(&identity).ends_with(", founded by node4"), "{}", told(&identity));
+        assert!(told(&identity).ends_with(", bootstrapped by node4"), "{}", told(&identity));
         identity.joined = Some(Joined { at: Index::new(42), join_as: JoinAs::Voter });
         let expected = ", joined at index 42; members at that time: node4";
         assert!(told(&identity).ends_with(expected), "{}", told(&identity));

@@ -1,4 +1,4 @@
-//! `bitacora completions` and `bitacora man`: files for shells and for `man`, made from the
+//! `bitacora completions` and `bitacora man`: files for shells and for `man`, generated from the
 //! definition of the command line.
 
 use std::fs;
@@ -15,14 +15,14 @@ use super::Cli;
 /// `bitacora completions`.
 #[derive(Debug, clap::Args)]
 pub struct CompletionsArgs {
-    /// The shell that will complete commands
+    /// Shell to generate completions for
     shell: Shell,
 }
 
 /// `bitacora man`.
 #[derive(Debug, clap::Args)]
 pub struct ManArgs {
-    /// Directory for the pages
+    /// Output directory for the man pages
     dir: PathBuf,
 }
 

@@ -30,18 +30,18 @@ Examples:
   bitacora up                                start three nodes on this machine
   bitacora demo                              watch a cluster survive two failures
   bitacora put colour blue                   set a key
-  bitacora put colour red --if-match 7       only if its last change is index 7
+  bitacora put colour red --if-match 7       only if its modify index is 7
   bitacora put photo @photo.jpg --acks all   wait until every node has it on disk
   bitacora get colour                        print the value
-  bitacora write '{\"from\":\"10\",\"to\":\"20\"}'   set two keys: both or none
-  bitacora list app/ --keys-only             list the keys that begin with app/
-  bitacora log --follow                      show new entries as they come
-  bitacora watch app/                        show changes of keys as they come
-  bitacora status                            which node leads, which nodes lag
-  bitacora doctor                            what is wrong, and what to do next
-  bitacora verify                            does the cluster keep its promises?
-  bitacora cluster remove node4 --dry-run    what would happen, without doing it
-  bitacora token create ci --write app/      let a program change some keys
+  bitacora write '{\"from\":\"10\",\"to\":\"20\"}'   set two keys atomically
+  bitacora list app/ --keys-only             list keys with the prefix app/
+  bitacora log --follow                      stream new log entries
+  bitacora watch app/                        stream key changes
+  bitacora status                            show the leader and replication lag
+  bitacora doctor                            diagnose problems and suggest fixes
+  bitacora verify                            check the consistency guarantees
+  bitacora cluster remove node4 --dry-run    preview a membership change
+  bitacora token create ci --write app/      grant write access to a prefix
   bitacora get colour --curl                 print the same request for curl";
 
 /// A replicated logbook and key-value store that shows what happened to every write.
@@ -58,14 +58,14 @@ fn help_end() -> String {
 
 #[derive(Debug, clap::Subcommand)]
 enum Verb {
-    /// Start a cluster on this machine and report what happens in it
+    /// Start a local cluster and report its events
     ///
-    /// Starts one process for each node, and prints a line when a node starts, ends, leads or comes
-    /// back. Ctrl-C stops the nodes. The same command starts them again with their data.
+    /// Starts one process per node, and prints a line when a node starts, exits, becomes leader or
+    /// recovers. Ctrl-C stops the nodes. Run the command again to restart them with their data.
     Up(up::UpArgs),
     /// Show how a cluster of three nodes survives two failures
     ///
-    /// Starts three nodes, cuts off their leader, reconnects it, and kills the next leader. After
+    /// Starts three nodes, partitions the leader, reconnects it, and kills the next leader. After
     /// each step it shows what clients see. Takes about half a minute.
     Demo(demo::DemoArgs),
     /// Run one node
@@ -85,24 +85,24 @@ enum Verb {
     Put(kv::PutArgs),
     /// Print the value of a key
     ///
-    /// Prints exactly the bytes of the value, without a line end. With -o json it prints the value
+    /// Prints the raw value, without a trailing newline. With -o json it prints the value
     /// with its key, index and version.
     ///
     /// Example: bitacora get photo > photo.jpg
     Get(kv::GetArgs),
     /// Delete a key
     ///
-    /// Prints a receipt, as `bitacora put` does. It is no error if the key does not exist.
+    /// Prints a receipt, as `bitacora put` does. It is not an error if the key does not exist.
     ///
     /// Example: bitacora del colour
     Del(kv::DelArgs),
-    /// Set several keys with one JSON object: all of them or none
+    /// Set several keys atomically from a JSON object
     ///
-    /// The object is one entry of the log. Each of its members sets one key.
+    /// The object becomes one log entry. Each field sets one key.
     ///
     /// Example: bitacora write '{"from":"10","to":"20"}'
     Write(kv::JsonArgs),
-    /// Change several keys together, if conditions hold
+    /// Run a conditional transaction on several keys
     ///
     /// `if` lists the conditions, `then` the operations if all of them hold, `else` those if not.
     ///
@@ -112,114 +112,115 @@ enum Verb {
     ///
     /// Example: bitacora list app/ --limit 20
     List(kv::ListArgs),
-    /// Show the log; with --follow also new entries, as they are committed
+    /// Print committed log entries; with --follow, stream new ones
     ///
     /// Example: bitacora log --from 100
     ///
     /// Example: bitacora log --follow
     Log(log::LogArgs),
-    /// Print changes of keys as they are applied
+    /// Watch keys for changes
     ///
-    /// Goes on at another node if its node fails. No change is left out or printed twice.
+    /// Fails over to another node if needed, without missing or repeating a change.
     ///
     /// Example: bitacora watch app/ --state
     Watch(watch::WatchArgs),
-    /// Show what changed a key, and when
+    /// Show the change history of a key
     ///
     /// Example: bitacora history colour
     History(watch::HistoryArgs),
-    /// Grant, keep, end and list leases: their keys are removed when no keep-alive comes in time
+    /// Grant, renew, revoke and list leases, whose keys expire without keep-alives
     ///
     /// Example: bitacora put worker/7 busy --lease "$(bitacora lease grant 30s)"
     Lease(lease::LeaseArgs),
-    /// Run a command while no other client has the same lock
+    /// Run a command while holding a distributed lock
     ///
-    /// Waits in line, runs the command, and returns its exit code. If the lock is lost, for example
+    /// Acquires the lock, runs the command, and returns its exit code. If the lock is lost, for example
     /// because the cluster cannot be reached, the command is killed.
     ///
     /// Example: bitacora lock deploy -- ./deploy.sh
     Lock(lock::LockArgs),
-    /// Show all nodes: which one leads, which ones lag, how many may fail
+    /// Show cluster status: leader, replication lag and failure tolerance
     ///
     /// The exit code is 0 while the cluster accepts writes, else 1.
     Status(ClientArgs),
-    /// Show, add, remove and replace members, or hand over leadership
+    /// List, add, remove and replace members, or transfer leadership
     Cluster(cluster::ClusterArgs),
-    /// Say what is wrong with a cluster and what to do next
+    /// Diagnose cluster problems and suggest next steps
     #[command(after_help = doctor::EXITS)]
     Doctor(ClientArgs),
     /// Check the health of one node: exit code 0 if it is ready
     ///
-    /// Asks the node at port 5000, or the first of --url that answers. Made for the health checks
-    /// of containers and service managers.
+    /// Queries the node at port 5000, or the first responding node of --url. Intended for container
+    /// and service manager health checks.
     ///
     /// Example: bitacora probe live
     Probe(status::ProbeArgs),
-    /// Make or change the secret of a cluster, and print what follows from it
+    /// Generate or rotate the cluster secret, and print its CA or admin token
     ///
-    /// With a secret, nodes speak TLS to each other, and clients need TLS and a token. These
-    /// commands ask no node.
+    /// With a secret, nodes use TLS between each other, and clients need TLS and a token. These
+    /// commands work offline.
     ///
     /// Example: bitacora secret new --file cluster.secret
     Secret(secret::SecretArgs),
-    /// Create, list and end the tokens of clients
+    /// Create, list and revoke client tokens
     ///
     /// Example: bitacora token create ci --write app/
     Token(token::TokenArgs),
-    /// Keep the nodes and the token for later commands
+    /// Save node URLs and a token for later commands
     ///
-    /// Reads the token from stdin, or takes the admin token from --secret. Checks it before.
+    /// Reads the token from stdin, or derives the admin token from --secret, and validates it
+    /// first.
     ///
     /// Example: bitacora login host1:5000 host2:5000 --ca ca.pem < token
     ///
     /// Example: bitacora login host1:5000 --secret cluster.secret
     Login(login::LoginArgs),
-    /// Forget the nodes and the token of `bitacora login`
+    /// Remove the URLs and token saved by `bitacora login`
     ///
     /// Example: bitacora logout
     Logout,
     /// Inject a fault into a node that was started with --enable-faults
     ///
-    /// Every fault ends by itself. Do not use this where the data matters.
+    /// Every fault is temporary. Do not use this on a cluster with important data.
     Fault(fault::FaultArgs),
-    /// Measure the throughput and the latency of a cluster
+    /// Benchmark the throughput and latency of a cluster
     Bench(bench::BenchArgs),
     /// Verify the data directory of a stopped node and show its content
     ///
-    /// Reads only; changes nothing.
+    /// Does not modify any files.
     ///
     /// Example: bitacora check ./bitacora-data/node1
     Check(check::CheckArgs),
-    /// Save all keys of a running node to a file, or verify such a file
+    /// Back up a running node to a file, or verify a backup
     ///
-    /// The node keeps serving. The file gets its name only when it is complete and verified.
+    /// The node keeps serving. The file is renamed into place only when it is complete and verified.
     ///
     /// Example: bitacora backup state.bitacora --url host2:5000
     ///
     /// Example: bitacora backup verify state.bitacora
     Backup(backup::BackupArgs),
-    /// Test a running cluster with real traffic
+    /// Check the consistency of a running cluster under test traffic
     ///
     /// Sends reads and writes to all nodes, records the responses, and checks them against the
-    /// promises of bitacora.
+    /// guarantees of bitacora.
     Verify(Box<verify::VerifyArgs>),
-    /// Create a new cluster of one node from a backup
+    /// Restore a backup as a new single-node cluster
     ///
     /// Writes the data directory of the new node, and prints the command that starts it.
     ///
     /// Example: bitacora restore state.bitacora --data-dir ./restored
     Restore(restore::RestoreArgs),
-    /// Print the completions of commands and options for a shell
+    /// Generate shell completions
     ///
     /// Example: bitacora completions bash > ~/.local/share/bash-completion/completions/bitacora
     Completions(completions::CompletionsArgs),
-    /// Write a man page for each command
+    /// Generate a man page for each command
     ///
     /// Example: bitacora man ~/.local/share/man/man1
     Man(completions::ManArgs),
 }
 
-/// Whether `word` is a command of this program.
+/// Whether `word` is a subcommand.
 fn is_verb(word: &str) -> bool {
     Cli::command().find_subcommand(word).is_some()
 }
@@ -304,7 +305,7 @@ fn on_runtime(verb: Verb) -> Result<Exit, Failure> {
         }
     });
     let done = runtime.block_on(command);
-    // Does not wait for lookups at a name server that does not answer: they block a thread for ten
+    // Does not wait for lookups at a name server that does not respond: they block a thread for ten
     // seconds. Other blocking threads have ended, or end with the process.
     runtime.shutdown_background();
     done
@@ -362,6 +363,6 @@ mod tests {
     #[test]
     fn the_help_has_examples_and_exit_codes() {
         let help = Cli::command().render_help().to_string();
-        assert!(help.contains("bitacora log --follow") && help.contains("64  wrong command line"));
+        assert!(help.contains("bitacora log --follow") && help.contains("64  invalid command line"));
     }
 }

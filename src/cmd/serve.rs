@@ -1,4 +1,4 @@
-//! `bitacora serve`: runs one node until it is asked to stop.
+//! `bitacora serve`: runs one node until it receives a stop signal.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ const TRACES_DEADLINE: Duration = Duration::from_secs(2);
 pub struct ServeCommand {
     #[command(flatten)]
     options: ServeArgs,
-    /// Stop when the process with this id ends. `bitacora up` sets it for its nodes
+    /// Exit when the process with this id exits. Set by `bitacora up`
     #[arg(long, value_name = "PID", hide = true)]
     exit_with_parent: Option<u32>,
 }
@@ -64,7 +64,7 @@ pub async fn serve(command: ServeCommand) -> Result<Exit, Failure> {
     config.limits.connections_max = connections(config.limits.connections_max, files);
     let stop = async {
         match signal::stop_requested().await {
-            Ok(asked) => tracing::info!(event = "signal", signal = asked.as_str(), "asked to stop"),
+            Ok(asked) => tracing::info!(event = "signal", signal = asked.as_str(), "shutdown requested"),
             Err(error) => {
                 // Without signals the node cannot be stopped cleanly, but it can serve.
                 tracing::error!(event = "signal", %error, "cannot wait for signals");
@@ -99,8 +99,8 @@ fn connections(wanted: u64, files: u64) -> u64 {
     wanted.min(most)
 }
 
-/// Starts traces as the standard `OTEL_*` variables say. Without these variables, traces are off.
-/// Wrong variables never stop a node: they are returned as warnings.
+/// Starts tracing as configured by the standard `OTEL_*` variables; without them it is off. Invalid
+/// variables never stop a node: they are returned as warnings.
 fn trace(
     environment: &BTreeMap<String, String>,
     node: &NodeName,
@@ -117,9 +117,9 @@ fn trace(
 }
 
 fn fail(error: &NodeError) -> Exit {
-    tracing::error!(event = "node_failed", %error, "the node failed and stops");
+    tracing::error!(event = "node_failed", %error, "the node failed and is shutting down");
     if error.is_damage() && !error.says_what_to_do() {
-        tracing::error!(event = "damaged", "this node's copy of the data is damaged. {DAMAGED}");
+        tracing::error!(event = "damaged", "this node's copy of the data is corrupt. {DAMAGED}");
     }
     if error.is_damage() {
         return Exit::Damaged;

@@ -67,7 +67,7 @@ impl Node {
             health: self.health.clone(),
         });
         let (disk, clock) = (self.log_disk(), self.os.clock.clone());
-        // Not on the runtime: while the node reads a long log, it must still answer requests.
+        // Not on the runtime: while the node reads a long log, it must still serve requests.
         let open = move || bitacora_wal::open(disk, clock, &dir, &options, observer);
         let opened = self.tasks.spawn_blocking("log-open", open).await;
         let opened = opened.map_err(NodeError::Task)?.map_err(StartError::from)?;

@@ -56,7 +56,7 @@ pub trait Environment: Send + Sync + 'static {
         opened: bitacora_wal::Opened,
     ) -> io::Result<(bitacora_wal::Handle, Box<dyn bitacora_wal::Driver>)>;
 
-    /// Receives the node's consensus before it begins. A simulation uses it.
+    /// Receives the node's consensus before it starts. A simulation uses it.
     fn show(&self, _consensus: &Consensus) {}
 }
 

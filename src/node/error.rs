@@ -1,4 +1,4 @@
-//! Why a node could not start or had to stop, and whether a new start may help.
+//! Why a node could not start or had to stop, and whether a restart may help.
 
 use std::io;
 
@@ -47,12 +47,12 @@ pub enum NodeError {
     #[error("{0}")]
     Damaged(String),
     #[error(
-        "the disk has lost or damaged the data of this node {times} times. Replace the disk. Then \
+        "the disk has lost or corrupted the data of this node {times} times. Replace the disk. Then \
          remove {dir} and start the node again"
     )]
     BadDisk {
         times: usize,
-        /// The folder with the data that was set aside.
+        /// The quarantine directory.
         dir: String,
     },
     #[error("consensus failed: {0}")]
@@ -82,7 +82,7 @@ pub enum NodeError {
 }
 
 impl NodeError {
-    /// Whether the disk has failed. A new start may help, at least with another disk.
+    /// Whether the disk has failed. A restart may help, at least with another disk.
     pub fn is_disk_failure(&self) -> bool {
         // These errors are mistakes of the operator, not of the disk.
         let is_mistake = |error: &io::Error| {
@@ -112,7 +112,7 @@ impl NodeError {
         }
     }
 
-    /// Whether the text of this error says what to do about damaged data.
+    /// Whether the text of this error says what to do about corrupt data.
     pub fn says_what_to_do(&self) -> bool {
         matches!(
             self,
@@ -129,7 +129,7 @@ impl NodeError {
         )
     }
 
-    /// Whether the node's log or snapshot is damaged or missing. The other members have the data.
+    /// Whether the node's log or snapshot is corrupt or missing. The other members have the data.
     pub fn has_lost_data(&self) -> bool {
         matches!(
             self,
@@ -141,7 +141,7 @@ impl NodeError {
         )
     }
 
-    /// Whether the data directory is damaged.
+    /// Whether the data directory is corrupt.
     pub fn is_damage(&self) -> bool {
         let Self::Start(error) = self else {
             return matches!(

@@ -124,7 +124,7 @@ impl ResourceSampler {
             machine.storage.set(StorageComponent::Log, total(&log));
         }
         let aside = set_aside::parts(&*self.disk, &self.data_dir);
-        // Leaves out folders that the operator has removed.
+        // Leaves out directories that the operator has removed.
         let aside = aside.iter().filter_map(|part| self.files(part).ok());
         let aside_bytes = aside.map(|files| total(&files)).sum();
         machine.storage.set(StorageComponent::SetAside, aside_bytes);
@@ -139,7 +139,7 @@ impl ResourceSampler {
         }
     }
 
-    /// The files of a folder, by name. Leaves out files that disappear meanwhile.
+    /// The files of a directory, by name. Leaves out files that disappear meanwhile.
     fn files(&self, folder: impl AsRef<Path>) -> io::Result<Vec<(String, FileMetadata)>> {
         let dir = self.data_dir.join(folder);
         let names = self.disk.list(&dir)?;

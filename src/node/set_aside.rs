@@ -1,18 +1,17 @@
-//! Sets the data of a node aside when its disk has lost entries that the node had acknowledged.
+//! Quarantines the data of a node whose disk has lost acknowledged entries.
 //!
-//! The node then starts again without data. The old data is never deleted. A small file says how
-//! the node joins its cluster again.
+//! The node then restarts without data. The old data is never deleted. A marker file records how
+//! the node rejoins its cluster.
 //!
 //! ```text
 //! data directory
-//!   return                    how the node joins again; exists until the node has a new identity
+//!   return                    how the node rejoins; exists until the node has a new identity
 //!   set-aside/raft-id-3/      the old data; `bitacora check` can read it
-//!   set-aside/raft-id-3.txt   explains this folder to the operator
+//!   set-aside/raft-id-3.txt   explains this directory to the operator
 //! ```
 //!
 //! # Invariants
-//! - SA1 The file `return` is durable before any data is moved, and each start continues what it
-//!   says. A crash at any moment loses nothing.
+//! - SA1 The file `return` is durable before any data is moved, and each start resumes the move. A crash at any moment loses nothing.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -26,30 +25,30 @@ use serde::{Deserialize, Serialize};
 
 use super::LOG_FOLDER;
 
-/// The folder inside the data directory for data that was set aside.
+/// The subdirectory of the data directory for quarantined data.
 pub const FOLDER: &str = "set-aside";
-/// The file that says how the node joins again.
+/// The file that records how the node rejoins.
 const FILE_NAME: &str = "return";
 const VERSION: u8 = 1;
-/// Suffix of the file that explains the folder with the same name.
+/// Suffix of the file that explains the directory with the same name.
 const NOTE: &str = ".txt";
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct File {
     version: u8,
-    /// The cluster that the node joins again.
+    /// The cluster that the node rejoins.
     cluster_id: String,
     /// The raft id that the data belongs to.
     raft_id: u64,
-    /// The folder for the data, inside [`FOLDER`].
+    /// The directory for the data, inside [`FOLDER`].
     folder: String,
     /// Members that can admit the node.
     urls: Vec<String>,
     learner: bool,
 }
 
-/// Records that the data of `identity` must be set aside; [`go_on`] does it.
+/// Records that the data of `identity` must be quarantined; [`go_on`] does it.
 pub(super) fn decide(
     disk: &dyn Disk,
     data_dir: &Path,
@@ -60,11 +59,11 @@ pub(super) fn decide(
     disk.create_dir_all(&aside)?;
     let folder = free_name(disk, &aside, &format!("raft-id-{}", identity.node))?;
     let text = format!(
-        "The folder {folder} has the old data of node {}, which was raft id {} of cluster {}.\n\
-         The data was set aside because of this: {}.\n\
-         The node has joined its cluster again with an empty disk. It does not use this folder.\n\
-         Check the disk that held the data. bitacora check can read the folder. When you do not \
-         need the data any more, delete the folder and this file.\n",
+        "The directory {folder} has the old data of node {}, which was raft id {} of cluster {}.\n\
+         The data was quarantined because of this: {}.\n\
+         The node has rejoined its cluster with an empty disk. It does not use this directory.\n\
+         Check the disk that held the data. bitacora check can read the directory. When you do not \
+         need the data any more, delete the directory and this file.\n",
         identity.name, identity.node, identity.cluster, how.why
     );
     disk::replace_file(disk, &aside, &format!("{folder}{NOTE}"), text.as_bytes())?;
@@ -80,7 +79,7 @@ pub(super) fn decide(
     identity::save_line(disk, data_dir, FILE_NAME, &line)
 }
 
-/// A name that is not taken yet. An older copy of the same disk may have been set aside before.
+/// A name that is not taken yet. An older copy of the same disk may have been quarantined before.
 fn free_name(disk: &dyn Disk, aside: &Path, name: &str) -> io::Result<String> {
     let taken = folders(disk, aside)?;
     let more = (2_u32..).map(|again| format!("{name}-{again}"));
@@ -88,21 +87,21 @@ fn free_name(disk: &dyn Disk, aside: &Path, name: &str) -> io::Result<String> {
     Ok(names.find(|name| !taken.contains(name)).unwrap_or_else(|| name.to_owned()))
 }
 
-/// The names of the folders with data that was set aside. When the operator deletes the text file
-/// beside a folder, the folder no longer counts.
+/// The names of the quarantined directories. When the operator deletes the text file beside one, it
+/// no longer counts.
 pub fn names(disk: &dyn Disk, data_dir: &Path) -> Vec<String> {
-    // The folder does not exist if the node has never set anything aside.
+    // The directory does not exist if the node has never quarantined anything.
     folders(disk, &data_dir.join(FOLDER)).unwrap_or_default()
 }
 
-/// The names of all folders that were ever set aside.
+/// The names of all directories that have a text file.
 fn folders(disk: &dyn Disk, aside: &Path) -> io::Result<Vec<String>> {
     let notes = disk.list(aside)?;
     Ok(notes.iter().filter_map(|note| note.strip_suffix(NOTE).map(str::to_owned)).collect())
 }
 
-/// The folders of logs and snapshots that were set aside, relative to the data directory. The
-/// operator may have deleted some of them.
+/// The quarantined log and snapshot directories, relative to the data directory. The operator may
+/// have deleted some of them.
 pub(super) fn parts(disk: &dyn Disk, data_dir: &Path) -> Vec<PathBuf> {
     let parts = |name: String| {
         [LOG_FOLDER, SNAPSHOTS_FOLDER].map(|part| Path::new(FOLDER).join(&name).join(part))
@@ -110,7 +109,7 @@ pub(super) fn parts(disk: &dyn Disk, data_dir: &Path) -> Vec<PathBuf> {
     names(disk, data_dir).into_iter().flat_map(parts).collect()
 }
 
-/// Sets data aside if that was decided, and configures the node to join again. To be called before
+/// Quarantines the data if that is scheduled, and configures the node to rejoin. To be called before
 /// anything else uses the data directory. Returns the cluster to join.
 pub(super) fn go_on(
     disk: &dyn Disk,
@@ -164,8 +163,8 @@ pub(super) fn has_joined(disk: &dyn Disk, dir: &Path) -> Result<(), IdentityErro
     }
 }
 
-/// Makes a folder, and makes its name durable before anything is moved into it. If a crash lost the
-/// name, it would lose everything in the folder.
+/// Creates a directory, and makes its name durable before anything is moved into it. If a crash lost the
+/// name, it would lose everything in the directory.
 fn make_dir(disk: &dyn Disk, data_dir: &Path, dir: &Path) -> io::Result<()> {
     disk.create_dir_all(dir)?;
     let mut above = dir.ancestors().skip(1).take_while(|above| above.starts_with(data_dir));

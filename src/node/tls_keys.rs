@@ -1,4 +1,4 @@
-//! The keys of a node: opened at its start, and read again while it runs.
+//! The TLS keys of a node: loaded at startup, and reloaded while it runs.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -47,7 +47,7 @@ fn show(keyring: &Keyring, metrics: &Metrics) {
     metrics.machine.certificate_expires.set(expires);
 }
 
-/// Reads the files again and again.
+/// Starts a task that reloads the files periodically.
 pub(super) fn follow(keyring: Keyring, tasks: &Tasks, metrics: Arc<Metrics>) {
     let (stop, reader) = (tasks.stop(), tasks.clone());
     let follow = async move {

@@ -17,7 +17,7 @@ struct Permits {
     bytes_max: usize,
 }
 
-/// The permits of admitted writes. They are given back when this is dropped.
+/// The permits of admitted writes. They are released when this is dropped.
 pub struct AdmissionPermit<'a> {
     _writes: SemaphorePermit<'a>,
     _bytes: SemaphorePermit<'a>,

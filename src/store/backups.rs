@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{Role, Store};
 
-/// How often a node looks whether a backup is due.
+/// How often a node checks whether a backup is due.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// Pause after a backup that failed.
 const AGAIN_AFTER: Duration = Duration::from_mins(1);

@@ -1,13 +1,13 @@
 //! Derives findings about a cluster, and what to do next, from the reports of its nodes. No I/O.
 //!
 //! `bitacora doctor` and `bitacora status` only print the findings. A new finding is a small
-//! function that is listed in `OF_ALL`, or in `PRESENT` of `of_member`.
+//! function that is listed in `CLUSTER_CHECKS` or `MEMBER_CHECKS`.
 //!
 //! # Invariants
 //! - DX1 Every finding says what to do next.
-//! - DX2 A node is never counted as healthy if it does not answer, if another node answers at its
+//! - DX2 A node is never counted as healthy if it does not respond, if another node responds at its
 //!   address, or if it acknowledges nothing to the leader.
-//! - DX3 While no majority answers, no finding tells the operator to empty a directory or to remove
+//! - DX3 While no majority responds, no finding tells the operator to empty a directory or to remove
 //!   a member. Data that only the missing nodes have would be lost.
 
 mod of_member;
@@ -37,7 +37,7 @@ pub struct Report {
     /// What its disk has lost, as a sentence. Then it takes no part in the cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lost_entries: Option<String>,
-    /// Size of the data that it has set aside after such a loss.
+    /// Size of the data that it has quarantined after such a loss.
     pub set_aside_bytes: u64,
     /// What it waits for while it belongs to no cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -80,9 +80,9 @@ pub struct Report {
     pub runtime_late_worst_ms: Option<f64>,
     /// Options that other nodes depend on.
     pub options: Option<Options>,
-    /// Active faults, in words; `None` if its fault lab is off.
+    /// Active faults, in words; `None` if fault injection is disabled.
     pub faults: Option<Vec<String>>,
-    /// Who may speak with it.
+    /// Its access control settings.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub security: Option<Security>,
 }
@@ -92,20 +92,20 @@ pub struct Report {
 pub struct MemberReport {
     /// The member, from the membership.
     pub member: Arc<Member>,
-    /// What the leader knows of it; `None` if the node that asks does not lead.
+    /// What the leader knows of it; `None` if the diagnosing node does not lead.
     pub seen: Option<MemberStatus>,
     /// Its report, or why there is none.
     pub report: Result<Report, String>,
-    /// How long its answer took.
+    /// How long its response took.
     pub round_trip: Duration,
-    /// How far its clock is ahead of the clock of the node that asks; negative if it is behind.
+    /// How far its clock is ahead of the clock of the diagnosing node; negative if it is behind.
     pub clock_ahead_ms: Option<i64>,
     /// There is no report, because the two nodes do not have the same cluster secret.
     pub has_other_secret: bool,
 }
 
 impl MemberReport {
-    /// Its report, if the right node has answered.
+    /// Its report, if the right node has responded.
     pub fn said(&self, cluster: &str) -> Option<&Report> {
         let report = self.report.as_ref().ok()?;
         let is_it = report.cluster_id.as_deref() == Some(cluster)
@@ -129,7 +129,7 @@ impl MemberReport {
 names! {
     /// How serious a finding is.
     Severity {
-        /// All is well.
+        /// Healthy.
         Ok = "ok",
         /// For information. Nothing is wrong.
         Note = "note",
@@ -173,7 +173,7 @@ pub struct Diagnosis {
     pub status: Severity,
     /// Whether the cluster accepts writes.
     pub takes_writes: bool,
-    /// How many more voters may fail before writes stop; `None` if that is not known.
+    /// How many more voter failures the cluster can tolerate; `None` if that is not known.
     pub may_fail: Option<usize>,
     /// All findings, the most serious ones first.
     pub findings: Vec<Finding>,
@@ -183,7 +183,7 @@ pub struct Diagnosis {
 struct DiagnosisInput<'a> {
     cluster: &'a str,
     patients: &'a [MemberReport],
-    /// Whether a majority answers and has a leader.
+    /// Whether a majority responds and has a leader.
     takes_writes: bool,
 }
 
@@ -237,7 +237,7 @@ pub fn not_founded(waits_for: &str) -> Diagnosis {
     }
 }
 
-/// Whether the cluster works, and whether a node may fail now.
+/// Whether the cluster accepts writes, and whether it can tolerate a failure.
 fn standing(
     cluster: &str,
     leader: Option<&NodeName>,
@@ -248,18 +248,17 @@ fn standing(
     let (all, quorum) = (voters().count(), voters().count() / 2 + 1);
     let answer = voters().filter(|voter| voter.said(cluster).is_some()).count();
     if answer < quorum && voters().any(|voter| voter.has_other_secret) {
-        // The other nodes may work well, so nobody must restore a backup now.
+        // The other nodes may be healthy, so nobody must restore a backup now.
         return security::apart(patients);
     }
     if answer < quorum {
         let missing = quorum.saturating_sub(answer);
         return Severity::Critical.finding(
             "no_majority",
-            format!("no writes: {answer} of {all} voters answer, and a majority is {quorum}"),
+            format!("no writes: {answer} of {all} voters respond, and a majority is {quorum}"),
             format!(
                 "start at least {missing} of the missing nodes, each with its old disk. Until \
-                 then, do not change any data directory. If too many disks are lost or damaged \
-                 for good, {}",
+                 then, do not change any data directory. If too many disks are permanently lost or corrupt, {}",
                 rescue(cluster, patients)
             ),
         );
@@ -277,16 +276,16 @@ fn standing(
     match shape {
         None => Severity::Warning.finding(
             "unconfirmed",
-            "the node that was asked does not lead, so it does not know which members acknowledge \
+            "the queried node is not the leader, so it does not know which members acknowledge \
              writes",
-            "ask the leader: run bitacora doctor with the URLs of all nodes (--url)",
+            "query the leader: run bitacora doctor with the URLs of all nodes (--url)",
         ),
         Some(shape) if !shape.takes_writes() => no_writes(leader, shape),
         Some(shape) => spare(shape),
     }
 }
 
-/// A majority answers, but no node leads. There are `all` voters.
+/// A majority responds, but no node leads. There are `all` voters.
 fn no_leader(
     cluster: &str,
     patients: &[MemberReport],
@@ -298,7 +297,7 @@ fn no_leader(
     };
     let lost = voters.filter(has_lost).count();
     if answer.saturating_sub(lost) < quorum {
-        // A node that does not answer may be the only one with the last writes.
+        // A node that does not respond may be the only one with the last writes.
         let first = if answer < all {
             "start the missing nodes, each with its old disk, and run the doctor again. Only if \
              they cannot start: "
@@ -308,8 +307,8 @@ fn no_leader(
         return Severity::Critical.finding(
             "no_leader",
             format!(
-                "no writes: {answer} of {all} voters answer, but the disks of {lost} have lost \
-                 entries, and a majority of whole disks is needed to elect a leader"
+                "no writes: {answer} of {all} voters respond, but the disks of {lost} have lost \
+                 entries, and a majority of intact disks is needed to elect a leader"
             ),
             format!(
                 "{first}copy every data directory before you change anything. If there is a \
@@ -321,13 +320,13 @@ fn no_leader(
     }
     Severity::Critical.finding(
         "no_leader",
-        format!("no writes: {answer} of {all} voters answer, but there is no leader"),
+        format!("no writes: {answer} of {all} voters respond, but there is no leader"),
         "wait a few seconds for an election. If there is still no leader, the nodes cannot \
          reach each other: compare GET /v1/cluster?forward=false of all nodes",
     )
 }
 
-/// How to begin a new cluster with the newest data that is left.
+/// How to start a new cluster with the newest data that is left.
 fn rescue(cluster: &str, patients: &[MemberReport]) -> String {
     let left = patients.iter().filter_map(|patient| Some((patient, patient.said(cluster)?)));
     let newest = left.max_by_key(|(_, said)| (said.lost_entries.is_none(), said.applied_index));
@@ -338,12 +337,12 @@ fn rescue(cluster: &str, patients: &[MemberReport]) -> String {
     format!(
         "save the data of {}: `bitacora backup state.bitacora --stale --url {}`. Then stop all \
          nodes and run `bitacora restore state.bitacora --data-dir NEW-DIRECTORY/node1`, which \
-         says how to go on. The last writes may be missing",
+         prints the next steps. The last writes may be missing",
         member.name, member.client_url
     )
 }
 
-/// A majority answers, but the cluster accepts no writes.
+/// A majority responds, but the cluster accepts no writes.
 fn no_writes(leader: &NodeName, shape: &ClusterHealth) -> Finding {
     let ClusterHealth { well, quorum, .. } = shape;
     let what = if shape.well < shape.quorum {
@@ -354,16 +353,16 @@ fn no_writes(leader: &NodeName, shape: &ClusterHealth) -> Finding {
         )
     } else {
         format!(
-            "no writes: {leader} leads and has too little disk space; writes go on when another \
+            "no writes: {leader} is the leader and is low on disk space; writes resume when another \
              node leads"
         )
     };
-    let next = "do what the findings about the single nodes say; writes go on by themselves when \
+    let next = "follow the findings for the individual nodes; writes resume automatically when \
                 a majority is healthy";
     Severity::Critical.finding("no_writes", what, next)
 }
 
-/// Whether a node of a working cluster may fail now.
+/// How many failures a working cluster can tolerate.
 fn spare(shape: &ClusterHealth) -> Finding {
     let (all, well, quorum) = (shape.voters.len(), shape.well, shape.quorum);
     match shape.may_fail() {
@@ -375,20 +374,20 @@ fn spare(shape: &ClusterHealth) -> Finding {
         ),
         0 if well == all => Severity::Warning.finding(
             "no_fault_tolerance",
-            format!("no voter may fail now: all {all} voters are healthy, and all are needed"),
-            "add one more voter, so that one may fail",
+            format!("the cluster cannot tolerate a failure: all {all} voters are healthy, and all are needed"),
+            "add one more voter to tolerate one failure",
         ),
         0 => Severity::Warning.finding(
             "no_fault_tolerance",
             format!(
-                "no voter may fail now: {well} of {all} voters are healthy, and a majority is \
+                "the cluster cannot tolerate a failure: {well} of {all} voters are healthy, and a majority is \
                  {quorum}"
             ),
             "do not restart a healthy node; first repair the node that is missing or behind",
         ),
         spare => Severity::Ok.finding(
             "fault_tolerance",
-            format!("{spare} of {all} voters may fail now, and writes still go on"),
+            format!("the cluster can tolerate the failure of {spare} of {all} voters"),
             "nothing to do",
         ),
     }
@@ -419,7 +418,7 @@ fn versions(case: &DiagnosisInput<'_>) -> Option<Finding> {
         Severity::Warning.finding(
             "versions",
             format!("the nodes run different versions: {}", versions.join(", ")),
-            "finish the upgrade: one node after the other, the leader last",
+            "finish the upgrade: one node at a time, the leader last",
         )
     })
 }
@@ -567,7 +566,7 @@ mod tests {
     fn two_voters_that_are_well_need_a_third_and_no_repair() {
         let found = examined(&three()[..2]);
         assert_eq!(told(&found.findings)[0], UNSAFE_NOW);
-        assert_eq!(found.findings[0].next, "add one more voter, so that one may fail");
+        assert_eq!(found.findings[0].next, "add one more voter to tolerate one failure");
     }
 
     #[test]
@@ -732,7 +731,7 @@ mod tests {
         let cpu = cause(&|one| one.report.as_mut().unwrap().runtime_late_p95_ms = Some(50.0));
         assert!(cpu.contains("too little CPU"), "{cpu}");
         let network = cause(&|one| one.round_trip = Duration::from_millis(100));
-        assert!(network.contains("the network is slow: an answer takes 99 ms"), "{network}");
+        assert!(network.contains("the network is slow: a round trip takes 99 ms"), "{network}");
         assert!(cause(&|_| ()).contains("catching up"));
     }
 

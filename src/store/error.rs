@@ -1,4 +1,4 @@
-//! Errors of the use cases, and what each of them means for a write.
+//! Errors of the store's operations, and what each of them means for a write.
 //!
 //! A failed precondition is an error here too, although the cluster has decided it (as an
 //! `Outcome`). [`StoreError::outcome`] is the main promise of this project.
@@ -16,25 +16,25 @@ use bitacora_types::{Index, Key, LeaseId, NodeName, TokenName, names};
 use super::{DiskSpace, Receipt};
 
 names! {
-    /// What became of a write.
+    /// The outcome of a write.
     WriteOutcome {
         /// Nothing happened and nothing will. The client can safely send the write again.
         NotApplied = "not_applied",
         /// The write may have happened, or may happen later.
         Unknown = "unknown",
-        /// The write happened, but not everything else that was asked for.
+        /// The write happened, but not everything else that was requested.
         Applied = "applied",
     }
 }
 
-/// Whether an answer to a write with an `Idempotency-Key` comes from the log, so that each leader
-/// gives the same one. Any other answer says nothing about an earlier attempt.
+/// Whether a response to a write with an `Idempotency-Key` comes from the log, so that each leader
+/// gives the same one. Any other response says nothing about an earlier attempt.
 pub const fn is_decided(status: u16) -> bool {
     matches!(status, 200..300 | 404 | 409 | 412 | 422)
 }
 
 /// Defines the error codes of the API: HTTP status, word and title. `docs/api.md` lists them. A
-/// refusal before the log needs a status that is not [decided](is_decided), such as 503.
+/// refusal before the log needs a status that is not definitive ([`is_decided`]), such as 503.
 macro_rules! error_codes {
     ($($code:ident = $status:literal $word:literal $title:literal;)+) => {
         /// An error code of the API.
@@ -83,7 +83,7 @@ error_codes! {
     ChangesForgotten = 410 "changes_forgotten" "The changes since this index are no longer kept";
     CrossOrigin = 403 "cross_origin" "A web page of another origin may not do this";
     DiskFull = 507 "disk_full" "Not enough disk space";
-    FaultsDisabled = 403 "faults_disabled" "The fault lab is off";
+    FaultsDisabled = 403 "faults_disabled" "Fault injection is disabled";
     Internal = 500 "internal" "Internal error";
     KeyNotFound = 404 "key_not_found" "There is no such key";
     KeyTooLarge = 413 "key_too_large" "The key is too large";
@@ -99,18 +99,18 @@ error_codes! {
     NotAnObject = 400 "not_an_object" "The body is not a JSON object";
     NotLeader = 307 "not_leader" "Another node leads";
     NotReady = 503 "not_ready" "This node is not ready";
-    NotUpgraded = 503 "not_upgraded" "Not all nodes know this request";
+    NotUpgraded = 503 "not_upgraded" "Not all nodes support this request";
     OtherWrite = 422 "other_write" "The Idempotency-Key belongs to another write";
     Overloaded = 503 "overloaded" "Too many requests are in progress";
     PreconditionFailed = 412 "precondition_failed" "The precondition does not hold";
     ShuttingDown = 503 "shutting_down" "This node is shutting down";
     StateFull = 507 "state_full" "The state is full";
-    Timeout = 504 "timeout" "No answer in time";
-    TlsNeeded = 400 "tls_needed" "This node speaks TLS";
+    Timeout = 504 "timeout" "No response in time";
+    TlsNeeded = 400 "tls_needed" "This node requires TLS";
     TokenExists = 409 "token_exists" "There is a token with this name";
     TokenNeeded = 401 "token_needed" "A valid token is needed";
     TokenNotFound = 404 "token_not_found" "There is no such token";
-    TxnFailed = 409 "txn_failed" "The transaction cannot be done";
+    TxnFailed = 409 "txn_failed" "The transaction failed";
     UnknownHost = 421 "unknown_host" "The node does not know this host name";
     ValueTooLarge = 413 "value_too_large" "The value is too large";
     WriteCancelled = 409 "write_cancelled" "The write was cancelled";
@@ -123,7 +123,7 @@ error_codes! {
 pub const READ_FIRST: &str = "Read the key before you send the write again. The write may still be \
      applied later. Only a write that already had an Idempotency-Key can safely be sent again";
 
-/// Why a use case failed.
+/// Why a store operation failed.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages explain the errors")]
 pub enum StoreError {
@@ -145,13 +145,13 @@ pub enum StoreError {
     /// was proposed.
     #[error(
         "not enough disk space: {short}. Free this much on the file system of the data directory, \
-         but do not delete anything inside the data directory. Then writes go on by themselves"
+         but do not delete anything inside the data directory. Then writes resume automatically"
     )]
     DiskFull { short: Shortage },
     /// Nothing was proposed.
     #[error(
         "all keys and values together have reached {max} bytes (state_max_bytes). Delete keys: \
-         then writes go on by themselves. Or raise the limit, if the nodes have more memory"
+         then writes resume automatically. Or raise the limit, if the nodes have more memory"
     )]
     StateFull { max: u64 },
     /// Nothing was proposed.
@@ -185,7 +185,7 @@ pub enum StoreError {
     Unknown { why: String },
     #[error(
         "the write is applied and on the disks of a majority, but not yet on as many disks as \
-         acks= asks for; do not send it again"
+         acks= requires; do not send it again"
     )]
     AcksMissing {
         /// The voters that have it so far.
@@ -197,7 +197,7 @@ pub enum StoreError {
     )]
     ReadTimeout { why: String },
     #[error(
-        "this node has not applied index {wanted} yet (last applied: {}); ask another node, or use \
+        "this node has not applied index {wanted} yet (last applied: {}); try another node, or use \
          a longer timeout=",
         .applied.map_or_else(|| "none".to_owned(), |applied| applied.to_string())
     )]
@@ -221,11 +221,10 @@ pub enum StoreError {
         /// The index of the last change; `None` if the key does not exist.
         actual: Option<Index>,
     },
-    #[error("there is no lease {0}; it has ended, and its keys are gone")]
+    #[error("there is no lease {0}; it has expired or was revoked, and its keys are gone")]
     NoSuchLease(LeaseId),
     #[error(
-        "{} has the lock. To wait longer, use a longer timeout=, or ask again. With lease= you \
-         keep your place in the line",
+        "{} has the lock. To wait longer, use a longer timeout=, or retry. With lease= you keep your position in the queue",
         .by.text()
     )]
     LockTaken { by: Key },
@@ -233,17 +232,16 @@ pub enum StoreError {
     KeyNotFound,
     #[error(
         "this part of the log is no longer there; the log of this node begins at index {first}. \
-         Read the current data with GET /v1/kv, then follow the log from the index that \
-         the answer shows"
+         Read the current data with GET /v1/kv, then follow the log from the index in the response"
     )]
     LogTrimmed { first: Index },
     #[error(
-        "the changes before index {first} are no longer kept. To watch, begin again with \
+        "the changes before index {first} are no longer kept. To watch, start again with \
          state=true, which first sends the current keys; or raise changes_max_bytes"
     )]
     ChangesForgotten { first: Index },
     /// A bug or a failing disk.
-    #[error("internal error: {why}. Look at the messages that this node has printed")]
+    #[error("internal error: {why}. Check this node's log output")]
     Internal { why: String },
 }
 

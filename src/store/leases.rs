@@ -1,14 +1,14 @@
-//! The leader ends a lease when its client sends no keep-alive in time.
+//! The leader expires a lease when its client sends no keep-alive in time.
 //!
-//! The leader keeps the deadlines in memory and proposes the end of a lease as a command. A new
-//! leader does not know which clients are alive, so it gives each lease its full time again. Time
-//! counts only up to the last answer of a majority. So a lease may last longer than its time, but
+//! The leader keeps the deadlines in memory and proposes a revocation as a command. A new
+//! leader does not know which clients are alive, so it gives each lease its full TTL again. Time
+//! counts only up to the last response of a majority. So a lease may last longer than its TTL, but
 //! never shorter.
 //!
 //! # Invariants
-//! - EL1 A lease ends only after its time has passed without a confirmed keep-alive, while this
+//! - EL1 A lease expires only after its TTL has passed without a confirmed keep-alive, while this
 //!   node led a majority and ran without a pause.
-//! - EL2 After its end was proposed, a lease takes no more keep-alives from this leader.
+//! - EL2 After its revocation was proposed, a lease accepts no more keep-alives from this leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -24,19 +24,19 @@ use bitacora_types::{Index, Key, LeaseId, Term};
 
 use super::{Role, Store, StoreError};
 
-/// How often the leader looks for leases that have ended.
+/// How often the leader checks for expired leases.
 const LOOK: Duration = Duration::from_millis(100);
-/// How much time counts from one look to the next, besides a heartbeat interval: [`LOOK`] and a
-/// little more. If the answers of a majority are further apart, this node was cut off or suspended,
+/// How much time counts from one poll to the next, besides a heartbeat interval: [`LOOK`] and a
+/// little more. If the responses of a majority are further apart, this node was cut off or suspended,
 /// and clients could not reach it (EL1).
 const STEP_MAX: Duration = Duration::from_millis(150);
-/// Maximum new leases that get a deadline in one look. More would delay other work.
+/// Maximum new leases that get a deadline in one poll. More would delay other work.
 const NEW_MAX: usize = 10_000;
-/// How many leases end in one entry, and about how many keys. While it is applied, other requests
+/// How many leases are revoked in one entry, and about how many keys. While it is applied, other requests
 /// wait.
 const ENDING_MAX: usize = 256;
 const ENDING_KEYS_MAX: u32 = 10_000;
-/// Maximum time to wait until the end of leases is committed.
+/// Maximum time to wait until a revocation is committed.
 const PROPOSED_FOR: Duration = Duration::from_secs(5);
 
 /// The deadlines of all leases.
@@ -44,7 +44,7 @@ const PROPOSED_FOR: Duration = Duration::from_secs(5);
 pub(super) struct Deadlines {
     /// The term for which they count.
     term: Term,
-    /// When this node sent the newest message that a majority has answered, on its monotonic clock.
+    /// When this node sent the newest message that a majority has acknowledged, on its monotonic clock.
     answered: Duration,
     /// The clock of the deadlines: how long this node has led a majority.
     led: Duration,
@@ -52,7 +52,7 @@ pub(super) struct Deadlines {
     newest: Option<(Index, LeaseId)>,
     of: BTreeMap<LeaseId, Deadline>,
     in_order: BTreeSet<(Duration, LeaseId)>,
-    /// Leases that this leader has proposed to end (EL2), each with the index of its grant.
+    /// Leases that this leader has proposed to revoke (EL2), each with the index of its grant.
     ending: BTreeMap<LeaseId, Index>,
 }
 
@@ -63,17 +63,17 @@ struct Deadline {
 }
 
 impl Deadlines {
-    /// Gives each new lease its time: all of them in a new term. `answered` must be later than the
-    /// requests for the leases in `view`. Otherwise these leases would end early.
+    /// Gives each new lease its TTL: all of them in a new term. The last contact with a majority must be later than the
+    /// requests for the leases in `view`. Otherwise these leases would expire early.
     fn look(&mut self, view: &StateView, term: Term, answered: Duration, heartbeat: Duration) {
         if term != self.term {
             self.forget();
-            // What was proposed in an earlier term is decided before a leader answers reads.
+            // What was proposed in an earlier term is decided before a leader serves reads.
             self.ending.clear();
         }
         let step = answered.saturating_sub(self.answered).min(heartbeat.saturating_add(STEP_MAX));
         (self.term, self.led) = (term, self.led.saturating_add(step));
-        // After a change of the voters, the answer of a majority may be an older one.
+        // After a change of the voters, the response of a majority may be an older one.
         self.answered = self.answered.max(answered);
         for (id, lease) in view.leases_after(self.newest).take(NEW_MAX) {
             self.newest = Some((lease.granted, id));
@@ -81,7 +81,7 @@ impl Deadlines {
                 self.set(id, lease.granted, Duration::from_millis(lease.ttl_ms));
             }
         }
-        // Leases that clients have ended are forgotten sooner than at their deadline.
+        // Leases that clients have revoked are dropped before their deadline.
         if self.of.len() > view.leases_len().saturating_mul(2).saturating_add(NEW_MAX) {
             let is_there = |id: &LeaseId, deadline: &Deadline| {
                 view.lease(*id).is_some_and(|lease| lease.granted == deadline.granted)
@@ -97,7 +97,7 @@ impl Deadlines {
         self.in_order.clear();
     }
 
-    /// From now on, the lease has this time.
+    /// Sets the remaining time of a lease.
     fn set(&mut self, id: LeaseId, granted: Index, left: Duration) {
         let at = self.led.saturating_add(left);
         let deadline = Deadline { at, granted };
@@ -117,7 +117,7 @@ impl Deadlines {
             let id = *id;
             self.in_order.pop_first();
             let Some(deadline) = self.of.remove(&id) else { continue };
-            // A client may have ended it, or its key is gone.
+            // A client may have revoked it, or its key is gone.
             let lease = view.lease(id).filter(|lease| lease.granted == deadline.granted);
             keys = keys.saturating_add(lease.map_or(0, |lease| lease.keys));
             self.ending.extend(lease.map(|lease| (id, lease.granted)));
@@ -125,8 +125,8 @@ impl Deadlines {
         self.ending.iter().map(|(id, granted)| (*id, *granted)).collect()
     }
 
-    /// Call this when the end of these leases is committed. Until then, `ended` returns them each
-    /// time.
+    /// Call this when the revocation of these leases is committed. Until then, they are reported as
+    /// expired each time.
     fn have_ended(&mut self, leases: &[(LeaseId, Index)]) {
         self.ending.retain(|id, granted| !leases.contains(&(*id, *granted)));
     }
@@ -168,7 +168,7 @@ impl LeaseReport {
 }
 
 impl Store {
-    /// Starts to look for leases that have ended, whenever this node leads.
+    /// Starts the task that revokes expired leases while this node leads.
     pub fn end_leases(&self, tasks: &Tasks) {
         let (store, stop) = (self.clone(), tasks.stop());
         let watch = async move {
@@ -185,7 +185,7 @@ impl Store {
             let ended = self.deadlines().map(|(mut deadlines, view)| deadlines.ended(&view));
             let Some(ended) = ended.filter(|ended| !ended.is_empty()) else { return };
             // After a stop, an error or too long a time, the proposal may still be in the log. The
-            // next look proposes the same again.
+            // next poll proposes the same again.
             let done = tokio::select! {
                 done = tokio::time::timeout(PROPOSED_FOR, self.revoke(&ended)) => done,
                 () = stop.requested() => return,
@@ -196,7 +196,7 @@ impl Store {
         }
     }
 
-    /// Keeps the deadlines up to date while a slow disk writes the end of leases. Clients reach
+    /// Keeps the deadlines up to date while a slow disk writes a revocation. Clients reach
     /// this leader meanwhile, so the time counts (EL1).
     async fn keep_looking(&self) -> Infallible {
         loop {
@@ -224,7 +224,7 @@ impl Store {
             deadlines.forget();
             return None;
         }
-        // In this order: a majority has answered since the leases in the view were granted.
+        // In this order: a majority has responded since the leases in the view were granted.
         let view = raft.view();
         let now = self.monotonic();
         let silence = raft.followers().quorum_age(status.term, now);
@@ -234,16 +234,16 @@ impl Store {
         Some((deadlines, view))
     }
 
-    /// Gives a lease its full time again. Call this on the leader, after [`Store::read_barrier`]
+    /// Gives a lease its full TTL again. Call this on the leader, after [`Store::read_barrier`]
     /// has confirmed that it still leads.
     ///
     /// # Errors
-    /// [`StoreError::NoSuchLease`] if it has ended, [`StoreError::NotLeader`].
+    /// [`StoreError::NoSuchLease`] if it has expired or was revoked, [`StoreError::NotLeader`].
     pub fn keep_alive(&self, id: LeaseId) -> Result<LeaseReport, StoreError> {
         self.keep_alive_for(id, Duration::MAX)
     }
 
-    /// Like [`Store::keep_alive`], but gives the lease at most `most`.
+    /// Like [`Store::keep_alive`], with an upper limit on the time.
     pub(super) fn keep_alive_for(
         &self,
         id: LeaseId,
@@ -299,8 +299,8 @@ mod tests {
         (state.view(), (id, index))
     }
 
-    /// Looks after a majority has answered messages of these times, in milliseconds. Returns the
-    /// leases that have ended by then.
+    /// Polls after a majority has acknowledged messages of these times, in milliseconds. Returns the
+    /// leases that have expired by then.
     fn look_at(
         deadlines: &mut Deadlines,
         view: &StateView,

@@ -1,11 +1,10 @@
-//! Locks: clients stand in line by keys below a name.
+//! Locks: clients queue with keys under the name of the lock.
 //!
-//! The key of a client is `NAME/LEASE` and ends with this lease, so a client that dies leaves the
-//! line. The clients with the oldest keys have the lock. etcd's clients do the same.
+//! The key of a client is `NAME/LEASE` and is attached to this lease, so a client that dies leaves the queue. The clients with the oldest keys have the lock. etcd's clients do the same.
 //!
 //! # Invariants
 //! - LK1 A client that has the lock keeps it until its key is gone: new keys are always younger.
-//! - LK2 The index at which a key was created grows from one owner to the next. Other systems can
+//! - The index at which a key was created grows from one owner to the next. Other systems can
 //!   refuse an index that is smaller than one they have already seen.
 
 use std::sync::Arc;
@@ -20,22 +19,22 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{Consistency, Store, StoreError, WriteOptions};
 
-/// Time that is left at the end for the answer.
+/// Time that is left at the end for the response.
 const TO_ANSWER: Duration = Duration::from_millis(100);
-/// Pause before the line is read again, if the changes of its keys are forgotten.
+/// Pause before the queue is read again, if the changes of its keys were compacted.
 const FORGOTTEN_PAUSE: Duration = Duration::from_secs(1);
-/// The line is read again after this time. The owner may have taken its key out of its lease, and
+/// The queue is read again after this time. The owner may have taken its key out of its lease, and
 /// then the end of the lease changes no key.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// How many of all waiting clients may look at the changes in a millisecond. This leaves time for
+/// How many of all waiting clients may poll the changes in a millisecond. This leaves time for
 /// other requests.
 const LOOKS_PER_MS: usize = 10;
-/// How long a client without a lease of its own stays in line after its node has died.
+/// How long a client without a lease of its own stays in the queue after its node has died.
 const WAITS_FOR: Duration = Duration::from_secs(10);
 /// Maximum keys below the name of a lock. Other requests wait while the leader reads these keys.
 const KEYS_MAX: usize = 10_000;
 
-/// What a client wants.
+/// A request for a lock.
 #[derive(Debug, Clone)]
 pub struct LockRequest {
     /// The name of the lock.
@@ -86,8 +85,12 @@ impl Store {
         Ok(line)
     }
 
-    /// Puts a client at the end of the line, unless it is there already. Call this on the leader,
-    /// in a task of its own: if the request is cancelled, the lease must still get its short time.
+    /// Puts a client at the end of the queue, unless it is there already. Call this on the leader,
+    /// in a task of its own: if the request is cancelled, the lease must still get its short TTL.
+    ///
+    /// # Errors
+    /// Those of [`Store::read_barrier`], [`Store::admit`], [`Store::write`], [`Store::line`] and
+    /// [`Store::keep_alive`].
     pub async fn stand_in_line(
         &self,
         wish: &LockRequest,
@@ -113,7 +116,7 @@ impl Store {
             how,
         )
         .await?;
-        // If the client's node has died meanwhile, nobody calls `wait_in_line`.
+        // If the client's node has died meanwhile, nobody calls `wait_for_lock`.
         if wish.ttl_ms.is_some()
             && place(&self.line(wish.name.as_bytes())?, &key) >= Some(wish.slots)
         {
@@ -122,11 +125,11 @@ impl Store {
         Ok(())
     }
 
-    /// Waits until a client that stands in line has the lock, and returns its key. Keeps the lease
+    /// Waits until a client in the queue holds the lock, and returns its key. Keeps the lease
     /// alive meanwhile. Call this on the leader.
     ///
     /// # Errors
-    /// [`StoreError::LockTaken`] if others had the lock when the line was last read.
+    /// [`StoreError::LockTaken`] if others had the lock when the queue was last read.
     pub async fn wait_in_line(
         &self,
         wish: &LockRequest,
@@ -173,7 +176,7 @@ impl Store {
         }
     }
 
-    /// Waits until the key that was created at `own` is the first in line. False if the key is
+    /// Waits until the key that was created at `own` is the first in the queue. False if the key is
     /// gone. Any node may wait that has applied `own`: keys before it never come back (LK1).
     ///
     /// # Errors
@@ -191,14 +194,16 @@ impl Store {
         }
     }
 
-    /// Ends the lease of a client that does not wait any more.
+    /// Revokes the lease of a client that no longer waits.
+    ///
+    /// # Errors
+    /// Those of [`Store::admit`] and [`Store::write`].
     pub async fn leave_line(&self, lease: LeaseId, how: WriteOptions) -> Result<(), StoreError> {
         let revoke = TxnOp::Revoke { lease, granted: None };
         self.do_txn(vec![revoke].into(), how).await
     }
 
-    /// Keeps the lease of a client in line alive until that fails. The lease has `left`, and gets
-    /// at most `most` each time.
+    /// Keeps the lease of a waiting client alive until that fails.
     async fn keep_place(&self, lease: LeaseId, most: Duration, mut left: Duration) {
         loop {
             sleep(left / 3).await;
@@ -207,11 +212,11 @@ impl Store {
         }
     }
 
-    /// Waits until `to_leave` clients before the client at `own` have left the line, or until that
+    /// Waits until `to_leave` clients before the client at `own` have left the queue, or until that
     /// client has left it. Reads the changes from `next` on.
     async fn move_up(&self, name: &[u8], own: Index, mut to_leave: usize, mut next: Index) {
         let (below, mut applied, place) = (below(name), self.applied(), self.inner.waiting.clone());
-        // A write wakes all clients that wait. The more there are, the less often each one looks.
+        // A write wakes all clients that wait. The more there are, the less often each one polls.
         let pause = Duration::from_millis((Arc::strong_count(&place) / LOOKS_PER_MS) as u64);
         let created = |entry: &Option<KeyEntry>| Some(entry.as_ref()?.numbers().create_index);
         while to_leave > 0 && applied.wait_for(|applied| *applied >= Some(next)).await.is_ok() {
@@ -237,12 +242,12 @@ impl Store {
     }
 }
 
-/// How many clients stand in line before this key.
+/// How many clients are in the queue before this key.
 fn place(line: &[(Key, KeyEntry)], own: &Key) -> Option<usize> {
     line.iter().position(|(key, _)| key == own)
 }
 
-/// The keys of the clients in line for a lock: `NAME/…`.
+/// The keys of the clients in the queue of a lock: `NAME/…`.
 pub fn below(name: &[u8]) -> KeyRange {
     KeyRange::prefix([name, b"/"].concat())
 }

@@ -20,7 +20,7 @@ impl Store {
         &self.inner.consensus.cluster
     }
 
-    /// Describes what a hand-over of leadership would do. Only the leader can do this.
+    /// Describes what a leadership transfer would do. Only the leader can do this.
     ///
     /// # Errors
     /// [`HandOverError::NotLeader`].
@@ -35,11 +35,11 @@ impl Store {
         let change = match (next, to) {
             (Err(HandOverError::NotLeader), _) => return Err(HandOverError::NotLeader),
             (Ok(next), _) if next == me => format!("{} still leads", name(me)),
-            (Ok(next), _) => format!("{} hands leadership to {}", name(me), name(next)),
+            (Ok(next), _) => format!("{} transfers leadership to {}", name(me), name(next)),
             (Err(why), to) => {
                 let to = to.map_or("another voter", name);
                 objections.push(Objection { why: why.to_string(), may_be_forced: false });
-                format!("{} hands leadership to {to}", name(me))
+                format!("{} transfers leadership to {to}", name(me))
             }
         };
         let seen = self.inner.consensus.leadership.seen(&status, self.leader_lease());
@@ -51,12 +51,12 @@ impl Store {
     }
 
     /// The members as this leader sees them; `None` if this node does not lead. A member counts as
-    /// answering if it has answered a message that was sent less than `recent` ago.
+    /// alive if it has acknowledged a message that was sent less than `recent` ago.
     pub fn seen(&self, status: &Status, recent: Duration) -> Option<Vec<MemberStatus>> {
         (status.role == Role::Leader).then(|| self.inner.consensus.leadership.seen(status, recent))
     }
 
-    /// Hands leadership to a member, or to the one that is best suited, and waits until it leads.
+    /// Transfers leadership to a member, or to the one that is best suited, and waits until it leads.
     /// Returns the new leader.
     ///
     /// # Errors
@@ -70,13 +70,13 @@ impl Store {
     }
 }
 
-/// Says when a voter last answered the leader, and how many entries it lacks.
+/// Describes when a voter last responded to the leader, and how many entries it lacks.
 fn fitness(MemberStatus { name, silence, lag_entries, .. }: &MemberStatus) -> String {
     match silence {
-        None => format!("{name} has not answered since this leader was elected"),
+        None => format!("{name} has not responded since this leader was elected"),
         Some(silence) => {
             let ms = silence.as_millis();
-            format!("{name} answered {ms} ms ago and lacks {lag_entries} entries")
+            format!("{name} responded {ms} ms ago and lacks {lag_entries} entries")
         }
     }
 }

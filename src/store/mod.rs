@@ -1,11 +1,11 @@
-//! The use cases: write, read, list, read the log, show and change the cluster. Independent of
+//! The operations of a node: write, read, list, read the log, show and change the cluster. Independent of
 //! HTTP.
 //!
 //! # Invariants
 //! - ST1 If an error occurs before [`Consensus::propose`], the outcome is `not_applied`. If it
 //!   occurs later, the outcome is `unknown`, unless consensus has reported one.
 //! - ST2 No call outlives its deadline.
-//! - ST3 A linearizable read waits for a barrier that is taken after the request has arrived, and
+//! - A linearizable read waits for a barrier that is taken after the request has arrived, and
 //!   returns everything up to it.
 
 mod admission;
@@ -114,7 +114,7 @@ impl Store {
         Self { inner: Arc::new(inner) }
     }
 
-    /// Waits until this node knows a leader. If this node leads, waits until a majority answers it.
+    /// Waits until this node knows a leader. If this node leads, waits until a majority responds.
     ///
     /// # Errors
     /// [`StoreError::NoLeader`] or [`StoreError::NoQuorum`] at the deadline.
@@ -251,7 +251,10 @@ impl Store {
     }
 
     /// Whether this node can serve clients: it knows a leader with a majority, and has applied what
-    /// is committed. If not, says why.
+    /// is committed.
+    ///
+    /// # Errors
+    /// Returns the reason why the node is not ready.
     pub fn readiness(&self) -> Result<(), String> {
         let status = self.status();
         let lease = self.leader_lease();
@@ -261,12 +264,12 @@ impl Store {
         }
         if !status.members.is_empty() && status.member(me).is_none() {
             let why = "this node is not a member in the newest membership that it knows; if this \
-                       does not change soon, look at GET /v1/cluster/members of another node";
+                       does not change soon, check GET /v1/cluster/members of another node";
             return Err(why.to_owned());
         }
         if status.role == Role::Leader {
             let answered = status.leads_majority(lease).then_some(());
-            let why = "this node leads, but no majority of the voters answers it; check the other \
+            let why = "this node leads, but no majority of the voters responds; check the other \
                        nodes and the network";
             return answered.ok_or_else(|| why.to_owned());
         }
@@ -283,7 +286,7 @@ impl Store {
                     format!("this node is {ms} ms behind its leader; wait a moment")
                 } else {
                     format!(
-                        "no majority has answered the leader for {ms} ms; check the other nodes \
+                        "no majority has responded to the leader for {ms} ms; check the other nodes \
                          and the network"
                     )
                 })

@@ -1,4 +1,4 @@
-//! Reads of keys and of the log, with the consistency that the client asks for.
+//! Reads of keys and of the log, with the consistency that the client requests.
 
 use std::time::Duration;
 
@@ -19,27 +19,27 @@ const PAGE_MAX_BYTES: usize = 1 << 20;
 /// Maximum bytes of a page of the log.
 const LOG_PAGE_MAX_BYTES: u64 = 256 << 10;
 
-/// How many changes a watch looks at before others may run.
+/// How many changes a watch scans before others may run.
 const CHANGES_LOOKED_AT: usize = 4096;
 
-/// How fresh the answer must be.
+/// How fresh the response must be.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Consistency {
-    /// The answer includes everything that was acknowledged before the request arrived.
+    /// The response includes everything that was acknowledged before the request arrived.
     #[default]
     Linearizable,
-    /// The leader answers without asking other nodes, if a majority has answered it within the
+    /// The leader responds without contacting other nodes, if a majority has acknowledged it within the
     /// lease ([`Store::leader_lease`]). For that long there may be another leader that this one
     /// does not know.
     Lease,
-    /// This node answers from its own state. The answer says how old that may be.
+    /// This node responds from its own state. The response says how old that may be.
     Stale,
 }
 
-/// An answer and how fresh it is.
+/// A response and how fresh it is.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Read<T> {
-    /// The answer.
+    /// The response.
     pub value: T,
     /// The applied index of the state; `None` before the first entry.
     pub index: Option<Index>,
@@ -49,7 +49,7 @@ pub struct Read<T> {
 }
 
 impl<T> Read<T> {
-    /// The same answer in another form.
+    /// The same response in another form.
     pub fn map<U>(self, form: impl FnOnce(T) -> U) -> Read<U> {
         Read { value: form(self.value), index: self.index, staleness: self.staleness }
     }
@@ -82,7 +82,7 @@ pub struct History {
     pub changes: Vec<KeyChange>,
     /// If there are older changes: they are before this index.
     pub next_before: Option<Index>,
-    /// Changes before this index may be forgotten.
+    /// Changes before this index may be evicted.
     pub complete_from: Index,
 }
 
@@ -101,7 +101,7 @@ fn page<'a>(keys: impl Iterator<Item = (&'a Key, &'a KeyEntry)>, limit: usize) -
 }
 
 impl Store {
-    /// Waits until this node may answer with this consistency. For a linearizable read, call this
+    /// Waits until this node may serve a read with this consistency. For a linearizable read, call this
     /// only if [`Store::route`] has returned [`super::Route::Here`].
     ///
     /// # Errors
@@ -207,7 +207,7 @@ impl Store {
         Read { index: view.applied().map(|at| at.index), value: view, staleness }
     }
 
-    /// The index before which clients have asked to forget all changes, if they have.
+    /// The index before which clients have compacted the history, if they have.
     pub fn compacted(&self) -> Option<Index> {
         let compacted = self.inner.consensus.raft.with_state(StateView::compacted);
         Some(compacted).filter(|compacted| *compacted != Index::default())
@@ -242,7 +242,7 @@ impl Store {
         (next, pages)
     }
 
-    /// The entry of a write that has this id, and what came of it.
+    /// The entry of a write that has this id, and its outcome.
     pub fn find_write(&self, id: &WriteId) -> Option<(Position, Outcome)> {
         let view = self.inner.consensus.raft.view();
         view.write(id).map(|known| (known.position, known.outcome()))
@@ -345,7 +345,7 @@ impl Store {
             }
             ReadLogError::Stopping => StoreError::ShuttingDown,
             ReadLogError::Wal(_) | ReadLogError::Codec(_) | ReadLogError::Proposal(_) => {
-                // The node goes on. It stops only when it needs the damaged entry itself.
+                // The node continues. It stops only when it needs the corrupt entry itself.
                 tracing::error!(event = "log_unreadable", %error, "a client cannot read the log");
                 StoreError::Internal { why: error.to_string() }
             }

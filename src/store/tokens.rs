@@ -1,10 +1,10 @@
-//! Tokens: finds them, creates and revokes them, and ends them when they expire.
+//! Tokens: finds them, creates and revokes them, and removes them when they expire.
 //!
-//! A token expires by an entry that the leader proposes. So it ends at one place in the log, on all
+//! A token expires by an entry that the leader proposes. So it expires at one position in the log, on all
 //! nodes and for all streams, and no clock decides what an entry does.
 //!
 //! # Invariants
-//! - ET1 A wrong clock of a minority of the nodes ends no token early.
+//! - ET1 A wrong clock of a minority of the nodes expires no token early.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -19,13 +19,13 @@ use tokio::time::Instant;
 
 use super::{Member, Role, Store, StoreError};
 
-/// How often the leader looks for tokens that have expired.
+/// How often the leader checks for tokens that have expired.
 const LOOK: Duration = Duration::from_secs(1);
-/// Maximum time to wait until the end of a token is committed.
+/// Maximum time to wait until the removal of a token is committed.
 const PROPOSED_FOR: Duration = Duration::from_secs(5);
 
 impl Store {
-    /// A token, if it has not ended.
+    /// A token, if it exists.
     pub fn token(&self, id: TokenId) -> Option<Arc<Token>> {
         self.inner.consensus.raft.with_state(|state| state.token(id).cloned())
     }
@@ -41,7 +41,7 @@ impl Store {
         self.inner.consensus.raft.with_state(all)
     }
 
-    /// Ends the token with this name. Call this on the leader.
+    /// Revokes the token with this name. Call this on the leader.
     ///
     /// # Errors
     /// [`StoreError::NoSuchToken`], and those of a write.
@@ -59,7 +59,7 @@ impl Store {
         self.end_token(id, EndReason::Revoked, by, deadline).await
     }
 
-    /// Needs no place among the writes in flight: the token may have taken all of them.
+    /// Needs no admission permit: requests with this token may hold all of them.
     async fn end_token(
         &self,
         id: TokenId,
@@ -77,7 +77,7 @@ impl Store {
         }
     }
 
-    /// Starts to look for tokens that have expired, whenever this node leads.
+    /// Starts the task that removes expired tokens while this node leads.
     pub fn end_tokens(&self, tasks: &Tasks) {
         let (store, stop) = (self.clone(), tasks.stop());
         let watch = async move {
@@ -100,7 +100,7 @@ impl Store {
         let expired: Vec<(TokenId, TokenName)> = self.inner.consensus.raft.with_state(find);
         for (id, name) in expired {
             let deadline = Instant::now() + PROPOSED_FOR;
-            // After an error, the next look proposes the same again.
+            // After an error, the next poll proposes the same again.
             if self.end_token(id, EndReason::Expired, None, deadline).await.is_ok() {
                 tracing::info!(
                     event = "token_expired",

@@ -1,4 +1,4 @@
-//! Writes: admits them, checks that there is room, proposes them, and makes the receipt.
+//! Writes: admits them, checks capacity, proposes them, and builds the receipt.
 //!
 //! Keeps invariants ST1 and ST2, listed in `mod.rs`.
 
@@ -22,19 +22,19 @@ use super::{Ack, Role, Route, SpaceLevel, Store};
 const DISK_BACKLOG_MAX: u64 = 8192;
 const DISKS_BEHIND: &str = "its disk, or those of a majority, cannot keep up";
 /// At `state_max_bytes`, keys with a lease may take this part of it in addition. Clients need locks
-/// and leases to make room.
+/// and leases to free space.
 const LEASED_SHARE: u64 = 64;
 /// Pause before a stream checks again whether the disk is still behind.
 const ROOM_RETRY: Duration = Duration::from_millis(5);
 
-/// How many voters must have a write on disk before it is answered, if a majority is not enough.
+/// How many voters must have a write on disk before it is acknowledged, if a majority is not enough.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Acks {
     /// Every voter.
     All,
     /// This many.
     Exactly(u64),
-    /// This many followers and the leader, but at least a majority. This is the seed's rule.
+    /// This many followers and the leader, but at least a majority. This is the legacy API's rule.
     Followers(u64),
 }
 
@@ -58,7 +58,7 @@ pub struct Receipt {
     pub position: Position,
     /// What the write did.
     pub outcome: Outcome,
-    /// The write was done before, and this request has only repeated it.
+    /// The write was applied before, and this request is a retry.
     pub is_repeated: bool,
     /// One for each voter, ordered by name.
     pub acks: Vec<Ack>,
@@ -98,7 +98,7 @@ impl Store {
         self.inner.admission.admit(writes, bytes)
     }
 
-    /// Whether the entries or bytes that wait for disks have reached their limit; with `part` 2,
+    /// Whether the entries or bytes that wait for disks have reached their limit; with a divisor of 2,
     /// half of it.
     fn is_disk_behind(&self, part: u64) -> bool {
         let waits = self.inner.consensus.raft.disk_backlog();
@@ -168,7 +168,7 @@ impl Store {
         let is_batch = matches!(command.inner(), Command::Txn(_));
         let cancels = matches!(command, Command::Cancel { .. });
         let proposal = self.proposal(how.by.clone(), command.clone());
-        // The write is in flight until enough voters have it, so a hand-over waits for them.
+        // The write is in flight until enough voters have it, so a leadership transfer waits for them.
         let raft = &self.inner.consensus.raft;
         let _in_flight = (wanted > 0).then(|| raft.hold_leadership());
         let span = Span::now().context();
@@ -187,7 +187,7 @@ impl Store {
             }
         };
         let applied_at = committed.phases.applied_at;
-        // The answer to a cancellation says what became of the write.
+        // The response to a cancellation says what became of the write.
         let is_answer = cancels && !matches!(committed.outcome, Outcome::Denied(_));
         if !is_answer && let Some(rejected) = rejection(&committed.outcome, is_batch) {
             self.describe(&committed);
@@ -225,7 +225,7 @@ impl Store {
         deadline: Instant,
     ) -> Result<Vec<Result<Position, StoreError>>, StoreError> {
         let commands: Vec<Command> = operations.into_iter().map(Command::from).collect();
-        // If space is short, only deletes are accepted. A single put then refuses the whole group:
+        // If space is low, only deletes are accepted. A single put then refuses the whole group:
         // a client that moves keys must not lose them.
         commands.iter().try_for_each(|command| self.check_capacity(command))?;
         let format = commands.iter().map(Command::format).max().unwrap_or_default();
@@ -242,12 +242,15 @@ impl Store {
         Ok(decided.into_iter().map(answer).collect())
     }
 
-    /// A command of this node, with the token of the client that has asked for it.
+    /// A command of this node, with the token of the client that has requested it.
     pub(super) fn proposal(&self, by: Option<Principal>, command: Command) -> Proposal {
         Proposal { wall_unix_ms: self.wall_unix_ms(), origin: self.inner.me.clone(), by, command }
     }
 
     /// Refuses what the token of the client does not allow. The state checks this again.
+    ///
+    /// # Errors
+    /// [`StoreError::NotAllowed`].
     pub fn check_rights(
         &self,
         by: Option<&Principal>,

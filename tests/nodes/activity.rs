@@ -1,4 +1,4 @@
-//! Tests what the page needs of a node. `web/tests` tests the page itself, in a browser.
+//! The endpoints that the web UI depends on. `web/tests` tests the UI itself, in a browser.
 
 use crate::support;
 
@@ -7,7 +7,7 @@ use support::cluster::{CALM, Cluster, Node};
 use support::http::{delete, get, post, put};
 use support::{SOON, eventually};
 
-/// The members with their activity, as a node tells them.
+/// The members with their activity, as a node reports them.
 fn members(node: &Node) -> Vec<Json> {
     let all = node.ask(&get("/v1/cluster/activity")).expect(200).member("nodes");
     all.as_array().unwrap().clone()

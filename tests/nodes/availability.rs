@@ -1,4 +1,4 @@
-//! Tests what clients are told while nodes are missing, and that the cluster recovers afterwards.
+//! Tests the responses that clients get while nodes are down, and that the cluster recovers afterwards.
 
 use crate::support;
 
@@ -14,7 +14,7 @@ use support::load::Load;
 use support::process::{Process, command};
 use support::{BITACORA, SOON, eventually};
 
-/// The longest wait for the answer to a request with a timeout of one second, on a busy machine.
+/// The longest wait for the response to a request with a timeout of one second, on a busy machine.
 /// Shorter than the default timeout of five seconds.
 const A_SECOND_AND_SOME: Duration = Duration::from_millis(4500);
 
@@ -288,7 +288,7 @@ fn the_log_has_every_entry_in_order_in_pages_and_tails() {
     let next = |target: &str| node.ask(&get(target)).expect(200).number("Bitacora-Next-Index");
     let put_a = put_a["index"].as_u64().unwrap();
     assert_eq!(next("/v1/log?prefix=a&limit=1"), delete_a["index"].as_u64());
-    assert_eq!(next("/v1/log?prefix=other"), Some(last + 1), "nothing before it is asked again");
+    assert_eq!(next("/v1/log?prefix=other"), Some(last + 1), "nothing before it is requested again");
     assert_eq!(next(&format!("/v1/log?from={put_a}&limit=1")), Some(put_a + 1));
     let events = get("/v1/log?limit=1").header("Accept", "text/event-stream");
     assert!(node.ask(&events).expect(200).text().starts_with("id: 0\ndata: {"));
@@ -363,7 +363,7 @@ fn first_index_left(node: &Node) -> Option<u64> {
     assert_eq!((answer.status, answer.code().as_str()), (410, "log_trimmed"), "{answer}");
     let first = answer.member("first_index");
     let first = first.as_u64();
-    assert!(first.is_some(), "410 says where the log begins: {answer}");
+    assert!(first.is_some(), "410 reports the first index: {answer}");
     first
 }
 
@@ -378,7 +378,7 @@ fn the_newest_entries_stay_readable_as_many_as_were_asked_for() {
     };
     let last = (0..600).map(write).max().unwrap();
     let mut first = 0;
-    eventually("what is older than that goes", SOON, || {
+    eventually("older entries are trimmed", SOON, || {
         first = first_index_left(node)?;
         // The node may trim its log between the two requests.
         let is_there = node.ask(&get(format!("/v1/log?from={first}"))).status == 200;
@@ -435,10 +435,10 @@ fn a_follower_that_missed_what_was_trimmed_gets_a_snapshot_while_writes_go_on() 
         let applied = cluster.nodes[away].heartbeat()?["applied_index"].as_u64()?;
         (applied > first && cluster.nodes[away].is_ready()).then_some(())
     });
-    assert!(load.acked() > before, "writes went on");
+    assert!(load.acked() > before, "writes continued");
     // The follower cannot have caught up from the log, which no longer has the missed entries.
     assert!(first_index_left(&cluster.nodes[away]).is_some_and(|left| left > behind + 1));
-    eventually("more writes go on", SOON, || (load.acked() > before + 200).then_some(()));
+    eventually("writes continue", SOON, || (load.acked() > before + 200).then_some(()));
     assert_eq!(load.why_refused(), std::collections::BTreeMap::new());
     load.finish();
     cluster.wait_all_caught_up();
@@ -469,14 +469,14 @@ fn a_follower_whose_disk_was_lost_votes_for_nobody_before_the_cluster_has_taken_
     eventually("the node without its disk waits", SOON, || {
         cluster.nodes[wiped].heartbeat()?["waiting_for"].as_str().map(drop)
     });
-    support::throughout("nobody leads", Duration::from_secs(2), || {
+    support::throughout("there is no leader", Duration::from_secs(2), || {
         let alone = cluster.nodes[survivor].beat();
         let waiting = cluster.nodes[wiped].beat();
         // Pre-vote keeps a candidate without a majority from raising its term.
         alone["role"] != "leader" && alone["term"].as_u64() == term && waiting["term"] == 0
     });
     cluster.nodes[leader].start();
-    eventually("the two that kept their disks take the third in", SOON, || {
+    eventually("the wiped node rejoins", SOON, || {
         cluster.find_leader()?;
         cluster.nodes[wiped].is_ready().then_some(())
     });
@@ -514,7 +514,7 @@ fn limit_files(node: &Node, bytes: Option<u64>) {
 
 fn says(node: &Node, words: &str) {
     let said = || node.log_text().contains(words).then_some(());
-    eventually(&format!("{} says {words}", node.name), SOON, said);
+    eventually(&format!("{} logs {words}", node.name), SOON, said);
 }
 
 #[test]
@@ -605,14 +605,14 @@ fn a_leader_that_needs_an_entry_that_has_rotted_ends_and_the_others_go_on() {
         cluster.nodes[leader].ask(&more).expect(200);
     }
     change_on_disk(&cluster.nodes[leader].data_dir, marker);
-    // A client that reads the damaged entry gets an error. The node keeps running.
+    // A client that reads the corrupt entry gets an error. The node keeps running.
     let read = cluster.nodes[leader].ask(&get(format!("/v1/log?from={index}")));
     assert_eq!((read.status, read.code().as_str()), (500, "internal"), "{read}");
     assert!(read.text().contains("damaged"), "{read}");
     cluster.nodes[leader].ask(&get("/v1/kv/marked")).expect(200);
 
     // A new node needs the whole log. A returning follower would not do: the leader may have read
-    // the missing entries for it before the damage.
+    // the missing entries for it before the corruption.
     let newcomer = cluster.joining(&[follower], &[]);
     cluster.nodes[newcomer].start();
     assert_eq!(cluster.nodes[leader].wait_for_end(SOON), 74);
@@ -621,7 +621,7 @@ fn a_leader_that_needs_an_entry_that_has_rotted_ends_and_the_others_go_on() {
     let next = cluster.leader();
     assert_eq!(cluster.nodes[next].ask(&get("/v1/kv/marked")).expect(200).text(), marker);
     cluster.nodes[next].ask(&put("/v1/kv/marked", "again")).expect(200);
-    // The next start finds the damage too. The node sets its data aside and joins again.
+    // The next start detects the corruption too. The node quarantines its data and rejoins.
     cluster.nodes[leader].start();
     eventually("the node has joined again", SOON, || {
         cluster.nodes[leader].log_text().contains("\"event\":\"promoted\"").then_some(())

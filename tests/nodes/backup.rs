@@ -1,5 +1,5 @@
 //! Tests backups from the outside: taken from a follower under load, verified, and restored into a
-//! new cluster that other nodes join. Damaged backups are refused. Two clusters stay separate.
+//! new cluster that other nodes join. Corrupt backups are refused. Two clusters stay separate.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -44,7 +44,7 @@ fn a_backup_that_is_interrupted_leaves_no_file() {
     let dir = tempfile::tempdir().unwrap();
     let mut backup = process::command(BITACORA);
     backup.args(["backup", "--url", &node.local_addr().unwrap().to_string()]);
-    let out = dir.path().join("said");
+    let out = dir.path().join("output");
     backup.arg(dir.path().join("state"));
     let mut backup = process::Process::start(backup, &out);
     let (mut connection, _) = node.accept().unwrap();
@@ -55,7 +55,7 @@ fn a_backup_that_is_interrupted_leaves_no_file() {
     eventually("it writes", SOON, || (files() == 2).then_some(()));
     backup.signal(process::Signal::TERM);
     assert_eq!(backup.wait(SOON).code(), Some(143));
-    assert_eq!(files(), 1, "only what it has said is left");
+    assert_eq!(files(), 1, "only its output is left");
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn the_leader_writes_backups_on_a_schedule_and_keeps_the_newest_ones() {
         ends(&run(&["backup", "verify", path(&newest)]), 0);
         seen.push(newest);
         if round == 1 {
-            // The next leader goes on.
+            // The next leader continues the schedule.
             let leader = cluster.leader();
             cluster.nodes[leader].stop();
         }
@@ -92,7 +92,7 @@ fn state_at(writes: &[Operation], upto: u64) -> BTreeMap<String, (String, u64)> 
     let mut state = BTreeMap::new();
     for write in writes {
         let Outcome::Changed { index, .. } = write.outcome else {
-            assert_eq!(write.outcome, Outcome::NotApplied, "nothing was to go wrong: {write:?}");
+            assert_eq!(write.outcome, Outcome::NotApplied, "no fault was injected: {write:?}");
             continue;
         };
         let Action::Change(change) = &write.action else { panic!("a read: {write:?}") };
@@ -113,7 +113,7 @@ fn state_of(node: &Node) -> BTreeMap<String, (String, u64)> {
 
 fn cluster_id(node: &Node) -> String {
     let told = |beat: Json| Some(beat["cluster_id"].as_str()?.to_owned());
-    eventually("it says its cluster", SOON, || node.heartbeat().and_then(told))
+    eventually("the node reports its cluster id", SOON, || node.heartbeat().and_then(told))
 }
 
 fn restore(file: &Path, to: &Path, node: &Node) -> Output {
@@ -220,7 +220,7 @@ fn live_beside_the_old_one(
     let of_old = cluster.nodes[0].metric("bitacora_peer_messages_refused_total", "wrong_cluster");
     assert!(of_old > 0.0, "the old cluster's messages came and were refused");
     let index = new.number("bitacora-index").unwrap();
-    assert!(expected.values().all(|(_, old)| *old < index), "indexes go on: {new}");
+    assert!(expected.values().all(|(_, old)| *old < index), "indexes continue: {new}");
     index
 }
 
@@ -325,7 +325,7 @@ fn a_damaged_file_is_refused_by_verify_and_restore_and_a_directory_in_use_is_lef
     for at in (0..good.len()).step_by(good.len() / 23) {
         let mut flipped = good.clone();
         flipped[at] ^= 0x10;
-        refused(&flipped, &format!("byte {at} is another"));
+        refused(&flipped, &format!("byte {at} is flipped"));
         refused(&good[..at], &format!("it ends after {at} bytes"));
     }
     refused(&good[..good.len() - 1], "the last byte is missing");
@@ -354,8 +354,8 @@ fn a_damaged_file_is_refused_by_verify_and_restore_and_a_directory_in_use_is_lef
 /// Reads the response to `GET /v1/backup` up to `upto` bytes of its body, then cuts the connection.
 /// Returns its length and these bytes.
 fn cut(node: &Node, upto: usize) -> (usize, Vec<u8>) {
-    // The place of the last client is taken until the node notices that this client is gone.
-    eventually("the node has a place for one more backup", SOON, || try_cut(node, upto))
+    // The previous client holds its permit until the node notices the disconnect.
+    eventually("the node has a permit for one more backup", SOON, || try_cut(node, upto))
 }
 
 /// `None` if the node already sends two backups.
@@ -432,7 +432,7 @@ fn a_node_without_a_majority_gives_a_backup_only_if_it_may_be_old_and_says_that_
     assert!(err.contains("--stale"), "{err}");
     assert!(!file.exists());
     // The node's last contact counts as current for a while.
-    eventually("it knows that it is out of touch", SOON, || {
+    eventually("the node reports the lost contact", SOON, || {
         let taken =
             run(&["backup", path(&file), "--force", "--stale", "--url", &url, "-o", "json"]);
         let (out, err) = ends(&taken, 0);

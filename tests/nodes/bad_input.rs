@@ -220,7 +220,7 @@ fn without_length(port: u16, size: usize) -> Response {
         let mut chunk = format!("{length:x}\r\n").into_bytes();
         chunk.extend(std::iter::repeat_n(b' ', length));
         chunk.extend(b"\r\n");
-        // The node may answer and close the connection before all data is sent.
+        // The node may respond and close the connection before all data is sent.
         if connection.send(&chunk).is_err() {
             break;
         }
@@ -230,7 +230,7 @@ fn without_length(port: u16, size: usize) -> Response {
     connection.read_response("POST").unwrap()
 }
 
-/// Sends only a head that announces a large body. The answer must come before any of the body.
+/// Sends only a head that announces a large body. The response must come before any of the body.
 fn announced_only(port: u16, length: &str) -> Response {
     let mut connection = Connection::open(port).unwrap();
     let head = format!("POST /write HTTP/1.1\r\nHost: x\r\nContent-Length: {length}\r\n\r\n");
@@ -250,7 +250,7 @@ fn a_client_that_needs_seconds_to_send_a_refused_body_gets_the_answer_and_delays
         connection
     };
     let mut slow = upload(node.port);
-    throughout("the node takes the rest", Duration::from_secs(2), || slow.send(b"v").is_ok());
+    throughout("the node drains the body", Duration::from_secs(2), || slow.send(b"v").is_ok());
     slow.patience(SOON);
     problem(&slow.read_response("PUT").unwrap(), 413, "body_too_large");
 
@@ -816,7 +816,7 @@ fn a_body_that_breaks_off_writes_nothing() {
             let head = "PUT /v1/kv/half HTTP/1.1\r\nHost: x\r\nContent-Length: 10\r\n\r\nhalf";
             connection.send(head.as_bytes()).unwrap();
         }
-        throughout("the key that came half is not there", Duration::from_millis(300), || {
+        throughout("the truncated write is absent", Duration::from_millis(300), || {
             cluster.nodes.iter().all(|node| node.ask(&get("/v1/kv/half")).status == 404)
         });
     });

@@ -52,7 +52,7 @@ impl Load {
                     let answer = match connection.exchange(&request) {
                         Ok(answer) => answer,
                         Err(_) if stop.load(Ordering::Relaxed) => break,
-                        Err(error) => panic!("the leader did not answer: {error}"),
+                        Err(error) => panic!("the leader did not respond: {error}"),
                     };
                     let count = if answer.status < 300 { &acked } else { &refused };
                     count.fetch_add(1, Ordering::Relaxed);
@@ -85,7 +85,7 @@ impl Drop for Load {
 #[derive(Debug, Clone, Copy)]
 struct Rate {
     mean: f64,
-    /// The median over all windows; `least` is the slowest window.
+    /// The median over all windows.
     median: f64,
     least: f64,
     took: Duration,
@@ -204,5 +204,5 @@ fn a_follower_that_comes_back_catches_up_while_the_leader_goes_on_writing() {
     });
     let (applied, hash) = cluster.wait_all_caught_up();
     eprintln!("applied {applied}, state {hash} on all nodes");
-    assert_eq!(cluster.leader(), leader, "the leader changed: the rates are of two");
+    assert_eq!(cluster.leader(), leader, "the leader changed: the rates are not comparable");
 }

@@ -1,4 +1,4 @@
-//! Tests slow, idle and numerous clients, and requests in progress when the node is asked to stop.
+//! Tests slow, idle and numerous clients, and in-flight requests during shutdown.
 
 use std::time::{Duration, Instant};
 
@@ -31,7 +31,7 @@ fn a_client_that_sends_its_head_slowly_is_cut_off() {
     // The whole head has one deadline. A byte now and then does not extend it.
     let mut drip = Connection::open(node.port).unwrap();
     let opened = Instant::now();
-    eventually("the one that drips is cut off", SOON, || drip.send(b"G").is_err().then_some(()));
+    eventually("the slow client is disconnected", SOON, || drip.send(b"G").is_err().then_some(()));
     assert!(opened.elapsed() < Duration::from_secs(5));
     node.ask(&get("/heartbeat")).expect(200);
 }
@@ -137,7 +137,7 @@ fn busy_clients_keep_other_nodes_not_out_and_are_told_when_there_is_no_place() {
     // of the request, the node may still close the connection.
     let waits = get("/v1/kv/k?consistency=stale&min_index=1000000&timeout=1m").bytes();
     let mut busy = Vec::new();
-    eventually("all places are taken", SOON, || {
+    eventually("the connection limit is reached", SOON, || {
         let mut connection = Connection::open(node.port).unwrap();
         connection.send(&waits).unwrap();
         busy.push(connection);
@@ -191,10 +191,10 @@ fn a_reader_of_the_log_and_a_watcher_that_have_stalled_hold_up_nobody() {
         (stalled, 0)
     });
     let read = |(stalled, bytes): &mut (Connection, usize)| {
-        *bytes += stalled.chunk().unwrap().expect("the stream goes on").len();
+        *bytes += stalled.chunk().unwrap().expect("the stream continues").len();
         *bytes
     };
-    // The node ends the connection of a client that reads nothing for 10 s.
+    // The node closes the connection of a client that reads nothing for 10 s.
     let mut read_at = Instant::now();
     let mut stay_connected = || {
         if read_at.elapsed() > Duration::from_secs(2) {
@@ -242,13 +242,13 @@ fn a_node_that_is_asked_to_stop_answers_what_is_under_way_and_ends_in_time() {
         let code = node.wait_for_end(SOON);
         let took = asked.elapsed();
         assert_eq!(code, 0, "round {round}: {}", node.log_text());
-        assert!(took < Duration::from_secs(10), "round {round}: the end took {took:?}");
+        assert!(took < Duration::from_secs(10), "round {round}: shutdown took {took:?}");
         let said = node.log_text();
         assert!(said.contains("\"event\":\"hand_over\"") && !said.contains("hand_over_failed"));
         let next =
-            eventually("another node takes writes", SOON, || load.first_ack_after_term(term));
+            eventually("another node accepts writes", SOON, || load.first_ack_after_term(term));
         println!(
-            "SIGTERM: ended after {took:.2?}, the next write was acknowledged {:.0?} after it",
+            "SIGTERM: exited after {took:.2?}, the next write was acknowledged {:.0?} after it",
             next.saturating_duration_since(asked)
         );
         drop(tail);
@@ -257,13 +257,13 @@ fn a_node_that_is_asked_to_stop_answers_what_is_under_way_and_ends_in_time() {
     }
     let (why, refused) = (load.why_unknown(), load.why_refused());
     assert!(!refused.contains_key("no_leader"), "{refused:?}");
-    // `finish` checks every answer: a refused client was told that its write was not applied.
+    // `finish` checks every response: a refused client was told that its write was not applied.
     let writes = load.finish();
     let lost = writes.iter().filter(|write| write.outcome == Outcome::Unknown).count();
     let hung: Vec<_> = why.keys().filter(|why| why.contains("in time")).collect();
     assert!(hung.is_empty(), "writes hung until their timeout: {hung:?}");
-    println!("{lost} of {} got no answer: {why:#?}", writes.len());
-    assert!(lost <= 3 * 16, "{lost} of {} got no answer: {why:#?}", writes.len());
+    println!("{lost} of {} got no response: {why:#?}", writes.len());
+    assert!(lost <= 3 * 16, "{lost} of {} got no response: {why:#?}", writes.len());
 }
 
 #[test]
@@ -276,7 +276,7 @@ fn a_request_that_waits_when_the_node_is_asked_to_stop_gets_an_answer() {
     let mut waiting = Connection::open(cluster.nodes[leader].port).unwrap();
     let request = post("/write?timeout=3s", "{\"a\":\"1\"}");
     waiting.send(&request.bytes()).unwrap();
-    eventually("the write is under way", SOON, || {
+    eventually("the write is in flight", SOON, || {
         let node = &cluster.nodes[leader];
         (node.metric("bitacora_http_requests_in_flight", "") >= 2.0).then_some(())
     });

@@ -53,7 +53,7 @@ impl Rig {
     fn wait_for_event(&self, node: usize, event: &str) {
         let node = &self.cluster.nodes[node];
         let mark = format!("\"event\":\"{event}\"");
-        eventually(&format!("{} says {event}", node.name), LONG, || {
+        eventually(&format!("{} logs {event}", node.name), LONG, || {
             node.log_text().contains(&mark).then_some(())
         });
     }
@@ -76,7 +76,7 @@ impl Rig {
                         assert!(right, "{}: {key} was acknowledged and is lost", node.name);
                     }
                     Told::NotApplied => {
-                        assert_eq!(there, None, "{}: {key} was said not to be", node.name);
+                        assert_eq!(there, None, "{}: {key} was reported as not applied", node.name);
                     }
                     Told::Unknown => {}
                 }
@@ -85,7 +85,7 @@ impl Rig {
     }
 }
 
-/// The answer that a client got.
+/// The response that a client got.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Told {
     Acked,
@@ -139,7 +139,7 @@ impl Load {
     /// Waits until `more` further writes are acknowledged.
     fn goes_on(&self, more: usize) {
         let wanted = self.acked() + more;
-        eventually("writes go on", LONG, || (self.acked() >= wanted).then_some(()));
+        eventually("writes continue", LONG, || (self.acked() >= wanted).then_some(()));
     }
 
     fn finish(self) -> BTreeMap<String, Told> {
@@ -148,7 +148,7 @@ impl Load {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "a client that was refused does not ask at once")]
+#[expect(clippy::disallowed_methods, reason = "a refused client backs off")]
 fn write(port: u16, key: &str, bytes: usize, counts: &Counts) -> Told {
     let pause = || std::thread::sleep(Duration::from_millis(10));
     let Ok(mut connection) = Connection::open(port) else {
@@ -191,7 +191,7 @@ fn a_leader_short_of_space_leads_no_more_and_a_short_cluster_refuses_writes_unti
     let pids: Vec<u32> = rig.cluster.nodes.iter().map(Node::pid).collect();
     let load = Load::start(&rig.ports(), 200);
     load.goes_on(200);
-    // One disk is short of space: another node becomes leader, and writes are refused only briefly.
+    // One disk is low on space: another node becomes leader, and writes are refused only briefly.
     let old = rig.cluster.leader();
     rig.disks[old].fill(RESERVE - 4 * MIB);
     rig.wait_for_event(old, "disk_short");
@@ -200,7 +200,7 @@ fn a_leader_short_of_space_leads_no_more_and_a_short_cluster_refuses_writes_unti
     load.goes_on(200);
     assert!(rig.cluster.nodes[old].metric("bitacora_disk_short", "") > 0.5);
 
-    // All disks are short of space: writes are refused, reads and deletes still work.
+    // All disks are low on space: writes are refused, reads and deletes still work.
     rig.disks.iter().for_each(|disk| disk.fill(RESERVE - 4 * MIB));
     let refused = load.full();
     eventually("writes are refused with 507", LONG, || (load.full() > refused + 50).then_some(()));
@@ -224,7 +224,7 @@ fn a_leader_short_of_space_leads_no_more_and_a_short_cluster_refuses_writes_unti
     rig.disks.iter().for_each(LoopDisk::make_room);
     load.goes_on(200);
     for (node, pid) in rig.cluster.nodes.iter().zip(pids) {
-        eventually("it has room", SOON, || (!is_short(node)).then_some(()));
+        eventually("the node has free space", SOON, || (!is_short(node)).then_some(()));
         assert_eq!(node.beat()["pid"], pid, "{} was restarted", node.name);
     }
     rig.judge(&load.finish());
@@ -239,14 +239,14 @@ fn a_follower_on_a_full_disk_takes_no_writes_but_votes_and_catches_up_when_there
     load.goes_on(20);
     rig.disks[follower].fill(0);
     rig.wait_for_event(follower, "entries_refused");
-    // The majority continues without this follower, which still answers.
+    // The majority continues without this follower, which still responds.
     load.goes_on(100);
     assert!(rig.cluster.nodes[follower].is_live());
     assert!(is_short(&rig.cluster.nodes[follower]));
     // The follower stops when asked, and starts again on the full disk.
     assert_eq!(rig.cluster.nodes[follower].stop(), 0);
     rig.cluster.nodes[follower].start();
-    eventually("it answers", SOON, || rig.cluster.nodes[follower].is_live().then_some(()));
+    eventually("the node responds", SOON, || rig.cluster.nodes[follower].is_live().then_some(()));
     load.goes_on(50);
     // The follower can still save a vote. The third node needs this vote when the leader dies.
     let leader = rig.cluster.leader();
@@ -291,7 +291,7 @@ fn a_leader_whose_followers_are_both_short_refuses_writes_and_takes_them_when_on
     rig.disks[followers[1]].make_room();
     rig.wait_for_event(leader, "majority_has_room");
     load.goes_on(100);
-    assert_eq!(rig.cluster.leader(), leader, "nobody else had to lead");
+    assert_eq!(rig.cluster.leader(), leader, "the leader is unchanged");
     rig.disks[followers[0]].make_room();
     rig.judge(&load.finish());
 }
@@ -299,7 +299,7 @@ fn a_leader_whose_followers_are_both_short_refuses_writes_and_takes_them_when_on
 #[test]
 #[ignore = "needs root, loop devices and mkfs.ext4"]
 fn a_short_disk_gives_up_the_log_before_its_snapshot_and_takes_writes_again_by_itself() {
-    // Nodes keep entries for slow followers until space is short. Then the nodes free space without
+    // Nodes keep entries for slow followers until space is low. Then the nodes free space without
     // an operator.
     let rig = Rig::start(&["--log-keep-entries", "1000000", "--snapshot-log-bytes", "1073741824"]);
     let load = Load::start(&rig.ports(), 200);
@@ -309,7 +309,7 @@ fn a_short_disk_gives_up_the_log_before_its_snapshot_and_takes_writes_again_by_i
         scope.spawn(|| {
             let value = "x".repeat(256 << 10);
             while !stop.load(Ordering::Relaxed) {
-                // Ignore the answer: only the used disk space matters.
+                // Ignore the response: only the used disk space matters.
                 let _ = http::ask(port, &put("/v1/kv/again", value.clone()));
             }
         });
@@ -320,7 +320,7 @@ fn a_short_disk_gives_up_the_log_before_its_snapshot_and_takes_writes_again_by_i
     });
     // The gauge is updated only from time to time.
     for node in &rig.cluster.nodes {
-        eventually(&format!("{} has given up entries", node.name), SOON, || {
+        eventually(&format!("{} has trimmed its log", node.name), SOON, || {
             (node.metric("bitacora_raft_first_log_index", "") > 0.0).then_some(())
         });
     }
@@ -348,7 +348,7 @@ fn a_node_whose_disk_fails_says_which_and_why_ends_with_75_and_nothing_acknowled
         assert_eq!(node.wait_for_end(LONG), DISK_FAILED, "{fault}");
         let text = node.log_text().split_off(said);
         let line = text.lines().find(|line| line.contains("\"event\":\"node_failed\""));
-        let line = line.unwrap_or_else(|| panic!("no last words in {text}"));
+        let line = line.unwrap_or_else(|| panic!("no failure event in {text}"));
         for word in [doing, why, ".wal", "start this node again"] {
             assert!(line.contains(word), "no {word:?} in {line}");
         }

@@ -64,7 +64,7 @@ fn the_doctor_says_what_may_fail_and_who_is_missing_and_its_exit_code_how_bad_it
     let follower = cluster.followers()[0];
     let name = cluster.nodes[follower].name.clone();
     cluster.nodes[follower].pause();
-    let (code, said, _) = eventually("it misses the node that hangs", SOON, || {
+    let (code, said, _) = eventually("doctor reports the hung node", SOON, || {
         let told = doctor(&cluster);
         has(&told.1, "silent", Some(&name)).then_some(told)
     });
@@ -87,7 +87,7 @@ fn the_doctor_says_what_may_fail_and_who_is_missing_and_its_exit_code_how_bad_it
     }
     let dead_first = [&cluster.nodes[others[0]], &cluster.nodes[leader]];
     let (code, said, _) = verb(&["probe", "live"], &dead_first);
-    assert_eq!(code, 0, "it asks the next one: {said}");
+    assert_eq!(code, 0, "it tries the next node: {said}");
     cluster.nodes[leader].kill();
     let (code, said, complaint) = doctor(&cluster);
     assert_eq!((code, &said["status"]), (2, &"critical".into()), "also then it is JSON");
@@ -126,7 +126,7 @@ fn a_node_that_is_not_who_it_should_be_is_noticed() {
     stranger.arg(cluster.path().join("stranger"));
     let log = cluster.path().join("stranger.log");
     let _stranger = Process::start(stranger, &log);
-    eventually("the stranger serves", SOON, || cluster.nodes[at].is_ready().then_some(()));
+    eventually("the foreign node is ready", SOON, || cluster.nodes[at].is_ready().then_some(()));
     let others: Vec<_> = cluster.nodes.iter().filter(|node| node.name != name).collect();
     let (code, said, _) = verb(&["doctor"], &others);
     assert_eq!((code, has(&said, "wrong_node", Some(&name))), (2, true), "{said}");
@@ -205,11 +205,11 @@ fn a_follower_that_answers_http_and_acknowledges_nothing_is_no_spare() {
     // All commands and routes report the same number, because they share one rule.
     assert_eq!(status(&cluster)["may_fail"], 0);
     let leader = &cluster.nodes[cluster.leader()];
-    eventually("the leader has missed it for as long as it waits for anybody", SOON, || {
+    eventually("the leader no longer counts the follower", SOON, || {
         (leader.ask(&get("/v1/cluster")).expect(200).member("may_fail") == 0).then_some(())
     });
 
-    // A node that is cut off still reports its own state, but gets no answer from the others.
+    // A node that is cut off still reports its own state, but gets no response from the others.
     let own = node.ask(&get("/v1/cluster/doctor?forward=false")).expect(200).json();
     for one in own["nodes"].as_array().unwrap() {
         assert_eq!(one["answers"] == true, one["name"] == *node.name, "{own}");
@@ -226,7 +226,7 @@ fn a_follower_that_answers_http_and_acknowledges_nothing_is_no_spare() {
     assert_eq!((code, &said["view"], complaint.as_str()), (0, &"leader".into(), ""), "{said}");
 }
 
-/// Answers `GET /heartbeat` like an older version without `GET /v1/node`. Answers 404 to all other
+/// Serves `GET /heartbeat` like an older version without `GET /v1/node`. Returns 404 for all other
 /// requests.
 fn answer_as_an_older_version(listener: &TcpListener, heartbeat: &str) {
     for stream in listener.incoming() {
@@ -259,7 +259,7 @@ fn a_node_of_a_version_that_does_not_say_how_it_fares_is_known_by_its_heartbeat(
     let leader = &cluster.nodes[cluster.leader()];
     let said = eventually("it is known by its heartbeat", SOON, || {
         let (_, said, _) = verb(&["doctor"], &[leader]);
-        // The node answers, but acknowledges no entries.
+        // The node responds, but acknowledges no entries.
         let is_no_spare = has(&said, "no_fault_tolerance", None);
         (has(&said, "unexamined", Some(&name)) && is_no_spare).then_some(said)
     });
@@ -272,7 +272,7 @@ fn the_signpost_leads_to_routes_that_there_are() {
     let links = cluster.nodes[0].ask(&get("/")).expect(200).member("links");
     for name in ["doctor", "node", "members", "faults"] {
         let route = links[name].as_str().unwrap_or_else(|| panic!("{name}: {links}"));
-        // The fault lab is off, and its route says this.
+        // Fault injection is disabled, so its route returns 403.
         let expected = if name == "faults" { 403 } else { 200 };
         cluster.nodes[0].ask(&get(route)).expect(expected);
     }
@@ -287,7 +287,7 @@ fn a_look_at_a_hand_over_says_whether_the_candidate_is_fit() {
     let look = |cluster: &Cluster, to: &str| {
         verb(&["cluster", "transfer", to, "--dry-run"], &[&cluster.nodes[leader]])
     };
-    let (code, plan, _) = eventually("a follower that answers is fit", SOON, || {
+    let (code, plan, _) = eventually("a responsive follower is eligible", SOON, || {
         let told = look(&cluster, &fit);
         (told.1["allowed"] == true).then_some(told)
     });

@@ -17,7 +17,7 @@ fn call(name: &str, body: &Json) -> Request {
     post(format!("/v3/{name}"), body.to_string())
 }
 
-/// The answer without its header, and the revision in the header.
+/// The response without its header, and the revision in the header.
 fn told(node: &Node, name: &str, body: &Json) -> (Json, u64) {
     let mut answer = node.ask(&call(name, body)).expect(200).json();
     let header = answer.as_object_mut().unwrap().remove("header").unwrap();
@@ -168,7 +168,7 @@ fn a_lease_of_etcd_is_one_of_ours() {
     assert_eq!((&alive["result"]["ID"], &alive["result"]["TTL"]), (&json!(id), &json!("2")));
     let left = told(node, "lease/timetolive", &json!({"ID": id, "keys": true})).0;
     assert_eq!((&left["grantedTTL"], &left["keys"]), (&json!("2"), &json!([b("worker")])));
-    eventually("the lease has ended", SOON, || {
+    eventually("the lease has expired", SOON, || {
         (node.ask(&get("/v1/kv/worker")).status == 404).then_some(())
     });
     let gone = node.ask(&call("lease/keepalive", &json!({"ID": id}))).expect(200).json();
@@ -195,7 +195,7 @@ fn the_password_of_an_etcd_client_is_a_token() {
     assert_eq!(refused, expected);
     let shown = login(&token).expect(200).member("token");
     assert_eq!(shown, token);
-    // Clients of etcd name no scheme.
+    // etcd clients send no authorization scheme.
     let with_token = |name: &str, key: &str| {
         let request = call(name, &json!({"key": b(key)}));
         ask(&request.header("Authorization", shown.as_str().unwrap()))

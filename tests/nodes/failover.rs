@@ -44,7 +44,7 @@ fn report(what: &str, times: &mut [Duration]) -> Duration {
 }
 
 #[test]
-#[ignore = "the load needs an optimised program: run .ci/night load"]
+#[ignore = "the load needs an optimised binary: run .ci/night load"]
 fn no_acknowledged_write_is_lost_or_doubled_when_the_leader_is_killed_under_load() {
     let rounds = count_from_environment("BITACORA_TEST_KILLS", 3);
     let mut cluster = start();
@@ -66,7 +66,7 @@ fn no_acknowledged_write_is_lost_or_doubled_when_the_leader_is_killed_under_load
         traffic(&load, &format!("with a node missing after kill {round}"));
         let started = Instant::now();
         cluster.nodes[leader].start();
-        eventually("the killed node answers", SOON, || cluster.nodes[leader].heartbeat());
+        eventually("the killed node responds", SOON, || cluster.nodes[leader].heartbeat());
         caught_up(&cluster, leader);
         returns.push(started.elapsed());
     }
@@ -79,11 +79,11 @@ fn no_acknowledged_write_is_lost_or_doubled_when_the_leader_is_killed_under_load
     assert!(acked as u64 >= TRAFFIC * 2 * rounds as u64);
     let median = report("kill -9 of the leader to the next acknowledged write", &mut takeovers);
     report("start of the killed node until it caught up", &mut returns);
-    assert!(median < Duration::from_secs(5), "a takeover took {median:?}");
+    assert!(median < Duration::from_secs(5), "a failover took {median:?}");
 }
 
 #[test]
-#[ignore = "the load needs an optimised program: run .ci/night load"]
+#[ignore = "the load needs an optimised binary: run .ci/night load"]
 fn every_acknowledged_write_is_on_all_nodes_after_all_were_killed_at_once_under_load() {
     let rounds = count_from_environment("BITACORA_TEST_OUTAGES", 2);
     let mut cluster = start();

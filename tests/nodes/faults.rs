@@ -1,4 +1,4 @@
-//! Tests the fault lab on real processes: it is refused unless enabled, and each fault has a real
+//! Tests fault injection on real processes: it is refused unless enabled, and each fault has a real
 //! effect until it ends.
 
 use crate::support;
@@ -32,7 +32,7 @@ fn shown(node: &Node) -> Vec<String> {
 }
 
 fn is_over(node: &Node) {
-    eventually("the fault is over by itself", SOON, || shown(node).is_empty().then_some(()));
+    eventually("the fault expires", SOON, || shown(node).is_empty().then_some(()));
 }
 
 fn term(node: &Node) -> Option<u64> {
@@ -80,7 +80,7 @@ fn a_node_that_was_not_started_with_the_lab_plays_nothing_and_says_how() {
     }
     assert_eq!(node.beat()["faults"], Json::Null);
     assert!(!node.ask(&get("/metrics")).text().contains("bitacora_fault"));
-    assert!(!status(node).contains("fault lab"));
+    assert!(!status(node).contains("fault injection"));
     assert!(!node.log_text().contains("fault_lab"));
     let (code, said) = fault(node, &["crash", "leader"]);
     assert_eq!(code, 1, "{said}");
@@ -159,9 +159,9 @@ fn a_leader_cut_off_promises_nothing_another_leads_and_it_heals_by_itself() {
     assert_eq!(node.metric("bitacora_fault_active", "kind=\"drop\""), 0.0);
     assert!(node.metric("bitacora_fault_start_timestamp_seconds", "") > 1.6e9);
     let told = status(&cluster.nodes[new]);
-    let fault = format!("{}: the fault lab disturbs the node: disconnect", node.name);
+    let fault = format!("{}: faults are injected into the node: disconnect", node.name);
     assert!(told.contains(&fault), "{told}");
-    assert!(told.contains("the fault lab is on"), "{told}");
+    assert!(told.contains("fault injection is enabled"), "{told}");
 
     // A fault of the same kind replaces the earlier one. This one ends soon.
     let (lasts, began) = (Duration::from_secs(1), Instant::now());
@@ -220,7 +220,7 @@ fn one_way_and_one_peer_leave_the_rest_of_the_wires_alone() {
     assert_eq!((state(&other.name), state(&one.name)), (json!("durable"), json!("pending")));
     node.ask(&delete("/v1/faults")).expect(200);
 
-    // Block only the leader's outgoing messages: it hears that another leader was elected.
+    // Block only the leader's outgoing messages: it learns that another leader was elected.
     let leads = cluster.leader();
     let (node, newest) = (&cluster.nodes[leads], newest.max(term(&cluster.nodes[leads]).unwrap()));
     begin(node, json!({ "kind": "disconnect", "for": "1m", "direction": "out" })).expect(200);
@@ -231,12 +231,12 @@ fn one_way_and_one_peer_leave_the_rest_of_the_wires_alone() {
     node.ask(&delete("/v1/faults")).expect(200);
     cluster.wait_all_caught_up();
 
-    // Block only incoming messages: the leader sends heartbeats but hears no answer. It must refuse
+    // Block only incoming messages: the leader sends heartbeats but receives no response. It must refuse
     // writes, and must not delay the election of another leader for long.
     let leads = cluster.leader();
     let (node, newest) = (&cluster.nodes[leads], term(&cluster.nodes[leads]).unwrap());
     begin(node, json!({ "kind": "disconnect", "for": "1m", "direction": "in" })).expect(200);
-    eventually("a leader that hears nobody refuses", SOON, || {
+    eventually("a leader that receives nothing refuses writes", SOON, || {
         let answer = node.ask(&put("/v1/kv/k?timeout=300ms", "x"));
         (answer.outcome() == "not_applied").then_some(())
     });
@@ -339,7 +339,7 @@ fn a_pause_holds_the_whole_process_and_ends_by_itself() {
     let answer = node.ask(&get("/livez")).expect(200);
     assert_eq!(answer.text(), "ok\n");
     let answered = asked.elapsed();
-    assert!(answered >= lasts, "it answered after {answered:?}, within its pause");
+    assert!(answered >= lasts, "it responded after {answered:?}, within its pause");
     assert_eq!(node.pid(), pid, "the same process");
     eventually("it follows", SOON, || (node.heartbeat()?["role"] == "follower").then_some(()));
     is_over(node);
@@ -357,7 +357,7 @@ fn a_crash_ends_the_process_as_kill_9_does_and_it_comes_back() {
     assert_eq!(code, 0, "{said}");
     assert!(said.contains("like kill -9"), "{said}");
     assert_eq!(cluster.nodes[at].wait_for_end(SOON), -1, "by a signal, without an exit code");
-    assert!(!cluster.nodes[at].log_text().contains("stopping"), "nothing was handed over");
+    assert!(!cluster.nodes[at].log_text().contains("stopping"), "there was no graceful shutdown");
     let new = new_leader(&cluster, at, newest);
     assert_eq!(cluster.nodes[new].ask(&get("/v1/kv/k")).expect(200).text(), "v");
     cluster.nodes[at].start();
@@ -378,5 +378,5 @@ fn faults_that_flap_leave_a_cluster_that_serves() {
     cluster.nodes[0].ask(&put("/v1/kv/k?acks=all&timeout=20s", "v")).expect(200);
     cluster.wait_all_caught_up();
     let quiet = Duration::from_millis(500);
-    throughout("nothing is on", quiet, || cluster.nodes.iter().all(|node| shown(node).is_empty()));
+    throughout("no fault is active", quiet, || cluster.nodes.iter().all(|node| shown(node).is_empty()));
 }

@@ -1,5 +1,4 @@
-//! Tests how old an answer may be. A client that asks for less than a linearizable read is told
-//! what kind of read it gets.
+//! Staleness bounds of reads. A response reports the consistency level that it was served at.
 
 use crate::support;
 
@@ -57,7 +56,7 @@ fn a_read_that_may_not_be_so_stale_is_answered_by_the_leader() {
     assert_eq!(read.header("bitacora-staleness-ms"), None);
     let (node, consistency, read) = how("consistency=lease");
     assert_eq!((&node, consistency.as_str()), (&names[0], "lease"));
-    // A majority has answered within the lease, which is as long as the upper election timeout.
+    // A majority has responded within the lease, which is as long as the upper election timeout.
     assert!(read.number("bitacora-staleness-ms").unwrap() <= 6000, "{read}");
 
     let other = (0..3).find(|node| *node != leader && *node != follower).unwrap();
@@ -95,7 +94,7 @@ fn a_leader_that_steps_down_knows_how_old_its_state_is_and_its_log_is_followed_o
     cluster.nodes[next].ask(&put("/v1/kv/after", "v")).expect(200);
     let mut text = String::new();
     while !text.contains("after") {
-        let chunk = log.chunk().unwrap().expect("the stream goes on");
+        let chunk = log.chunk().unwrap().expect("the stream continues");
         text.push_str(std::str::from_utf8(&chunk).unwrap());
     }
     assert!(!text.contains("error"), "{text}");

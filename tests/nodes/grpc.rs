@@ -67,7 +67,7 @@ fn a_call_over_grpc_does_the_same_as_in_json_on_every_node() {
         assert_eq!(refused, (3, "etcdserver: key is not provided".to_owned()));
         let unknown = client.call::<RangeResponse>("Auth/UserAdd", &range("")).unwrap_err();
         assert!(unknown.0 == 12 && unknown.1.contains("bitacora token"), "{unknown:?}");
-        // An update keeps what the client does not give.
+        // An update keeps the fields that the client omits.
         let update = PutRequest { ignore_value: true, prev_kv: true, ..put("a", "") };
         let updated: PutResponse = client.call("KV/Put", &update).unwrap();
         assert_eq!(updated.prev_kv.unwrap().value, b"1");
@@ -137,7 +137,7 @@ fn a_watch_of_forgotten_changes_is_canceled_and_the_others_go_on() {
     assert_eq!((canceled.canceled, canceled.compact_revision), (true, revisions[1]));
     assert!(watch(&mut stream, "a", revisions[1]).created);
     assert_eq!(stream.next::<WatchResponse>().unwrap().events.len(), 2);
-    // A watch that has seen all goes on.
+    // A watch that has caught up survives compaction.
     for value in ["4", "5"] {
         let newest = set(&mut client, "a", value);
         client.call::<HeaderResponse>("KV/Compact", &compact(newest)).unwrap();
@@ -304,15 +304,15 @@ fn grant(client: &mut Client, id: i64) {
     client.call::<LeaseGrantResponse>("Lease/LeaseGrant", &grant).unwrap();
 }
 
-/// Waits until this many clients are in line for `jobs`.
+/// Waits until this many clients are queued for `jobs`.
 fn await_line(client: &mut Client, length: i64) {
     let line = RangeRequest { range_end: b"jobs0".to_vec(), ..range("jobs/") };
-    eventually("the line has its length", SOON, || {
+    eventually("the queue has the expected length", SOON, || {
         (client.call::<RangeResponse>("KV/Range", &line).ok()?.count == length).then_some(())
     });
 }
 
-/// Asks for the lock `jobs`, which `before` clients have or wait for.
+/// Requests the lock `jobs`, which `before` clients hold or wait for.
 fn wait_in_line(client: &mut Client, lease: i64, before: i64) -> Stream {
     grant(client, lease);
     let mut call = client.begin("Lock/Lock");
@@ -444,7 +444,7 @@ fn the_watches_of_all_streams_together_have_a_limit() {
     assert!(watch(&mut second, &key, 0).cancel_reason.contains("too many watches"));
 }
 
-/// A connection of HTTP/2 without a library, which would refuse to send these requests.
+/// A raw HTTP/2 connection. A library would refuse to send these requests.
 fn greet(port: u16) -> TcpStream {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
@@ -456,13 +456,13 @@ fn frame(kind: u8, flags: u8, id: u8, payload: &[u8]) -> Vec<u8> {
     [&[0, 0, u8::try_from(payload.len()).unwrap(), kind, flags, 0, 0, 0, id], payload].concat()
 }
 
-/// The frames of a call that asks for the members.
+/// The frames of a `MemberList` call.
 fn members_call(id: u8, authority: &[u8]) -> Vec<u8> {
     let others = b"\x83\x86\x04\x20/etcdserverpb.Cluster/MemberList\x0f\x10\x10application/grpc";
     [frame(1, 4, id, &[authority, others].concat()), frame(0, 1, id, &[0; 5])].concat()
 }
 
-/// Asks for the members. Returns the message of the answer, or the error.
+/// Calls `MemberList`. Returns the message of the response, or the error.
 fn ask_members(stream: &mut TcpStream, id: u8, authority: &[u8]) -> String {
     stream.write_all(&members_call(id, authority)).unwrap();
     loop {
@@ -516,7 +516,7 @@ fn a_node_that_is_starting_greets_no_client_of_grpc() {
     let mut cluster = Cluster::planned(2, &["--header-timeout-ms", "300"]);
     cluster.nodes[1].start();
     eventually("the node listens", SOON, || cluster.nodes[1].is_live().then_some(()));
-    // The node closes the connection without a word.
+    // The node closes the connection without sending anything.
     let said = greet(cluster.nodes[1].port).read(&mut [0]).map_err(|error| error.kind());
     assert!(matches!(said, Ok(0) | Err(std::io::ErrorKind::ConnectionReset)), "{said:?}");
 }

@@ -47,14 +47,14 @@ fn ports(cluster: &Cluster) -> Vec<u16> {
 }
 
 #[test]
-#[ignore = "the load needs an optimised program: run .ci/night load"]
+#[ignore = "the load needs an optimised binary: run .ci/night load"]
 fn a_leader_that_is_asked_to_stop_under_load_hands_over_and_no_request_fails() {
     let rounds = count_from_environment("BITACORA_TEST_HANDOVERS", 3);
     let mut cluster = Cluster::start(3, &KEEP_ALL);
     let load = Load::with_timeout("20s", "handover", &ports(&cluster), CLIENTS);
     let (mut pauses, mut usual, mut ends) = (Vec::new(), Vec::new(), Vec::new());
     for round in 0..rounds {
-        traffic(&load, &format!("before hand-over {round}"));
+        traffic(&load, &format!("before transfer {round}"));
         let (leader, term) = (cluster.leader(), load.newest_term());
         load.longest_pause();
         traffic(&load, "without any fault");
@@ -62,7 +62,7 @@ fn a_leader_that_is_asked_to_stop_under_load_hands_over_and_no_request_fails() {
         let asked = Instant::now();
         cluster.nodes[leader].process.as_ref().unwrap().signal(Signal::TERM);
         eventually("a successor acknowledges a write", SOON, || load.first_ack_after_term(term));
-        traffic(&load, "after the hand-over");
+        traffic(&load, "after the transfer");
         pauses.push(load.longest_pause());
         assert_eq!(cluster.nodes[leader].wait_for_end(SOON), 0);
         ends.push(asked.elapsed());
@@ -70,16 +70,16 @@ fn a_leader_that_is_asked_to_stop_under_load_hands_over_and_no_request_fails() {
         cluster.nodes[leader].start();
         cluster.wait_until_ready();
     }
-    traffic(&load, "after the last hand-over");
+    traffic(&load, "after the last transfer");
     let (mut refused, mut unknown) = (load.why_refused(), load.why_unknown());
     let writes = load.finish();
     judge(&cluster, writes);
     eprintln!("refused: {refused:?}, unknown: {unknown:?}");
-    report("longest pause between acknowledged writes at a hand-over", &mut pauses);
+    report("longest pause between acknowledged writes at a transfer", &mut pauses);
     report("the same without any fault, as many writes", &mut usual);
-    report("from SIGTERM to the end of the process", &mut ends);
-    // Ignore nodes that have ended, or that still read their log after a start. They are no part of
-    // a hand-over, and the clients used the next node.
+    report("from SIGTERM to process exit", &mut ends);
+    // Ignore nodes that have exited or are still replaying their log. They take no part in the
+    // transfer, and the clients used the next node.
     refused.remove(NO_CONNECTION);
     refused.remove("not_ready");
     // The node told these clients that it had not applied their writes. Every HTTP client may send
@@ -88,7 +88,7 @@ fn a_leader_that_is_asked_to_stop_under_load_hands_over_and_no_request_fails() {
     // The kernel accepts connections until the port closes, and resets those that arrive in that
     // moment.
     let cut_off = unknown.remove("no first answer: ConnectionReset").unwrap_or_default();
-    assert!(cut_off <= 4 * rounds, "{cut_off} connections were cut off in {rounds} hand-overs");
+    assert!(cut_off <= 4 * rounds, "{cut_off} connections were reset in {rounds} transfers");
     assert_eq!((refused, unknown), (BTreeMap::new(), BTreeMap::new()), "requests failed");
 }
 
@@ -105,10 +105,10 @@ fn requests_ride_over_the_change_on_the_leaders_own_connections_and_on_a_followe
         connection.exchange(&put("/v1/kv/before", "1")).unwrap().expect(200);
     }
     cluster.nodes[leader].process.as_ref().unwrap().signal(Signal::TERM);
-    // The leader serves requests, itself or through its successor, until its last answer on a
+    // The leader serves requests, itself or through its successor, until its last response on a
     // connection announces the end.
     let (mut number, mut has_ended) = (0, false);
-    eventually("leadership has moved and the leader has said farewell", SOON, || {
+    eventually("leadership has moved and the leader has closed the connection", SOON, || {
         number += 1;
         let write = put(format!("/v1/kv/during/{number}"), "1");
         let through = to_follower.exchange(&write).unwrap().expect(200);
@@ -118,7 +118,7 @@ fn requests_ride_over_the_change_on_the_leaders_own_connections_and_on_a_followe
         if !has_ended {
             let answer = to_leader.exchange(&write).unwrap();
             if answer.status == 408 {
-                // The request and the end of the connection have crossed.
+                // The request raced with the closing of the connection.
                 assert_eq!(answer.member("outcome"), "not_applied");
                 has_ended = true;
                 return None;
@@ -132,7 +132,7 @@ fn requests_ride_over_the_change_on_the_leaders_own_connections_and_on_a_followe
         (has_ended && through.member("term").as_u64() > Some(term)).then_some(())
     });
     assert_eq!(cluster.nodes[leader].wait_for_end(SOON), 0);
-    // A request that crosses the end of an idle connection learns that nothing has happened.
+    // A request that races with the closing of an idle connection is reported as not applied.
     idle.patience(SOON);
     assert_eq!(idle.read_response("PUT").unwrap().expect(408).member("outcome"), "not_applied");
     assert!(idle.is_closed_within(SOON));
@@ -200,7 +200,7 @@ fn followers_with_a_slow_network_replace_a_leader_whose_process_is_gone_too() {
 fn a_leader_whose_process_is_gone_is_replaced_before_any_timer_would() {
     let rounds = count_from_environment("BITACORA_TEST_HANDOVERS", 2);
     let what = "kill -9 to the next acknowledged write";
-    // `takeovers` waits for less time than these timers.
+    // The measurement times out before these timers would fire.
     let timers = ["--election-timeout-min-ms", "60000", "--election-timeout-max-ms", "120000"];
     report(&format!("{what}, timers of a minute or more"), &mut takeovers(&timers, rounds));
     if rounds > 2 {
@@ -242,7 +242,7 @@ fn a_leader_that_hangs_with_its_connections_open_is_replaced_by_the_timers() {
     let rounds = count_from_environment("BITACORA_TEST_HANDOVERS", 1);
     let what = "SIGSTOP to the next acknowledged write";
     let median = report(&format!("{what}, defaults"), &mut hangs(&BRISK, rounds));
-    assert!(median > Duration::from_secs(1), "nothing but time can tell, not {median:?}");
+    assert!(median > Duration::from_secs(1), "only a timeout detects a hang, but it took {median:?}");
     if rounds > 2 {
         report(&format!("{what}, tuned"), &mut hangs(&TUNED, rounds));
     }
@@ -267,7 +267,7 @@ fn a_voter_that_hangs_is_not_the_first_choice_for_a_successor() {
     let (leader, followers) = (cluster.leader(), cluster.followers());
     let (hung, other) = (followers[0], followers[1]);
     cluster.nodes[leader].ask(&put("/v1/kv/k?acks=all", "1")).expect(200);
-    // For a moment, the leader still takes this node for one that answers its heartbeats.
+    // For a moment, the leader still considers this node responsive.
     cluster.nodes[hung].pause();
     cluster.nodes[leader].process.as_ref().unwrap().signal(Signal::TERM);
     eventually("the other one leads", SOON, || {
@@ -287,16 +287,16 @@ fn a_late_successor_may_take_over_while_the_old_leader_answers_its_last_requests
     let mut cluster = Cluster::start(3, &["--enable-faults"]);
     cluster.wait_all_caught_up();
     let (leader, followers) = (cluster.leader(), cluster.followers());
-    // The successor syncs its own vote first, which takes longer than a hand-over may take.
+    // The successor syncs its own vote first, which takes longer than a transfer may take.
     let slow = r#"{"kind":"slow-disk","for":"1m","delay":"2500ms"}"#;
     for follower in &followers {
         cluster.nodes[*follower].ask(&post("/v1/faults", slow)).expect(200);
     }
-    // The old leader goes on until it has answered this request, or until its client is gone.
+    // The old leader keeps running until it responds to this request or the client disconnects.
     let mut client = Connection::open(cluster.nodes[leader].port).unwrap();
     let read = get("/v1/kv/k?consistency=stale&min_index=1000000&timeout=1m");
     client.send(&read.bytes()).unwrap();
-    eventually("the request is under way", SOON, || {
+    eventually("the request is in flight", SOON, || {
         let node = &cluster.nodes[leader];
         (node.metric("bitacora_http_requests_in_flight", "") >= 2.0).then_some(())
     });

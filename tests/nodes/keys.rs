@@ -35,7 +35,7 @@ fn a_value_comes_back_with_the_content_type_that_it_was_stored_with() {
     }
     let items = cluster.nodes[0].ask(&get("/v1/kv?prefix=page")).expect(200).member("items");
     assert_eq!(items[0]["content_type"], "text/html; charset=utf-8");
-    // What a list says can be sent back.
+    // A listed item is valid input for a batch.
     let line = items[0].to_string().replace("\"page\"", "\"copy\"");
     cluster.nodes[1].ask(&post("/v1/batch", line)).expect(200);
     let copy = cluster.nodes[2].ask(&get("/v1/kv/copy")).expect(200);
@@ -90,7 +90,7 @@ fn a_full_state_takes_deletes_and_then_writes_again_by_itself() {
         assert_eq!((said.code(), said.outcome()), ("state_full".into(), "not_applied".into()));
     };
     refused(put("/v1/kv/3", "x"));
-    // A worker that wants to make room needs a lock.
+    // A worker that wants to free space needs a lock.
     node.ask(&post("/v1/locks/jobs?ttl=10s", "")).expect(200);
     refused(put("/v1/kv/large?ttl=10s", vec![7; 5_000]));
     let claim = |number| put(format!("/v1/kv/claim{number}?ttl=10s"), vec![7; 4_000]);

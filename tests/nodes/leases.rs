@@ -77,7 +77,7 @@ fn leases_that_end_together_get_no_more_time_when_each_write_takes_more_than_a_s
     node.ask(&post("/v1/txn", json!({ "then": then }).to_string())).expect(200);
     let slow = json!({"kind": "slow-disk", "for": "2m", "delay": "1500ms"});
     node.ask(&post("/v1/faults", slow.to_string())).expect(200);
-    eventually("all leases have ended", SOON, || {
+    eventually("all leases have expired", SOON, || {
         let left = node.ask(&get("/v1/leases")).expect(200).json();
         (left["leases"] == json!([])).then_some(())
     });
@@ -87,8 +87,8 @@ fn leases_that_end_together_get_no_more_time_when_each_write_takes_more_than_a_s
     };
     let ended_ms: Vec<_> = (1..=600).step_by(50).map(ended_ms).collect();
     let (first, last) = (ended_ms.iter().min().unwrap(), ended_ms.iter().max().unwrap());
-    assert!(first < last, "they ended in one entry");
-    assert!(last - first < 10_000, "the last ones got their time twice: {first} to {last}");
+    assert!(first < last, "they expired in one entry");
+    assert!(last - first < 10_000, "the last ones got their TTL twice: {first} to {last}");
 }
 
 #[test]
@@ -143,7 +143,7 @@ fn a_key_with_a_ttl_ends_unless_it_is_set_again() {
         node.ask(&get(format!("/v1/kv?key={key}"))).expect(200).json()["items"][0].clone()
     };
     assert!(item("session")["lease"].is_string() && item("kept")["lease"].is_null());
-    eventually("it has ended", SOON, || (!exists(node, "session")).then_some(()));
+    eventually("the key has expired", SOON, || (!exists(node, "session")).then_some(()));
     assert!(exists(node, "kept"));
     let leases = node.ask(&get("/v1/leases")).expect(200).json();
     assert_eq!(leases["leases"], json!([]), "a lease of a single key ends with the key");
@@ -235,7 +235,7 @@ fn one_request_waits_in_line_for_a_lock_and_some_locks_have_several_places() {
     let token = |response: &Response| response.member("token").as_u64().unwrap();
     let first = one.ask(&lock("ttl=30s")).expect(200);
     let again = two.ask(&lock(&format!("lease={}", text(&first, "lease")))).expect(200);
-    assert_eq!(token(&again), token(&first), "the same lease has the same place");
+    assert_eq!(token(&again), token(&first), "the same lease has the same queue position");
     let retry = lock(&format!("lease={}", text(&first, "lease"))).header("Idempotency-Key", "a");
     assert_eq!(token(&three.ask(&retry).expect(200)), token(&first));
     let late = in_vain(two, &lock("timeout=3s"));
@@ -255,8 +255,8 @@ fn one_request_waits_in_line_for_a_lock_and_some_locks_have_several_places() {
         lock.args(["lock", "print/jobs", "--slots", slots, "--wait", wait]);
         lock.args(["--url", &one.url(), "--", "true"]).status().unwrap().code()
     };
-    assert_eq!(code("2", "0s"), Some(69), "both places are taken");
-    assert_eq!(code("3", "30s"), Some(0), "a third place is free");
+    assert_eq!(code("2", "0s"), Some(69), "both slots are taken");
+    assert_eq!(code("3", "30s"), Some(0), "a third slot is free");
 
     std::thread::scope(|scope| {
         let third = scope.spawn(|| two.ask(&lock("timeout=30s&ttl=30s").within(SOON)).expect(200));
@@ -269,20 +269,20 @@ fn one_request_waits_in_line_for_a_lock_and_some_locks_have_several_places() {
     one.ask(&lock("lease=77")).expect(404);
 }
 
-/// Waits until `count` clients are in line. The first client in line has the lock.
+/// Waits until `count` clients are queued. The first of them holds the lock.
 fn stand_in_line(node: &Node, count: usize) {
-    eventually("the line is as long as it should be", SOON, || {
+    eventually("the queue has the expected length", SOON, || {
         let line = node.try_ask(&get("/v1/locks/deploy")).ok()?;
         let line = (line.status == 200).then(|| line.member("line"))?;
         (line.as_array()?.len() == count).then_some(())
     });
 }
 
-/// Asks for a lock until a request has waited in the line in vain. On a busy machine, the time of a
-/// request may be over before the client stands in the line.
+/// Retries a lock request until it times out in the queue. On a busy machine, it may time out
+/// before it is queued.
 fn in_vain(node: &Node, wish: &Request) -> Response {
     let ask = || Some(node.ask(wish)).filter(|answer| answer.status == 409);
-    eventually("the client waits in vain", SOON, ask)
+    eventually("the request times out in the queue", SOON, ask)
 }
 
 #[test]

@@ -73,7 +73,7 @@ fn what_one_node_takes_is_taken_by_all_whoever_leads() {
         let write = post("/write?acks=all&timeout=50s", seven_megabytes(mark)).within(LONG);
         cluster.nodes[0].ask(&write).expect(200);
         all_serve(&cluster, mark);
-        // The node that is asked applies its own limit, whichever node leads.
+        // The receiving node applies its own limit, whichever node leads.
         let refused = cluster.nodes[2].ask(&put("/v1/kv/x", "x".repeat(1001))).expect(413);
         assert_eq!(
             (refused.code().as_str(), refused.outcome().as_str()),

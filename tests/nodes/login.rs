@@ -106,7 +106,7 @@ fn an_administrator_gives_a_token_to_a_user_and_takes_it_back() {
     ana.done("logout");
     assert!(!ana.file("bitacora/login.json").exists());
     let log = admin.done("log");
-    assert!(log.contains("ana is new  (token admin)"), "{log}");
+    assert!(log.contains("ana created  (token admin)"), "{log}");
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! Tests disks that lose or damage what their nodes had acknowledged. Such a node is detected,
-//! takes part in nothing, and rejoins by itself with an empty disk. Its old data is kept.
+//! Disks that lose or corrupt acknowledged entries. Such a node is detected, stops participating,
+//! quarantines its data and rejoins automatically with an empty disk.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use crate::support::cluster::{Cluster, Node};
 use crate::support::http::{get, post, put};
 use crate::support::{SOON, eventually, throughout};
 
-/// Founding members have smaller ids. A node with this id or a greater one has joined later.
+/// Initial members have smaller ids. A node with this id or a greater one has joined later.
 const JOINED_FROM: u64 = 1 << 32;
 
 fn copy(from: &Path, to: &Path) {
@@ -78,23 +78,23 @@ fn may_lose_one(cluster: &Cluster) -> Option<()> {
     findings.iter().any(|finding| finding["code"] == "fault_tolerance").then_some(())
 }
 
-/// Whether the node's old data was set aside under this name.
+/// Whether the node's old data was quarantined under this name.
 fn is_kept(node: &Node, name: &str) -> bool {
     let aside = node.data_dir.join("set-aside");
     let parts = ["/identity", "/log/00000000000000000001.wal", ".txt"];
     parts.iter().all(|part| aside.join(format!("{name}{part}")).exists())
 }
 
-/// Checks that the node was detected and has rejoined, that its old data is kept, and that any node
-/// may fail again.
+/// Checks that the node was detected and has rejoined, that its old data is kept, and that the
+/// cluster tolerates a failure again.
 fn comes_back(cluster: &mut Cluster, loser: usize) {
-    eventually("the node has joined again", SOON, || {
+    eventually("the node has rejoined", SOON, || {
         raft_id(&cluster.nodes[loser]).filter(|id| *id >= JOINED_FROM)
     });
-    eventually("any node may fail", SOON, || may_lose_one(cluster));
+    eventually("a failure is tolerated", SOON, || may_lose_one(cluster));
     let text = cluster.nodes[loser].log_text();
     let is_told = ["entries_lost", "damaged"].iter().any(|event| text.contains(event));
-    assert!(is_told, "it says what happened");
+    assert!(is_told, "the cause is logged");
     assert!(is_kept(&cluster.nodes[loser], &format!("raft-id-{}", loser + 1)));
     eventually("the doctor still names the disk", SOON, || {
         let told = cluster.nodes[loser].try_ask(&get("/v1/cluster/doctor")).ok()?.json();
@@ -105,7 +105,7 @@ fn comes_back(cluster: &mut Cluster, loser: usize) {
     let other = cluster.followers().into_iter().find(|at| *at != loser);
     let other = other.unwrap_or_else(|| cluster.leader());
     cluster.nodes[other].kill();
-    let key = eventually("writes go on without another node", SOON, || {
+    let key = eventually("writes continue without another node", SOON, || {
         let leader = &cluster.nodes[cluster.find_leader()?];
         let put = leader.try_ask(&put("/v1/kv/one-fewer", "v")).ok()?;
         (put.status == 200).then(|| leader.ask(&get("/v1/kv/before7")).expect(200).text())
@@ -133,7 +133,7 @@ fn a_copy_from_the_time_when_the_node_was_alone_is_found_out() {
         let place = cluster.joining(&[0], &["--segment-size-bytes", "4194304"]);
         cluster.nodes[place].start();
     }
-    eventually("any node may fail", SOON, || may_lose_one(&cluster));
+    eventually("a failure is tolerated", SOON, || may_lose_one(&cluster));
     write(&cluster, "later");
     all_know(&cluster);
     cluster.nodes[0].stop();
@@ -155,11 +155,11 @@ fn a_copy_from_the_time_when_the_node_was_alone_serves_no_old_data_while_nobody_
     });
     write(&cluster, "later");
     all_know(&cluster);
-    // It cannot hand leadership over, and the other one needs its vote.
+    // It cannot transfer leadership, and the other one needs its vote.
     cluster.nodes[0].kill();
     put_back(&cluster.nodes[0], &old);
     cluster.nodes[0].start();
-    eventually("it is found out", SOON, || {
+    eventually("the loss is detected", SOON, || {
         cluster.nodes[0].log_text().contains("entries_lost").then_some(())
     });
     for node in &cluster.nodes {
@@ -176,16 +176,16 @@ fn a_copy_from_before_the_node_joined_again_is_as_good_as_an_empty_disk() {
     let mut last = loser as u64 + 1;
     for name in ["", "-2"] {
         cluster.nodes[loser].stop();
-        // Copy over the existing directory: data that was set aside stays.
+        // Copy over the existing directory: quarantined data stays.
         for part in ["log", "snapshots"] {
             let _ = fs::remove_dir_all(cluster.nodes[loser].data_dir.join(part));
         }
         copy(&old, &cluster.nodes[loser].data_dir);
         cluster.nodes[loser].start();
-        last = eventually("the node has joined again", SOON, || {
+        last = eventually("the node has rejoined", SOON, || {
             raft_id(&cluster.nodes[loser]).filter(|id| *id >= JOINED_FROM && *id != last)
         });
-        eventually("any node may fail", SOON, || may_lose_one(&cluster));
+        eventually("a failure is tolerated", SOON, || may_lose_one(&cluster));
         assert!(is_kept(&cluster.nodes[loser], &format!("raft-id-{}{name}", loser + 1)));
     }
 }
@@ -287,13 +287,13 @@ fn a_node_whose_log_or_snapshot_is_gone_or_damaged_comes_back_by_itself() {
             _ => fs::remove_dir_all(&snapshots).unwrap(),
         }
         cluster.nodes[loser].start();
-        last = eventually("the node has joined again", SOON, || {
+        last = eventually("the node has rejoined", SOON, || {
             let id = raft_id(&cluster.nodes[loser]).filter(|id| *id >= JOINED_FROM);
             (id.is_some() && id != last).then_some(id)
         });
-        eventually("any node may fail", SOON, || may_lose_one(&cluster));
+        eventually("a failure is tolerated", SOON, || may_lose_one(&cluster));
     }
-    // The disk has lost the data three times, so a person must look at it.
+    // The disk has lost the data three times, so an operator must intervene.
     assert_eq!(cluster.nodes[loser].stop(), 0);
     fs::remove_dir_all(cluster.nodes[loser].data_dir.join("log")).unwrap();
     cluster.nodes[loser].start();
@@ -309,12 +309,12 @@ fn when_a_majority_is_damaged_nothing_is_set_aside() {
     damaged.iter().for_each(|at| damage(&cluster.nodes[*at], "before-9"));
     cluster.nodes.iter_mut().for_each(Node::start);
     for at in damaged {
-        eventually("it says what it waits for", SOON, || {
+        eventually("the node reports what it waits for", SOON, || {
             let answer = cluster.nodes[at].try_ask(&get("/readyz")).ok()?;
-            answer.text().contains("the data of this node is damaged").then_some(())
+            answer.text().contains("the data of this node is corrupt").then_some(())
         });
     }
-    throughout("nobody leads", Duration::from_secs(3), || cluster.find_leader().is_none());
+    throughout("there is no leader", Duration::from_secs(3), || cluster.find_leader().is_none());
     for at in damaged {
         assert!(!cluster.nodes[at].data_dir.join("set-aside").exists());
         assert_eq!(cluster.nodes[at].stop(), 0, "a node that waits can be stopped");
@@ -351,12 +351,12 @@ fn when_a_majority_has_forgotten_nobody_leads_and_everybody_keeps_what_it_has() 
     }
     cluster.nodes.iter_mut().for_each(Node::start);
     for (at, _) in &old {
-        eventually("it says what it has lost", SOON, || {
+        eventually("the node reports what it has lost", SOON, || {
             let answer = cluster.nodes[*at].try_ask(&get("/readyz")).ok()?;
             answer.text().contains("has lost entries").then_some(())
         });
     }
-    throughout("nobody leads", Duration::from_secs(3), || cluster.find_leader().is_none());
+    throughout("there is no leader", Duration::from_secs(3), || cluster.find_leader().is_none());
     let told = cluster.nodes[one].ask(&get("/v1/cluster/doctor")).expect(200).text();
     assert!(told.contains("the disks of 2 have lost entries"), "{told}");
     for (at, _) in &old {

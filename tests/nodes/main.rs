@@ -1,7 +1,7 @@
-//! Tests with real nodes: processes, network, disks, the machine, and what clients are told.
+//! End-to-end tests with real processes, networks and disks.
 //!
-//! All suites are one program, because each program is linked separately and builds `support`
-//! again. `cargo test --test nodes handover::` runs one suite.
+//! All suites are one binary, because each binary is linked separately and rebuilds `support`.
+//! `cargo test --test nodes failover::` runs one suite.
 
 #![allow(
     clippy::pedantic,

@@ -89,7 +89,7 @@ fn a_node_joins_and_becomes_a_voter_by_itself_and_is_told_when_it_was_removed() 
     let new = cluster.joining(&[via], &[]);
     cluster.nodes[new].start();
     wait_for_voters(&cluster, &["node1", "node2", "node3", "node4"]);
-    assert!(raft_id(&cluster, "node4") > 1 << 32, "an id that no founding member has");
+    assert!(raft_id(&cluster, "node4") > 1 << 32, "an id that no initial member has");
     cluster.wait_all_caught_up();
     let written = cluster.nodes[new].ask(&put("/v1/kv/through/the/new", "one")).expect(200).json();
     assert_eq!((written["voters"].as_u64(), written["quorum"].as_u64()), (Some(4), Some(3)));
@@ -101,14 +101,14 @@ fn a_node_joins_and_becomes_a_voter_by_itself_and_is_told_when_it_was_removed() 
     // The removed node knows the first step of the change. It asks the other nodes before an
     // election timeout can expire.
     assert!(since.elapsed() < Duration::from_secs(6), "{:?}", since.elapsed());
-    eprintln!("ended {:?} after it was removed", since.elapsed());
+    eprintln!("exited {:?} after it was removed", since.elapsed());
     wait_for_voters(&cluster, &["node1", "node2", "node3"]);
     assert!(cluster.nodes[new].log_text().contains("was removed from cluster"));
-    // The node starts again with its disk, and is told again that it was removed.
+    // The node restarts with its disk, and learns again that it was removed.
     cluster.nodes[new].start();
     assert_eq!(cluster.nodes[new].wait_for_end(SOON), REMOVED);
     assert!(cluster.nodes[new].log_text().contains("join_ignored"), "its disk is not empty");
-    // It does not come back as a node with damaged data either.
+    // It does not rejoin as a node with corrupt data either.
     std::fs::remove_dir_all(cluster.nodes[new].data_dir.join("log")).unwrap();
     cluster.nodes[new].start();
     assert_eq!(cluster.nodes[new].wait_for_end(SOON), REMOVED);
@@ -165,10 +165,10 @@ fn a_cluster_at_a_join_address_that_is_not_the_nodes_own_is_told_and_not_joined(
     assert_eq!(cluster.nodes[0].beat()["cluster_id"], own);
     member.kill();
 
-    // A founding node waits if it finds a cluster that knows none of the founders.
+    // A bootstrapping node waits if it finds a cluster that has none of its initial members.
     let peers = format!("lone={}", cluster.nodes[0].url());
     let _lone = serve("lone", &cluster.path().join("lone"), &["--peers", &peers]);
-    eventually("it waits and says why", SOON, || {
+    eventually("it waits and reports why", SOON, || {
         let waits = cluster.nodes[0].heartbeat()?["waiting_for"].as_str()?.to_owned();
         (waits.contains(&id) && waits.contains("none of them is in this node's peers"))
             .then_some(())
@@ -217,14 +217,14 @@ fn a_node_that_gives_the_address_of_another_one_is_not_admitted_and_told_why() {
     cluster.nodes[late].start();
     eventually("the new node names the option to set", SOON, || {
         let waits = cluster.nodes[late].heartbeat()?["waiting_for"].as_str()?.to_owned();
-        let told = format!("{name} answers at {url}, not node2; start node2 with --advertise");
+        let told = format!("{name} responds at {url}, not node2; start node2 with --advertise");
         waits.contains(&told).then_some(())
     });
     assert_eq!(members(&cluster).len(), 1);
 }
 
 #[test]
-#[ignore = "the load needs an optimised program: run .ci/night load"]
+#[ignore = "the load needs an optimised binary: run .ci/night load"]
 fn a_founding_member_that_lost_its_disk_comes_back_under_a_new_id_in_its_place() {
     let mut cluster = Cluster::start(3, &KEEP_ALL);
     let load = Load::start("wiped", &ports(3, &cluster), CLIENTS);
@@ -277,7 +277,7 @@ fn founders_that_lost_their_disks_do_not_found_again_what_others_still_have() {
 }
 
 #[test]
-#[ignore = "the load needs an optimised program: run .ci/night load"]
+#[ignore = "the load needs an optimised binary: run .ci/night load"]
 fn three_become_five_and_three_again_under_load_with_a_node_killed_in_each_step() {
     let mut cluster = Cluster::start(3, &KEEP_ALL);
     let load = Load::start("grow", &ports(5, &cluster), CLIENTS);
@@ -328,7 +328,7 @@ fn a_change_is_shown_before_it_is_done_and_refused_when_writes_would_stop() {
     let dry = dry.expect(200).json();
     assert_eq!((&dry["dry_run"], &dry["done"]), (&json!(true), &json!(false)), "{dry}");
     assert_eq!((&dry["allowed"], &dry["after"]["quorum"]), (&json!(true), &json!(2)), "{dry}");
-    assert_eq!(voters(&cluster).len(), 3, "a look changes nothing");
+    assert_eq!(voters(&cluster).len(), 3, "a dry run changes nothing");
 
     let unknown = change(&cluster.nodes[leader], &removal("node9", ""));
     assert_eq!((unknown.status, unknown.code().as_str()), (404, "no_such_member"));
@@ -357,7 +357,7 @@ fn a_change_is_shown_before_it_is_done_and_refused_when_writes_would_stop() {
     change(&cluster.nodes[leader], &removal(&names[followers[1]], "")).expect(200);
     assert_eq!(voters(&cluster).len(), 2);
     let risky = change(&cluster.nodes[leader], &removal(&names[leader], "?dry_run")).json();
-    assert!(risky["notes"].to_string().contains("hands leadership over first"), "{risky}");
+    assert!(risky["notes"].to_string().contains("transfers leadership first"), "{risky}");
 }
 
 #[test]
@@ -386,7 +386,7 @@ fn a_node_that_waits_is_invited_as_a_learner_and_replaces_a_voter_in_one_step() 
     });
     let twice = change(&cluster.nodes[leader], &post("/v1/cluster/members", body));
     assert_eq!((twice.status, twice.code().as_str()), (409, "change_refused"), "{twice}");
-    assert_eq!(voters(&cluster).len(), 3, "a learner that was asked for does not vote by itself");
+    assert_eq!(voters(&cluster).len(), 3, "an explicit learner is not promoted");
 
     let old = cluster.nodes[leader].name.clone();
     let replace = format!("/v1/cluster/members/{old}/replace");
@@ -487,7 +487,7 @@ fn members_come_back_with_their_disks_at_other_addresses_one_or_all_at_once() {
     }
     wait_until_all_are_known_where_they_are(&cluster);
     assert_eq!(cluster.nodes[0].ask(&get("/v1/kv/k")).expect(200).text(), "v");
-    assert_eq!(members(&cluster), ids, "they are who they were");
+    assert_eq!(members(&cluster), ids, "the ids are unchanged");
 }
 
 #[test]
@@ -520,7 +520,7 @@ fn members_that_advertise_old_addresses_still_elect_a_leader_by_their_peers() {
         node.start();
     }
     let write = put("/v1/kv/k?timeout=1s", "v");
-    eventually("a leader takes a write", SOON, || {
+    eventually("a leader accepts a write", SOON, || {
         let mut answers = cluster.nodes.iter().filter_map(|node| node.try_ask(&write).ok());
         answers.any(|answer| answer.status == 200).then_some(())
     });
@@ -587,7 +587,7 @@ fn the_address_of_a_load_balancer_is_never_taken_for_that_of_a_member() {
     let ports = [leader, follower].map(|at| cluster.nodes[at].port);
     let target = Arc::new(AtomicU16::new(ports[0]));
     let service = format!("http://127.0.0.1:{}", balancer(target.clone()));
-    // Chance decides which address answers first: try with three new nodes.
+    // Chance decides which address responds first: try with three new nodes.
     for _ in 0..3 {
         target.store(ports[0], Ordering::SeqCst);
         let new = cluster.joining_at(&service, &["--join-as", "learner"]);

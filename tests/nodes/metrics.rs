@@ -42,7 +42,7 @@ fn value(node: &Node, name: &str, label: &str) -> f64 {
     node.metric(&format!("bitacora_{name}"), label)
 }
 
-/// Waits until a value is greater than `over`.
+/// Waits until a metric exceeds the threshold.
 fn grows(node: &Node, name: &str, label: &str, over: f64) {
     eventually(&format!("{name} {label} of {} grows over {over}", node.name), SOON, || {
         (value(node, name, label) > over).then_some(())
@@ -95,7 +95,7 @@ fn what_clients_do_is_counted_where_it_is_decided() {
     let cluster = Cluster::three();
     requests(&cluster, 1);
     let leader = &cluster.nodes[cluster.leader()];
-    // The value is current at each scrape: the previous answer used CPU time, too.
+    // The value is current at each scrape: the previous scrape used CPU time, too.
     let cpu: Vec<f64> = (0..5).map(|_| leader.metric("process_cpu_seconds_total", "")).collect();
     assert!(cpu.is_sorted_by(|one, next| one < next), "{cpu:?}");
     let of = |name, label| value(leader, name, label);
@@ -270,7 +270,7 @@ fn a_node_without_a_majority_has_no_leader_and_says_for_how_long() {
     cluster.nodes[leader].kill();
     cluster.nodes[followers[0]].kill();
     let left = &cluster.nodes[followers[1]];
-    eventually("nobody leads it", SOON, || {
+    eventually("it has no leader", SOON, || {
         (value(left, "raft_has_leader", "") == 0.0).then_some(())
     });
     grows(left, "raft_leaderless_seconds", "", 0.5);
@@ -297,12 +297,12 @@ fn a_leader_that_nobody_answers_has_no_leader_either() {
     let leader = cluster.leader();
     let followers = cluster.followers();
     let has_leader = |node: &Node| value(node, "raft_has_leader", "") > 0.0;
-    eventually("the leader is answered", SOON, || has_leader(&cluster.nodes[leader]).then_some(()));
+    eventually("the leader has a quorum", SOON, || has_leader(&cluster.nodes[leader]).then_some(()));
     for follower in &followers {
         cluster.nodes[*follower].pause();
     }
     let alone = &cluster.nodes[leader];
-    eventually("it leads nobody", SOON, || (!has_leader(alone)).then_some(()));
+    eventually("it has lost its quorum", SOON, || (!has_leader(alone)).then_some(()));
     eventually("its time without a leader grows", SOON, || {
         (value(alone, "raft_leaderless_seconds", "") > 0.5).then_some(())
     });
@@ -340,13 +340,13 @@ fn only_messages_with_entries_count_as_replication() {
     cluster.wait_all_caught_up();
     assert_eq!(cluster.leader(), leads, "the leader changed: each has a part of the counts");
     for (place, before) in cluster.followers().into_iter().zip(before) {
-        // The leader counts an answer after it has arrived. The follower has the entries before.
+        // The leader counts a response after it has arrived. The follower has the entries before.
         let new = || {
             let now = counts(place);
             std::array::from_fn(|at| now[at] - before[at])
         };
         let [entries, acks, durations, received] =
-            eventually("the last answer is counted", SOON, || {
+            eventually("the last response is counted", SOON, || {
                 Some(new()).filter(|it| it[0] >= 50.0)
             });
         assert!((50.0..=60.0).contains(&entries) && acks <= entries, "{acks} of {entries}");

@@ -1,5 +1,5 @@
-//! Tests that `GET /openapi.json` is true: the parameters that endpoints take. `support::contract`
-//! checks the answers of all tests, and `.ci/openapi` sends requests that it makes from the
+//! Tests that `GET /openapi.json` is accurate: the parameters that endpoints take. `support::contract`
+//! checks the responses of all tests, and `.ci/openapi` sends requests that it generates from the
 //! document.
 
 use crate::support;
@@ -46,7 +46,7 @@ fn detail(node: &Node, operation: &Operation<'_>, query: &str) -> String {
     let target = format!("{}?{query}", operation.path);
     let request = Request::new(&operation.method, target).body(operation.body.clone());
     let response = node.ask(&request);
-    // The seed's answers have only `error`.
+    // Legacy responses have only `error`.
     let detail = ["detail", "error"].map(|name| response.member(name));
     detail.iter().find_map(Json::as_str).unwrap_or_default().to_owned()
 }
@@ -61,7 +61,7 @@ fn endpoints_take_the_parameters_that_the_document_describes_and_no_others() {
     for operation in operations.iter().filter(|operation| !operation.parameters.is_empty()) {
         let (method, path) = (&operation.method, &operation.path);
         for name in &operation.parameters {
-            // The second parameter ends requests that would be answered with a stream.
+            // The second parameter ends requests that would return a stream.
             let detail = detail(node, operation, &format!("{name}=%ff&nonsense=1"));
             let refused = format!("{name}: unknown parameter");
             assert!(!detail.contains(&refused), "{method} {path}: {detail}");

@@ -24,7 +24,7 @@ fn assert_aborts(node: &mut Node, site: &str) {
     let log = node.log_text();
     let message = format!("injected panic in: {site}");
     let line = log.lines().find(|line| line.contains(&message)).unwrap();
-    assert!(line.contains("a panic has ended this node"), "{line}");
+    assert!(line.contains("a panic has aborted this node"), "{line}");
 }
 
 #[test]
@@ -43,7 +43,7 @@ fn a_panic_in_a_request_gives_that_client_a_500_and_the_node_continues() {
     assert_eq!(leader.metric("bitacora_http_requests_total", "code=\"500\""), 5.0);
     leader.ask(&delete("/v1/faults")).expect(200);
     follower.ask(&put("/v1/kv/key", "value")).expect(200);
-    assert!(leader.log_text().contains("a panic has ended one request"));
+    assert!(leader.log_text().contains("a panic has aborted one request"));
 }
 
 #[test]

@@ -1,5 +1,5 @@
 //! Tests network failures. Real nodes run in their own network namespaces, iptables cuts them off
-//! under load, and every answer is checked against the whole log of every node.
+//! under load, and every response is checked against the whole log of every node.
 //!
 //! Needs root: `just partitions`
 
@@ -106,11 +106,11 @@ impl Scene {
     }
 
     /// Waits for recovery: all nodes name one leader, have all entries that were committed when the
-    /// fault ended, accept a write and answer a linearizable read.
+    /// fault ended, accept a write and serve a linearizable read.
     fn well_since(&mut self, healed: Instant) -> (Duration, Reign) {
         let reign = self.cluster.wait_until_all_follow(BOUND);
         for node in 0..self.cluster.nodes.len() {
-            eventually("every node takes writes", BOUND, || self.write(node));
+            eventually("every node accepts writes", BOUND, || self.write(node));
             let answer = self.cluster.nodes[node].ask(&get("/v1/kv/healed?timeout=1s"));
             let consistency = answer.expect(200).header("bitacora-consistency").map(str::to_owned);
             assert_eq!(consistency.as_deref(), Some("linearizable"));
@@ -121,7 +121,7 @@ impl Scene {
         (took, reign)
     }
 
-    /// Sends one write to this node, and records it for `judge`. Returns `Some` if it was
+    /// Sends one write to this node, and records it for the checker. Returns `Some` if it was
     /// acknowledged.
     fn write(&mut self, node: usize) -> Option<()> {
         let value = format!("{}-write-{}", self.name, self.probes.len());
@@ -168,16 +168,16 @@ struct Shared {
     first_ack: Mutex<Option<Duration>>,
 }
 
-/// The answers of one node.
+/// The responses of one node.
 #[derive(Default)]
 struct Probed {
     operations: Vec<Operation>,
     /// The time from the cut to the first acknowledgement of a write that was sent after the cut.
     first_ack: Option<Duration>,
     acked: usize,
-    /// The number of answered linearizable reads, whether or not the key had a value.
+    /// The number of served linearizable reads, whether or not the key had a value.
     read: usize,
-    /// The number of answers for each request and code.
+    /// The number of responses for each request and code.
     answers: BTreeMap<String, usize>,
 }
 
@@ -204,7 +204,7 @@ impl Probes {
 
     /// Returns when any node first acknowledged a write that was sent after the cut.
     fn first_ack(&self) -> Duration {
-        eventually("writes go on while the cut lasts", BOUND, || {
+        eventually("writes continue while the cut lasts", BOUND, || {
             *self.shared.first_ack.lock().unwrap()
         })
     }
@@ -253,7 +253,7 @@ impl Probed {
     fn ask(&mut self, port: u16, action: Action) -> Outcome {
         let what = if matches!(action, Action::Get { .. }) { "read" } else { "write" };
         let (operation, answer) = probe(port, action, "500ms");
-        let code = answer.map_or("no answer".to_owned(), |answer| match answer.status {
+        let code = answer.map_or("no response".to_owned(), |answer| match answer.status {
             200 => "200".to_owned(),
             status => format!("{status} {}", answer.code()),
         });
@@ -263,9 +263,9 @@ impl Probed {
         outcome
     }
 
-    /// Checks that the node acknowledged no write, answered no read, and only sent refusals.
+    /// Checks that the node acknowledged no write, served no read, and only sent refusals.
     fn assert_refused_all(&self) {
-        assert!(self.answers.len() > 1, "it was asked: {self}");
+        assert!(self.answers.len() > 1, "it was probed: {self}");
         let refused = |answer: &String| answer.contains(" 503 ") || answer.contains(" 504 ");
         assert!(self.answers.keys().all(refused), "{self}");
     }
@@ -288,7 +288,7 @@ fn others(node: usize) -> [usize; 2] {
 }
 
 /// No request that was sent to the old leader after the cut gets a 200. A write in flight at the
-/// time of the cut may already be on a majority, and then counts as acknowledged. `judge` finds it
+/// time of the cut may already be on a majority, and then counts as acknowledged. The checker finds it
 /// in every log, which shows that another node had it. Once another node leads, the old leader
 /// acknowledges nothing more.
 #[test]
@@ -305,7 +305,7 @@ fn a_leader_that_is_cut_off_acknowledges_nothing_and_reads_nothing_old() {
     scene.network.isolate(old);
     let probes = scene.probe();
     eventually("another node leads", SOON, || scene.load.first_ack_after_term(was.term));
-    // All requests in flight at the old leader have their answers by now.
+    // All requests in flight at the old leader have their responses by now.
     let acked_by_old = scene.load.acked_by(old);
     let next_write = probes.first_ack();
     probes.last(CUT);
@@ -313,7 +313,7 @@ fn a_leader_that_is_cut_off_acknowledges_nothing_and_reads_nothing_old() {
     let stale = node.ask(&get("/v1/kv/before?consistency=stale")).expect(200);
     assert_eq!(stale.text(), "before");
     let age = stale.number("bitacora-staleness-ms").unwrap();
-    assert!((2_000..60_000).contains(&age), "cut off for {CUT:?}, it says {age} ms");
+    assert!((2_000..60_000).contains(&age), "cut off for {CUT:?}, it reports {age} ms");
     assert!(!node.is_ready(), "without a majority it is not ready");
     let probed = scene.keep(probes);
     probed[old].assert_refused_all();
@@ -346,7 +346,7 @@ fn a_follower_that_is_cut_off_starts_no_election_when_it_is_back() {
     scene.judge();
 }
 
-/// Cuts one direction. Returns the leaders before and after, and the answers of the nodes during
+/// Cuts one direction. Returns the leaders before and after, and the responses of the nodes during
 /// the cut.
 fn one_way(
     name: &'static str,
@@ -363,7 +363,7 @@ fn one_way(
     probes.last(CUT);
     let probed = scene.keep(probes);
     let serving = probed.iter().filter(|probed| probed.acked > 0).count();
-    assert!(serving >= 2, "only {serving} nodes took writes while the cut lasted");
+    assert!(serving >= 2, "only {serving} nodes accepted writes while the cut lasted");
     let (healed, is) = scene.heal();
     report(&scene, next_write, healed, was, is);
     scene.judge();
@@ -373,7 +373,7 @@ fn one_way(
 #[test]
 #[ignore = "needs root"]
 fn a_leader_that_hears_nobody_gives_way() {
-    let (was, is, probed) = one_way("leader hears nobody", &[], |was| {
+    let (was, is, probed) = one_way("leader cannot receive", &[], |was| {
         others(was.leader).map(|other| (other, was.leader)).to_vec()
     });
     assert!(is.term > was.term);
@@ -383,7 +383,7 @@ fn a_leader_that_hears_nobody_gives_way() {
 #[test]
 #[ignore = "needs root"]
 fn a_leader_that_nobody_hears_is_replaced() {
-    let (was, is, probed) = one_way("nobody hears leader", &[], |was| {
+    let (was, is, probed) = one_way("leader cannot send", &[], |was| {
         others(was.leader).map(|other| (was.leader, other)).to_vec()
     });
     assert!(is.term > was.term);
@@ -393,7 +393,7 @@ fn a_leader_that_nobody_hears_is_replaced() {
 #[test]
 #[ignore = "needs root"]
 fn a_follower_that_does_not_hear_the_leader_unseats_nobody() {
-    let (was, is, _) = one_way("follower does not hear leader", &STEADY, |was| {
+    let (was, is, _) = one_way("follower cannot receive", &STEADY, |was| {
         vec![(was.leader, others(was.leader)[0])]
     });
     assert_eq!(is, was);
@@ -402,7 +402,7 @@ fn a_follower_that_does_not_hear_the_leader_unseats_nobody() {
 #[test]
 #[ignore = "needs root"]
 fn a_follower_that_nobody_hears_unseats_nobody() {
-    let (was, is, _) = one_way("nobody hears follower", &STEADY, |was| {
+    let (was, is, _) = one_way("follower cannot send", &STEADY, |was| {
         let at = others(was.leader)[0];
         others(at).map(|other| (at, other)).to_vec()
     });
@@ -428,7 +428,7 @@ fn a_bridge_node_that_sees_both_sides_keeps_writes_going() {
     scene.judge();
 }
 
-/// The followers reach only one node, which still hears the leader. That node could win an
+/// The followers reach only one node, which still reaches the leader. That node could win an
 /// election, but has no reason to start one. The other followers have a reason, but cannot win.
 #[test]
 #[ignore = "needs root"]
@@ -529,7 +529,7 @@ fn a_client_on_another_machine_needs_tls_and_is_told_so() {
     encrypted.exchange(&request).unwrap().expect(200);
 }
 
-/// Runs a program with a name server that accepts queries and never answers.
+/// Runs a program with a name server that accepts queries and never responds.
 fn without_names(dir: &Path, arguments: &[&str]) -> std::process::Command {
     std::fs::write(dir.join("resolv.conf"), "nameserver 10.9.9.9\n").unwrap();
     std::fs::write(dir.join("nsswitch.conf"), "hosts: files dns\n").unwrap();
@@ -547,7 +547,7 @@ fn without_names(dir: &Path, arguments: &[&str]) -> std::process::Command {
 #[ignore = "needs root"]
 fn a_name_server_that_does_not_answer_holds_up_neither_a_verb_nor_the_end_of_a_node() {
     let dir = tempfile::tempdir().unwrap();
-    // The system asks the name server twice, and waits 5 s each time.
+    // The system queries the name server twice, and waits 5 s each time.
     let bound = Duration::from_secs(4);
     let began = Instant::now();
     let get = ["get", "k", "--timeout", "1s", "--url", "http://n1.example:5000"];

@@ -127,7 +127,7 @@ fn a_service_follows_its_configuration_and_one_of_two_leads_while_leaders_are_ki
 #[test]
 fn a_rate_limit_lets_ten_pass_in_a_minute_and_a_counter_counts_while_a_leader_is_killed() {
     let mut recipes = Recipes::new();
-    // The minute may change meanwhile, and the key of a minute ends by itself.
+    // The minute may change meanwhile, and the key of a minute expires.
     let (mut passed, mut counts) = (0, BTreeMap::new());
     for number in 1..=22 {
         if number == 5 {
@@ -158,7 +158,7 @@ fn a_rate_limit_lets_ten_pass_in_a_minute_and_a_counter_counts_while_a_leader_is
 #[test]
 fn commands_under_the_lock_of_the_shell_script_run_one_after_the_other() {
     let mut recipes = Recipes::new();
-    // A client that waits at the leader when it dies loses its place.
+    // A client that waits at the leader when it dies loses its queue position.
     let leader = recipes.cluster.leader();
     let mut nodes: Vec<_> = recipes.cluster.nodes.iter().map(Node::url).collect();
     nodes.rotate_left(leader + 1);

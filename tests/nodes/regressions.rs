@@ -1,4 +1,4 @@
-//! Replays bugs that the program once had.
+//! Regression tests for fixed bugs.
 
 use std::time::{Duration, Instant};
 
@@ -101,7 +101,7 @@ impl Line {
         self.seal(&body)
     }
 
-    /// Builds a part of a snapshot that a leader of `term` sends, and that covers entries up to
+    /// Builds a snapshot chunk that a leader of `term` sends, and that covers entries up to
     /// `last`.
     fn snapshot(&self, term: u64, last: (u64, u64), total: u64, part: &[u8]) -> Vec<u8> {
         let meta = snapshot_meta(last);
@@ -130,7 +130,7 @@ impl Line {
         let mut body = vec![1];
         body.extend(term.to_le_bytes());
         body.extend(candidate.to_le_bytes());
-        // Not committed; no last entry; no hand-over.
+        // Not committed; no last entry; no leadership transfer.
         body.extend([0, 0, 0]);
         self.seal(&body)
     }
@@ -261,7 +261,7 @@ fn a_node_with_an_identity_never_gives_it_up_not_even_while_it_starts() {
                 starting += 1;
             }
         });
-        println!("round {round}: {starting} answers while it was starting");
+        println!("round {round}: {starting} responses while it was starting");
         assert_eq!(std::fs::read(&identity).unwrap(), before, "round {round}");
         cluster.wait_until_ready();
     }
@@ -304,7 +304,7 @@ fn a_received_snapshot_of_junk_is_refused_and_the_node_goes_on() {
         }
     }
     all_serve(&cluster);
-    assert_eq!(terms(&cluster), before, "a node ended or an election began");
+    assert_eq!(terms(&cluster), before, "a node exited or an election began");
     let kept: Vec<_> = std::fs::read_dir(node.data_dir.join("snapshots")).unwrap().collect();
     assert!(kept.is_empty(), "left behind: {kept:?}");
 }
@@ -329,7 +329,7 @@ fn a_snapshot_of_less_than_a_follower_has_in_its_log_does_not_end_it() {
     take_snapshot(node, &line, term, (term, last.1 + 2));
 }
 
-/// Sends a part of a snapshot as a leader does: again, while the node is still decoding, or has not
+/// Sends a snapshot chunk as a leader does: again, while the node is still decoding, or has not
 /// yet synced its log.
 fn send_snapshot(node: &Node, message: &[u8]) -> Response {
     const STILL_DECODING: u8 = 1;
@@ -386,7 +386,7 @@ fn entries_that_were_never_committed_go_when_a_snapshot_ends_behind_them() {
     });
     let goes_on =
         || node.try_ask(&post("/replicate", next.clone())).ok().filter(|it| it.status == 200);
-    let answer = eventually("it takes entries again", SOON, goes_on);
+    let answer = eventually("it accepts entries again", SOON, goes_on);
     assert_eq!(answer.body, [1, 0]);
 }
 
@@ -401,7 +401,7 @@ fn a_snapshot_whose_sender_goes_away_does_not_block_the_next_one() {
     let total = 4 * part.len() as u64;
     let message = line.snapshot(line.term, (line.term, 1_000_000), total, &part);
     let sent = post("/snapshot", message).bytes();
-    // Break off in the middle of the part, and between the part and its answer.
+    // Disconnect in the middle of the chunk, and between the chunk and its response.
     for length in [sent.len() / 2, sent.len()] {
         for _ in 0..20 {
             let mut connection = Connection::open(node.port).unwrap();
@@ -415,7 +415,7 @@ fn a_snapshot_whose_sender_goes_away_does_not_block_the_next_one() {
     let next = answer.body.last_chunk::<8>().map(|next| u64::from_le_bytes(*next));
     assert_eq!(next, Some(part.len() as u64));
     all_serve(&cluster);
-    assert_eq!(terms(&cluster), before, "a node ended or an election began");
+    assert_eq!(terms(&cluster), before, "a node exited or an election began");
 }
 
 #[test]
@@ -512,7 +512,7 @@ fn numbers_keep_their_digits_and_take_no_more_room_than_they_came_with() {
         assert!(read.body == list.as_bytes());
     }
     let pids = |terms: Vec<(Json, Json)>| terms.into_iter().map(|(pid, _)| pid).collect::<Vec<_>>();
-    assert_eq!(pids(terms(&cluster)), pids(before), "a node ended");
+    assert_eq!(pids(terms(&cluster)), pids(before), "a node exited");
 }
 
 /// A leader that crashed may have lost entries that it had not synced, while followers have them.
@@ -529,7 +529,7 @@ fn a_leader_that_was_killed_leads_again_only_in_a_new_term() {
         cluster.nodes[0].kill();
         cluster.nodes[0].start();
         cluster.wait_until_ready();
-        assert!(term(&cluster) > before, "it led on in term {before}");
+        assert!(term(&cluster) > before, "it kept leading in term {before}");
     }
 }
 
@@ -664,7 +664,7 @@ fn a_list_of_values_that_grow_as_json_can_be_paged_through_a_follower() {
     loop {
         let target = format!("/v1/kv?prefix=c/&limit=1000&timeout=30s&cursor={cursor}");
         let page = cluster.nodes[follower].ask(&get(target).within(LONG)).expect(200);
-        // The leader answered the read.
+        // The leader served the read.
         assert_eq!(page.header("bitacora-node"), Some(cluster.nodes[leader].name.as_str()));
         let page = page.json();
         let items = page["items"].as_array().unwrap();

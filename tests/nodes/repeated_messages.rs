@@ -1,5 +1,4 @@
-//! Tests a follower that never gives a useful answer: the leader retries after longer and longer
-//! pauses.
+//! A leader backs off from a follower that never sends a useful response.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -17,7 +16,7 @@ const WATCHED: Duration = Duration::from_secs(2);
 /// grow to half a second. A leader without pauses sends thousands of messages a second.
 const MESSAGES_MAX: u64 = 60;
 
-/// Takes the place of a node, gives the same answer to every message, and counts the messages.
+/// Takes the place of a node, gives the same response to every message, and counts the messages.
 #[derive(Clone)]
 struct Impostor {
     answer: Arc<Mutex<(u16, Vec<u8>)>>,
@@ -80,12 +79,12 @@ fn no_answer_of_a_follower_makes_its_leader_send_the_same_again_without_a_pause(
     cluster.nodes[gone].stop();
     let impostor = Impostor::at(cluster.nodes[gone].port);
     let answers: [(&str, u16, &[u8]); 6] = [
-        ("that entries do not fit", 200, &[1, 2]),
-        ("that it took nothing", 200, &[1, 1, 0]),
-        ("what nobody understands", 200, b"hello"),
-        ("nothing", 200, b""),
-        ("no", 503, b"{}"),
-        ("that it is another node", 421, b"{}"),
+        ("log conflict", 200, &[1, 2]),
+        ("nothing appended", 200, &[1, 1, 0]),
+        ("garbage", 200, b"hello"),
+        ("empty", 200, b""),
+        ("unavailable", 503, b"{}"),
+        ("wrong node", 421, b"{}"),
     ];
     for (what, status, body) in answers {
         *impostor.answer.lock().unwrap() = (status, body.to_vec());
@@ -98,12 +97,12 @@ fn no_answer_of_a_follower_makes_its_leader_send_the_same_again_without_a_pause(
         let are_live = || cluster.running().all(Node::is_live);
         throughout("the nodes live", WATCHED, are_live);
         let counts = impostor.counts.lock().unwrap().clone();
-        eprintln!("it says {what}: {counts:?}");
+        eprintln!("{what}: {counts:?}");
         let beats = ["/heartbeat", "/vote", "/pre-vote"];
         let too_many = |(path, count): &(&String, &u64)| {
             !beats.contains(&path.as_str()) && **count > MESSAGES_MAX
         };
-        assert!(counts.iter().find(too_many).is_none(), "it says {what}: {counts:?}");
+        assert!(counts.iter().find(too_many).is_none(), "{what}: {counts:?}");
         let leader = &cluster.nodes[cluster.leader()];
         leader.ask(&get("/v1/kv/k7")).expect(200);
     }

@@ -56,7 +56,7 @@ fn a_write_that_comes_again_is_done_once_and_answered_as_the_first_time_by_every
     assert_eq!(cluster.nodes[0].ask(&get("/v1/kv/count")).expect(200).text(), "5");
 }
 
-/// Waits until the leader says that these nodes have the write `w` on disk, and no others.
+/// Waits until the leader reports that these nodes have the write `w` on disk, and no others.
 fn wait_until_durable_on(cluster: &Cluster, leader: usize, durable: &[usize]) {
     let ack = |(at, node): (usize, &Node)| {
         json!({
@@ -66,7 +66,7 @@ fn wait_until_durable_on(cluster: &Cluster, leader: usize, durable: &[usize]) {
         })
     };
     let acks: Json = cluster.nodes.iter().enumerate().map(ack).collect();
-    eventually(&format!("the answer has {acks}"), PATIENCE, || {
+    eventually(&format!("the response has {acks}"), PATIENCE, || {
         let found = cluster.nodes[leader].try_ask(&get("/v1/writes/w")).ok()?;
         (found.member("acks") == acks).then_some(())
     });
@@ -92,7 +92,7 @@ fn a_write_that_is_looked_up_shows_which_nodes_have_it_on_disk_also_after_an_ele
     let stale = follower.ask(&get(stale)).expect(200);
     assert_eq!((stale.member("state"), stale.member("acks")), (json!("applied"), json!(null)));
 
-    // The old leader has the write, but has not told the new one.
+    // The old leader has the write, but has not acknowledged it to the new one.
     cluster.nodes[leader].kill();
     let next = cluster.leader();
     wait_until_durable_on(&cluster, next, &followers);
@@ -107,7 +107,7 @@ fn a_write_in_the_log_that_no_majority_has_is_under_way() {
     followers.iter().for_each(|at| cluster.nodes[*at].pause());
     let late = with_id(put("/v1/kv/a?timeout=300ms", "1"), "late");
     assert_eq!(cluster.nodes[leader].ask(&late).expect(504).outcome(), "unknown");
-    // The leader knows that it has no majority, so only a stale read is answered.
+    // The leader knows that it has no majority, so only a stale read is served.
     let found = get("/v1/writes/late?consistency=stale");
     let found = cluster.nodes[leader].ask(&found).expect(200);
     assert_eq!(found.json(), json!({"state": "under_way"}));
@@ -121,7 +121,7 @@ fn a_write_in_the_log_that_no_majority_has_is_under_way() {
     let shown = command("sh").args(["-c", &shows]).output().unwrap();
     assert!(String::from_utf8_lossy(&shown.stdout).contains("under_way"), "{said}{shown:?}");
     followers.iter().for_each(|at| cluster.nodes[*at].resume());
-    eventually("its fate is known", PATIENCE, || {
+    eventually("its outcome is known", PATIENCE, || {
         let found = cluster.nodes[leader].try_ask(&get("/v1/writes/late")).ok()?;
         (found.status != 200 || found.member("state") == "applied").then_some(())
     });

@@ -24,7 +24,7 @@ fn no_write_is_done_twice_and_no_change_is_left_out_when_the_leader_is_killed() 
     let mut cluster = Cluster::brisk();
     let leader = cluster.leader();
     let mut urls: Vec<String> = cluster.nodes.iter().map(Node::url).collect();
-    // The client asks this node first, and watches the keys there.
+    // The client tries this node first, and watches the keys there.
     urls.rotate_left(leader);
     let (written, is_killed) = (AtomicU64::new(0), AtomicBool::new(false));
     let program = async {

@@ -1,5 +1,4 @@
-//! Tests changes of the cluster secret while a client writes: to another one, to the first one, and
-//! to none.
+//! Rotating, adding and removing the cluster secret while a client writes.
 
 use crate::support;
 
@@ -18,7 +17,7 @@ const TRAFFIC: u64 = 20;
 /// Pause before a write is sent to the next node.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// A client that writes all the time. A write that gets no answer, or a 503, goes to the next node
+/// A client that writes all the time. A write that gets no response, or a 503, goes to the next node
 /// with the same id.
 struct Writer {
     stop: Arc<AtomicBool>,
@@ -26,10 +25,10 @@ struct Writer {
     thread: Option<JoinHandle<Trouble>>,
 }
 
-/// What a client had trouble with.
+/// The errors that a client saw.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Trouble {
-    /// Why writes were sent again, with their number.
+    /// Number of retries, by reason.
     again: BTreeMap<String, u64>,
     /// The writes that have failed.
     failed: Vec<String>,
@@ -56,7 +55,7 @@ impl Writer {
     fn goes_on(&self) {
         let done = || self.done.load(Ordering::Relaxed);
         let goal = done() + TRAFFIC;
-        eventually("writes go on", SOON, || (done() >= goal).then_some(()));
+        eventually("writes continue", SOON, || (done() >= goal).then_some(()));
     }
 
     fn finish(mut self) -> Trouble {
@@ -84,7 +83,7 @@ fn write(ports: &[u16], token: &str, number: u64, trouble: &mut Trouble) {
             Ok(answer) if answer.status == 503 => answer.code(),
             Ok(answer) => return trouble.failed.push(answer.to_string()),
             Err(NoAnswer::NotSent(_)) => "no connection".to_owned(),
-            Err(NoAnswer::Lost(_)) => "no answer".to_owned(),
+            Err(NoAnswer::Lost(_)) => "no response".to_owned(),
         };
         *trouble.again.entry(why).or_default() += 1;
         if Instant::now() > deadline {
@@ -157,6 +156,6 @@ fn a_running_cluster_gets_a_secret_and_gives_it_up_and_no_request_fails() {
         }
     }
     let trouble = writer.finish();
-    eprintln!("sent again: {:?}", trouble.again);
+    eprintln!("retries: {:?}", trouble.again);
     assert!(trouble.failed.is_empty(), "{trouble:?}");
 }

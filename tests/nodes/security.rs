@@ -28,7 +28,7 @@ const TOKENS: [(&str, &str); 7] = [
     ("metrics", r#""metrics":true"#),
     ("administrator", r#""admin":true"#),
 ];
-/// Which of these tokens an endpoint lets in. An endpoint that is not here is for administrators.
+/// Which of these tokens an endpoint accepts. An endpoint that is not here is for administrators.
 const LETS_IN: [(&str, &[&str]); 7] = [
     (
         "reader both all",
@@ -186,9 +186,9 @@ fn every_endpoint_refuses_every_token_that_may_not_use_it_on_every_node() {
     let ask = |at: usize, (name, text): &(&str, Option<String>), is_refused: bool| {
         for endpoint in &endpoints {
             let expected = refusal(endpoint, name);
-            // Of the seed, only the leader writes.
+            // In the legacy API, only the leader accepts writes.
             let is_seeds = endpoint.name == "POST /escribir" && at == follower;
-            // An endpoint for everybody need not look at a token.
+            // A public endpoint need not check the token.
             let is_moot = endpoint.is_open && ["wrong", "expired", "revoked"].contains(name);
             if expected.is_some() != is_refused || is_moot || (is_seeds && !is_refused) {
                 continue;
@@ -234,7 +234,7 @@ fn a_refusal_does_not_say_whether_a_key_exists() {
     let cluster = Cluster::secured(3, &CALM, &secret::new());
     let node = &cluster.nodes[cluster.leader()];
     node.ask(&put("/v1/kv/there", "1")).expect(200);
-    // The second token may write the keys, but a condition tells something about them.
+    // The second token may write the keys, but a condition reveals something about them.
     let other = create(node, "other", r#""read":["other/"],"write":["other/"]"#);
     let writer = create(node, "writer", r#""write":[""]"#);
     let requests = |key: &str| {
@@ -292,7 +292,7 @@ fn a_revoked_token_ends_its_streams_and_writes_nothing_more_on_any_node() {
         assert_eq!(refused.outcome(), "not_applied", "{refused}");
     }
     for stream in &mut streams {
-        let last = eventually("the stream says why it ends", SOON, || {
+        let last = eventually("the stream reports why it ends", SOON, || {
             match stream.next(PATIENCE).unwrap() {
                 Next::Entry(line) => line["error"].is_string().then_some(line),
                 Next::End => panic!("the stream has ended without a reason"),
@@ -310,7 +310,7 @@ fn a_node_that_is_cut_off_ends_the_streams_of_a_token_whatever_age_the_client_ac
     let watch = get("/v1/watch?from=0&max_staleness=1h").token(&token);
     let mut stream = Tail::answering(cluster.nodes[0].port, watch, false).unwrap();
     cluster.nodes[1..].iter_mut().for_each(Node::kill);
-    let last = eventually("the stream says why it ends", SOON, || {
+    let last = eventually("the stream reports why it ends", SOON, || {
         let Next::Entry(line) = stream.next(PATIENCE).unwrap() else { panic!("without a reason") };
         line["error"].is_string().then_some(line)
     });
@@ -333,7 +333,7 @@ fn a_new_token_is_valid_at_once_on_every_node() {
 
 /// Connects like a node that has this secret.
 fn of_node(cluster: &Cluster, secret: &str) -> Arc<rustls::ClientConfig> {
-    let file = cluster.path().join("stranger.secret");
+    let file = cluster.path().join("peer.secret");
     std::fs::write(&file, secret).unwrap();
     let files = Files { secret: file, own: None };
     let keyring = Keyring::open(files, Vec::new(), false, Os::system()).unwrap();
@@ -347,13 +347,13 @@ fn only_nodes_with_the_secret_can_send_messages_to_nodes() {
     let client = secret::trust(&ours);
     let mut impostor = (*client).clone();
     impostor.alpn_protocols = vec![b"bitacora-node".to_vec()];
-    // This node trusts both secrets, and shows the other one.
+    // This node trusts both secrets, and presents the other one.
     let (impostor, stranger) = (Arc::new(impostor), of_node(&cluster, &format!("{other}{ours}")));
     let node = of_node(&cluster, &ours);
     let before = cluster.reign();
     for receiver in &cluster.nodes {
         let routes = Rpc::ALL.map(|rpc| (rpc.path(), 404));
-        // For the seed's nodes. It is no secret that this path exists, but it needs a token.
+        // A legacy route. It is no secret that this path exists, but it needs a token.
         for (route, refused) in routes.into_iter().chain([("/replicar", 401)]) {
             let message = post(route, "no message");
             let encrypted = |config| {

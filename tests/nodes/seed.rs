@@ -1,5 +1,5 @@
-//! Tests the contract of the seed: its own three environments, in any order, and its own curl
-//! command.
+//! Compatibility with the legacy program: its three environments, started in any order, and its
+//! curl command.
 
 use crate::support;
 
@@ -22,10 +22,10 @@ const ESCRIBIR_AT_MOST: Duration = Duration::from_secs(12);
 
 const ORDERS: [[usize; 3]; 6] = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
 
-/// How the seed's terminals write this machine's address, for the followers and for the leader.
+/// How the legacy commands spell this machine's address, for the followers and for the leader.
 const LOCALHOST: [&str; 2] = ["http://localhost"; 2];
 
-/// The variables of the seed's three terminals, with other ports and optionally one more variable.
+/// The variables of the three legacy nodes, with other ports and optionally one more variable.
 fn environments(
     ports: [u16; 3],
     [there, here]: [&str; 2],
@@ -59,7 +59,7 @@ fn seed_at(hosts: [&str; 2], more: &[(&str, &str)]) -> Cluster {
     Cluster::from_environments(ports, environments(three, hosts, more))
 }
 
-/// Runs the seed's curl command with another port. Returns the status and the body.
+/// Runs the legacy curl command with another port. Returns the status and the body.
 fn curl(port: u16) -> (String, String) {
     let mut curl = command("curl");
     curl.arg("--location").arg(format!("http://127.0.0.1:{port}/escribir"));
@@ -72,18 +72,18 @@ fn curl(port: u16) -> (String, String) {
     (status.to_owned(), body.to_owned())
 }
 
-/// Starts the nodes in this order. Each node starts when the previous one answers.
+/// Starts the nodes in this order. Each node starts when the previous one responds.
 fn start_in(order: [usize; 3], cluster: &mut Cluster) {
     for place in order {
         cluster.nodes[place].start();
         let node = &cluster.nodes[place];
-        eventually(&format!("{} answers", node.name), SOON, || node.is_live().then_some(()));
+        eventually(&format!("{} responds", node.name), SOON, || node.is_live().then_some(()));
     }
     cluster.wait_until_ready();
 }
 
 fn works_as_the_seed_says(cluster: &Cluster) {
-    // The curl command goes to the configured leader, which founds the cluster and leads first.
+    // The curl command goes to the configured leader, which bootstraps the cluster and leads first.
     let leader = cluster.leader();
     let beat = cluster.nodes[leader].beat();
     assert!(beat["node"] == "node_1" || beat["term"] != 1, "another one led first: {beat}");
@@ -161,7 +161,7 @@ fn the_seeds_other_words_are_kept() {
     assert_eq!(refused.header("content-type"), Some("application/json"));
     for place in cluster.followers() {
         let node = &cluster.nodes[place];
-        // The seed's followers accepted any message. These nodes accept only messages between
+        // Legacy followers accepted any message. These nodes accept only messages between
         // nodes.
         let refused = node.ask(&post("/replicar", r#"{"clave":"valor"}"#)).expect(400);
         assert!(refused.member("error").is_string(), "{refused}");
@@ -189,7 +189,7 @@ fn without_confirmations_a_write_says_so_within_its_time_and_works_again_when_th
     let took = started.elapsed();
     assert_eq!(said, ("500".to_owned(), NOT_ENOUGH.to_owned()));
     assert!(took < ESCRIBIR_AT_MOST, "{took:?}");
-    // The answer stays the same after the leader has noticed the missing followers.
+    // The response stays the same after the leader has noticed the missing followers.
     let said = curl(cluster.nodes[leader].port);
     assert_eq!(said, ("500".to_owned(), NOT_ENOUGH.to_owned()));
     for place in &followers {

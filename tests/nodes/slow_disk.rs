@@ -1,4 +1,4 @@
-//! Tests slow disks. A leader with a slow disk soon hands over leadership, and a leader with a hung
+//! Tests slow disks. A leader with a slow disk soon transfers leadership, and a leader with a hung
 //! disk accepts no more data than it can hold. A follower may take long to decode a snapshot. Three
 //! nodes run in this process, with real files and real connections. The disk of each node can be
 //! slowed down.
@@ -38,7 +38,7 @@ struct Pace {
     decoding: Arc<AtomicU64>,
 }
 
-/// Waits as long as the test says.
+/// Sleeps for the configured delay.
 fn wait(delay_ms: &AtomicU64) {
     let delay_ms = loop {
         match delay_ms.load(Ordering::SeqCst) {
@@ -236,7 +236,7 @@ fn heartbeats_go_on(followers: &[&Here]) {
     for follower in followers {
         let heard = || follower.sum("leader_heartbeats_received_total");
         let goal = heard() + 40.0;
-        eventually("the leader is heard", SOON, || (heard() >= goal).then_some(()));
+        eventually("heartbeats arrive", SOON, || (heard() >= goal).then_some(()));
     }
 }
 
@@ -253,14 +253,14 @@ fn a_disk_that_hangs_makes_no_node_look_silent_and_no_read_wait() {
     let addresses: Vec<u16> = nodes.iter().map(|node| node.port).collect();
     let load = Load::start("busy", &addresses, 8);
     eventually("the disks are busy", SOON, || (leads.sum("proposals_pending") > 4.0).then_some(()));
-    // Each read needs answers from a majority, and all disks hang.
+    // Each read needs responses from a majority, and all disks hang.
     for _ in 0..50 {
         let read = get("/v1/kv/k?timeout=20s").within(SOON);
         assert_eq!(http::ask(leads.port, &read).unwrap().expect(200).text(), "1");
     }
     let followers: Vec<_> = nodes.iter().filter(|node| node.port != leads.port).collect();
     heartbeats_go_on(&followers);
-    assert!(leads.is_leader() && elections() == before, "somebody stood for election");
+    assert!(leads.is_leader() && elections() == before, "an election started");
     nodes.iter().for_each(|node| node.slow_syncs_down(0));
     load.finish();
     stop(nodes);
@@ -274,7 +274,7 @@ fn leadership_leaves_a_slow_disk_once_and_a_follower_whose_disk_hangs_costs_no_e
     let addresses: Vec<u16> = nodes.iter().map(|node| node.port).collect();
     // On a busy machine, a write may need more than the usual 2 s.
     let load = Load::with_timeout("10s", "slow", &addresses, 8);
-    eventually("writes go on", SOON, || (load.acked() > 100).then_some(()));
+    eventually("writes continue", SOON, || (load.acked() > 100).then_some(()));
     let term = nodes[slow].heartbeat().unwrap()["term"].as_u64().unwrap();
     let began = Instant::now();
     // The followers must be clearly faster. On a busy machine, they are slow too.
@@ -286,8 +286,8 @@ fn leadership_leaves_a_slow_disk_once_and_a_follower_whose_disk_hangs_costs_no_e
     });
     eprintln!("leadership left the slow disk after {:.1?}", began.elapsed());
     let after = nodes[next].heartbeat().unwrap()["term"].as_u64().unwrap();
-    assert_eq!(after, term + 1, "handed over, not fought for");
-    // A node answers its new leader only when its vote is on its disk.
+    assert_eq!(after, term + 1, "a transfer takes exactly one term");
+    // A node responds to its new leader only when its vote is on its disk.
     nodes[slow].slow_syncs_down(0);
     eventually("the old leader follows", SOON, || {
         let leader = nodes[slow].heartbeat()?["leader"].clone();
@@ -301,7 +301,7 @@ fn leadership_leaves_a_slow_disk_once_and_a_follower_whose_disk_hangs_costs_no_e
     eventually("writes do not wait for that disk", SOON, || {
         (load.acked() > acked + 100).then_some(())
     });
-    assert!(nodes[next].is_leader() && elections() == before, "somebody stood for election");
+    assert!(nodes[next].is_leader() && elections() == before, "an election started");
     assert_eq!(load.why_refused(), std::collections::BTreeMap::new());
     load.finish();
     stop(nodes);
@@ -311,7 +311,7 @@ fn leadership_leaves_a_slow_disk_once_and_a_follower_whose_disk_hangs_costs_no_e
 fn a_leader_whose_disk_hangs_takes_in_no_more_bytes_than_may_be_in_flight() {
     let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::take());
     let nodes = three_with(dir.path(), &ports, CALM_MS, |config| {
-        // The leader must not hand leadership over because of its disk.
+        // The leader must not transfer leadership because of its disk.
         config.timing.slow_disk = Duration::ZERO;
     });
     let leader = eventually("a node leads", SOON, || nodes.iter().position(Here::is_leader));
@@ -324,11 +324,11 @@ fn a_leader_whose_disk_hangs_takes_in_no_more_bytes_than_may_be_in_flight() {
     let most = (IN_FLIGHT_MAX_BYTES as usize).div_ceil(value.len());
     let write = || http::ask(leads.port, &put("/v1/kv/k", value.clone()).within(SOON)).unwrap();
     let taken = (0..=most).take_while(|_| write().status == 200).count();
-    assert!((1..=most).contains(&taken), "{taken} of at most {most} writes were taken");
+    assert!((1..=most).contains(&taken), "{taken} of at most {most} writes were accepted");
     let refused = write();
     assert_eq!((refused.status, refused.code().as_str()), (503, "overloaded"), "{refused}");
     leads.slow_syncs_down(0);
-    eventually("writes are taken again", SOON, || (write().status == 200).then_some(()));
+    eventually("writes are accepted again", SOON, || (write().status == 200).then_some(()));
     stop(nodes);
 }
 
@@ -366,7 +366,7 @@ fn a_leader_whose_followers_disks_hang_takes_in_no_more_bytes_than_may_be_in_fli
     let port = nodes[leader].port;
     http::ask(port, &put("/v1/kv/k", "small")).unwrap().expect(200);
     followers().for_each(|(_, node)| node.slow_syncs_down(HANGS));
-    // The followers answer heartbeats, so the leader goes on. Each write ends without an outcome.
+    // The followers respond to heartbeats, so the leader stays. Each write has an unknown outcome.
     let value = vec![b'v'; 512 << 10];
     let most = (IN_FLIGHT_MAX_BYTES as usize).div_ceil(value.len());
     let write = |timeout: &str| {
@@ -374,23 +374,23 @@ fn a_leader_whose_followers_disks_hang_takes_in_no_more_bytes_than_may_be_in_fli
         http::ask(port, &request.within(SOON)).unwrap()
     };
     let mut taken = 0;
-    let refused = eventually("no more is taken", SOON, || {
+    let refused = eventually("writes are refused", SOON, || {
         let answer = write("100ms");
-        // On a busy machine, the time may end before the leader has read or proposed the write.
+        // On a busy machine, the timeout may expire before the leader has read or proposed the write.
         taken += usize::from(answer.outcome() == "unknown");
         (answer.status == 503).then_some(answer)
     });
     assert_eq!(refused.code(), "overloaded", "{refused}");
-    assert!((1..=most).contains(&taken), "{taken} of at most {most} writes were taken");
+    assert!((1..=most).contains(&taken), "{taken} of at most {most} writes were accepted");
     followers().for_each(|(_, node)| node.slow_syncs_down(0));
-    eventually("writes are taken again", SOON, || (write("5s").status == 200).then_some(()));
+    eventually("writes are accepted again", SOON, || (write("5s").status == 200).then_some(()));
     stop(nodes);
 }
 
 #[test]
 fn a_follower_may_decode_a_snapshot_for_longer_than_any_answer_may_take() {
     let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::take());
-    // An answer may take four times the upper election timeout, 2.4 s. On a busy machine, such
+    // A response may take four times the upper election timeout, 2.4 s. On a busy machine, such
     // short timers would lead to elections. So only the first node votes, and the others follow it.
     let mut nodes = three_with(dir.path(), &ports, [400, 600], |config| {
         (config.log.snapshot_entries, config.log.keep_entries) = (20, 0);
@@ -428,7 +428,7 @@ fn a_follower_may_decode_a_snapshot_for_longer_than_any_answer_may_take() {
     nodes[away].start();
     let name = nodes[away].config.node.name.to_string();
     let (mut leader_tells, mut it_tells) = (false, false);
-    eventually("both tell that it is decoded", SOON, || {
+    eventually("both report the decoding", SOON, || {
         let ask = |target| http::ask(served, &get(target)).unwrap().json();
         let view = ask("/v1/cluster");
         let mut members = view["members"].as_array()?.iter();
@@ -443,6 +443,6 @@ fn a_follower_may_decode_a_snapshot_for_longer_than_any_answer_may_take() {
     });
     // The node reads twice: the content, and the end of the file.
     nodes[away].pace.decoding.store(3_000, Ordering::SeqCst);
-    eventually("it has taken the snapshot over", SOON, || has(written));
+    eventually("the snapshot is installed", SOON, || has(written));
     stop(nodes);
 }

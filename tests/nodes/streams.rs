@@ -1,4 +1,4 @@
-//! Tests many writes at once: `POST /v1/batch` applies all or none, `POST /v1/stream` answers line
+//! Tests many writes at once: `POST /v1/batch` applies all or none, `POST /v1/stream` responds line
 //! by line.
 
 use crate::support;
@@ -12,11 +12,11 @@ use support::cluster::{BRISK, Cluster, Node};
 use support::http::{Connection, get, post, put};
 use support::{SOON, eventually, throughout};
 
-/// An open stream: the client sends lines and reads answers.
+/// An open stream: the client sends lines and reads responses.
 struct Stream {
     connection: Connection,
     unread: Vec<u8>,
-    /// The answer ended normally.
+    /// The response ended normally.
     is_over: bool,
 }
 
@@ -42,7 +42,7 @@ impl Stream {
         self.connection.send(b"0\r\n\r\n").unwrap();
     }
 
-    /// Returns the next answer, or `None` at the end, normal or not.
+    /// Returns the next response, or `None` at the end, normal or not.
     fn answer(&mut self) -> Option<Json> {
         loop {
             if let Some(end) = self.unread.iter().position(|byte| *byte == b'\n') {
@@ -57,7 +57,7 @@ impl Stream {
                     self.is_over = true;
                     return None;
                 }
-                Err(error) if error.kind() == std::io::ErrorKind::TimedOut => panic!("no answer"),
+                Err(error) if error.kind() == std::io::ErrorKind::TimedOut => panic!("no response"),
                 Err(_) => return None,
             }
         }
@@ -154,7 +154,7 @@ fn a_stream_answers_each_line_while_the_next_ones_are_not_written_yet() {
         assert_eq!(answers.iter().map(said).collect::<Vec<_>>(), expected);
         assert_eq!(answers[0]["actual"], last);
         assert!(answers[..2].iter().all(|answer| answer["outcome"] == "not_applied"));
-        assert!(stream.is_over, "it ends in order");
+        assert!(stream.is_over, "the stream ends cleanly");
         node.ask(&get(format!("/v1/kv/{key}"))).expect(404);
     }
 }
@@ -256,7 +256,7 @@ fn a_leader_that_dies_leaves_no_doubt_which_lines_of_a_stream_are_done() {
     let mut cluster = Cluster::three();
     let leader = cluster.leader();
     let follower = cluster.followers()[0];
-    // The leader's own connection breaks. A follower ends its answer normally.
+    // The leader's own connection breaks. A follower ends its response normally.
     for asked in [follower, leader] {
         let mut stream = Stream::open(&cluster.nodes[asked], "?timeout=20s");
         let name = |number: u64| format!("{asked}-{number}");
@@ -265,7 +265,7 @@ fn a_leader_that_dies_leaves_no_doubt_which_lines_of_a_stream_are_done() {
         let mut unknown = Vec::new();
         loop {
             let some: String = (sent..sent + 50).map(|number| line(&name(number), "x")).collect();
-            // The stream may have ended already. Its last answers can still be read.
+            // The stream may have ended already. Its last responses can still be read.
             if stream.send(&some).is_ok() {
                 sent += 50;
             }
@@ -301,7 +301,7 @@ fn a_leader_that_dies_leaves_no_doubt_which_lines_of_a_stream_are_done() {
         }
         assert!(
             asked == leader || stream.is_over || sent >= 1_000,
-            "a follower says where it ends"
+            "a follower ends the stream cleanly"
         );
         cluster.nodes[leader].start();
         cluster.wait_until_ready();
@@ -324,7 +324,7 @@ fn a_node_that_is_asked_to_stop_says_which_lines_it_takes_no_more() {
     let client = std::thread::spawn(move || {
         let mut answers = Vec::new();
         while !stream.is_over {
-            // An error means that the node has closed the connection. Its answers can still be
+            // An error means that the node has closed the connection. Its responses can still be
             // read.
             let _ = stream.send(&line("busy", "x").repeat(50));
             let some = std::iter::from_fn(|| stream.answer()).take(50);

@@ -63,7 +63,7 @@ fn one_write_is_one_tree_from_the_client_over_the_leader_to_every_followers_disk
     let spans = collector.trace(TRACE, is_whole);
     assert!(spans.iter().all(|span| span.service == "logbook" && !span.is_error), "{spans:#?}");
 
-    // The request goes from the client to the node it asked, then to the leader.
+    // The request goes from the client to a follower, then to the leader.
     let (asked, leads) = (&door.name, &cluster.nodes[leader].name);
     let entry = only(&spans, "the request", |s| s.parent == "00f067aa0ba902b7");
     assert_eq!((&entry.node, entry.kind), (asked, SpanKind::Server));
@@ -117,7 +117,7 @@ fn a_batch_links_the_writes_it_carries_and_they_link_it() {
     let cluster = traced(&collector.url(), &[]);
     let leader = &cluster.nodes[cluster.leader()];
     // Write until a batch carries two writes, which depends on the machine's timing. A write that
-    // two followers' disks committed may be answered before its batch is on the leader's disk.
+    // two followers' disks committed may be acknowledged before its batch is on the leader's disk.
     let on_leader = format!("durable on {}", leader.name);
     let writes = |round: usize| {
         std::thread::scope(|scope| {
@@ -277,13 +277,13 @@ fn a_collector_that_is_not_there_costs_spans_and_nothing_else() {
         |cluster: &Cluster| cluster.nodes[leader].metric("bitacora_trace_spans_dropped_total", "");
     eventually("spans are dropped and counted", SOON, || (dropped(&cluster) > 0.0).then_some(()));
     // The node counts the loss first, then logs it.
-    let (told, lines) = eventually("the loss is told", SOON, || {
+    let (told, lines) = eventually("the loss is logged", SOON, || {
         let lines = cluster.nodes[leader].log_text();
         let told = lines.lines().filter(|line| line.contains("traces_lost")).count();
         (told > 0).then_some((told, lines))
     });
-    assert_eq!(told, 1, "told once, not with every batch: {lines}");
-    assert_eq!(cluster.nodes[leader].stop(), 0, "and it still stops in order");
+    assert_eq!(told, 1, "logged once, not with every batch: {lines}");
+    assert_eq!(cluster.nodes[leader].stop(), 0, "and it still stops cleanly");
 }
 
 #[test]

@@ -38,7 +38,7 @@ fn a_transaction_does_one_branch_and_says_which_whichever_node_is_asked() {
         assert_eq!(told[3]["items"][0]["value"], "70");
         assert_eq!(told[3]["next_cursor"], json!(to));
 
-        // An unmet condition is an answer, not an error.
+        // An unmet condition is a response, not an error.
         let again = node.ask(&post("/v1/txn", transfer.to_string())).expect(200);
         assert_eq!(again.member("succeeded"), json!(false));
         assert_eq!(results(&again)[0]["item"]["value"], "70");

@@ -43,7 +43,7 @@ impl Up {
     }
 
     fn wait_for(&self, text: &str) {
-        eventually(&format!("up says {text:?}, not only: {}", self.said()), SOON, || {
+        eventually(&format!("up prints {text:?}, not only: {}", self.said()), SOON, || {
             self.said().contains(text).then_some(())
         });
     }
@@ -55,7 +55,7 @@ impl Up {
 
     /// Returns the name and process id of the leader.
     fn leader(&self) -> (String, u32) {
-        eventually("someone leads", SOON, || {
+        eventually("there is a leader", SOON, || {
             let beats = self.heartbeats()?;
             let leader = beats.iter().find(|beat| beat["role"] == "leader")?;
             let pid = u32::try_from(leader["pid"].as_u64()?).unwrap();
@@ -107,14 +107,14 @@ fn up_starts_a_cluster_restarts_a_killed_leader_stops_on_ctrl_c_and_resumes() {
     let (name, pid) = up.leader();
     send(pid, Termination::Kill).unwrap();
     up.wait_for(&format!("{name} is back"));
-    let beats = eventually("all three answer again", SOON, || {
+    let beats = eventually("all three respond again", SOON, || {
         up.heartbeats().filter(|beats| beats.iter().all(|beat| !beat["leader"].is_null()))
     });
     let again = beats.iter().find(|beat| beat["node"] == name.as_str()).unwrap();
     assert_ne!(again["pid"].as_u64(), Some(u64::from(pid)), "the fault did not happen");
     let said = up.said();
     let mentions = said.lines().filter(|line| line.contains(&name)).count();
-    assert!(mentions >= 3, "up tells of the end, the restart and the return of {name}: {said}");
+    assert!(mentions >= 3, "up reports the exit, the restart and the return of {name}: {said}");
     assert!(said.contains("signal: 9") || said.contains("killed"), "{said}");
     assert_eq!(up.done(&["get", "colour"]), "blue");
     let said = up.stop();
@@ -172,7 +172,7 @@ fn nodes_end_with_up_even_if_it_is_killed() {
     let Up { process, base, .. } = Up::start(dir.path(), ports.at(0));
     process.kill();
     for port in base..base + 3 {
-        eventually("the node has ended", SOON, || is_free(port).then_some(()));
+        eventually("the node has exited", SOON, || is_free(port).then_some(()));
     }
 }
 
@@ -256,7 +256,7 @@ fn the_verbs_do_what_they_say_and_end_with_their_exit_codes() {
     up.done(&["probe", "live"]);
     let asked = Instant::now();
     up.done(&["cluster", "transfer", "--if-leader", "--linger", "300ms"]);
-    assert!(asked.elapsed() >= Duration::from_millis(300), "it did not stay for so long");
+    assert!(asked.elapsed() >= Duration::from_millis(300), "it did not linger");
     let curl = up.done(&["get", "app/colour", "--curl"]);
     assert!(curl.starts_with("curl") && curl.contains("/v1/kv/app/colour"), "{curl}");
     let closed = ports.at(7).to_string();
@@ -365,14 +365,14 @@ fn a_demo_that_is_stopped_ends_its_nodes() {
     eventually("the nodes run", SOON, || said().contains("leads in term").then_some(()));
     process.signal(Signal::INT);
     assert_eq!(process.wait(SOON).code(), Some(1), "{}", said());
-    assert!(said().contains("stopped before its end"), "{}", said());
-    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "only what it said is left");
+    assert!(said().contains("stopped before it finished"), "{}", said());
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "only its output is left");
     for at in 0..3 {
         assert!(is_free(ports.at(at)), "a node still listens on {}", ports.at(at));
     }
 }
 
-/// Builds a command that asks these nodes in this order.
+/// Builds a command that tries these nodes in this order.
 fn verb(arguments: &[&str], nodes: &[&Node]) -> std::process::Command {
     let urls: Vec<_> = nodes.iter().map(|node| node.url()).collect();
     let mut verb = command(BITACORA);
@@ -576,7 +576,7 @@ fn a_log_that_is_followed_at_a_node_that_is_cut_off_goes_on_at_another_one() {
     );
     assert!(!text.contains("meanwhile"), "the fault did not happen: {text}");
 
-    eventually("it goes on elsewhere", SOON, || said().contains("meanwhile").then_some(()));
+    eventually("it resumes on another node", SOON, || said().contains("meanwhile").then_some(()));
     assert!(followed.has_ended().is_none());
     let lines = said();
     let entries = lines.lines().filter_map(|line| serde_json::from_str::<Json>(line).ok());

@@ -1,5 +1,5 @@
 //! Tests `bitacora verify` against a healthy cluster, a cluster with faults, a cluster that it
-//! cannot judge, and a saved history with a planted error.
+//! cannot check, and a saved history with a planted error.
 
 use crate::support;
 

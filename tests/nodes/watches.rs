@@ -9,7 +9,7 @@ use support::cluster::Cluster;
 use support::eventually;
 use support::http::{Next, PATIENCE, Tail, delete, get, post, put};
 
-/// The next line that is no bookmark.
+/// The next line that is not a bookmark.
 fn next(tail: &mut Tail) -> Json {
     loop {
         match tail.next(PATIENCE).unwrap() {
@@ -65,7 +65,7 @@ fn a_watch_gives_the_state_then_each_change_and_goes_on_at_another_node() {
     let target = format!("/v1/watch?prefix=app/&from={from}");
     let mut tail = Tail::of(cluster.nodes[follower].port, &target, true).unwrap();
     assert_eq!(changes(&next(&mut tail)), [("app/a", "5")]);
-    // A browser connects again with the same URL, and says what it has seen.
+    // A browser reconnects with the same URL and sends the last event id.
     let again = get("/v1/watch?prefix=app/&state=true");
     let again = again.header("Last-Event-ID", line["index"].to_string());
     let mut tail = Tail::answering(cluster.nodes[follower].port, again, true).unwrap();

@@ -1,6 +1,6 @@
-//! A client that moves money between accounts by transactions, one after the other, so it knows
-//! what each answer must say. If an account becomes rich, the same transaction opens all accounts
-//! again. Meanwhile the client counts the money at random nodes.
+//! The bank workload: a client makes sequential transfers in transactions, so it can predict each
+//! response. If a balance reaches a threshold, the same transaction resets all accounts.
+//! Concurrently, it audits the total at random nodes.
 
 use std::time::Duration;
 
@@ -17,15 +17,15 @@ use serde_json::{Value, json};
 use crate::client::Clients;
 use crate::host::mix;
 
-/// What the keys of all accounts begin with. No other client changes them.
+/// The key prefix of all accounts. No other client changes them.
 pub const PREFIX: &str = "account-";
 const ACCOUNTS: usize = 4;
-/// What each account has at first.
+/// The initial balance of each account.
 const EACH: i64 = 100;
-/// An account with this much is rich.
+/// A balance this high resets all accounts.
 const RICH: i64 = 150;
 
-/// What each account has.
+/// The balance of each account.
 pub type Money = [i64; ACCOUNTS];
 
 /// The client.
@@ -43,8 +43,7 @@ impl Bank {
         Self { clients: clients.clone(), random, money: [EACH; ACCOUNTS], done: 0 }
     }
 
-    /// Moves money until the clients must stop, and finishes the last transfer. Returns what each
-    /// account must have.
+    /// Moves money until the clients must stop, and finishes the last transfer. Returns the expected balances.
     pub async fn run(mut self) -> Money {
         self.txn(&json!({"then": open()})).await;
         let audit = audit(self.clients.clone());
@@ -89,7 +88,7 @@ impl Bank {
         }
         if self.money.iter().any(|money| *money >= RICH) {
             self.money = [EACH; ACCOUNTS];
-            self.clients.net.count("accounts_opened_again");
+            self.clients.net.count("accounts_reset");
         }
         let listed = answer["results"].as_array().and_then(|results| Some(money(results.last()?)));
         if answer["succeeded"] != may_move || listed.as_deref() != Some(&self.money[..]) {
@@ -99,7 +98,7 @@ impl Bank {
         self.clients.net.count("transfers");
     }
 
-    /// Does a transaction once, and returns the answer.
+    /// Executes a transaction exactly once, and returns the response.
     async fn txn(&mut self, txn: &Value) -> Value {
         self.done += 1;
         let request = Request::post("/v1/txn?timeout=900ms")
@@ -110,7 +109,7 @@ impl Bank {
     }
 }
 
-/// Lists the accounts at random nodes. Money is never on its way.
+/// Lists the accounts at random nodes. The total must be constant.
 async fn audit(clients: Clients) {
     let mut random = StdRng::seed_from_u64(mix(clients.plan.seed, 0x0061_7564_6974));
     while *clients.running.borrow() {
@@ -148,13 +147,13 @@ async fn audit_by_ranges(clients: &Clients, node: usize) -> Option<()> {
     });
     let money = |value: &[u8]| String::from_utf8_lossy(value).parse::<i64>().unwrap();
     if accounts.map(|account| money(&account.value)).sum::<i64>() != EACH * ACCOUNTS as i64 {
-        clients.broken.lock().unwrap().push(format!("bank: {node} has other money in {told:?}"));
+        clients.broken.lock().unwrap().push(format!("bank: {node} has a wrong total in {told:?}"));
     }
     clients.net.count("etcd_audits");
     Some(())
 }
 
-/// The operations that give each account its first money.
+/// The operations that deposit the initial balances.
 fn open() -> Vec<Value> {
     let open = |at| json!({"op": "add", "key": key(at), "amount": EACH});
     (0..ACCOUNTS).map(open).collect()

@@ -22,16 +22,16 @@ const ELECTORATES: usize = 4;
 struct Seen {
     /// The running process.
     inside: Option<Arc<Mutex<Inside>>>,
-    /// The last index on disk when the previous process ended.
+    /// The last index on disk when the previous process exited.
     durable: Option<u64>,
     /// The last index on a disk that was lost. Entries may have been committed with this copy, so
     /// it counts until the node is replaced.
     lost: Option<u64>,
     /// See [`Seen::ever_had`].
     had: Option<u64>,
-    /// Changes during a process if the node sets its data aside and joins again.
+    /// Changes during a process if the node quarantines its data and rejoins.
     id: Option<RaftId>,
-    /// This field and the next two start again with each process. The term may go back, because a
+    /// This field and the next two are reset with each process. The term may go back, because a
     /// term that was not on disk was never sent to another node.
     term: u64,
     applied: Option<u64>,
@@ -114,7 +114,7 @@ impl Checks {
         seen.inside = Some(inside);
     }
 
-    /// Called when a process ends. `has_disk` is false if its disk is lost too.
+    /// Called when a process exits. `has_disk` is false if its disk is lost too.
     pub fn ended(&self, node: usize, has_disk: bool) {
         let mut state = self.0.lock().unwrap();
         let seen = &mut state.seen[node];
@@ -126,13 +126,13 @@ impl Checks {
         }
     }
 
-    /// Called when a disk is damaged. What it had counts until the node is replaced.
+    /// Called when a disk is corrupted. What it had counts until the node is replaced.
     pub fn damaged(&self, node: usize) {
         let seen = &mut self.0.lock().unwrap().seen[node];
         seen.lost = seen.durable();
     }
 
-    /// Called when a node votes under a new id, or when its disk turns out to be whole. Its lost
+    /// Called when a node votes under a new id, or when its disk turns out to be intact. Its lost
     /// disk no longer counts.
     pub fn replaced(&self, node: usize) {
         self.0.lock().unwrap().seen[node].lost = None;
@@ -160,7 +160,7 @@ impl Checks {
         self.0.lock().unwrap().looks
     }
 
-    /// The newest voters, by their place in the list of nodes.
+    /// The newest voters, by their position in the list of nodes.
     pub fn voters(&self) -> Vec<usize> {
         self.0.lock().unwrap().reign.1.clone()
     }
@@ -178,7 +178,7 @@ impl Checks {
         state.is_durable(index, &format!("{node} acknowledged {index}"));
     }
 
-    /// Called for each answer to a candidate. A vote that is granted must be on the node's disk.
+    /// Called for each response to a candidate. A vote that is granted must be on the node's disk.
     pub fn voted(&self, node: usize, answer: &Answer) {
         let is_granted = answer.status == 200 && answer.body.last() == Some(&1);
         let mut state = self.0.lock().unwrap();
@@ -203,7 +203,7 @@ impl Checks {
         state.hashes = state.hashes.split_off(&old);
     }
 
-    /// Checks what a node shows on its page. Makes openraft check its own state, in a task of the
+    /// Checks what a node shows in the web UI. Makes openraft check its own state, in a task of the
     /// node.
     pub fn look_into(&self, process: &Process) {
         let Some(consensus) = process.inside.lock().unwrap().consensus.clone() else { return };
@@ -211,7 +211,7 @@ impl Checks {
         let state = self.0.clone();
         let _looked = process.scope.spawn(async move {
             if let Err(wrong) = consensus.raft.check().await {
-                state.lock().unwrap().violated(format!("a state of openraft: {wrong}"));
+                state.lock().unwrap().violated(format!("openraft invariant: {wrong}"));
             }
         });
     }
@@ -251,7 +251,7 @@ impl State {
         if term < before.0 || committed < before.1 || applied < before.2 {
             let now = (term, committed, applied);
             self.violated(format!(
-                "{node} went back: term, committed, applied {before:?} > {now:?}"
+                "{node} regressed: term, committed, applied {before:?} > {now:?}"
             ));
         }
         let Some(applied) = applied else { return };
@@ -272,7 +272,7 @@ impl State {
         }
     }
 
-    /// The page must not show a write on a disk that has never had it.
+    /// The web UI must not show a write on a disk that has never had it.
     fn look_at_activity(&mut self, activity: &Activity) {
         for WriteTimeline { position, acks, .. } in &activity.writes {
             let index = position.index.get();
@@ -281,7 +281,7 @@ impl State {
                 let had = node.and_then(|at| self.seen[at].ever_had());
                 if had < Some(index) {
                     let name = &member.name;
-                    self.violated(format!("the page shows {index} on {name}, which has {had:?}"));
+                    self.violated(format!("the web UI shows {index} on {name}, which has {had:?}"));
                 }
             }
         }

@@ -17,7 +17,7 @@ use crate::host::mix;
 use crate::net::{Answer, Net, NoAnswer, OUTSIDE};
 use crate::plan::Plan;
 
-/// Clients use new keys after this time, because short histories of a key are quick to judge.
+/// Clients use new keys after this time, because short histories of a key are quick to check.
 const EPOCH_US: u64 = 8_000_000;
 /// How much longer a client waits than the timeout that it sends to the node.
 const GRACE: Duration = Duration::from_millis(300);
@@ -38,25 +38,25 @@ pub struct Clients {
 }
 
 impl Clients {
-    /// Sends a request to `node` from outside the cluster. `None`: no answer came within a second.
+    /// Sends a request to `node` from outside the cluster. `None`: no response came within a second.
     pub async fn ask(&self, node: usize, request: Request<Bytes>) -> Option<Answer> {
         let exchange = self.net.exchange((OUTSIDE, node), request);
         tokio::time::timeout(Duration::from_secs(1), exchange).await.ok()?.ok()
     }
 
-    /// Sends a request with an id, again and again to any node, until an answer says what became of
-    /// the request. Returns the status and the body.
+    /// Retries an idempotent request at random nodes until its outcome is known. Returns the status
+    /// and the body.
     pub async fn insist(&self, random: &mut StdRng, request: &Request<Bytes>) -> (u16, Value) {
         loop {
             let node = random.random_range(0..self.plan.nodes());
             if let Some(answer) = self.ask(node, request.clone()).await
-                // No leader, no space, or not known in time.
+                // No leader, no space, or a timeout.
                 && !matches!(answer.status, 500 | 503 | 504 | 507)
             {
                 return (answer.status, serde_json::from_slice(&answer.body).unwrap_or_default());
             }
             let is_read = request.method() == Method::GET;
-            self.net.count(if is_read { "reads_sent_again" } else { "writes_sent_again" });
+            self.net.count(if is_read { "reads_retried" } else { "writes_retried" });
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
@@ -135,10 +135,10 @@ impl Clients {
             && let Some(known) = self.known(key)
             && let Outcome::Read { found: Some(found), .. } = &outcome
         {
-            // A node that does not wait answers sooner, and one that is not woken up answers later.
+            // A node that does not wait responds sooner, and one that is not woken up responds later.
             let took_ms = (self.net.now_us() * 1000 - call_ns) / 1_000_000;
             match found.modify_index == known.modify_index {
-                true if took_ms >= WAIT_MS => self.net.count("waits_in_vain"),
+                true if took_ms >= WAIT_MS => self.net.count("waits_timed_out"),
                 false if (WAIT_MS / 4..WAIT_MS).contains(&took_ms) => {
                     self.net.count("changes_waited_for");
                 }
@@ -351,7 +351,7 @@ impl Clients {
                 self.net.count("refused_by_full_disk");
                 Outcome::NotApplied
             }
-            // A full state must take deletes.
+            // A full state must accept deletes.
             (507, Some("not_applied")) if !is_delete => {
                 self.net.count("refused_by_full_state");
                 Outcome::NotApplied
@@ -388,7 +388,7 @@ impl Clients {
                 // The node has not applied any entry yet.
                 None => Outcome::Read { index: 0, found: None },
             },
-            // 500: the node's disk has failed, and the node is about to end.
+            // 500: the node's disk has failed, and the node is about to exit.
             307 | 408 | 421 | 429 | 500 | 503 | 504 => Outcome::Unknown,
             _ => self.complain(&"get", answer),
         }
@@ -396,7 +396,7 @@ impl Clients {
 
     fn complain(&self, what: &dyn std::fmt::Debug, answer: &Answer) -> Outcome {
         let body = String::from_utf8_lossy(&answer.body);
-        let text = format!("{what:?} was answered {}: {body}", answer.status);
+        let text = format!("{what:?} got status {}: {body}", answer.status);
         self.broken.lock().unwrap().push(text);
         Outcome::Unknown
     }

@@ -1,6 +1,6 @@
-//! A client that counts. It sends each addition with an id of its own, again and again to any node,
-//! until it knows the outcome, or until the addition is cancelled. At the end, the counter must
-//! have each addition once that was not cancelled.
+//! The counter workload: each increment has an idempotency key, and is retried at random nodes
+//! until its outcome is known or it is cancelled. At the end, each increment that was not cancelled
+//! must have been applied exactly once.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::client::Clients;
 use crate::host::mix;
 
-/// The key that it counts in. No other client changes it.
+/// The key of the counter. No other client changes it.
 pub const KEY: &str = "count";
 
 /// A client that counts.

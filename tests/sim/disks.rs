@@ -1,4 +1,4 @@
-//! Disk faults: disks are full, damaged or lost. Also what the operator does then.
+//! Disk faults (full, corrupt or lost disks), and the operator's response to them.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -14,28 +14,28 @@ use tokio::time::Instant;
 use crate::plan::Plan;
 use crate::run::{Later, Run};
 
-/// A damaged byte on a disk.
+/// A corrupt byte on a disk.
 pub struct Rot {
     at: usize,
-    /// The id of the node. It changes when the node has found the damage and joined again.
+    /// The id of the node. It changes when the node has found the corruption and rejoined.
     node: RaftId,
     path: PathBuf,
     offset: u64,
     bit: u8,
-    /// The original byte. The damage is not repaired if new data was written there meanwhile.
+    /// The original byte. The corruption is not repaired if new data was written there meanwhile.
     was: u8,
-    /// When to repair the damage, if the node was running. `None` if the node was stopped: then the
-    /// damage is repaired after the start, when the node has read everything that it needs.
+    /// When to repair the corruption, if the node was running. `None` if the node was stopped: then the
+    /// corruption is repaired after the start, when the node has read everything that it needs.
     lasts_until: Option<Instant>,
-    /// When the byte was repaired. A node that read the damaged byte before may still be ending.
+    /// When the byte was repaired. A node that read the corrupt byte before may still be exiting.
     mended: Option<Instant>,
 }
 
-/// Maximum time until a node ends after it has read damaged data.
+/// Maximum time until a node exits after it has read corrupt data.
 const ENDING: Duration = Duration::from_secs(2);
 
-/// Files in which damage must be detected. The newest log file is not among them: it may end
-/// anywhere after a crash, so damage at its end can look like a write that was cut off.
+/// Files in which corruption must be detected. The newest log file is not among them: it may end
+/// anywhere after a crash, so corruption at its end can look like a torn write.
 fn must_be_whole(files: &[(PathBuf, u64)]) -> Vec<(PathBuf, u64)> {
     let is_log = |path: &Path| path.extension().is_some_and(|extension| extension == "wal");
     let newest = files.iter().map(|(path, _)| path).rfind(|path| is_log(path)).cloned();
@@ -80,7 +80,7 @@ impl Run {
     }
 
     /// Flips a bit on a disk, in half of the cases while the node runs. The disk counts as lost
-    /// until the damage is known to be harmless.
+    /// until the corruption is known to be harmless.
     pub async fn rot_disk(&mut self, at: usize) -> bool {
         let voters = self.lasting_voters();
         if self.lost_disk.is_some() || voters.len() < 3 || !voters.contains(&at) {
@@ -103,20 +103,20 @@ impl Run {
         let bit = 1 << self.random.random_range(0..8);
         let lasts_until = runs_on.then(|| Instant::now() + self.between(1_000, 30_000));
         let was = self.hosts[at].disk.flip(&path, offset, bit).unwrap();
-        self.net.event(&format!("{at} rots: {path:?} {offset} {bit}, runs: {runs_on}"));
+        self.net.event(&format!("{at} bit flip: {path:?} {offset} {bit}, runs: {runs_on}"));
         self.lost_disk = Some(at);
         self.checks.damaged(at);
         self.rot = Some(Rot { at, node, path, offset, bit, was, lasts_until, mended: None });
         true
     }
 
-    /// Called when a node has ended because of damaged data. Returns whether it was right to end.
-    /// A running node ends when it reads damaged data, and comes back by itself when it starts
-    /// again. Only if its identity is damaged, the operator gives it an empty disk.
+    /// Called when a node has exited because of corrupt data. Returns whether that was expected. A
+    /// running node exits when it reads corrupt data, and rejoins on restart. The operator wipes
+    /// its disk only if the identity file is corrupt.
     pub async fn ended_by_rot(&mut self, at: usize, error: &NodeError) -> bool {
         let Some(rot) = self.rot.as_mut().filter(|rot| rot.at == at) else { return false };
         if rot.path.ends_with(identity::FILE_NAME) {
-            self.net.count("rot_found");
+            self.net.count("corruption_detected");
             self.rot = None;
             self.lose_disk(at).await;
         } else if matches!(error, NodeError::Damaged(_)) {
@@ -130,20 +130,20 @@ impl Run {
         true
     }
 
-    /// Notices that a node has found the damage and joined again. Repairs damage that no node has
+    /// Detects that a node has found the corruption and rejoined. Repairs corruption that no node has
     /// read, before a node reads it. The byte was in the old content of a reused file, or in
-    /// entries that a snapshot covers, or no client asked for it.
+    /// entries that a snapshot covers, or no client requested it.
     fn look_at_rot(&mut self) {
         let Some(rot) = &self.rot else { return };
         let (at, id) = (rot.at, self.raft_id(rot.at));
         if id.is_some_and(|id| id != rot.node) {
-            self.net.count("rot_found");
+            self.net.count("corruption_detected");
             self.rot = None;
             return;
         }
         if let Some(mended) = rot.mended {
             if mended.elapsed() > ENDING {
-                self.net.count("rot_harmless");
+                self.net.count("corruption_harmless");
                 self.checks.replaced(at);
                 (self.rot, self.lost_disk) = (None, None);
             }
@@ -189,7 +189,7 @@ impl Run {
         }
     }
 
-    /// Gives all disks free space and normal speed, and repairs damage on those of running nodes.
+    /// Gives all disks free space and normal speed, and repairs corruption on those of running nodes.
     pub fn mend_disks(&mut self) {
         if self.rot.as_ref().is_some_and(|rot| rot.lasts_until.is_some() && rot.mended.is_none()) {
             self.mend_rot();

@@ -27,7 +27,7 @@ impl Journal {
     fn parse(bytes: &[u8]) -> Result<Self, String> {
         let (mut journal, mut next) = (Self::default(), 0);
         for text in String::from_utf8_lossy(bytes).lines() {
-            let line: Json = serde_json::from_str(text).map_err(|_| format!("damaged: {text}"))?;
+            let line: Json = serde_json::from_str(text).map_err(|_| format!("corrupt: {text}"))?;
             let skipped = |end: &str| line["skipped"][end].as_u64().unwrap();
             let index = line["index"].as_u64();
             let covers = index.map_or_else(|| skipped("from")..=skipped("to"), |it| it..=it);
@@ -81,7 +81,7 @@ impl Run {
         let all: BTreeMap<_, _> = journals.values().flat_map(|it| it.lines.range(..end)).collect();
         expected.extend(all.keys().copied());
         for (at, journal) in &journals {
-            journal.skipped.iter().for_each(|_| self.net.count("journal_gaps_told"));
+            journal.skipped.iter().for_each(|_| self.net.count("journal_gaps_reported"));
             for index in expected.iter().filter(|index| !journal.skips(**index)) {
                 self.net.count("journal_lines_checked");
                 let line = journal.lines.get(index);

@@ -1,5 +1,4 @@
-//! The same reads and changes in the words of etcd's API. What comes of them is judged together
-//! with all others.
+//! The same reads and changes through etcd's API. Their outcomes go into the same history.
 
 use axum::http::{Request, Version, header};
 use base64::Engine;
@@ -17,7 +16,7 @@ use serde_json::{Value, json};
 
 use crate::net::Answer;
 
-/// Stands for the key before a change at a revision that may be that of a compaction.
+/// Placeholder for a previous value that a compaction may have removed.
 pub const PERHAPS_COMPACTED: &str = "perhaps compacted";
 
 /// The request for an action.
@@ -55,7 +54,7 @@ fn txn(change: &Change) -> Value {
     })
 }
 
-/// What came of an action. `None`: the answer breaks the contract.
+/// The outcome of an action. `None`: the response breaks the contract.
 pub fn outcome(action: &Action, answer: &Answer) -> Option<Outcome> {
     let json: Value = serde_json::from_slice(&answer.body).ok()?;
     let problem = &json["details"][0];
@@ -63,7 +62,7 @@ pub fn outcome(action: &Action, answer: &Answer) -> Option<Outcome> {
         let is_delete = matches!(action, Action::Change(Change::Delete { .. }));
         return match problem["metadata"]["outcome"].as_str() {
             _ if matches!(action, Action::Get { .. }) => Some(Outcome::Unknown),
-            // A full state must take deletes.
+            // A full state must accept deletes.
             Some("not_applied") if problem["reason"] == "state_full" && is_delete => None,
             Some("not_applied") => Some(Outcome::NotApplied),
             Some("unknown") => Some(Outcome::Unknown),
@@ -95,13 +94,13 @@ pub fn outcome(action: &Action, answer: &Answer) -> Option<Outcome> {
     Some(Outcome::Changed { index, term, existed })
 }
 
-/// Makes the cluster forget what was before a revision.
+/// Compacts the history before a revision.
 pub fn compact(revision: u64) -> Request<Bytes> {
     let body = json!({"revision": revision}).to_string();
     Request::post("/v3/kv/compaction").body(body.into()).unwrap()
 }
 
-/// Watches all keys over gRPC, and asks up to which revision no change is missing.
+/// Watches all keys over gRPC, and requests a progress notification.
 pub fn watch(from: u64) -> Request<Bytes> {
     let create = WatchCreateRequest {
         key: vec![0],
@@ -122,7 +121,7 @@ pub fn watch(from: u64) -> Request<Bytes> {
     request.header(header::CONTENT_TYPE, "application/grpc").body(body.into()).unwrap()
 }
 
-/// The answers to a watch as lines of `GET /v1/watch`, without times. The watch began at `from`.
+/// The responses to a watch as lines of `GET /v1/watch`, without times. The watch began at `from`.
 pub fn lines(mut frames: &[u8], from: u64) -> Bytes {
     let mut lines = String::new();
     // The connection may have ended within a frame.

@@ -12,13 +12,13 @@ use serde_json::{Value, json};
 use crate::client::Clients;
 use crate::host::mix;
 
-/// What its keys begin with. No other client changes them.
+/// Its key prefix. No other client changes them.
 const PREFIX: &str = "fill-";
 /// Number of keys in a write. Each key counts 192 bytes more than its length, so a small request
 /// fills much of the state.
 const KEYS: u64 = 40;
 
-/// Fills the state again and again until the clients must stop, and deletes its last keys.
+/// Fills the state repeatedly until the clients must stop, and deletes its last keys.
 pub async fn run(clients: Clients) {
     let mut random = StdRng::seed_from_u64(mix(clients.plan.seed, 0x6669_6c6c));
     let mut next = 0;
@@ -34,7 +34,7 @@ pub async fn run(clients: Clients) {
             let told: Value = told.unwrap_or_default();
             if told["index"].is_u64() {
                 next += 1;
-            // The last delete has made room, so the nodes must accept at least one write.
+            // The last delete has freed space, so the nodes must accept at least one write.
             } else if told["code"] == "state_full" && next > first {
                 break;
             } else {

@@ -1,6 +1,6 @@
 //! A disk loses entries that its node had acknowledged: an older copy of the disk is restored, or
 //! the end of the log becomes zeros. The cluster must detect this, whichever node leads, and must
-//! never accuse another node.
+//! never report it for another node.
 
 use std::path::Path;
 use std::time::Duration;
@@ -17,8 +17,8 @@ const LOG: &str = "/data/log";
 const SNAPSHOTS: &str = "/data/snapshots";
 /// Earlier faults end by themselves within this time.
 const QUIET: Duration = Duration::from_secs(30);
-/// Maximum time until the node has joined again under a new id. Includes the time that a leader
-/// waits for an answer of the old id.
+/// Maximum time until the node has rejoined under a new id. Includes the time that a leader
+/// waits for a response of the old id.
 const FOUND: Duration = Duration::from_secs(120);
 
 /// An older copy of a node's disk.
@@ -56,8 +56,7 @@ impl Run {
         }
         let disk = if self.random.random() { copy.disk } else { self.without_end(at) };
         let others = voters.iter().filter(|voter| **voter != at);
-        // Use the lowest index that another voter knows, because perhaps only that voter will
-        // answer.
+        // Use the lowest index that another voter knows, because perhaps only that voter will respond.
         let known =
             others.map(|other| self.consensus(*other)?.raft.acknowledged_by(node)).min().flatten();
         if self.raft_id(at) != Some(node) || has(&disk).is_none_or(|has| Some(has) >= known) {
@@ -73,12 +72,12 @@ impl Run {
             self.tick().await;
             if Instant::now() > deadline {
                 self.wrong(format!(
-                    "{at} forgot what it had acknowledged, and nobody found it out"
+                    "{at} lost acknowledged entries, and the loss was not detected"
                 ));
                 break;
             }
         }
-        self.net.count("forgetful_nodes_found");
+        self.net.count("disk_rollbacks_detected");
         true
     }
 
@@ -88,7 +87,7 @@ impl Run {
             let Some(consensus) = self.consensus(at) else { continue };
             let is_true = self.forgot == Some(consensus.cluster.identity().node);
             if let Some(lost) = consensus.cluster.lost_entries().filter(|_| !is_true) {
-                self.wrong(format!("{at} is accused and has lost nothing: {lost}"));
+                self.wrong(format!("{at} falsely reports lost entries: {lost}"));
             }
         }
     }

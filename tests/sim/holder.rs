@@ -1,5 +1,5 @@
-//! Clients that hold keys: one by leases, the other by `PUT …?ttl=`. While a client is sure that
-//! its time is not over, the key must be there. When the client gives up, the key must go.
+//! The lease workload: one client uses leases, the other `PUT …?ttl=`. A key must exist until its
+//! TTL has certainly elapsed, and must expire once the client stops renewing it.
 
 use std::time::Duration;
 
@@ -49,7 +49,7 @@ impl Holder {
         }
     }
 
-    /// Sets a key that ends by itself, and sets it again before or after its end.
+    /// Sets a key with a TTL, and sets it again before or after it expires.
     async fn set(&mut self) {
         let ttl = Duration::from_millis(self.random.random_range(1000..4000));
         let key = format!("/v1/kv/set-{:x}", self.rounds);
@@ -63,12 +63,12 @@ impl Holder {
                 tokio::time::sleep(pause).await;
                 let found = self.ask(Method::GET, &key, String::new()).await;
                 if found == Some(404) && Instant::now() < sure_until {
-                    self.wrong(format!("{key} is gone too early"));
+                    self.wrong(format!("{key} expired too early"));
                 }
             }
         }
         self.see_end(&key).await;
-        self.clients.net.count("keys_ended");
+        self.clients.net.count("keys_expired");
     }
 
     async fn hold(&mut self) {
@@ -94,7 +94,7 @@ impl Holder {
             }
             let found = self.ask(Method::GET, &key, String::new()).await;
             if found == Some(404) && Instant::now() < sure_until {
-                self.wrong(format!("the key of lease {lease} is gone too early"));
+                self.wrong(format!("the key of lease {lease} expired too early"));
             }
             if found == Some(404) {
                 self.clients.net.count("leases_lost");
@@ -102,21 +102,21 @@ impl Holder {
             }
         }
         if self.random.random() {
-            // The lease may have ended by itself.
+            // The lease may have expired.
             self.insist(Method::DELETE, &format!("/v1/leases/{lease}"), String::new(), &[200, 404])
                 .await;
             if self.insist(Method::GET, &key, String::new(), &[200, 404]).await == 200 {
-                self.wrong(format!("the key of lease {lease} has survived the end of its lease"));
+                self.wrong(format!("the key of lease {lease} has survived the revocation of its lease"));
             }
             return;
         }
         self.see_end(&key).await;
-        self.clients.net.count("leases_ended");
+        self.clients.net.count("leases_expired");
     }
 
-    /// Waits until a key has ended by itself.
+    /// Waits until a key has expired.
     async fn see_end(&mut self, key: &str) {
-        // While nodes fail, each new leader gives the key its whole time again.
+        // During faults, each new leader restarts the TTL.
         let mut gone_by: Option<Instant> = None;
         while self.insist(Method::GET, key, String::new(), &[200, 404]).await == 200 {
             if !*self.clients.running.borrow() {
@@ -131,7 +131,7 @@ impl Holder {
     }
 
     fn wrong(&self, what: String) {
-        self.clients.broken.lock().unwrap().push(format!("holder: {what}"));
+        self.clients.broken.lock().unwrap().push(format!("lease client: {what}"));
     }
 
     /// Sends a request with an id until its outcome is known, which must be one of these.

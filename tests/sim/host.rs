@@ -93,7 +93,7 @@ pub struct Process {
 }
 
 impl Process {
-    /// The result of the node, if it has ended by itself. Returned only once.
+    /// The result of the node, if it has exited. Returned only once.
     pub fn exit(&self) -> Option<Result<(), NodeError>> {
         self.exit.lock().unwrap().take()
     }
@@ -151,7 +151,7 @@ impl Host {
         self.wall_offset_ms.fetch_add(by_ms, Ordering::Relaxed);
     }
 
-    /// Gives the machine another cluster secret. A running node reads the file again.
+    /// Gives the machine another cluster secret. A running node reloads the file.
     pub fn set_secret(&mut self, text: &str) {
         self.secret = Some(text.to_owned());
         self.write_secret();
@@ -168,8 +168,8 @@ impl Host {
         self.disk.lengths().iter().any(|(path, _)| path.ends_with(identity::FILE_NAME))
     }
 
-    /// Starts a node with the current disk. With `joins`, a founder joins instead of founding a
-    /// cluster.
+    /// Starts a node with the current disk. With `joins`, an initial member joins instead of
+    /// bootstrapping a cluster.
     pub fn start(&mut self, joins: bool) {
         self.life += 1;
         self.write_secret();
@@ -208,18 +208,18 @@ impl Host {
                 }
             };
             let result = node::run_in(config, os, outside, telemetry, stop).await;
-            net.event(&format!("{me} ends: {result:?}"));
+            net.event(&format!("{me} exits: {result:?}"));
             *exited.lock().unwrap() = Some(result);
         });
         self.net.event(&format!("{} starts", self.at));
         self.process = Some(Process { scope, inside, stop: Some(stop), exit });
     }
 
-    /// Ends the process, like `kill -9` or a power loss.
+    /// Kills the process, like `kill -9` or a power loss.
     pub async fn end(&mut self, tear: Tear) {
         let Some(process) = self.process.take() else { return };
         let has_power = tear == Tear::Everything;
-        self.net.event(&format!("{} ends by {tear:?}", self.at));
+        self.net.event(&format!("{} killed with {tear:?}", self.at));
         process.scope.end();
         self.net.silence(self.at, has_power);
         self.disk = self.disk.after_crash(tear, mix(self.plan.seed, self.life << 8 | 7));

@@ -1,6 +1,6 @@
-//! Clients that stand in line for a lock with one slot, or with two. While clients are sure that
-//! their leases last, no more of them may have the lock than it has slots. Those that came first,
-//! with the smaller tokens, get it first. For one slot, they also use the elections of etcd's API.
+//! The lock workload: clients queue for a lock with one or two slots. While their leases are
+//! certainly valid, there may be no more holders than slots. The lock is granted in the order of
+//! the fencing tokens. For one slot, they also use the elections of etcd's API.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -26,11 +26,11 @@ struct Owner {
     token: u64,
     /// When it learned that it has the lock.
     since: Instant,
-    /// Until then, its lease lasts for certain.
+    /// Its lease is certainly valid until then.
     sure_until: Instant,
 }
 
-/// A client that takes the lock again and again.
+/// A client that acquires the lock repeatedly.
 pub struct Locker {
     clients: Clients,
     random: StdRng,
@@ -86,7 +86,7 @@ impl Locker {
             let asked = Instant::now();
             match self.ask(Method::POST, &path, String::new()).await {
                 Some((200, told)) => break (told, asked),
-                // The lease has ended.
+                // The lease has expired.
                 Some((404, _)) => return,
                 _ if !*self.clients.running.borrow() => return,
                 _ => {}
@@ -100,12 +100,12 @@ impl Locker {
         }
         self.check(Owner { token, since, sure_until });
         self.keep(lease, token, sure_until).await;
-        // If nobody gets this, the lease ends by itself.
+        // If this request is lost, the lease expires.
         self.ask(Method::DELETE, &format!("/v1/leases/{lease}?"), String::new()).await;
     }
 
     /// Takes the lock as a client of etcd, which keeps its lease alive by itself. Each call that
-    /// gets no answer in time leaves the line, while the next one enters it at another node.
+    /// gets no response in time leaves the queue, while the next one enters it at another node.
     async fn campaign(&mut self) -> Option<()> {
         let id = self.call("lease/grant", &json!({"TTL": TTL.as_secs()})).await?["ID"].take();
         let candidate = json!({"name": BASE64.encode("lock-1"), "lease": id});
@@ -128,25 +128,25 @@ impl Locker {
         self.call("lease/revoke", &json!({"ID": id})).await.map(drop)
     }
 
-    /// The answer to a call of etcd's API, if the call succeeds.
+    /// The response to a call of etcd's API, if the call succeeds.
     async fn call(&mut self, name: &str, message: &Value) -> Option<Value> {
         let (status, told) =
             self.ask(Method::POST, &format!("/v3/{name}?"), message.to_string()).await?;
         (status == 200).then_some(told)
     }
 
-    /// Compares a new owner with all others. Its answer may have taken longer than that of an owner
-    /// behind it in the line.
+    /// Compares a new owner with all others. Its response may have taken longer than that of an owner
+    /// behind it in the queue.
     fn check(&self, new: Owner) {
         let mut owners = self.owners.lock().unwrap();
         let token = new.token;
         owners.push(new);
         for owner in owners.iter().filter(|owner| owner.token >= token) {
-            // Those before it in the line that still had the lock when it got it, and itself.
+            // Those before it in the queue that still had the lock when it got it, and itself.
             let before = |it: &&Owner| it.token <= owner.token && it.sure_until >= owner.since;
             let together: Vec<_> = owners.iter().filter(before).map(|it| it.token).collect();
             if together.len() > self.slots {
-                let what = format!("locker: {token} has the lock together with {together:?}");
+                let what = format!("lock client: {token} has the lock together with {together:?}");
                 self.clients.broken.lock().unwrap().push(what);
             } else if together.len() > 1 {
                 self.clients.net.count("locks_shared");
@@ -169,7 +169,7 @@ impl Locker {
                     self.is_sure(token, sure_until);
                 }
                 Some((404, _)) if Instant::now() < sure_until => {
-                    let what = format!("locker: {token} has lost the lock too early");
+                    let what = format!("lock client: {token} has lost the lock too early");
                     self.clients.broken.lock().unwrap().push(what);
                     return;
                 }

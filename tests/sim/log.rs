@@ -19,12 +19,12 @@ use tokio::sync::Notify;
 const QUEUE_MAX: usize = 4096;
 const BATCH_BYTES: u64 = 64 << 10;
 const IDLE_AFTER: Duration = Duration::from_millis(50);
-/// Pause before the log checks again whether a full disk has room.
+/// Pause before the log checks again whether a full disk has space.
 const LOOK_FOR_ROOM: Duration = Duration::from_millis(100);
 /// Maximum size of a request without its payload: frames, and the header of a new file.
 const FRAMES_BYTES: u64 = 1 << 10;
 
-/// The disk of the log. In production, the writer's thread waits until the disk has room. A task
+/// The disk of the log. In production, the writer's thread waits until the disk has space. A task
 /// must wait before it calls the writer.
 pub struct Disk {
     pub files: MemDisk,
@@ -33,7 +33,7 @@ pub struct Disk {
     pub synced_term: Arc<AtomicU64>,
 }
 
-/// The term of an encoded vote, or of the answer to a candidate. It follows one byte of version.
+/// The term of an encoded vote, or of the response to a candidate. It follows one byte of version.
 pub fn term_of(vote: &[u8]) -> u64 {
     u64::from_le_bytes(vote[1..9].try_into().unwrap())
 }
@@ -44,7 +44,7 @@ impl Disk {
         self.synced_term.store(term, Ordering::Relaxed);
     }
 
-    /// Whether the disk has room for new files with this many bytes.
+    /// Whether the disk has space for new files with this many bytes.
     fn has_room(&self, bytes: u64) -> bool {
         let files = bytes / (self.segment_bytes / 2) + 2;
         let free = self.files.space(Path::new("")).map_or(0, |space| space.free);
@@ -70,7 +70,7 @@ struct Waiting {
     is_closed: bool,
 }
 
-/// Starts the task in `process`. Each batch takes the time that `pace` returns, and is written and
+/// Starts the task in `process`. Each batch takes the time that `latency` returns, and is written and
 /// durable at the end of that time.
 pub fn spawn(
     opened: Opened,

@@ -54,14 +54,14 @@ use bitacora_os::process;
 use plan::{Fault, Plan, Weights};
 use run::Report;
 
-/// The same allocator as in the program.
+/// The same allocator as in the binary.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Counters that must not be zero if `floors` is set, besides those of the faults. Otherwise the
 /// faults had no effect.
 const SEEN: [&str; 37] = [
-    "accounts_opened_again",
+    "accounts_reset",
     "changes_waited_for",
     "compactions",
     "disks_replaced",
@@ -69,14 +69,14 @@ const SEEN: [&str; 37] = [
     "etcd_elections",
     "etcd_watches",
     "upgrades_refused",
-    "forgetful_nodes_found",
+    "disk_rollbacks_detected",
     "forwarded",
     "histories_read",
-    "journal_gaps_told",
+    "journal_gaps_reported",
     "journal_lines_checked",
     "leadership_reclaimed",
-    "keys_ended",
-    "leases_ended",
+    "keys_expired",
+    "leases_expired",
     "leases_kept_alive",
     "locks_shared",
     "locks_taken",
@@ -87,17 +87,17 @@ const SEEN: [&str; 37] = [
     "secrets_changed",
     "tokens_revoked",
     "transfers",
-    "waits_in_vain",
+    "waits_timed_out",
     "watch_lines",
-    "watches_forgotten",
+    "watches_compacted",
     "writes_cancelled",
     "writes_refused",
-    "writes_sent_again",
+    "writes_retried",
     "operator_requests_done",
     "refused_by_full_disk",
     "refused_by_full_state",
-    "removed_nodes_ended",
-    "rot_found",
+    "removed_nodes_exited",
+    "corruption_detected",
 ];
 
 /// The command line arguments.
@@ -248,7 +248,7 @@ fn one(seed: u64, asked: &Asked, twice: bool, total: &Mutex<Total>) {
             total.compared += 1;
             total.again += report.simulated;
             if again.as_ref().map(|again| again.0) != Some(report.digest) {
-                println!("seed {seed}: the same seed made another run: the simulator is not exact");
+                println!("seed {seed}: two runs of this seed differ: the simulator is not deterministic");
                 if let (Some(one), Some(Some(other))) = (&report.trace, again.map(|a| a.1)) {
                     let differs = one.iter().zip(&other).position(|(one, other)| one != other);
                     if let Some(at) = differs {
@@ -372,7 +372,7 @@ impl Total {
         let never = kinds.filter(|name| count(&[name]) == 0);
         let never = never.map(|name| format!("{name}: never"));
         let low = floors.iter().filter(|(_, was, floor)| was < floor);
-        low.map(|(what, was, floor)| format!("{was} {what}, {floor} are due"))
+        low.map(|(what, was, floor)| format!("{was} {what}, expected at least {floor}"))
             .chain(never)
             .collect()
     }

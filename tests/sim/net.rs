@@ -27,7 +27,7 @@ use crate::checks::Checks;
 /// Stands for clients and the operator, which are not nodes. Partitions do not affect them.
 pub const OUTSIDE: usize = usize::MAX;
 const ANSWER_MAX_BYTES: usize = 32 << 20;
-/// How long a client keeps an answer without end open.
+/// How long a client keeps a streaming response open.
 pub const WATCHED_FOR: Duration = Duration::from_secs(1);
 
 /// Delay, loss and duplication of messages.
@@ -48,7 +48,7 @@ pub struct Weather {
 struct Host {
     routes: Option<watch::Receiver<Routes>>,
     process: Option<Scope>,
-    /// Tells the node that a peer has closed a connection.
+    /// Notifies the node that a peer has closed a connection.
     lost: Option<watch::Sender<u64>>,
     /// A machine without power does not even refuse connections.
     has_power: bool,
@@ -70,7 +70,7 @@ struct Inner {
     counts: BTreeMap<&'static str, u64>,
     /// Checks every response when a node sends it.
     checks: Checks,
-    /// What clients and the operator show that have no token of their own.
+    /// The default token of clients and the operator.
     token: Option<HeaderValue>,
 }
 
@@ -91,7 +91,7 @@ pub struct Answer {
 pub enum NoAnswer {
     /// No process listens there, so no node has received the request.
     Refused,
-    /// The receiver ended before it responded.
+    /// The receiver exited before it responded.
     Broken,
 }
 
@@ -188,7 +188,7 @@ impl Net {
         self.inner().hosts[node].keyring = keyring;
     }
 
-    /// The keys that a node trusts now. It shows the first one.
+    /// The keys that a node trusts now. It presents the first one.
     pub fn keys(&self, node: usize) -> Vec<KeyId> {
         let Some(keyring) = self.inner().hosts[node].keyring.clone() else { return Vec::new() };
         keyring.current().secret().keys().iter().map(|key| key.id()).collect()
@@ -199,22 +199,21 @@ impl Net {
         self.inner().token = Some(token);
     }
 
-    /// Called when a process has ended.
+    /// Called when a process has exited.
     pub fn silence(&self, node: usize, has_power: bool) {
         let mut inner = self.inner();
         inner.hosts[node] = Host { has_power, ..Host::default() };
         if has_power {
-            // The machine closes the connections of a process that has ended.
+            // The machine closes the connections of a process that has exited.
             for lost in inner.hosts.iter().filter_map(|host| host.lost.as_ref()) {
                 lost.send_modify(|count| *count += 1);
             }
         }
     }
 
-    /// Has the result of a TLS handshake: each node must trust the key that the other one shows.
-    /// Notes in the request how it has come.
-    /// `sender` has the keys that the sender trusted when it sent the request: its process may have
-    /// ended since.
+    /// Simulates a TLS handshake: each node must trust the key that the other one presents. Records
+    /// the result in the request. `sender` has the keys that the sender trusted when it sent the
+    /// request, because its process may have exited since.
     fn shake_hands(
         &self,
         (from, to): (usize, usize),
@@ -231,7 +230,7 @@ impl Net {
         } else {
             let key = sender.first().filter(|key| receiver.contains(key));
             let Some(key) = key.filter(|_| sender.contains(of_receiver)) else {
-                // The operator changes the secret so that this never happens.
+                // The operator rotates the secret so that this never happens.
                 let what = format!("{from} and {to} do not trust each other");
                 self.inner().checks.violated(what);
                 return false;
@@ -267,7 +266,7 @@ impl Net {
         mut request: Request<Bytes>,
     ) -> Result<Answer, NoAnswer> {
         let name = request.uri().path().to_owned();
-        // A request that was dropped with its process may still try to leave the line of a lock.
+        // A request that was dropped with its process may still try to leave the queue of a lock.
         if from != OUTSIDE && self.inner().hosts[from].process.is_none() {
             return std::future::pending().await;
         }
@@ -345,7 +344,7 @@ async fn serve(routes: Routes, request: Request<Bytes>, (node, checks): (usize, 
     answer
 }
 
-/// What comes of an answer without end until the client closes the connection.
+/// Collects a streaming response until the client closes the connection.
 async fn watched(body: Body) -> Bytes {
     let (mut body, mut read) = (body.into_data_stream(), Vec::new());
     let deadline = Instant::now() + WATCHED_FOR;

@@ -69,7 +69,7 @@ impl Run {
         self.ask("POST", TRANSFER, "{}".to_owned())
     }
 
-    /// Asks to remove two members at once, and to transfer leadership to them meanwhile. So leaders
+    /// Requests the removal of two members at once, and leadership transfers to them meanwhile. So leaders
     /// that are about to be removed must change the members.
     pub fn hurry(&mut self, at: usize) -> bool {
         let voters = self.lasting_voters();

@@ -33,7 +33,7 @@ pub struct Plan {
     pub changes_max_bytes: u64,
     /// Maximum size of the state. 0: no client fills it.
     pub state_max_bytes: u64,
-    /// Whether nodes and clients must prove themselves.
+    /// Whether nodes and clients must authenticate.
     pub has_secret: bool,
     /// Whether nodes write a journal, and the first node is the preferred leader.
     pub has_es_lider: bool,
@@ -240,7 +240,7 @@ impl Plan {
         (0..self.nodes()).map(Self::url).collect()
     }
 
-    /// The configuration of a node. With `joins`, a founder joins instead of founding a cluster.
+    /// The configuration of a node. With `joins`, an initial member joins instead of bootstrapping.
     pub fn config(&self, at: usize, joins: bool) -> Config {
         let member = |at| Peer { name: Self::name(at), url: Self::url(at) };
         let others = (0..self.nodes()).filter(|other| *other != at).map(Self::url).collect();

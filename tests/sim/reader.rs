@@ -73,7 +73,7 @@ impl Reader {
                 }
             }
             if self.next <= last {
-                self.complain(&format!("{member} does not say what is at {last}"));
+                self.complain(&format!("{member} does not return the entry at {last}"));
             }
         }
         let parts = self.seen.into_iter().filter(|part| !part.is_empty()).enumerate();
@@ -91,7 +91,7 @@ impl Reader {
             410 => self.go_on_after_trim(&answer),
             // The node starts or stops, or its disk has failed.
             500 | 503 => {}
-            status => self.complain(&format!("it was answered {status}")),
+            status => self.complain(&format!("unexpected status {status}")),
         }
     }
 
@@ -101,7 +101,7 @@ impl Reader {
         for line in lines {
             let entry = read(&serde_json::from_slice(line).unwrap());
             if entry.index != self.next {
-                self.complain(&format!("after {} came {}", self.next, entry.index));
+                self.complain(&format!("expected index {}, got {}", self.next, entry.index));
                 return;
             }
             self.next += 1;
@@ -110,7 +110,7 @@ impl Reader {
         }
         self.clients.net.count_many("log_entries_read", count);
         if count > limit {
-            self.complain(&format!("{count} entries came, {limit} were asked for"));
+            self.complain(&format!("got {count} entries with a limit of {limit}"));
         }
     }
 
@@ -148,7 +148,7 @@ impl Reader {
 }
 
 /// The parts that cover the end of the log, up to `last`, without a gap. Parts before a gap cannot
-/// be judged: every reader missed entries there, because they were trimmed. Empty if no reader has
+/// be checked: every reader missed entries there, because they were trimmed. Empty if no reader has
 /// seen `last`.
 pub fn joined(mut parts: Vec<NodeLog>, last: u64) -> Vec<NodeLog> {
     let bounds = |part: &NodeLog| (part.entries[0].index, part.entries.last().unwrap().index);
@@ -165,7 +165,7 @@ pub fn joined(mut parts: Vec<NodeLog>, last: u64) -> Vec<NodeLog> {
     parts.into_iter().take_while(joins).collect()
 }
 
-/// Converts a transaction, as `Clients::txn` and `etcd` send it.
+/// Converts a transaction, as `ClientContext::txn_request` and `etcd` send it.
 fn read_txn(line: &Value) -> Change {
     let text = |of: &Value, name: &str| of[name].as_str().unwrap().to_owned();
     let condition = &line["if"][0];
@@ -190,7 +190,7 @@ fn read_txn(line: &Value) -> Change {
     }
 }
 
-/// Converts a line of the log for the judge.
+/// Converts a line of the log for the history checker.
 fn read(line: &Value) -> Entry {
     let text = |of: &Value, name: &str| of[name].as_str().unwrap_or_default().to_owned();
     let condition = match (&line["if_match"], &line["if_none_match"]) {
@@ -200,7 +200,7 @@ fn read(line: &Value) -> Entry {
         _ => Condition::None,
     };
     let change = match line["kind"].as_str().unwrap() {
-        // The writes of `bank`, `counter`, `filler` and `holder`, which are checked there.
+        // The writes of `bank`, `counter`, `quota_client` and `lease_client`, which are checked there.
         _ if line["idempotency_key"].is_string() => None,
         "put" => {
             Some(Change::Put { key: text(line, "key"), value: text(line, "value"), condition })
@@ -217,7 +217,7 @@ fn read(line: &Value) -> Entry {
             let pairs = operations.map(|one| (text(one, "key"), text(one, "value")));
             Some(Change::Write { pairs: pairs.collect() })
         }
-        // The writes of `locker`, and the end of leases.
+        // The writes of `lock_client`, and lease expiry.
         "txn" if line["then"][0]["op"] == "grant" => None,
         "txn" if text(&line["then"][0], "key").starts_with("lock-") => None,
         // It changes no key.

@@ -1,5 +1,5 @@
-//! One run: found a cluster, write and read during faults, end all faults, wait until the nodes
-//! agree, write and read again, and judge the history.
+//! One run: bootstrap a cluster, write and read during faults, heal all faults, wait until the
+//! nodes converge, write and read again, and check the history.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -44,7 +44,7 @@ use crate::watcher::{Keys, Watcher};
 const TICK: Duration = Duration::from_millis(20);
 /// openraft checks its own state once in this many checks.
 const OPENRAFT_EVERY: u64 = 10;
-/// Maximum time to found a cluster, and to recover after the last fault.
+/// Maximum time to bootstrap a cluster, and to recover after the last fault.
 const SOON: Duration = Duration::from_secs(60);
 const SERVED: u64 = 10;
 /// Number of clients that read the log all the time.
@@ -87,13 +87,13 @@ pub struct Run {
     pub leaving: BTreeMap<usize, Instant>,
     /// The node that lost its disk and does not vote again yet.
     pub lost_disk: Option<usize>,
-    /// The damaged byte on that disk, until the damage is found or known to be harmless.
+    /// The corrupt byte on that disk, until it is detected or known to be harmless.
     pub rot: Option<Rot>,
     /// An older copy of a node's disk.
     pub copy: Option<Copy>,
     /// The node whose disk has lost entries that the node had acknowledged.
     pub forgot: Option<RaftId>,
-    /// `None`: nodes and clients need no proof.
+    /// `None`: nodes and clients do not authenticate.
     pub secrets: Option<Secrets>,
     violations: Vec<String>,
 }
@@ -179,7 +179,7 @@ pub async fn run(plan: Plan) -> Report {
     let mut counts = net.counts();
     counts.extend(from_metrics(&metrics));
     counts.insert("leaders", run.checks.leaders());
-    counts.insert("looks", run.checks.looks());
+    counts.insert("invariant_checks", run.checks.looks());
     counts.insert("membership_changes", run.checks.changes());
     let mut violations = run.checks.violations();
     violations.append(&mut run.violations);
@@ -218,8 +218,8 @@ impl Run {
         if self.hosts[at].process.is_some() {
             return;
         }
-        // If all founders have lost their disks and no other node answers, they found a second
-        // cluster (docs/adr/0014). The operator then starts them with the instruction to join.
+        // If all initial members have lost their disks and no other node responds, they bootstrap a
+        // second cluster (docs/adr/0014). So the operator starts them in join mode.
         let founders = &self.hosts[..self.plan.founders];
         let joins = self.checks.looks() > 0 && !founders.iter().any(Host::has_identity);
         self.hosts[at].start(joins);
@@ -270,7 +270,7 @@ impl Run {
         while self.leader().is_none() {
             self.tick().await;
             if Instant::now() > deadline {
-                self.wrong("no cluster was founded".to_owned());
+                self.wrong("no cluster was bootstrapped".to_owned());
                 return;
             }
         }
@@ -333,7 +333,7 @@ impl Run {
         }
     }
 
-    /// Handles nodes that have ended by themselves.
+    /// Handles nodes that have exited.
     async fn notice_ends(&mut self) {
         for at in 0..self.hosts.len() {
             let Some(exit) = self.hosts[at].process.as_ref().and_then(|p| p.exit()) else {
@@ -347,17 +347,17 @@ impl Run {
                     self.after(wait, Later::Start(at));
                 }
                 Err(NodeError::Removed { .. }) => {
-                    self.net.count("removed_nodes_ended");
+                    self.net.count("removed_nodes_exited");
                     self.lose_disk(at).await;
                 }
-                // A full disk does not end a running node, but a node with an empty disk cannot
+                // A full disk does not stop a running node, but a node with an empty disk cannot
                 // start if the disk is full.
                 Err(error)
                     if error.is_disk_failure()
                         && (self.hosts[at].disk.has_failed()
                             || !matches!(error, NodeError::Disk(_))) =>
                 {
-                    self.net.count("ended_by_disk");
+                    self.net.count("exits_on_disk_failure");
                     // In half of the cases the machine keeps its power. Then the data of the failed
                     // call is only in its memory.
                     let goes_on: bool = self.random.random();
@@ -369,7 +369,7 @@ impl Run {
                 Err(_) if self.hosts[at].disk.has_crashed() => {}
                 Err(error) if error.is_damage() && self.ended_by_rot(at, &error).await => {}
                 Err(error) => {
-                    self.wrong(format!("{at} ended: {error}"));
+                    self.wrong(format!("{at} exited: {error}"));
                     self.end(at, Tear::Everything).await;
                     self.after(Duration::from_secs(1), Later::Start(at));
                 }
@@ -548,13 +548,13 @@ impl Run {
         self.after(wait, Later::Heal);
     }
 
-    /// Ends all faults, and starts the nodes that were to start later.
+    /// Heals all faults, and starts the nodes that were to start later.
     async fn recover(&mut self) {
         self.net.heal();
         let mut calm = self.plan.weather;
         (calm.loss, calm.slow_one_in) = (0, 0);
         self.net.set_weather(calm);
-        self.net.event("everything is mended");
+        self.net.event("all faults healed");
         let later = std::mem::take(&mut self.later);
         for (_, what) in later {
             match what {
@@ -707,7 +707,7 @@ impl Run {
         members.iter().map(|at| self.consensus(*at).unwrap().raft.view()).collect()
     }
 
-    /// Collects the log and the final state of every member, and judges the history.
+    /// Collects the log and the final state of every member, and checks the history.
     async fn finish(
         &mut self,
         clients: &Clients,
@@ -716,7 +716,7 @@ impl Run {
         (counted, money): (u64, Money),
     ) {
         let history = &clients.history;
-        // The keys of a lease go when it ends. Until then, the nodes and the watcher may differ.
+        // The keys of a lease are deleted when it expires. Until then, the nodes and the watcher may differ.
         let deadline = Instant::now() + SOON;
         while Instant::now() < deadline && self.has_leases() {
             self.tick().await;
@@ -754,7 +754,7 @@ impl Run {
             if scan.items.iter().map(wanted).collect::<Keys>() != copy {
                 self.wrong(format!("the watcher has {copy:?}, {} has {:?}", scan.node, scan.items));
             }
-            // The judge does not know additions, so the counter and the accounts are checked here.
+            // The history checker does not know additions, so the counter and the accounts are checked here.
             let counts = scan.items.extract_if(.., |item| item.key == counter::KEY);
             let count: u64 = counts.map(|item| item.value.parse::<u64>().unwrap()).sum();
             if count != counted {

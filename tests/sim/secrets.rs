@@ -1,5 +1,5 @@
-//! The cluster secret of a run. The operator changes it again and again while the cluster works, in
-//! three passes: all nodes trust the new key, then they show it, then they trust no other one.
+//! Rotates the cluster secret repeatedly while the cluster runs, in three passes: all nodes trust
+//! the new key, then they present it, then they drop the old one.
 
 use axum::http::HeaderValue;
 use bitacora_security::secret::{KeyId, Secret, generate};
@@ -8,9 +8,9 @@ use tokio::time::Instant;
 use crate::host::Host;
 use crate::run::Run;
 
-/// Where each disk has the secret. The data directory may be set aside, with all that is in it.
+/// The path of the secret: outside the data directory, which may be quarantined.
 pub const FILE: &str = "/cluster.secret";
-/// Minimum and maximum time between two passes. A request with the old token may be on its way for
+/// Minimum and maximum time between two passes. A request with the old token may be in flight for
 /// 10 s.
 const PAUSE_MS: (u64, u64) = (12_000, 40_000);
 
@@ -19,7 +19,7 @@ struct Key {
     id: KeyId,
     /// Its part of the file.
     text: String,
-    /// What an administrator shows.
+    /// The admin token.
     token: HeaderValue,
 }
 
@@ -33,7 +33,7 @@ impl Key {
     }
 }
 
-/// The secret, and how far its change is.
+/// The secret, and the progress of its rotation.
 pub struct Secrets {
     /// The keys in the files now.
     keys: Vec<Key>,

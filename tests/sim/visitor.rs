@@ -1,4 +1,4 @@
-//! A client that gets a token, writes with it, and goes on while the token is revoked. Until then,
+//! A client that gets a token, writes with it, and keeps writing while the token is revoked. Until then,
 //! the nodes must let it write its own keys. Nothing that it writes may be applied after the entry
 //! that revokes the token, however late it arrives.
 
@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::client::Clients;
 use crate::host::mix;
 
-/// Maximum number of writes in each part of a visit.
+/// Maximum number of writes in each phase of a round.
 const WRITES: u64 = 3;
 
 /// A client that gets tokens and loses them.
@@ -25,11 +25,11 @@ pub struct Visitor {
     writes: u64,
 }
 
-/// A token, and what came of its writes.
+/// A token, and the outcomes of its writes.
 #[derive(Default)]
 struct Visit {
     token: String,
-    /// What the keys of this visit begin with.
+    /// The key prefix of this round.
     prefix: String,
     /// The indexes of the acknowledged writes.
     done: Vec<u64>,
@@ -43,7 +43,7 @@ impl Visitor {
         Self { clients: clients.clone(), random, visits: 0, writes: 0 }
     }
 
-    /// Comes again and again until the clients must stop, and leaves no key.
+    /// Runs rounds until the clients must stop, and leaves no key.
     pub async fn run(mut self) {
         while *self.clients.running.borrow() {
             self.pause(3_000).await;
@@ -60,7 +60,7 @@ impl Visitor {
         tokio::time::sleep(Duration::from_millis(self.random.random_range(0..=most_ms))).await;
     }
 
-    /// `None` if no answer has shown the token. Then it is revoked, if there is one.
+    /// `None` if no response has returned the token. Then it is revoked, if there is one.
     async fn ask_for_token(&mut self, name: &str, prefix: &str) -> Option<String> {
         let wanted = json!({"name": name, "read": [prefix], "write": [prefix]});
         let request = Request::post("/v1/tokens?timeout=900ms");
@@ -99,7 +99,7 @@ impl Visitor {
             }
             self.pause(500).await;
         }
-        // The answer of an earlier request may be lost: then the index is not known.
+        // The response of an earlier request may be lost: then the index is not known.
         match (status, revoked["index"].as_u64()) {
             (200, Some(ended)) => {
                 self.clients.net.count("tokens_revoked");
@@ -112,7 +112,7 @@ impl Visitor {
         self.insist(Method::POST, "/v1/txn", delete).await;
     }
 
-    /// Compares the keys with the answers. `ended` is the entry that ended the token.
+    /// Compares the keys with the responses, given the index at which the token was revoked.
     async fn check(&mut self, name: &str, visit: &Visit, ended: u64) {
         if let Some(late) = visit.done.iter().find(|index| **index > ended) {
             self.wrong(format!("{name} has written at {late}, its token was revoked at {ended}"));
@@ -163,7 +163,7 @@ impl Visitor {
         self.ask(request).await
     }
 
-    /// Asks any node. The status is 0 without an answer.
+    /// Sends a request to a random node. The status is 0 without a response.
     async fn ask(&mut self, request: Request<Bytes>) -> (u16, Value) {
         let node = self.random.random_range(0..self.clients.plan.nodes());
         match self.clients.ask(node, request).await {
@@ -189,6 +189,6 @@ impl Visitor {
     }
 
     fn wrong(&self, what: String) {
-        self.clients.broken.lock().unwrap().push(format!("visitor: {what}"));
+        self.clients.broken.lock().unwrap().push(format!("token client: {what}"));
     }
 }

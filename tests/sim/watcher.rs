@@ -1,7 +1,7 @@
 //! Clients that watch all keys, each time at a random node, and keep a copy of them. The former
 //! value of every change must be the one in the copy, so a gap or a duplicate is found at once. Now
 //! and then they read the past again: an old state, and the changes of a key. It must be what they
-//! saw then. They also watch through etcd's API, and make the cluster forget the past.
+//! saw then. They also watch through etcd's API, and compact the history.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -32,7 +32,7 @@ pub struct Watcher {
     clients: Clients,
     random: StdRng,
     /// The next index, and the keys before it. `None` before the first watch, and after changes
-    /// were forgotten before this client saw them.
+    /// were compacted before this client saw them.
     copy: Option<(u64, Keys)>,
     /// An older copy, and the index that it belongs to.
     old: Option<(u64, Keys)>,
@@ -87,7 +87,7 @@ impl Watcher {
         self.lines.clear();
     }
 
-    /// Makes the cluster forget what was before the older copy. Then no node may still know it.
+    /// Compacts the history up to the older copy. Afterwards no node may serve it.
     async fn compact(&mut self, node: usize) {
         let Some((index, _)) = self.old.take() else { return };
         let Some(answer) = self.ask(node, etcd::compact(index + 1)).await else { return };
@@ -97,7 +97,7 @@ impl Watcher {
         let node = self.random.random_range(0..self.clients.plan.nodes());
         let target = format!("/v1/kv?limit=1&at={index}&min_index={applied}");
         if self.get(node, &target).await.is_some_and(|answer| answer.status == 200) {
-            self.complain(&format!("node {node} still knows {index}, forgotten at {applied}"));
+            self.complain(&format!("node {node} still serves {index}, compacted at {applied}"));
         }
     }
 
@@ -128,12 +128,12 @@ impl Watcher {
             410 => self.forget(),
             // The node starts or stops, or its disk has failed.
             500 | 503 => {}
-            status => self.complain(&format!("it was answered {status}")),
+            status => self.complain(&format!("unexpected status {status}")),
         }
     }
 
     fn forget(&mut self) {
-        self.clients.net.count("watches_forgotten");
+        self.clients.net.count("watches_compacted");
         self.copy = None;
         self.lines.clear();
     }
@@ -202,12 +202,12 @@ impl Watcher {
         if matches!(status, 200 | 404) && value.as_deref() != change["value"].as_str() {
             self.complain(&format!("at {index} {key} had {value:?}, but the watch said {change}"));
         }
-        // Every node gives the same answer up to the index that it has applied.
+        // Every node gives the same response up to the index that it has applied.
         let query = format!("limit=1000&consistency=stale&min_index={}", last.unwrap());
         let answer = self.get(node, &format!("/v1/history/{key}?{query}")).await;
         let Some(answer) = answer.filter(|answer| answer.status == 200) else { return };
         let told: Value = serde_json::from_slice(&answer.body).unwrap();
-        // Older changes are forgotten, or on the next page.
+        // Older changes are compacted, or on the next page.
         let first = first.max(told["complete_from"].as_u64()).max(told["next_before"].as_u64());
         let is_known = |it: &&Value| (first..=last).contains(&it["index"].as_u64());
         let told: Vec<_> = told["changes"].as_array().unwrap().iter().filter(is_known).collect();
@@ -236,7 +236,7 @@ fn key(item: &Value) -> String {
     item["key"].as_str().unwrap().to_owned()
 }
 
-/// Makes the changes of one entry. Returns what is wrong with them.
+/// Applies the changes of one entry. Returns the first mismatch.
 fn change(keys: &mut Keys, changes: &[Value], index: u64) -> Option<String> {
     for change in changes {
         let mut item = change.as_object().unwrap().clone();

@@ -22,14 +22,14 @@ pub const CALM: [&str; 4] =
 pub const BRISK: [&str; 4] =
     ["--election-timeout-min-ms", "500", "--election-timeout-max-ms", "1000"];
 
-/// A node: its place on disk and on the network, and its process while the node runs.
+/// A node's paths and address, and its process while it runs.
 pub struct Node {
     pub name: String,
     pub port: u16,
     pub data_dir: PathBuf,
     pub log_file: PathBuf,
     pub process: Option<Process>,
-    /// What `ask` and all that uses it show the node, unless the request has a token of its own.
+    /// The bearer token for requests that have none of their own.
     pub token: Option<String>,
     arguments: Vec<String>,
     environment: Vec<(String, String)>,
@@ -39,8 +39,8 @@ pub struct Node {
 
 impl Node {
     pub fn start(&mut self) {
-        assert!(self.process.is_none(), "{} runs already", self.name);
-        // Tests can also run another build of the program, such as a release.
+        assert!(self.process.is_none(), "{} is already running", self.name);
+        // Tests can also run another build of the binary, such as a release.
         let program =
             std::env::var("BITACORA_TEST_PROGRAM").unwrap_or_else(|_| BITACORA.to_owned());
         let mut words = self.wrapper.iter().map(String::as_str).chain([program.as_str()]);
@@ -89,7 +89,7 @@ impl Node {
     }
 
     fn process(&mut self) -> &mut Process {
-        self.process.as_mut().unwrap_or_else(|| panic!("{} does not run", self.name))
+        self.process.as_mut().unwrap_or_else(|| panic!("{} is not running", self.name))
     }
 
     pub fn pid(&self) -> u32 {
@@ -108,13 +108,13 @@ impl Node {
         self.process().resume();
     }
 
-    /// Sends SIGTERM, waits for the end of the process and returns the exit code.
+    /// Sends SIGTERM, waits for the process to exit and returns the exit code.
     pub fn stop(&mut self) -> i32 {
         self.process().signal(Signal::TERM);
         self.wait_for_end(SOON)
     }
 
-    /// Waits until the process ends by itself and returns the exit code.
+    /// Waits until the process exits by itself and returns the exit code.
     pub fn wait_for_end(&mut self, within: Duration) -> i32 {
         let status = self.process().wait(within);
         self.process = None;
@@ -141,7 +141,7 @@ impl Node {
         self.ask(&get("/heartbeat")).expect(200).json()
     }
 
-    /// The same, if the node answers soon. For loops that also ask nodes which hang.
+    /// The same with a short timeout, for loops that also poll hung nodes.
     pub fn heartbeat(&self) -> Option<Json> {
         let request = get("/heartbeat").within(Duration::from_secs(2));
         let response = self.try_ask(&request).ok()?;
@@ -183,7 +183,7 @@ impl Node {
                 Err(trimmed) => trimmed,
             };
             let first = trimmed.member("first_index").as_u64().unwrap();
-            assert!(first > from, "read from {from} on, and the answer is {trimmed:?}");
+            assert!(first > from, "read from {from} on, and the response is {trimmed:?}");
             from = first;
         }
     }
@@ -227,7 +227,7 @@ impl Node {
         }
     }
 
-    /// Deletes the data of the node. The other nodes are not told.
+    /// Deletes the data of the node. The other nodes are not notified.
     pub fn wipe(&mut self) {
         assert!(self.process.is_none(), "{} runs", self.name);
         std::fs::remove_dir_all(&self.data_dir).unwrap();
@@ -397,7 +397,7 @@ impl Cluster {
     }
 
     /// Creates nodes that get all their settings from these variables, like the nodes of the
-    /// original Python program (the seed). Does not start the nodes.
+    /// legacy Python program. Does not start the nodes.
     pub fn from_environments(ports: Ports, nodes: Vec<(u16, Vec<(String, String)>)>) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let nodes = nodes.into_iter().map(|(port, environment)| {
@@ -493,10 +493,10 @@ impl Cluster {
     /// at the time of this call.
     pub fn wait_until_all_follow(&self, within: Duration) -> Reign {
         let index = |node: &Node, name: &str| node.heartbeat()?[name].as_u64();
-        let goal = eventually("a node answers", within, || {
+        let goal = eventually("a node responds", within, || {
             self.nodes.iter().filter_map(|node| index(node, "commit_index")).max()
         });
-        eventually("all nodes follow one leader and have it all", within, || {
+        eventually("all nodes follow one leader and have caught up", within, || {
             let has_it = |node: &Node| index(node, "applied_index") >= Some(goal);
             self.reign().filter(|_| self.nodes.iter().all(has_it))
         })

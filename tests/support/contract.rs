@@ -30,7 +30,7 @@ fn is_of_node(request: &Request, path: &str) -> bool {
     (is_message && request.method == "POST") || request.headers.iter().any(is_forwarded)
 }
 
-/// What the document says about an endpoint.
+/// The OpenAPI operation of an endpoint.
 fn described(method: &str, path: &str) -> Option<&'static Json> {
     // A key and a call may contain slashes.
     let rest = |template: &'static str| {
@@ -56,7 +56,7 @@ pub fn check(request: &Request, response: &Response) {
     let media = media.split(';').next().unwrap_or_default();
     let code = response.header("bitacora-error-code").unwrap_or_default();
     let is_invalid_http = matches!(response.status, 400 | 414 | 431) && media.is_empty();
-    // The end of an idle connection, which the node sent before it knew the request.
+    // The node closed an idle connection before it saw the request.
     let is_farewell = response.status == 408 && code == "shutting_down";
     if is_invalid_http || is_farewell || is_of_node(request, path) {
         return;

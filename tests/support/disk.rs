@@ -30,7 +30,7 @@ pub fn flags() -> [String; 4] {
     [segment.to_owned(), number(SEGMENT), reserve.to_owned(), number(RESERVE)]
 }
 
-/// A folder for the files behind the disks. The folder is in memory if possible, because other
+/// A directory for the disk images. It is in memory if possible, because other
 /// programs also use the disk of this machine.
 pub fn folder() -> TempDir {
     let base = Path::new("/dev/shm");
@@ -54,7 +54,7 @@ impl LoopDisk {
         fs::create_dir_all(&at).unwrap();
         let disk = Self { at, image, losses: 0 };
         disk.mount();
-        // The node gets its own folder on the disk, which does not contain the ballast file.
+        // The node gets its own directory on the disk, which does not contain the ballast file.
         fs::create_dir(disk.data_dir()).unwrap();
         disk
     }
@@ -97,7 +97,7 @@ impl LoopDisk {
 
     /// A file that is written just before the power loss and never synced.
     fn last_words(&self) -> PathBuf {
-        self.at.join(format!("last-words-{}", self.losses))
+        self.at.join(format!("canary-{}", self.losses))
     }
 
     /// Mounts the file system again with what is on its device, like a machine that is switched on.
@@ -204,7 +204,7 @@ impl Strace {
         command.args(["-f", "-qq", "-o", calls.to_str().unwrap(), "-e", &format!("trace={call}")]);
         command.args(["-e", &format!("inject={fault}"), "-p", &node.pid().to_string()]);
         Self {
-            process: Process::start(command, &node.log_file.with_extension("strace-said")),
+            process: Process::start(command, &node.log_file.with_extension("strace-output")),
             calls,
         }
     }

@@ -1,4 +1,4 @@
-//! A small client of gRPC: calls with one answer, and streams in both directions.
+//! A small gRPC client for unary calls and bidirectional streams.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use tokio_rustls::TlsConnector;
 
 use super::http::PATIENCE;
 
-/// A code of gRPC, and the text of the error.
+/// A gRPC status code and its message.
 pub type Status = (u32, String);
 
 /// A connection.
@@ -64,7 +64,7 @@ impl Client {
         Self { runtime, requests, token }
     }
 
-    /// Begins a call like `KV/Range`.
+    /// Starts a call like `KV/Range`.
     pub fn begin(&mut self, method: &str) -> Stream {
         let package = match method.split_once('/') {
             Some(("Lock", _)) => "v3lockpb",
@@ -85,7 +85,7 @@ impl Client {
         Stream { runtime, asks, answer, answers: None, unread: BytesMut::new() }
     }
 
-    /// A call with one answer.
+    /// A unary call.
     pub fn call<A: Message + Default + std::fmt::Debug>(
         &mut self,
         method: &str,
@@ -128,11 +128,11 @@ impl Stream {
         self.asks.send_data([&[1][..], &length, &bytes].concat().into(), true).unwrap();
     }
 
-    /// The next answer, or the status at the end.
+    /// The next response, or the status at the end.
     pub fn next<A: Message + Default + std::fmt::Debug>(&mut self) -> Result<A, Status> {
         let runtime = self.runtime.clone();
         let next = async { tokio::time::timeout(PATIENCE, self.read()).await };
-        let frame = runtime.block_on(next).expect("an answer comes in time")?;
+        let frame = runtime.block_on(next).expect("a response arrives in time")?;
         Ok(A::decode(frame).unwrap())
     }
 

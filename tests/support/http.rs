@@ -1,4 +1,4 @@
-//! HTTP/1.1 over a plain socket, or over TLS. The client sends exactly what the test says. Errors
+//! HTTP/1.1 over a plain socket, or over TLS. The client sends exactly what the test specifies. Errors
 //! show whether a request was certainly not sent or may have been sent.
 
 use std::collections::BTreeMap;
@@ -40,7 +40,7 @@ impl Request {
         self
     }
 
-    /// Shows this token.
+    /// Adds a bearer token.
     pub fn token(self, token: &str) -> Self {
         self.header("Authorization", format!("Bearer {token}"))
     }
@@ -120,7 +120,7 @@ impl Response {
             .unwrap_or_else(|error| panic!("no JSON ({error}): {self}"))
     }
 
-    /// A member of the JSON object in the response.
+    /// A field of the JSON body.
     pub fn member(&self, name: &str) -> Json {
         self.json().get(name).cloned().unwrap_or(Json::Null)
     }
@@ -194,7 +194,7 @@ impl Connection {
         Ok(Self { stream, tls: None, unread: Vec::new(), deadline })
     }
 
-    /// Like `open`, but with TLS. If the node does not trust this client, the first answer fails.
+    /// Like `open`, but with TLS. If the node does not trust this client, the first response fails.
     pub fn encrypted(port: u16, config: &Arc<ClientConfig>) -> io::Result<Self> {
         let mut connection = Self::open(port)?;
         let name = "localhost".try_into().unwrap();
@@ -206,7 +206,7 @@ impl Connection {
     }
 
     /// Whether the server has already closed the connection. Every HTTP client checks this before
-    /// it sends a request on a kept connection.
+    /// it sends a request on a reused connection.
     pub fn is_gone(&self) -> bool {
         self.stream.set_nonblocking(true).unwrap();
         let peeked = self.stream.peek(&mut [0]);
@@ -348,7 +348,7 @@ pub struct Tail {
     events: bool,
 }
 
-/// What a `Tail` received.
+/// An item of a [`Tail`].
 #[derive(Debug, Clone, PartialEq)]
 pub enum Next {
     Entry(Json),
@@ -362,12 +362,12 @@ impl Tail {
         Self::of(port, &format!("/v1/log?follow=true&from={from}"), events)
     }
 
-    /// Opens any endless answer.
+    /// Opens the streaming response of `GET target`.
     pub fn of(port: u16, target: &str, events: bool) -> io::Result<Self> {
         Self::answering(port, get(target), events)
     }
 
-    /// Opens the endless answer to this request.
+    /// Sends the request and opens its streaming response.
     pub fn answering(port: u16, mut request: Request, events: bool) -> io::Result<Self> {
         let mut connection = Connection::open(port)?;
         if events {

@@ -1,4 +1,4 @@
-//! Clients that write as fast as the nodes answer, and record the responses.
+//! Clients that write as fast as the nodes respond, and record the responses.
 //!
 //! Every write is sent once. Client `c` begins with node `c` and uses another node for each write,
 //! so every node gets some writes. If a client cannot connect to a node, the client pauses for a
@@ -25,7 +25,7 @@ const PAIRS_EVERY: u64 = 8;
 pub const NO_CONNECTION: &str = "no connection";
 /// The same when the node closed the idle connection while the client sent the write.
 pub const CLOSED: &str = "the connection was closed";
-/// How much later than its timeout an answer may come.
+/// How much later than its timeout a response may come.
 const LATE: Duration = Duration::from_secs(8);
 const PAUSE_AFTER_REFUSAL: Duration = Duration::from_millis(10);
 
@@ -45,7 +45,7 @@ struct Shared {
     newest_term: AtomicU64,
     /// When the first write of each term was acknowledged.
     first_acks: Mutex<BTreeMap<u64, Instant>>,
-    /// Answers with fewer acknowledgements than a majority, and their terms.
+    /// Responses with fewer acknowledgements than a majority, and their terms.
     thin: Mutex<Vec<(u64, String)>>,
     /// Responses that break the contract.
     broken: Mutex<Vec<String>>,
@@ -154,7 +154,7 @@ impl Load {
         let thin = std::mem::take(&mut *self.shared.thin.lock().unwrap());
         let thin = thin.into_iter().filter(|(term, _)| *term >= self.newest_term());
         broken.extend(thin.map(|(_, answer)| format!("acked without a majority: {answer}")));
-        assert!(broken.is_empty(), "{} answers break the contract: {:#?}", broken.len(), broken);
+        assert!(broken.is_empty(), "{} responses break the contract: {:#?}", broken.len(), broken);
         writes
     }
 }

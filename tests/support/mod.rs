@@ -38,14 +38,14 @@ pub mod secret;
 
 use std::time::{Duration, Instant};
 
-/// The program under test.
+/// The binary under test.
 pub const BITACORA: &str = env!("CARGO_BIN_EXE_bitacora");
-/// Timeout for everything that should happen soon. It is long enough for busy machines.
+/// Default timeout when waiting for a condition. It is long enough for busy machines.
 pub const SOON: Duration = Duration::from_secs(30);
 /// Time between two checks of a condition.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// Waits until `look` returns a value. Panics if there is none after `within`.
+/// Polls until the closure returns a value. Panics on timeout.
 pub fn eventually<T>(what: &str, within: Duration, mut look: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + within;
     loop {
@@ -57,8 +57,8 @@ pub fn eventually<T>(what: &str, within: Duration, mut look: impl FnMut() -> Opt
     }
 }
 
-/// Checks `holds` again and again for `during`, and panics as soon as `holds` is false. Use this
-/// for events that must not happen.
+/// Polls `holds` for the given duration, and panics as soon as it is false. Use this for events
+/// that must not happen.
 pub fn throughout(what: &str, during: Duration, mut holds: impl FnMut() -> bool) {
     let deadline = Instant::now() + during;
     while Instant::now() < deadline {
@@ -70,7 +70,7 @@ pub fn throughout(what: &str, during: Duration, mut holds: impl FnMut() -> bool)
 /// Reads a number from the environment, for suites that have a long version.
 pub fn count_from_environment(name: &str, default: usize) -> usize {
     match std::env::var(name) {
-        Ok(text) => text.parse().unwrap_or_else(|_| panic!("{name}={text} is no number")),
+        Ok(text) => text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number")),
         Err(_) => default,
     }
 }

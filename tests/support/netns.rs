@@ -2,8 +2,7 @@
 //! cut the connections.
 //!
 //! Nothing is visible outside: the machine's own namespace gets no name, address, bridge or rule. A
-//! namespace exists as long as a thread of this process or a node runs in it, and the nodes end
-//! with this process. The kernel therefore removes everything at the end, even after a panic or
+//! namespace exists as long as a thread of this process or a node runs in it, and the nodes exit with this process. The kernel therefore removes everything at the end, even after a panic or
 //! `kill -9`. Suites can run at the same time.
 //!
 //! Clients connect to the loopback interface of a node's namespace, which no cut affects. A cut
@@ -79,12 +78,12 @@ impl Namespace {
 /// only enters it.
 fn enter_new() {
     let mut maker = Command::new("unshare");
-    // `cat` ends when its input is closed: at the end of this function, or with this process.
+    // `cat` exits when its input is closed: at the end of this function, or with this process.
     maker.args(["--net", "cat"]).stdin(Stdio::piped()).stdout(Stdio::null());
     let mut maker = maker.spawn().unwrap_or_else(|error| panic!("unshare: {error}: {NEEDS}"));
     let theirs = format!("/proc/{}/ns/net", maker.id());
     let ours = std::fs::read_link("/proc/self/ns/net").unwrap();
-    let namespace = eventually("unshare makes a network namespace", SOON, || {
+    let namespace = eventually("unshare creates a network namespace", SOON, || {
         let ended = maker.try_wait().unwrap();
         assert!(ended.is_none(), "unshare --net: {}: {NEEDS}", ended.unwrap());
         let new = std::fs::read_link(&theirs).ok()? != ours;
@@ -181,7 +180,7 @@ impl Network {
         http::set_door(port, Some(Arc::new(connect)));
     }
 
-    /// The words before a program's name that start the program in the node's namespace.
+    /// The command prefix that runs a program in the node's namespace.
     pub fn wrapper(&self, place: usize) -> Vec<String> {
         vec!["nsenter".to_owned(), format!("--net={}", self.nodes[place].path.display())]
     }
@@ -203,7 +202,7 @@ impl Network {
         others.for_each(|other| self.cut_both(node, other));
     }
 
-    /// Ends all cuts and returns what each cut dropped.
+    /// Removes all cuts and returns what each cut dropped.
     pub fn heal(&self) -> Vec<Dropped> {
         let mut all = Vec::new();
         for (to, node) in self.nodes.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! Processes that end with the test.
+//! Child processes that are killed when the test ends.
 
 use std::fs::File;
 use std::path::Path;
@@ -48,13 +48,13 @@ impl Process {
         self.paused = false;
     }
 
-    /// Sends SIGKILL without waiting for the end of the process.
+    /// Sends SIGKILL without waiting for the process to exit.
     pub fn strike(&mut self) {
-        assert!(self.has_ended().is_none(), "it has ended already");
+        assert!(self.has_ended().is_none(), "the process has already exited");
         self.child.kill().unwrap();
     }
 
-    /// Sends SIGKILL and waits for the end of the process.
+    /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(mut self) {
         self.strike();
         self.child.wait().unwrap();
@@ -65,7 +65,7 @@ impl Process {
     }
 
     pub fn wait(&mut self, within: Duration) -> ExitStatus {
-        eventually("the process ends", within, || self.has_ended())
+        eventually("the process exits", within, || self.has_ended())
     }
 }
 

@@ -21,7 +21,7 @@ pub fn admin_token(secret: &str) -> String {
     secret.keys()[0].admin_token().as_str().to_owned()
 }
 
-/// For clients that trust nodes with one of these keys.
+/// A TLS configuration that trusts nodes with one of these keys.
 pub fn trust(secret: &str) -> Arc<ClientConfig> {
     let authorities = Secret::parse(secret.as_bytes()).unwrap().certificates();
     let mut roots = RootCertStore::empty();
@@ -34,8 +34,8 @@ pub fn trust(secret: &str) -> Arc<ClientConfig> {
 }
 
 impl Node {
-    /// Writes the secret into this node's own file, in one step: a running node reads the file
-    /// again, and must not find half of it.
+    /// Replaces this node's secret file atomically: a running node reloads the file, and must not
+    /// see a partial write.
     pub fn write_secret(&self, secret: &str) {
         let part = self.log_file.with_extension("part");
         std::fs::write(&part, secret).unwrap();

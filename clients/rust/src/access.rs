@@ -1,4 +1,4 @@
-//! What a client needs if the nodes have a cluster secret: a token, and a CA for TLS.
+//! Client credentials for nodes with a cluster secret: a token, and a CA for TLS.
 
 use std::error::Error as StdError;
 use std::fmt;
@@ -13,7 +13,7 @@ use rustls_platform_verifier::BuilderVerifierExt;
 
 use crate::error::Error;
 
-/// What a client shows to the nodes, and how it recognises them.
+/// The token that a client sends, and the CA with which it verifies the nodes.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Access {
     /// The token, which `bitacora token create` prints.
@@ -23,7 +23,7 @@ pub struct Access {
     pub ca: Option<String>,
 }
 
-/// Shows no secret.
+/// Redacts the token.
 impl fmt::Debug for Access {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Access").finish_non_exhaustive()
@@ -31,8 +31,8 @@ impl fmt::Debug for Access {
 }
 
 impl Access {
-    /// What the environment says: the token in `BITACORA_TOKEN`, or in the file that
-    /// `BITACORA_TOKEN_FILE` names, and the CA in the file that `BITACORA_CA_FILE` names.
+    /// Reads the token from `BITACORA_TOKEN` or the file in `BITACORA_TOKEN_FILE`, and the CA from
+    /// the file in `BITACORA_CA_FILE`.
     pub fn from_environment() -> Result<Self, Error> {
         let token = match variable("BITACORA_TOKEN") {
             None => file("BITACORA_TOKEN_FILE")?,
@@ -46,12 +46,12 @@ impl Access {
         self.token.is_none() && self.ca.is_none()
     }
 
-    /// The settings for TLS, also for a program with connections of its own. `is_needed`: a URL
-    /// begins with `https://`. Otherwise the certificates of this machine are not read, which takes
-    /// time.
+    /// Builds the TLS configuration, also for callers that open their own connections. Set
+    /// `is_needed` if a URL starts with `https://`; otherwise the slow loading of the system
+    /// certificates is skipped.
     pub fn tls(&self, is_needed: bool) -> Result<ClientConfig, Error> {
         let wrong = |error: rustls::Error| {
-            Error::NotSent(format!("TLS needs a CA, which BITACORA_CA_FILE can name: {error}"))
+            Error::NotSent(format!("TLS requires a CA (set BITACORA_CA_FILE): {error}"))
         };
         #[expect(deprecated, reason = "only because ring has no post-quantum algorithms")]
         let provider = rustls::crypto::ring::default_provider();
@@ -73,16 +73,16 @@ pub(crate) fn variable(name: &str) -> Option<String> {
     value.filter(|value| !value.is_empty())
 }
 
-/// The text of the file that a variable names.
+/// Reads the file whose path is in an environment variable.
 fn file(name: &str) -> Result<Option<String>, Error> {
     let Some(path) = variable(name) else { return Ok(None) };
-    let failed = |error| Error::NotSent(format!("cannot read {path}, which {name} names: {error}"));
+    let failed = |error| Error::NotSent(format!("cannot read {path} (from {name}): {error}"));
     fs::read_to_string(&path).map(Some).map_err(failed)
 }
 
 fn roots(ca: &str) -> Result<RootCertStore, Error> {
     let wrong = || {
-        let why = "the CA is no certificate: expected what `bitacora secret ca` prints, with the \
+        let why = "the CA is not a certificate: expected what `bitacora secret ca` prints, with the \
                    line -----BEGIN CERTIFICATE-----";
         Error::NotSent(why.to_owned())
     };
@@ -93,10 +93,10 @@ fn roots(ca: &str) -> Result<RootCertStore, Error> {
     if roots.is_empty() { Err(wrong()) } else { Ok(roots) }
 }
 
-/// How the text of each failure of TLS begins.
-pub(crate) const TLS_FAILED: &str = "TLS has failed: ";
+/// The prefix of every TLS error message.
+pub(crate) const TLS_FAILED: &str = "TLS error: ";
 
-/// Says what to do if TLS is the reason for a failed connection.
+/// Returns a message with a hint if a connection failed because of TLS.
 pub(crate) fn tls_failure(error: &(dyn StdError + 'static)) -> Option<String> {
     let why = match find(error)? {
         rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
@@ -104,11 +104,11 @@ pub(crate) fn tls_failure(error: &(dyn StdError + 'static)) -> Option<String> {
              http://, and neither a token nor a CA"
                 .to_owned()
         }
-        // The second one is that of another cluster.
+        // `BadSignature` means the CA of another cluster.
         rustls::Error::InvalidCertificate(
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
         ) => "the certificate of the node is not from the CA that this client trusts. \
-              BITACORA_CA_FILE, or `bitacora login --ca`, must name a file with what `bitacora \
+              BITACORA_CA_FILE, or `bitacora login --ca`, must point to the certificate that `bitacora \
               secret ca` prints for this cluster"
             .to_owned(),
         other => other.to_string(),
@@ -116,7 +116,7 @@ pub(crate) fn tls_failure(error: &(dyn StdError + 'static)) -> Option<String> {
     Some(format!("{TLS_FAILED}{why}"))
 }
 
-/// Looks for an error of TLS among the causes of an error.
+/// Searches the source chain for a TLS error.
 fn find<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a rustls::Error> {
     let mut next = Some(error);
     while let Some(error) = next {

@@ -1,4 +1,4 @@
-//! The responses of nodes, as far as `bitacora` and this client read them.
+//! Response types, limited to the fields that `bitacora` and this client read.
 //!
 //! Parsing is lenient: a missing field is `None` or empty, and an unknown field is ignored. So a
 //! program can also talk to a cluster of another version.
@@ -31,7 +31,7 @@ pub struct Receipt {
     pub results: Vec<serde_json::Value>,
 }
 
-/// The line of one voter in a receipt.
+/// The state of one voter in a receipt.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub struct Ack {
@@ -94,7 +94,7 @@ pub struct FaultsOf {
     pub node: String,
     /// The fault that was started, if one was requested.
     pub began: Option<Fault>,
-    /// The faults that were ended, if that was requested.
+    /// The faults that were cleared, if that was requested.
     pub ended: Option<Vec<Fault>>,
     pub active: Vec<Fault>,
 }
@@ -106,7 +106,7 @@ pub struct Cluster {
     pub cluster_id: Option<String>,
     /// The name of the leader, if there is one.
     pub leader: Option<String>,
-    /// The name of the node that answers.
+    /// The name of the responding node.
     pub asked: String,
     /// `leader`, or `own`: the node found no leader and describes what it knows, which may be old.
     pub view: String,
@@ -124,7 +124,7 @@ pub struct ListedMember {
     pub lag_entries: Option<u64>,
     /// The time since it last acknowledged something to the leader.
     pub last_ack_ms: Option<f64>,
-    /// Only in a diagnosis: whether it answers, and is the node that should be at this URL.
+    /// Only in a diagnosis: whether it responds, and is the node that should be at this URL.
     pub answers: bool,
     /// Only in a diagnosis.
     pub report: Option<Report>,
@@ -136,12 +136,12 @@ pub struct ListedMember {
 pub struct Diagnosis {
     /// `ok`, `warning` or `critical`.
     pub status: String,
-    /// The name of the node that answers.
+    /// The name of the responding node.
     pub asked: String,
     pub cluster_id: Option<String>,
     /// The name of the leader that has a majority.
     pub leader: Option<String>,
-    /// The term of the node that answers.
+    /// The term of the responding node.
     pub term: u64,
     /// Whether the cluster accepts and commits writes.
     pub takes_writes: bool,
@@ -159,7 +159,7 @@ pub struct Finding {
     pub code: String,
     /// The node that it concerns.
     pub node: Option<String>,
-    /// The finding in words.
+    /// A human-readable description.
     pub what: String,
     /// What to do next.
     pub next: String,
@@ -207,11 +207,11 @@ pub struct Item {
     pub modify_index: Option<u64>,
     /// How many times the key was set since it was created.
     pub version: Option<u64>,
-    /// The lease that the key ends with.
+    /// The lease that the key is attached to.
     pub lease: Option<String>,
 }
 
-/// The last line of a log stream that the server had to end.
+/// The error line with which the server closes a log stream.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 pub struct LastWords {
     /// The error code.
@@ -258,9 +258,9 @@ pub struct Entry {
     pub format: Option<u64>,
     /// For `token`: the name of a new token.
     pub create: Option<String>,
-    /// For `token`: the id of a token that ends.
+    /// For `token`: the id of a revoked or expired token.
     pub end: Option<String>,
-    /// For `token`: why it ends.
+    /// For `token`: the reason for its removal.
     pub why: Option<String>,
     /// For `membership`: the names of the voters.
     pub voters: Vec<String>,
@@ -268,8 +268,8 @@ pub struct Entry {
     pub learners: Vec<String>,
 }
 
-/// A line of a watch: some keys as they are now, the changes of an entry, or only an index up to
-/// which nothing is missing.
+/// One line of a watch: part of the initial state, the changes of one entry, or a bookmark (an
+/// index up to which nothing is missing).
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub struct Changes {
@@ -303,7 +303,7 @@ pub struct Changed {
 pub struct History {
     /// The newest first.
     pub changes: Vec<Changed>,
-    /// Changes before this index may be forgotten.
+    /// Changes before this index may have been discarded.
     pub complete_from: u64,
 }
 
@@ -332,7 +332,7 @@ pub enum Outcome {
     NotApplied,
     /// It happened, but on fewer nodes than `acks=` asked for.
     Applied,
-    /// It may have happened, or may still happen. Also any word of a later version.
+    /// It may have happened, or may still happen. Also any value added by a later version.
     #[serde(other)]
     Unknown,
 }

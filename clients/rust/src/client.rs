@@ -1,9 +1,8 @@
 //! The HTTP client. No other file of this package uses `reqwest`.
 //!
-//! If a node does not answer, the client also asks the next node ([`race`]). A write of keys has an
-//! `Idempotency-Key`, so the cluster does it only once. A change of the members has none: it goes
-//! to a node that has just answered, and once it may have left this machine, it is never sent
-//! again.
+//! If a node does not respond, the client also tries the next one ([`race`]). Key writes carry an
+//! `Idempotency-Key`, so the cluster applies them only once. A membership change has none: it goes
+//! to a node that has just responded, and is never retried once it may have been sent.
 
 use std::fmt::Display;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -33,30 +32,30 @@ const LOCALHOST: [SocketAddr; 2] = [
     SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0),
     SocketAddr::new(IpAddr::V6(Ipv6Addr::LOCALHOST), 0),
 ];
-/// The time limit of [`Client::connect`].
+/// The timeout of [`Client::connect`].
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Nodes accept no longer time limits.
+/// The longest timeout that nodes accept.
 const TIMEOUT_MAX: Duration = Duration::from_mins(1);
 /// How much longer than the node's own timeout `exchange` waits, so that the node can still report
 /// the outcome.
 const GRACE: Duration = Duration::from_secs(1);
-/// The connect timeout is never longer. It may be short, because without a connection nothing was
-/// sent.
+/// Upper bound on the connect timeout. It can be short: without a connection, nothing was sent.
 const CONNECT_MAX: Duration = Duration::from_secs(2);
-/// Pause before a write goes to all nodes again.
+/// Delay before a write is retried on all nodes.
 const WRITE_AGAIN_AFTER: Duration = Duration::from_millis(100);
-/// How long a node may take to say its name.
+/// Timeout for the heartbeat request that identifies a node.
 const NAME_TIMEOUT: Duration = Duration::from_secs(1);
-/// A node adds headers with this prefix to each of its answers. An answer without such a header
+/// A node adds headers with this prefix to each of its responses. A response without such a header
 /// comes from another program that listens at the URL.
 const OURS: &str = "bitacora-";
-/// How the URL of a node with TLS begins.
+/// The URL prefix of a node with TLS.
 const HTTPS: &str = "https://";
-/// At these paths, the answer has no such header if the node belongs to no cluster yet, or if the
-/// client shows no token.
+/// At these paths, the response has no such header if the node belongs to no cluster yet, or if the
+/// client sends no token.
 const BEFORE_CLUSTER: [&str; 3] = ["/livez", "/readyz", "/heartbeat"];
 
-/// Asks the nodes of a cluster: the next one if a node does not answer. Clones share connections.
+/// A cluster client that fails over to the next node if one does not respond. Clones share
+/// connections.
 #[derive(Debug, Clone)]
 pub struct Client {
     http: reqwest::Client,
@@ -69,7 +68,7 @@ pub struct Client {
 /// A successful response.
 #[derive(Debug, Clone)]
 pub struct Answer {
-    /// The node that answered.
+    /// The node that responded.
     pub url: String,
     /// The body.
     pub body: Bytes,
@@ -94,7 +93,7 @@ impl Reply {
         self.headers.get(name)?.to_str().ok()
     }
 
-    /// What became of a write, if this is an error.
+    /// The outcome of a write, if this is an error.
     fn outcome(&self) -> Outcome {
         let problem = serde_json::from_slice::<Problem>(&self.body).unwrap_or_default();
         outcome_of(&Problem { status: self.status, ..problem })
@@ -133,7 +132,7 @@ impl Answer {
 
 impl Client {
     /// A client for the nodes in the variable `BITACORA_URL`, separated by commas; without it, for
-    /// those that `bitacora up` starts. [`Access::from_environment`] says what it shows to them.
+    /// those that `bitacora up` starts. [`Access::from_environment`] supplies the credentials.
     /// Each request takes at most 10 seconds.
     pub fn connect() -> Result<Self, Error> {
         let urls = variable("BITACORA_URL");
@@ -151,7 +150,7 @@ impl Client {
     }
 
     /// Like [`Client::new`], for nodes that have a cluster secret. A client with a token or a CA
-    /// speaks TLS to other machines, also if a URL begins with `http://`.
+    /// uses TLS for remote hosts, even if a URL starts with `http://`.
     pub fn with_access(
         urls: impl IntoIterator<Item = impl ToString>,
         timeout: Duration,
@@ -174,7 +173,7 @@ impl Client {
         Ok(Self { http, urls, timeout, notes: |_| (), access })
     }
 
-    /// The same client for other nodes of the cluster, with another time limit.
+    /// The same client for other nodes of the cluster, with another timeout.
     pub fn at(
         &self,
         urls: impl IntoIterator<Item = impl ToString>,
@@ -184,14 +183,14 @@ impl Client {
         Ok(Self { urls: complete_all(urls, &self.access)?, timeout, ..self.clone() })
     }
 
-    /// Calls `notes` with a line for people when a watch, a log or a lock goes on in spite of a
-    /// failure.
+    /// Sets a callback that receives a human-readable warning when a watch, a log stream or a lock
+    /// continues after a failure.
     #[must_use]
     pub fn with_notes(self, notes: fn(&str)) -> Self {
         Self { notes, ..self }
     }
 
-    /// The same client with another time limit for each request.
+    /// The same client with another timeout for each request.
     pub(crate) fn with_timeout(&self, timeout: Duration) -> Self {
         Self { timeout, ..self.clone() }
     }
@@ -201,13 +200,12 @@ impl Client {
         &self.urls
     }
 
-    /// What the client shows to the nodes.
+    /// The credentials of this client.
     pub fn access(&self) -> &Access {
         &self.access
     }
 
-    /// The URL at which this client reaches a member. What a member says of itself always begins
-    /// with `http://`.
+    /// The URL at which this client reaches a member. Advertised URLs always start with `http://`.
     pub fn url_of(&self, member: &ListedMember) -> Result<String, Error> {
         let speaks_tls = self.urls.iter().any(|url| url.starts_with(HTTPS));
         let url = &member.url;
@@ -269,12 +267,11 @@ impl Client {
             other => other,
         };
         let request = &request.clone().header("Idempotency-Key", Some(format!("{id:032x}")));
-        // The nodes that may do the write, as far as this client knows, and why it knows no more:
-        // one for each attempt. An answer says nothing about the other attempts, unless it comes
-        // from the log.
+        // One URL and reason for each attempt that may still apply the write. A response proves
+        // nothing about other attempts, unless it comes from the log.
         let open = Mutex::new(Vec::new());
         let ask = async |url: String| {
-            lock(&open).push((url.clone(), "the time is over".to_owned()));
+            lock(&open).push((url.clone(), "deadline exceeded".to_owned()));
             let reply = self.reply(request, url.clone(), until).await;
             let doubt = match &reply {
                 Ok(reply) if reply.outcome() == Outcome::Unknown => {
@@ -318,7 +315,7 @@ impl Client {
         let asked = request.asked;
         let mut urls = self.urls.clone();
         if urls.len() > 1 {
-            // A node that hangs accepts a request and never answers. So a node that is ready goes
+            // A node that hangs accepts a request and never responds. So a node that is ready goes
             // first.
             let ready = Request::new(Method::GET, "/readyz");
             let ready_until = Instant::now() + self.timeout / 2;
@@ -416,9 +413,8 @@ impl Client {
         self.send(&Request::new(Method::GET, "/v1/cluster")).await?.json()
     }
 
-    /// Adds the other members of the cluster: one may have to take over. Removes each URL at which
-    /// a node of another cluster answers, because that node must not take over. Returns whether a
-    /// node has named the members.
+    /// Adds the other cluster members as failover targets, and removes the URLs of nodes of another
+    /// cluster. Returns whether a node returned the member list.
     pub(crate) async fn add_members(&mut self) -> bool {
         let Ok(mut cluster) = self.cluster().await else { return false };
         let heartbeats = self.heartbeats().await;
@@ -444,7 +440,7 @@ impl Client {
         true
     }
 
-    /// Sends a request once. An answer that does not come from a node is an error.
+    /// Sends a request once. A response that does not come from a node is an error.
     async fn attempt(
         &self,
         request: &Request,
@@ -477,18 +473,18 @@ impl Client {
 
 /// A long or endless response, read in parts.
 pub struct Download {
-    /// The node that answers.
+    /// The responding node.
     pub url: String,
     /// The length of the body in bytes, if known.
     pub length: Option<u64>,
     response: reqwest::Response,
     patience: Duration,
-    /// The beginning of the next line.
+    /// Buffered start of the next line.
     rest: BytesMut,
 }
 
 impl Download {
-    /// The next part; `None` at the end. A response that is cut off is an error.
+    /// The next chunk; `None` at the end. A truncated response is an error.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
         let lost = |why| Error::Lost { url: self.url.clone(), why, asked: Asked::Read };
         match timeout(self.patience, self.response.chunk()).await {
@@ -517,8 +513,8 @@ fn take_line(buffer: &mut BytesMut) -> Option<Bytes> {
     Some(line.slice(..end))
 }
 
-/// Whether the user has chosen the nodes. Otherwise there is one URL or the default, which only
-/// serves to find all members.
+/// Whether the user listed the nodes explicitly. A single URL or the default is only used to
+/// discover the members.
 pub fn are_chosen(urls: &[impl AsRef<str>]) -> bool {
     urls.len() > 1 && !LOCAL_NODES.split(',').eq(urls.iter().map(|url| authority(url.as_ref())))
 }
@@ -535,8 +531,8 @@ fn complete_all(
     urls.into_iter().map(|url| complete(&url.to_string(), access)).collect()
 }
 
-/// Completes the URL of a node: its scheme may be left out. Others on the way to another machine
-/// must not read the token, so `http://` becomes `https://`.
+/// Normalizes a node URL, whose scheme is optional. For remote hosts, `http://` becomes `https://`
+/// to protect the token in transit.
 fn complete(url: &str, access: &Access) -> Result<String, Error> {
     let url = url.trim().trim_end_matches('/');
     let wrong = || {
@@ -565,7 +561,7 @@ fn shown(access: &Access) -> Result<HeaderMap, Error> {
     let mut headers = HeaderMap::new();
     if let Some(token) = &access.token {
         let value = HeaderValue::from_str(&format!("Bearer {}", token.trim()));
-        let wrong = |_| Error::NotSent("the token has a character that no token has".to_owned());
+        let wrong = |_| Error::NotSent("the token contains an invalid character".to_owned());
         let mut value = value.map_err(wrong)?;
         value.set_sensitive(true);
         headers.insert(AUTHORIZATION, value);
@@ -621,7 +617,7 @@ mod tests {
         format!("http://{}", listener.local_addr().unwrap())
     }
 
-    /// A node that is the only member of its cluster. All its answers have the same text.
+    /// A node that is the only member of its cluster. All its responses have the same text.
     fn only_member(cluster: &str) -> Router {
         let member = r#"{"name":"node1","url":"http://host1:5000"}"#;
         let text = format!(
@@ -651,7 +647,7 @@ mod tests {
         for url in ["host1:5000", "http://host1:5000", "HTTPS://host1:5000"] {
             assert_eq!(completed(url), "https://host1:5000");
         }
-        // A client with a CA asks the local nodes to prove what they are.
+        // A client with a CA also verifies local nodes.
         let ca = Access { ca: Some("-----BEGIN…".to_owned()), ..token() };
         assert_eq!(complete("127.0.0.1:5000", &ca).unwrap(), "https://127.0.0.1:5000");
         assert_eq!(complete("http://host1:5000", &Access::default()).unwrap(), "http://host1:5000");

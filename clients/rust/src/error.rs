@@ -1,4 +1,4 @@
-//! Errors of requests: what is known about a write, and what to do.
+//! Request errors, with the outcome of the write and a hint for the user.
 
 use std::fmt::Display;
 
@@ -14,11 +14,11 @@ pub enum Asked {
     Write,
     /// It changes keys, and has this `Idempotency-Key`: 32 hexadecimal digits.
     WriteWithId(u128),
-    /// It gives a lease its whole time again.
+    /// It resets the TTL of a lease.
     KeepAlive,
     /// It changes the members or the leader.
     Change,
-    /// It creates or ends a token.
+    /// It creates or revokes a token.
     Token,
 }
 
@@ -42,7 +42,7 @@ pub struct NoReply {
     pub why: String,
 }
 
-/// Why a request failed. The text says what to do; [`Error::outcome`] says what became of a write.
+/// Why a request failed. The message has a hint; [`Error::outcome`] returns the outcome of a write.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the texts of the variants show what their fields are")]
 pub enum Error {
@@ -55,7 +55,7 @@ pub enum Error {
         body: String,
         asked: Asked,
     },
-    /// No node answered. A write was not sent to any of them.
+    /// No node responded. A write was not sent to any of them.
     #[error("{}", unreachable_text(tries, *asked))]
     Unreachable { tries: Vec<(String, NoReply)>, asked: Asked },
     /// The connection failed after the request may have been sent.
@@ -64,10 +64,10 @@ pub enum Error {
     /// A successful response does not have the format that docs/api.md describes.
     #[error("{url} sent a response that this version of bitacora does not understand: {why}")]
     BadAnswer { url: String, why: String },
-    /// Nothing was sent, because the request or a URL is not possible.
+    /// Nothing was sent, because the request or a URL is invalid.
     #[error("{0}")]
     NotSent(String),
-    /// The lock ended before the work that needs it.
+    /// The lock was lost before the protected work finished.
     #[error(
         "the lock was lost before the work ended: {0}\nanother client may have had the lock since \
          then; check what both have changed"
@@ -89,7 +89,7 @@ impl Error {
         }
     }
 
-    /// Whether the cause may pass, so that the same request may succeed later.
+    /// Whether the error is transient, so that a retry may succeed.
     pub fn may_pass(&self) -> bool {
         match self {
             Self::Refused { problem, .. } => problem.status >= 500,
@@ -112,8 +112,8 @@ impl Error {
     }
 }
 
-/// Whether an answer to a write with an `Idempotency-Key` comes from the log, so that each leader
-/// gives the same one. Any other answer says nothing about an earlier attempt.
+/// Whether a response to a write with an `Idempotency-Key` comes from the log, so that each leader
+/// gives the same one. Any other response proves nothing about an earlier attempt.
 pub(crate) const fn is_decided(status: u16) -> bool {
     matches!(status, 200..300 | 404 | 409 | 412 | 422)
 }
@@ -130,7 +130,7 @@ pub(crate) fn outcome_of(problem: &Problem) -> Outcome {
     problem.outcome.unwrap_or(if is_refused { Outcome::NotApplied } else { Outcome::Unknown })
 }
 
-/// Each cause once, with the URLs of all nodes that it concerns.
+/// Groups the node URLs by the cause of their failure.
 pub fn by_cause<T: PartialEq>(
     tries: impl IntoIterator<Item = (impl Display, T)>,
 ) -> Vec<(String, T)> {
@@ -202,7 +202,7 @@ fn lost_text(url: &str, why: &str, asked: Asked) -> String {
     if asked == Asked::Read { text } else { format!("{text}\n{}", unknown_text(url, asked)) }
 }
 
-/// Says that the outcome is not known, and what shows it.
+/// Describes an unknown outcome and how to look it up.
 fn unknown_text(url: &str, asked: Asked) -> String {
     let shows = match asked {
         Asked::Read | Asked::Write => "`bitacora log` or a read".to_owned(),

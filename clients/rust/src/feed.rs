@@ -1,7 +1,7 @@
-//! Reads a stream without end, and survives the loss of the node that it comes from.
+//! Follows a stream and fails over when its node is lost.
 //!
-//! The stream continues at the next index on another node. Nothing comes twice or is left out. If
-//! the next index is no longer kept, the stream ends with an error.
+//! The stream resumes at the next index on another node, without duplicates or gaps. If that index
+//! is no longer retained, the stream ends with an error.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -15,13 +15,13 @@ use crate::client::{Client, Download, are_chosen};
 use crate::error::{Asked, Error};
 use crate::request::Request;
 
-/// The pause between attempts while no node answers.
+/// The delay between attempts while no node responds.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
 /// A node sends something at least every 5 s. After this time without data, the connection is lost.
 const SILENCE_MAX: Duration = Duration::from_secs(12);
 /// The errors after which the stream ends. Another node would hardly have older entries.
 const GONE: [&str; 2] = ["log_trimmed", "changes_forgotten"];
-/// What stands before the data of a server-sent event.
+/// The prefix of a data line in a server-sent event.
 const DATA: &[u8] = b"data: ";
 
 /// Changes of keys, or entries of the log, as they come.
@@ -36,8 +36,8 @@ impl<T> Feed<T> {
         Self { lines, parse, waiting: VecDeque::new() }
     }
 
-    /// Waits for the next change or entry. It is an error if no node has sent anything for the time
-    /// limit of the client; the next call tries to go on. A cancelled call leaves nothing out.
+    /// Waits for the next change or entry. Fails if no node sends anything within the client's
+    /// timeout; the next call tries to resume. This method is cancel safe.
     pub async fn next(&mut self) -> Result<T, Error> {
         loop {
             if let Some(next) = self.waiting.pop_front() {
@@ -70,8 +70,8 @@ pub struct Lines {
     has_all: bool,
     request: Request,
     next: Option<u64>,
-    /// Lines that were not returned yet. The keys as they are wait here until all have come: if
-    /// their node fails before, the next node begins again.
+    /// Lines not returned yet. The initial state is buffered until it is complete: if its node
+    /// fails first, the next node starts over.
     waiting: VecDeque<Line>,
     stream: Option<Download>,
     /// When the last stream was opened, and the next index at that time.
@@ -83,7 +83,7 @@ pub struct Lines {
 }
 
 impl Lines {
-    /// The stream that `request` asks for, with the entries or changes from an index on.
+    /// Creates the stream for `request`, starting at index `from`.
     pub fn new(client: Client, request: Request, from: Option<u64>) -> Self {
         Self {
             has_all: are_chosen(client.urls()),
@@ -102,7 +102,7 @@ impl Lines {
     pub fn request(&self) -> Request {
         let mut request = self.request.clone();
         if self.next.is_some() {
-            // The keys as they are come only at the beginning.
+            // The initial state is requested only once.
             request.query.retain(|(name, _)| *name != "state");
         }
         request.query("from", self.next)
@@ -159,8 +159,7 @@ impl Lines {
         Ok(Some(Line { url, text }))
     }
 
-    /// Prepares to go on at another node. Returns the error if no node has sent anything for too
-    /// long.
+    /// Prepares to resume on another node. Returns the error once the deadline has passed.
     async fn change_node(&mut self, error: Error) -> Result<(), Error> {
         self.stream = None;
         self.waiting.clear();
@@ -195,7 +194,7 @@ impl Lines {
     }
 }
 
-/// Why a node has ended its stream.
+/// Converts the error line with which a node closed its stream.
 fn ended(url: String, LastWords { error, detail }: LastWords) -> Error {
     let asked = Asked::Read;
     if !GONE.contains(&error.as_str()) {

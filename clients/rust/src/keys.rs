@@ -1,4 +1,4 @@
-//! What most programs need: keys, transactions, the log, watches and locks.
+//! The high-level API: keys, transactions, the log, watches and locks.
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -56,7 +56,7 @@ impl Client {
         }
     }
 
-    /// Appends one entry to the log, which sets each member of a JSON object as a key.
+    /// Appends one entry to the log, which sets each field of a JSON object as a key.
     pub async fn write(&self, object: &impl Serialize) -> Result<Receipt, Error> {
         self.post("/write", object).await
     }
@@ -69,7 +69,7 @@ impl Client {
 
     async fn post(&self, path: &str, document: &impl Serialize) -> Result<Receipt, Error> {
         let body = serde_json::to_vec(document)
-            .map_err(|error| Error::NotSent(format!("this is not possible in JSON: {error}")))?;
+            .map_err(|error| Error::NotSent(format!("cannot serialize to JSON: {error}")))?;
         let request = Request::new(Method::POST, path)
             .header("Content-Type", Some("application/json"))
             .timeout(self.timeout)
@@ -77,14 +77,14 @@ impl Client {
         self.send(&request).await?.json()
     }
 
-    /// The entries of the log from an index on, then each new one, without end. An older entry than
-    /// the nodes keep is an error with the code `log_trimmed`.
+    /// Follows the log from index `from`. If that entry is no longer retained, the feed fails with
+    /// the code `log_trimmed`.
     pub fn log(&self, from: u64) -> Feed<Entry> {
         let request = Request::new(Method::GET, "/v1/log").query("follow", Some(true));
         Feed::new(Lines::new(self.clone(), request, Some(from)), entry)
     }
 
-    /// The keys with a prefix as they are, each as a `put`, then each change, without end.
+    /// Watches a prefix: yields each existing key as a `put`, then every change.
     pub fn watch(&self, prefix: &str) -> Feed<Changed> {
         let request = Request::new(Method::GET, "/v1/watch")
             .query("prefix", Some(prefix))

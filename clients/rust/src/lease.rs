@@ -27,18 +27,18 @@ pub struct Lease {
 }
 
 /// The request for a new lease. `ttl` is how long it lasts without a keep-alive, like `30s`. The
-/// answer is a [`Lease`].
+/// response is a [`Lease`].
 pub fn grant(ttl: &str) -> Request {
     let request = Request::new(Method::POST, PATH).header("Content-Type", Some("application/json"));
     request.body(json!({"ttl": ttl}).to_string())
 }
 
-/// The keep-alive for a lease, which gives it its whole time again.
+/// The keep-alive request, which resets the TTL of a lease.
 pub fn keep(lease: &str) -> Request {
     Request::new(Method::POST, format!("{PATH}/{lease}/keepalive")).asks(Asked::KeepAlive)
 }
 
-/// The request that ends a lease and removes its keys.
+/// The request that revokes a lease and removes its keys.
 pub fn revoke(lease: &str) -> Request {
     Request::new(Method::DELETE, format!("{PATH}/{lease}"))
 }

@@ -19,7 +19,7 @@ pub use feed::Feed;
 pub use lock::Lock;
 pub use request::Request;
 
-/// What `bitacora` itself needs besides: streams as they are sent, and facts about the API.
+/// Low-level items for the `bitacora` binary: raw streams and API helpers.
 pub mod tools {
     pub use crate::client::{Download, LOCAL_NODES, Reply, are_chosen, authority};
     pub use crate::error::by_cause;

@@ -1,6 +1,6 @@
-//! A lock that only one client has at a time.
+//! A distributed lock.
 //!
-//! `POST /v1/locks/{name}` waits in line for the lock, and the lease of this client keeps it.
+//! `POST /v1/locks/{name}` queues for the lock, and the client's lease holds it.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -13,18 +13,18 @@ use crate::error::{Asked, Error, is_denied};
 use crate::lease::{self, Lease};
 use crate::request::{Request, milliseconds};
 
-/// How long a lock stays taken if its owner can no longer be heard, unless [`Lock::ttl`] is called.
+/// How long a lock stays held without keep-alives, unless [`Lock::ttl`] is called.
 const TTL: Duration = Duration::from_secs(10);
 /// Pause after a request that failed.
 const RETRY: Duration = Duration::from_millis(200);
 /// A free lock can be taken within this time.
 const WAIT_MIN: Duration = Duration::from_secs(1);
-/// The longest pause between two keep-alives. So a lock that was taken away is soon noticed.
+/// The longest interval between keep-alives, so that a revoked lock is noticed soon.
 const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(3);
 /// Why a lock may be lost, if nothing else is known.
 const SILENCE: &str = "no node has confirmed it in time";
 
-/// A lock, or a place in the line for it. [`Client::lock`] makes it, and [`Lock::run`] uses it.
+/// A lock, or a position in its queue. Created by [`Client::lock`] and used with [`Lock::run`].
 pub struct Lock {
     client: Client,
     path: String,
@@ -34,7 +34,7 @@ pub struct Lock {
     owner: String,
     /// The id of the newest lease.
     lease: Option<String>,
-    /// Until then, the lease lasts for certain.
+    /// The lease is guaranteed to be valid until then.
     sure_until: Mutex<Instant>,
 }
 
@@ -52,8 +52,7 @@ impl Lock {
         }
     }
 
-    /// How long the lock stays taken if this program can no longer be heard: from 2 seconds. By
-    /// default, 10 seconds.
+    /// Sets how long the lock stays held without keep-alives: at least 2 seconds, 10 by default.
     #[must_use]
     pub fn ttl(self, ttl: Duration) -> Self {
         Self { ttl, ..self }
@@ -71,19 +70,19 @@ impl Lock {
         Self { slots, ..self }
     }
 
-    /// What others see of this client.
+    /// Sets the owner label that other clients see.
     #[must_use]
     pub fn owner(self, owner: impl Into<String>) -> Self {
         Self { owner: owner.into(), ..self }
     }
 
-    /// Waits for the lock, does the work, and gives the lock back. The work gets a number that
+    /// Acquires the lock, runs `work`, and releases the lock. `work` receives a fencing token that
     /// grows with each owner: other systems can refuse a smaller one than they have seen.
     ///
     /// If the lock is lost, the work is dropped at its next `.await`. The error is
-    /// [`Error::LockLost`], also if the work has ended by then. If others have the lock for too
+    /// [`Error::LockLost`], also if the work has finished by then. If others have the lock for too
     /// long, the error is [`Error::Refused`] with the code `lock_taken`. If this call is cancelled,
-    /// the lock ends after its `ttl`.
+    /// the lock expires after its `ttl`.
     pub async fn run<T>(mut self, work: impl AsyncFnOnce(u64) -> T) -> Result<T, Error> {
         let done = match self.take().await {
             // The work may be dropped: the error says that it did not end.
@@ -98,7 +97,7 @@ impl Lock {
         done.and_then(|done| kept.map(|()| done))
     }
 
-    /// Waits for the lock. Returns a number that grows with each owner. From then on, and also if
+    /// Acquires the lock and returns its fencing token. From then on, and also if
     /// this call is cancelled, call [`Lock::lost`] and [`Lock::release`].
     pub async fn take(&mut self) -> Result<u64, Error> {
         if !are_chosen(self.client.urls()) {
@@ -115,20 +114,20 @@ impl Lock {
                 self.again_after(error, until, &mut is_told).await?;
                 continue;
             }
-            // Cancel-safe: a lease that has ended takes its key out of the line.
+            // Cancel-safe: when a lease expires, its key leaves the queue.
             tokio::select! {
                 token = self.wait_in_line(until) => {
                     if let Some(token) = token? {
                         return Ok(token);
                     }
                 }
-                // The cluster could not be reached for a while. Stand in line again.
+                // The cluster was unreachable for a while. Queue again.
                 _ = self.lost() => {}
             }
         }
     }
 
-    /// Gets a new lease, with which this client stands in line.
+    /// Obtains a new lease to queue with.
     async fn join_line(&mut self) -> Result<(), Error> {
         let asked = Instant::now();
         let granted = self.client.send(&lease::grant(&milliseconds(self.ttl))).await?;
@@ -137,8 +136,7 @@ impl Lock {
         Ok(())
     }
 
-    /// Waits until this client has the lock, and returns the token. `None` if the client is no
-    /// longer in line.
+    /// Waits for the lock and returns the fencing token; `None` if the client is no longer queued.
     async fn wait_in_line(&self, until: Option<Instant>) -> Result<Option<u64>, Error> {
         let timeout = self.client.timeout;
         // A busy cluster gets more time to say whether others have the lock.
@@ -147,7 +145,7 @@ impl Lock {
         loop {
             let left = until.map(|until| until.saturating_duration_since(Instant::now()));
             let wait = left.map_or(timeout, |left| left.max(WAIT_MIN));
-            // With the same lease, a client may ask again and again.
+            // The request is idempotent for the same lease.
             let ask = Request::new(Method::POST, &self.path)
                 .query("lease", self.lease.as_ref())
                 .query("slots", Some(self.slots))
@@ -161,7 +159,7 @@ impl Lock {
                 Err(Error::Refused { problem, .. })
                     if problem.code == "lock_taken"
                         && until.is_none_or(|until| Instant::now() < until) => {}
-                // The lease has ended, for example because this machine was suspended.
+                // The lease has expired, for example because this machine was suspended.
                 Err(Error::Refused { problem, .. }) if problem.code == "lease_not_found" => {
                     return Ok(None);
                 }
@@ -170,8 +168,7 @@ impl Lock {
         }
     }
 
-    /// Sends keep-alives. Returns when it is no longer certain that this client has the lock, and
-    /// why.
+    /// Sends keep-alives until the lock may have been lost, and returns the reason.
     pub async fn lost(&self) -> String {
         let Some(lease) = &self.lease else { return "it was not taken".to_owned() };
         // A node that hangs must leave time to ask others.
@@ -203,15 +200,15 @@ impl Lock {
         }
     }
 
-    /// Gives the lock back, or the place in line. If no node answers, the lease ends by itself. The
-    /// error [`Error::LockLost`] says that the lease may have ended before.
+    /// Releases the lock or leaves the queue. If no node responds, the lease expires by itself.
+    /// [`Error::LockLost`] means that the lease may have expired earlier.
     pub async fn release(self) -> Result<(), Error> {
         let Some(lease) = &self.lease else { return Ok(()) };
         let sure_until = *lock(&self.sure_until);
         let was_sure = Instant::now() < sure_until;
         match self.client.send(&lease::revoke(lease)).await {
-            // The lease has ended too early, for example because this machine was suspended. After
-            // `sure_until`, it may have ended while this request was under way.
+            // The lease has expired too early, for example because this machine was suspended. After
+            // `sure_until`, it may have expired while this request was in flight.
             Err(Error::Refused { problem, .. })
                 if problem.code == "lease_not_found" && Instant::now() < sure_until =>
             {
@@ -222,7 +219,7 @@ impl Lock {
         }
     }
 
-    /// Waits a moment if another try may succeed. Tells the first failure.
+    /// Sleeps before a retry if the error is transient. Reports only the first failure.
     async fn again_after(
         &self,
         error: Error,
@@ -253,7 +250,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let deploy = Client::new([url], Duration::from_secs(5)).unwrap().lock("deploy").unwrap();
-        // The lease has ended when the client gives it back.
+        // The lease has expired when the client gives it back.
         let answer = |method: Method| async move {
             let (status, kind, text) = if method == Method::DELETE {
                 (StatusCode::NOT_FOUND, "application/problem+json", r#"{"code":"lease_not_found"}"#)

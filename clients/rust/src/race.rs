@@ -1,6 +1,6 @@
-//! Asks several nodes the same question and returns the first good response.
+//! Hedged requests: tries several nodes and returns the first good response.
 //!
-//! If a node fails, the next one is asked at once. If a node is silent, the next one is asked as
+//! If a node fails, the next one is tried at once. If a node is silent, the next one is tried as
 //! well, and the first response counts. Several nodes may get the request, so this is only for
 //! reads and for writes with an `Idempotency-Key`.
 
@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::error::NoReply;
 
-/// How long a node may be silent before the next one is asked as well. Shorter if the deadline is
+/// How long a node may be silent before the next one is tried as well. Shorter if the deadline is
 /// near.
 const PATIENCE: Duration = Duration::from_millis(500);
 
@@ -51,7 +51,7 @@ where
                 }
             }
             Err(_) if Instant::now() < until => {}
-            // All nodes have answered or failed, or the time is over.
+            // All nodes have responded or failed, or the deadline has passed.
             Ok(None) | Err(_) => break,
         }
     }
@@ -71,7 +71,7 @@ mod tests {
         (0..count).map(|at| format!("http://n:{}", 5000 + at)).collect()
     }
 
-    /// Plays nodes that answer after some milliseconds. Returns the result and how long it took.
+    /// Simulates nodes that respond after a delay. Returns the result and the elapsed time.
     async fn play(answers: &[(u64, Result<u16, &str>)]) -> (Result<u16, usize>, Duration) {
         let urls = urls(answers.len().try_into().unwrap());
         let began = Instant::now();
@@ -94,7 +94,7 @@ mod tests {
         let ms = Duration::from_millis;
         assert_eq!(play(&[(NEVER, Ok(1)), (10, Ok(2)), (0, Ok(3))]).await, (Ok(2), ms(510)));
         assert_eq!(play(&[(600, Ok(1)), (200, Ok(2))]).await, (Ok(1), ms(600)));
-        assert_eq!(play(&[(20, Ok(1)), (0, Ok(2))]).await, (Ok(1), ms(20)), "only one is asked");
+        assert_eq!(play(&[(20, Ok(1)), (0, Ok(2))]).await, (Ok(1), ms(20)), "only one is tried");
     }
 
     #[tokio::test(start_paused = true)]

@@ -19,7 +19,7 @@ const ALL_BUT_SLASH: AsciiSet = EVERYTHING_RESERVED.remove(b'/');
 pub struct Request {
     /// The method.
     pub method: Method,
-    /// The path: percent-encoded, with its leading slash. [`key_path`] makes that of a key.
+    /// The path: percent-encoded, with its leading slash. [`key_path`] builds one for a key.
     pub path: String,
     /// Query parameters in order, not encoded.
     pub query: Vec<(&'static str, String)>,

@@ -1,4 +1,4 @@
-//! `bitacora cluster`: shows and changes the members, and hands over leadership.
+//! `bitacora cluster`: shows and changes the members, and transfers leadership.
 
 use std::time::Duration;
 
@@ -23,11 +23,11 @@ pub struct ClusterArgs {
 
 #[derive(Debug, clap::Subcommand)]
 enum Verb {
-    /// List the members, as the leader sees them
+    /// List the members as seen by the leader
     Members(ClientArgs),
     /// Add a node that was started with --join wait
     ///
-    /// The node joins as a learner, and becomes a voter by itself when it has caught up.
+    /// The node joins as a learner and is promoted automatically once it has caught up.
     ///
     /// Example: bitacora cluster add host4:5000
     Add {
@@ -42,7 +42,7 @@ enum Verb {
     },
     /// Remove a member
     ///
-    /// The process of the removed member ends by itself, with exit code 76.
+    /// The removed member exits with code 76.
     ///
     /// Example: bitacora cluster remove node4 --dry-run
     Remove {
@@ -51,9 +51,9 @@ enum Verb {
         #[command(flatten)]
         change: ChangeArgs,
     },
-    /// Turn a learner into a voter
+    /// Promote a learner to voter
     ///
-    /// Only needed for nodes that joined as learners. Other nodes become voters by themselves.
+    /// Only needed for nodes that joined as learners. Other nodes are promoted automatically.
     Promote {
         /// The name of the learner
         name: NodeName,
@@ -66,22 +66,22 @@ enum Verb {
     Replace {
         /// The voter to remove
         old: NodeName,
-        /// The learner that becomes a voter instead
+        /// The learner to promote in its place
         new: NodeName,
         #[command(flatten)]
         change: ChangeArgs,
     },
-    /// Hand leadership to another voter
+    /// Transfer leadership to another voter
     Transfer(TransferArgs),
 }
 
-/// The options of all changes of the members.
+/// Options common to all membership changes.
 #[derive(Debug, clap::Args)]
 struct ChangeArgs {
     /// Show what would happen and whether the cluster would still accept writes; change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Make the change even if the cluster may stop accepting writes
+    /// Apply the change even if the cluster may stop accepting writes
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -90,16 +90,16 @@ struct ChangeArgs {
 
 #[derive(Debug, clap::Args)]
 struct TransferArgs {
-    /// The name of the next leader [default: the follower that is most up to date]
+    /// The name of the new leader [default: the most up-to-date follower]
     to: Option<NodeName>,
-    /// Do nothing if the node that is asked is not the leader
+    /// Do nothing unless the contacted node is the leader
     #[arg(long)]
     if_leader: bool,
     /// Show what would happen; change nothing
     #[arg(long)]
     dry_run: bool,
-    /// End the command only after this time, also if it failed. For hooks that run before a node
-    /// stops, while clients still send requests to it
+    /// Wait this long before exiting, even after a failure. For pre-stop hooks, while clients still
+    /// send requests to the node
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     linger: Option<Duration>,
     #[command(flatten)]
@@ -121,8 +121,7 @@ pub async fn cluster(args: ClusterArgs) -> Result<Exit, Failure> {
             let exit = decide(Request::new(Method::DELETE, path(&name, "")), change).await?;
             if has_secret {
                 output::note(&format!(
-                    "while {name} has the cluster secret, it can come back. Only a new secret \
-                     shuts it out: `bitacora secret add`"
+                    "while {name} has the cluster secret, it can rejoin. To lock it out, rotate the secret: `bitacora secret add`"
                 ));
             }
             Ok(exit)
@@ -166,7 +165,7 @@ fn own_view(cluster: &Cluster) -> String {
         || "it knows no leader".to_owned(),
         |leader| format!("its leader is {leader}, which has not confirmed it"),
     );
-    format!("bitacora: this is the view of {who} alone and may be old: {leader}")
+    format!("bitacora: this is the view of {who} alone and may be stale: {leader}")
 }
 
 fn listed(cluster: &Cluster) -> String {
@@ -215,14 +214,14 @@ async fn transfer(args: TransferArgs) -> Result<Exit, Failure> {
         let asked: Heartbeat = answer.json()?;
         client = client.at([answer.url], args.client.timeout)?;
         if asked.role != "leader" {
-            let why = format!("{} is not the leader: nothing to hand over", asked.node);
+            let why = format!("{} is not the leader: nothing to transfer", asked.node);
             return Ok(nothing_to_do(&why, args.client.output));
         }
     }
     let answer = match client.send(&request).await {
         // The node has lost leadership since its heartbeat.
         Err(Error::Refused { problem, .. }) if args.if_leader && problem.code == "not_leader" => {
-            let why = "the node is no longer the leader: nothing to hand over";
+            let why = "the node is no longer the leader: nothing to transfer";
             return Ok(nothing_to_do(why, args.client.output));
         }
         answer => answer?,
@@ -279,7 +278,7 @@ impl ClusterHealth {
             names => format!("; learners {}", names.join(", ")),
         };
         format!(
-            "voters {} ({} answer, a majority is {}, {} more may fail){learners}",
+            "voters {} ({} responding, quorum {}, failure tolerance {}){learners}",
             self.voters.join(", "),
             self.answering,
             self.quorum,
@@ -327,11 +326,11 @@ mod tests {
         .unwrap();
         let told = plan.told();
         assert!(told.starts_with("would be refused: node3 is removed\n"), "{told}");
-        assert!(told.contains("before: voters a, b (2 answer, a majority is 2, 0 more may fail)"));
+        assert!(told.contains("before: voters a, b (2 responding, quorum 2, failure tolerance 0)"));
         assert!(told.contains("objection: writes would stop (--force overrides this)"));
         let seen = |text: &str| serde_json::from_str::<Cluster>(text).unwrap();
         let own = own_view(&seen(r#"{"asked":"n2","leader":"n1","term":3,"view":"own"}"#));
-        assert!(own.contains("the view of n2 alone and may be old: its leader is n1"), "{own}");
+        assert!(own.contains("the view of n2 alone and may be stale: its leader is n1"), "{own}");
         assert!(told.contains("; learners c") && told.ends_with("note: node3 leads"), "{told}");
     }
 }

@@ -18,26 +18,25 @@ use super::failure::{Failure, is_denied};
 use super::options::ClientArgs;
 use super::output::{self, Format};
 
-/// The time limit for one node. It has to ask the leader or, without a leader, all members.
+/// The timeout for one node, which queries the leader or, without a leader, all members.
 const ONE_NODE_MAX: Duration = Duration::from_secs(3);
 /// How long the other nodes may still take after one has named a leader.
 const OTHERS: Duration = Duration::from_millis(500);
 
-/// The end of the help.
+/// The footer of the help text.
 pub const EXITS: &str = "\
 Exit codes of this command:
   0   ok
   1   warning: the cluster works, but the next failure may stop it
-  2   critical: the cluster does not work, or no node answers";
+  2   critical: the cluster does not work, or no node responds";
 
 /// Prints the diagnosis with the next step for each problem.
 pub async fn doctor(args: ClientArgs) -> Result<Exit, Failure> {
     examine(&args, |diagnosis, _| told(diagnosis), |diagnosis| exit(&diagnosis.status)).await
 }
 
-/// Asks all nodes, and prints the diagnosis of the one that knows most, as `told` puts it into
-/// words, with the URLs of the nodes that were asked. Also prints which nodes did not answer, and
-/// which belong to another cluster.
+/// Queries all nodes and prints the best-informed diagnosis. The formatter also receives the
+/// queried URLs. Reports nodes that did not respond or belong to another cluster.
 pub async fn examine(
     args: &ClientArgs,
     told: impl Fn(&Diagnosis, &[String]) -> String,
@@ -63,7 +62,7 @@ pub async fn examine(
         let cluster = cluster_id.as_deref().unwrap_or("none");
         output::note(&format!(
             "bitacora: warning: {asked} belongs to another cluster, {cluster}, whose status is \
-             {status}. This report does not cover it: ask for it separately"
+             {status}. This report does not cover it: query it separately"
         ));
     }
     match args.output {

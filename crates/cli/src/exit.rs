@@ -7,7 +7,7 @@ use bitacora_os::signal::{StopSignal, stop_requested};
 
 use super::failure::Failure;
 
-/// How a command ended.
+/// The exit status of a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exit {
     /// 0: success.
@@ -20,17 +20,17 @@ pub enum Exit {
     NotFound,
     /// 4: the write happened, but on fewer nodes than `--acks` asked for.
     Partial,
-    /// 64: wrong command line; nothing was sent.
+    /// 64: invalid command line; nothing was sent.
     Usage,
     /// 69: `lock` did not get the lock, or lost it before its command ended.
     NotRun,
-    /// 74: a damaged data directory or backup.
+    /// 74: a corrupt data directory or backup.
     Damaged,
     /// 75: a disk failed or is full, or stdout cannot be written. A retry may succeed.
     Disk,
     /// 76: the node was removed from its cluster.
     Removed,
-    /// 77: the token is missing, has ended, or does not allow the request.
+    /// 77: the token is missing, expired or revoked, or lacks permission.
     Denied,
     /// 130: Ctrl-C ended the command.
     Interrupted,
@@ -84,8 +84,8 @@ impl From<StopSignal> for Exit {
     }
 }
 
-/// Runs a command that may take long, until a signal asks it to stop. Then what the command holds
-/// is dropped, such as a temporary file. The first process of a container ends only in this way.
+/// Runs a long command until a stop signal arrives, then drops its resources, such as a temporary
+/// file. PID 1 of a container terminates only this way.
 pub async fn unless_stopped(
     command: impl Future<Output = Result<Exit, Failure>>,
 ) -> Result<Exit, Failure> {
@@ -103,16 +103,16 @@ Exit codes:
   1   error; a write did not happen
   2   it is not known whether the write happened
   3   the key does not exist
-  4   the write happened, but on fewer nodes than --acks asked for
-  64  wrong command line
-  69  lock: others have the lock, or it was lost before the command ended
-  74  damaged data directory or backup
+  4   the write happened, but on fewer nodes than --acks requested
+  64  invalid command line
+  69  lock: held by another client, or lost before the command finished
+  74  corrupt data directory or backup
   75  a disk failed or is full, or the output cannot be written
   76  this node was removed from its cluster
-  77  the token is missing, has ended, or does not allow this
-  130 ended by Ctrl-C
+  77  the token is missing, expired or revoked, or lacks permission
+  130 interrupted by Ctrl-C
   134 serve: aborted by a panic, which is a bug
-  143 ended by SIGTERM";
+  143 terminated by SIGTERM";
 
 #[cfg(test)]
 mod tests {

@@ -11,8 +11,7 @@ use serde_json::{Map, Value as Json, json};
 
 use super::exit::Exit;
 
-/// Whether the node does not let this client in: it needs TLS or a token, or the token lacks a
-/// right.
+/// Whether access was denied: TLS or a token is required, or the token lacks a right.
 pub fn is_denied(error: &Error) -> bool {
     let Error::Refused { problem, .. } = error else { return false };
     ["tls_needed", "token_needed", "not_allowed"].contains(&problem.code.as_str())
@@ -28,7 +27,7 @@ pub enum Failure {
     /// The command line is wrong.
     #[error("{0}")]
     Usage(String),
-    /// A backup is damaged.
+    /// A backup is corrupt.
     #[error("{file}: {why}: it cannot be restored; use another copy, or make a new backup")]
     Damaged { file: String, why: String },
     /// The operating system returned an error.
@@ -43,7 +42,7 @@ pub enum Failure {
 }
 
 impl Failure {
-    /// An error of the operating system while this program tried to do `what`.
+    /// Wraps an I/O error with a description of the failed operation.
     pub fn machine(what: impl Into<String>, source: io::Error) -> Self {
         Self::Machine { what: what.into(), source }
     }

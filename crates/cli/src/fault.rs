@@ -30,26 +30,26 @@ Examples:
   bitacora fault slow-disk node1 --delay 200ms   `bitacora put` shows the effect
   bitacora fault slow-peer node1 --delay 50ms --for 1m
   bitacora fault pause node3 --for 2s
-  bitacora fault crash leader                    `bitacora up` starts it again
+  bitacora fault crash leader                    `bitacora up` restarts it
   bitacora fault list                            show the active faults of all nodes
-  bitacora fault heal node2                      end the faults of node2 now";
+  bitacora fault heal node2                      clear the faults of node2";
 
 /// `bitacora fault`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct FaultArgs {
-    /// The fault to inject. `list` shows the active faults, `heal` ends them
+    /// The fault to inject, or `list` to show active faults, or `heal` to clear them
     #[arg(value_enum)]
     what: FaultCommand,
-    /// The name of a node, or `leader`. Only `list` works without it and then asks all nodes
+    /// Node name, or `leader`. Optional for `list`, which then queries all nodes
     node: Option<String>,
-    /// How long the fault lasts, from 100ms to 10m [default: 10s]
+    /// Duration of the fault, from 100ms to 10m [default: 10s]
     #[arg(long = "for", value_name = "DURATION")]
     lasts: Option<String>,
     /// For slow-disk and slow-peer: the additional delay, from 1ms to 10s [default: 200ms]
     #[arg(long, value_name = "DURATION")]
     delay: Option<String>,
-    /// For drop: percentage of messages that are lost [default: 30]
+    /// For drop: percentage of messages to drop [default: 30]
     #[arg(long, value_name = "NUMBER")]
     percent: Option<u64>,
     /// For disconnect, drop and slow-peer: only between NODE and this node
@@ -69,7 +69,7 @@ pub struct FaultArgs {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 enum FaultCommand {
-    /// Cut the node off from the other nodes. Clients can still reach it
+    /// Partition the node from its peers. Clients can still reach it
     Disconnect,
     /// Freeze the whole process
     Pause,
@@ -77,19 +77,19 @@ enum FaultCommand {
     SlowDisk,
     /// Delay the messages between the node and other nodes
     SlowPeer,
-    /// Lose some of the messages between the node and other nodes
+    /// Drop a percentage of the messages between the node and its peers
     Drop,
-    /// End the process at once, like kill -9
+    /// Kill the process immediately, like kill -9
     Crash,
-    /// Make a part of the node panic, as a bug would
+    /// Trigger a panic in a component of the node
     Panic,
     /// Show the active faults
     List,
-    /// End all faults of the node
+    /// Clear all faults on the node
     Heal,
 }
 
-/// Starts, lists or ends faults.
+/// Injects, lists or clears faults.
 pub async fn fault(args: FaultArgs) -> Result<Exit, Failure> {
     let client = args.client.client()?;
     match &args.node {
@@ -151,7 +151,7 @@ pub fn begin(mut fault: Json) -> Request {
     Request::new(Method::POST, PATH).asks(Asked::Read).body(fault.to_string())
 }
 
-/// The request that ends all faults of a node.
+/// The request that clears all faults of a node.
 pub fn heal() -> Request {
     Request::new(Method::DELETE, PATH).asks(Asked::Read)
 }
@@ -159,7 +159,7 @@ pub fn heal() -> Request {
 /// The URL of a node.
 async fn find(client: &Client, node: &str) -> Result<String, Failure> {
     let cluster = client.cluster().await?;
-    let nobody = || Failure::Failed("no node leads now; use the name of a node".to_owned());
+    let nobody = || Failure::Failed("there is no leader; use the name of a node".to_owned());
     let name = if node == LEADER { cluster.leader.as_deref().ok_or_else(nobody)? } else { node };
     let mut urls = members(client, &cluster).await;
     urls.remove(name).ok_or_else(|| {
@@ -211,7 +211,7 @@ fn told(faults: &FaultsOf) -> String {
     }
 }
 
-/// A fault in words.
+/// Describes a fault for humans.
 pub fn sentence(fault: &Fault) -> String {
     let peer = fault.peer.as_deref().unwrap_or("all other nodes");
     let way = match fault.direction.as_deref() {
@@ -227,7 +227,7 @@ pub fn sentence(fault: &Fault) -> String {
         "slow-disk" => format!("each sync of the log takes {delay} ms longer"),
         "slow-peer" => format!("each message to or from {peer} takes {delay} ms longer{way}"),
         "drop" => format!("{percent} % of the messages to and from {peer} are lost{way}"),
-        "crash" => "the process ends at once, like kill -9".to_owned(),
+        "crash" => "the process exits immediately, like kill -9".to_owned(),
         "panic" => format!("panic in: {}", fault.site.as_deref().unwrap_or("request")),
         other => other.to_owned(),
     };
@@ -265,7 +265,7 @@ mod tests {
     #[test]
     fn a_crash_has_no_end_of_its_own() {
         let crash = r#"{"node":"a","began":{"kind":"crash"},"active":[]}"#;
-        let expected = "a: the process ends at once, like kill -9; a supervisor, if there is one, \
+        let expected = "a: the process exits immediately, like kill -9; a supervisor, if there is one, \
                         starts it again";
         assert_eq!(told(&faults(crash)), expected);
     }

@@ -22,19 +22,19 @@ pub struct PutArgs {
     /// The value: text, @FILE for the content of a file, or - for stdin
     #[arg(default_value = "-", allow_negative_numbers = true, value_name = "VALUE|-|@FILE")]
     value: String,
-    /// What the value is, for example application/json. `GET` sends it back to browsers and clients
+    /// Media type of the value, e.g. application/json. Returned by `GET`
     #[arg(long, value_name = "TYPE")]
     content_type: Option<String>,
-    /// Set the key only if its last change has this index, which `bitacora list` shows
+    /// Set the key only if its modify index matches (see `bitacora list`)
     #[arg(long, value_name = "INDEX", conflicts_with = "if_absent")]
     if_match: Option<u64>,
     /// Set the key only if it does not exist
     #[arg(long)]
     if_absent: bool,
-    /// Remove the key after this time, unless it is set again: 1s to 365 days
+    /// Expire the key after this time unless it is set again: 1s to 365 days
     #[arg(long, value_name = "DURATION", conflicts_with = "lease")]
     ttl: Option<String>,
-    /// Remove the key when this lease ends: `bitacora lease grant` prints its id
+    /// Attach the key to this lease (see `bitacora lease grant`)
     #[arg(long, value_name = "LEASE")]
     lease: Option<LeaseId>,
     #[command(flatten)]
@@ -46,7 +46,7 @@ pub struct PutArgs {
 pub struct DelArgs {
     /// The key
     key: Key,
-    /// Delete the key only if its last change has this index, which `bitacora list` shows
+    /// Delete the key only if its modify index matches (see `bitacora list`)
     #[arg(long, value_name = "INDEX")]
     if_match: Option<u64>,
     #[command(flatten)]
@@ -66,8 +66,8 @@ pub struct JsonArgs {
 /// The options of all writes.
 #[derive(Debug, clap::Args)]
 pub struct WriteArgs {
-    /// How many nodes must have the write on disk before the command ends: quorum (a majority),
-    /// all, or a number that is at least a majority [default: quorum]
+    /// Number of nodes that must persist the write: quorum (a majority), all, or a number of at
+    /// least a majority [default: quorum]
     #[arg(long, value_parser = parse_acks)]
     acks: Option<String>,
     #[command(flatten)]
@@ -86,15 +86,15 @@ pub struct GetArgs {
 /// `bitacora list`.
 #[derive(Debug, clap::Args)]
 pub struct ListArgs {
-    /// List only keys that begin with this text
+    /// List only keys with this prefix
     prefix: Option<String>,
-    /// Begin with this key, or with the next one if it does not exist
+    /// Start of the key range (inclusive)
     #[arg(long)]
     start: Option<String>,
-    /// End before this key
+    /// End of the key range (exclusive)
     #[arg(long)]
     end: Option<String>,
-    /// List at most this many keys [default: all]
+    /// Maximum number of keys to list [default: all]
     #[arg(long)]
     limit: Option<u64>,
     /// Print the keys without their values
@@ -107,18 +107,18 @@ pub struct ListArgs {
 /// The options of all reads.
 #[derive(Debug, clap::Args)]
 pub struct ReadArgs {
-    /// How fresh the data must be [default: linearizable]
+    /// Consistency level [default: linearizable]
     #[arg(long, value_enum)]
     consistency: Option<Consistency>,
-    /// With --consistency stale: how old the data may be, for example 500ms. If the node's data may
-    /// be older, the leader answers
+    /// With --consistency stale: maximum staleness, e.g. 500ms. If the node may exceed it, the
+    /// leader serves the read
     #[arg(long, value_name = "TIME")]
     max_staleness: Option<String>,
-    /// Wait until the node has applied this index. With the index of your own write you see that
-    /// write on every node
+    /// Wait until the node has applied this index. Pass the index of a write to read that write on
+    /// any node
     #[arg(long, value_name = "INDEX")]
     min_index: Option<u64>,
-    /// Read what was there after this index of the log
+    /// Read the state as of this log index
     #[arg(long, value_name = "INDEX")]
     at: Option<u64>,
     #[command(flatten)]
@@ -136,15 +136,14 @@ impl ReadArgs {
     }
 }
 
-/// How fresh the data of a response must be.
+/// The consistency level of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Consistency {
     /// Every write that was acknowledged before the request is visible
     Linearizable,
-    /// The data of the leader, without asking other nodes. May be old if another node has just
-    /// taken over
+    /// Read from the leader without contacting other nodes. May be stale just after a leader change
     Lease,
-    /// The data of the node that is asked. May be old
+    /// Read from the contacted node. May be stale
     Stale,
 }
 

@@ -1,4 +1,4 @@
-//! `bitacora lease`: grants, keeps, ends and lists leases.
+//! `bitacora lease`: grants, renews, revokes and lists leases.
 
 use bitacora_client::lease::{Lease, PATH, grant, keep, revoke};
 use bitacora_client::{Method, Request};
@@ -23,26 +23,26 @@ enum Verb {
     ///
     /// Example: bitacora lease grant 30s
     Grant {
-        /// How long the lease lasts without a keep-alive: 1s to 365 days
+        /// Time to live without a keep-alive: 1s to 365 days
         ttl: String,
         #[command(flatten)]
         client: ClientArgs,
     },
-    /// Give a lease its whole time again
+    /// Renew a lease, resetting its TTL
     Keep {
         /// The id of the lease
         lease: LeaseId,
         #[command(flatten)]
         client: ClientArgs,
     },
-    /// End a lease and remove its keys
+    /// Revoke a lease and delete its keys
     Revoke {
         /// The id of the lease
         lease: LeaseId,
         #[command(flatten)]
         client: ClientArgs,
     },
-    /// List the leases, and how much time they have left
+    /// List leases and their remaining TTL
     List(ClientArgs),
 }
 

@@ -1,4 +1,4 @@
-//! `bitacora lock`: runs a command while no other client has the same lock.
+//! `bitacora lock`: runs a command while holding a lock.
 
 use std::time::Duration;
 
@@ -17,19 +17,18 @@ use super::options::{ClientArgs, parse_within};
 pub struct LockArgs {
     /// The name of the lock
     name: Key,
-    /// How long the lock stays taken if this command can no longer be heard
+    /// TTL of the lock: how long it stays held if keep-alives stop
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_ttl)]
     ttl: Duration,
-    /// Give up if others still have the lock after this time [default: wait for ever]
+    /// Maximum time to wait for the lock [default: no limit]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     wait: Option<Duration>,
-    /// How many clients may have the lock at the same time. All clients must use the same number
+    /// Number of clients that may hold the lock concurrently. Must be the same for all clients
     #[arg(long, value_name = "N", default_value = "1")]
     slots: u32,
     #[command(flatten)]
     client: ClientArgs,
-    /// The command to run. Its environment has a number that grows with each owner:
-    /// `BITACORA_LOCK_TOKEN`
+    /// The command to run. It receives an increasing fencing token in `BITACORA_LOCK_TOKEN`
     #[arg(last = true, required = true, value_name = "COMMAND")]
     command: Vec<String>,
 }
@@ -38,7 +37,7 @@ fn parse_ttl(text: &str) -> Result<Duration, String> {
     parse_within(text, Duration::from_secs(2)..=Duration::from_hours(1))
 }
 
-/// Waits for the lock, runs the command, and gives the lock back.
+/// Acquires the lock, runs the command, and releases the lock.
 pub async fn lock(args: LockArgs) -> Result<Exit, Failure> {
     if args.client.curl {
         let why = "a lock takes many requests, so there is no curl command for it";
@@ -66,7 +65,7 @@ pub async fn lock(args: LockArgs) -> Result<Exit, Failure> {
     }
 }
 
-/// What others see of this client.
+/// The owner label that other clients see.
 fn who(command: &[String]) -> String {
     // Arguments may be secret.
     let program = command.first().map_or("", String::as_str);
@@ -78,7 +77,7 @@ fn not_taken(error: Error, name: &Key) -> Failure {
         Error::Refused { problem, .. } if problem.code == "lock_taken" => {
             let name = name.text();
             Failure::NotRun(format!(
-                "others have the lock {name}; the command did not run. `bitacora list {name}/` \
+                "other clients hold the lock {name}; the command did not run. `bitacora list {name}/` \
                  shows them"
             ))
         }

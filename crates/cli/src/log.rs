@@ -2,7 +2,7 @@
 //!
 //! With `--follow` the command survives the loss of the node that it reads from: it continues at
 //! the next index on another node. It shows no entry twice and leaves out none. If the next entry
-//! has been trimmed, it prints an error and ends.
+//! has been trimmed, it prints an error and exits.
 
 use bitacora_client::answers::{Entry, PAGE_MAX};
 use bitacora_client::tools::Line;
@@ -14,19 +14,19 @@ use super::kv::value_text;
 use super::options::ClientArgs;
 use super::output::{self, Format, or_dash, shown};
 
-/// If the data of a node may be older than this, a note says so.
+/// A warning is printed if the node's data may be staler than this.
 const OLD_MS: u64 = 2_000;
 
 /// `bitacora log`.
 #[derive(Debug, clap::Args)]
 pub struct LogArgs {
-    /// The first index to show [default: the oldest one that is kept]
+    /// First index to show [default: the oldest retained index]
     #[arg(long, value_name = "INDEX")]
     from: Option<u64>,
-    /// Show at most this many entries
+    /// Maximum number of entries to show
     #[arg(long, default_value = "100", conflicts_with = "follow")]
     limit: u64,
-    /// Keep running, and show new entries as they are committed
+    /// Stream new entries as they are committed
     #[arg(long, short)]
     follow: bool,
     #[command(flatten)]
@@ -107,10 +107,10 @@ fn show(next: &mut Option<u64>, line: &[u8], format: Format, url: &str) -> Resul
     })
 }
 
-/// Moves past an entry. An entry out of order breaks a promise of the log, so it is an error.
+/// Advances past an entry. An out-of-order index violates a log guarantee, so it is an error.
 fn pass(next: &mut Option<u64>, index: u64) -> Result<(), String> {
     if let Some(next) = next.filter(|next| *next != index) {
-        return Err(format!("index {next} must come next, but index {index} came"));
+        return Err(format!("expected index {next}, found index {index}"));
     }
     *next = Some(index.saturating_add(1));
     Ok(())
@@ -148,9 +148,9 @@ fn entry_text(entry: &Entry) -> String {
         "cancel" => or_dash(entry.idempotency_key.as_deref()),
         "upgrade" => format!("to format {}", or_dash(entry.format)),
         "token" => match (&entry.create, &entry.end) {
-            (Some(name), _) => format!("{name} is new"),
+            (Some(name), _) => format!("{name} created"),
             (None, id) => {
-                format!("{} has ended: {}", or_dash(id.as_ref()), or_dash(entry.why.as_ref()))
+                format!("{} removed: {}", or_dash(id.as_ref()), or_dash(entry.why.as_ref()))
             }
         },
         "membership" if entry.learners.is_empty() => format!("voters {}", names(&entry.voters)),
@@ -185,7 +185,7 @@ mod tests {
         let mut next = None;
         pass(&mut next, 7).unwrap();
         assert_eq!(next, Some(8));
-        assert!(pass(&mut next, 7).unwrap_err().contains("index 8 must come next"));
+        assert!(pass(&mut next, 7).unwrap_err().contains("expected index 8"));
         assert!(pass(&mut next, 9).is_err());
         pass(&mut next, 8).unwrap();
     }
@@ -214,9 +214,9 @@ mod tests {
             line(json)
         };
         let created = serde_json::json!({"create": "ci", "id": "00000000000000ab"});
-        assert_eq!(token(created), format!("{base}token      ci is new  (token admin)"));
+        assert_eq!(token(created), format!("{base}token      ci created  (token admin)"));
         let ended = serde_json::json!({"end": "00000000000000ab", "why": "revoked"});
-        let told = "00000000000000ab has ended: revoked  (token admin)";
+        let told = "00000000000000ab removed: revoked  (token admin)";
         assert_eq!(token(ended), format!("{base}token      {told}"));
         let members = |learners: &[&str]| {
             line(serde_json::json!({"index": 42, "term": 3, "kind": "membership",

@@ -1,5 +1,4 @@
-//! `bitacora login` and `bitacora logout`. Also decides which nodes a command asks, and what it
-//! shows to them.
+//! `bitacora login` and `bitacora logout`. Also resolves the URLs and credentials of every command.
 //!
 //! The environment comes first, then the login, then the cluster secret of a node that runs beside
 //! the command, as in a container.
@@ -22,30 +21,29 @@ use super::failure::Failure;
 use super::token::{Token, own};
 use super::{output, secret};
 
-/// The option of a node with its cluster secret.
+/// The environment variable with the path of a node's cluster secret.
 const SECRET_OF_NODE: &str = "BITACORA_CLUSTER_SECRET_FILE";
 /// The name of the file with the login.
 const FILE: &str = "login.json";
-/// How long the nodes may take to recognise the token.
+/// Timeout for validating the token.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// `bitacora login`.
 #[derive(Debug, clap::Args)]
 pub struct LoginArgs {
-    /// The nodes of the cluster [default: those that `bitacora up` starts]
+    /// Node URLs of the cluster [default: the nodes of `bitacora up`]
     #[arg(env = "BITACORA_URL", value_name = "URL", value_delimiter = ',')]
     urls: Vec<String>,
-    /// Take the admin token and the CA from this cluster secret. Without it, the token is read from
-    /// stdin
+    /// Derive the admin token and CA from this cluster secret instead of reading a token from stdin
     #[arg(long, value_name = "FILE", conflicts_with = "ca")]
     secret: Option<PathBuf>,
-    /// File with what `bitacora secret ca` prints. Not needed if this machine trusts the
-    /// certificate of the nodes anyway
+    /// CA certificate file from `bitacora secret ca`. Not needed if the system already trusts the
+    /// node certificates
     #[arg(long, value_name = "FILE")]
     ca: Option<PathBuf>,
 }
 
-/// What later commands need.
+/// The URLs and credentials saved for later commands.
 #[derive(Serialize, Deserialize)]
 struct Login {
     urls: Vec<String>,
@@ -53,7 +51,7 @@ struct Login {
     ca: Option<String>,
 }
 
-/// Checks the token, and keeps it.
+/// Validates the token and saves it.
 pub async fn login(args: LoginArgs) -> Result<Exit, Failure> {
     let access = match &args.secret {
         Some(file) => secret::access(file)?,
@@ -66,16 +64,16 @@ pub async fn login(args: LoginArgs) -> Result<Exit, Failure> {
     let (urls, Access { token: shown, ca }) = (client.urls().to_vec(), client.access().clone());
     let nodes = urls.join(",");
     Login { urls, token: shown, ca }.keep()?;
-    output::say(&format!("{}\ncommands now ask {nodes}, until `bitacora logout`", token.told()));
+    output::say(&format!("{}\ncommands now use {nodes}, until `bitacora logout`", token.told()));
     for name in ["BITACORA_TOKEN", "BITACORA_TOKEN_FILE"] {
         if var_os(name).is_some_and(|value| !value.is_empty()) {
-            output::note(&format!("commands go on to use the token of {name}: unset it first"));
+            output::note(&format!("commands still use the token in {name}: unset it first"));
         }
     }
     Ok(Exit::Ok)
 }
 
-/// Forgets the login.
+/// Deletes the saved login.
 pub fn logout() -> Result<Exit, Failure> {
     let Some(dir) = dir() else { return Ok(Exit::Ok) };
     let file = dir.join(FILE);
@@ -87,7 +85,7 @@ pub fn logout() -> Result<Exit, Failure> {
     }
 }
 
-/// Reads a token. It is no argument, because other users see the arguments of a process.
+/// Reads a token. It is not an argument, because other users see the arguments of a process.
 fn read_token() -> Result<String, Failure> {
     if io::stdin().is_terminal() {
         output::note("paste the token that `bitacora token create` has printed, and press Enter");
@@ -127,7 +125,7 @@ fn dir() -> Option<PathBuf> {
 impl Login {
     /// Writes the file. Only this user can read it.
     fn keep(&self) -> Result<(), Failure> {
-        let why = "the variable HOME is not set, so there is no place for the login";
+        let why = "the variable HOME is not set, so the login cannot be saved";
         let dir = dir().ok_or_else(|| Failure::Failed(why.to_owned()))?;
         let failed =
             |error| Failure::machine(format!("cannot write into {}", dir.display()), error);
@@ -142,7 +140,7 @@ impl Login {
         let Ok(text) = read_whole(&file) else { return Ok(None) };
         serde_json::from_slice(&text).map(Some).map_err(|error| {
             let file = file.display();
-            Error::NotSent(format!("{file} is damaged: {error}; `bitacora login` writes it again"))
+            Error::NotSent(format!("{file} is corrupt: {error}; run `bitacora login` again"))
         })
     }
 
@@ -160,7 +158,7 @@ impl Login {
     }
 }
 
-/// The nodes to ask, and what to show to them. `named`: those that the user has named.
+/// Resolves the node URLs and credentials. `named` holds the URLs that the user passed.
 pub fn find(named: &[String]) -> Result<(Vec<String>, Access), Error> {
     let named = named.iter().filter(|url| !url.is_empty()).cloned().collect();
     let of_node = || match var_os(SECRET_OF_NODE).filter(|file| !file.is_empty()) {

@@ -1,4 +1,4 @@
-//! Where the members of a cluster can be reached from here.
+//! Resolves the URLs at which the cluster members are reachable from this machine.
 
 use std::collections::BTreeMap;
 

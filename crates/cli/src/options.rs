@@ -14,15 +14,15 @@ use super::failure::Failure;
 use super::login;
 use super::output::{self, Format};
 
-/// The nodes to ask, the timeout and the output format.
+/// The node URLs, the timeout and the output format.
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Connection and output")]
 pub struct ClientArgs {
-    /// Nodes to ask, separated by commas. If one does not answer, the next one is asked [default:
-    /// those of `bitacora login`, or else of `bitacora up`]
+    /// Comma-separated node URLs, tried in order [default: from `bitacora login`, else the nodes of
+    /// `bitacora up`]
     #[arg(long = "url", env = "BITACORA_URL", value_name = "URL", value_delimiter = ',')]
     pub urls: Vec<String>,
-    /// How long to wait for the response, from 1ms to 60s
+    /// Request timeout, from 1ms to 60s
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse_timeout)]
     pub timeout: Duration,
     /// Output format
@@ -39,8 +39,8 @@ impl ClientArgs {
         connect(&self.urls, self.timeout)
     }
 
-    /// A client of the first node only, unless the user has chosen several: for a question about
-    /// one node. If that node hangs, no other node may answer for it.
+    /// A client for the first node only, unless the user listed several. For queries about one
+    /// node, which must not fail over.
     pub fn client_of_one(&self) -> Result<Client, Error> {
         let is_named = self.urls.iter().any(|url| !url.is_empty());
         // The login may be for nodes of other machines.
@@ -62,7 +62,7 @@ impl ClientArgs {
         Ok(Some(Exit::Ok))
     }
 
-    /// Sends a request and prints the response, as it is or as `told` puts it into words. Returns
+    /// Sends a request and prints the response, as JSON or formatted by the callback. Returns
     /// the parsed response; `None` if `--curl` is set.
     pub async fn ask<T: DeserializeOwned>(
         &self,
@@ -76,8 +76,8 @@ impl ClientArgs {
         Ok(Some(show(&answer, self.output, told)?))
     }
 
-    /// Follows a stream from an index on, until an error that no other node can mend. `show` prints
-    /// a line, and returns `false` if stdout accepts no more output.
+    /// Follows a stream from an index until a permanent error. The callback prints a line, and
+    /// returns `false` if stdout accepts no more output.
     pub async fn follow(
         &self,
         request: Request,
@@ -109,7 +109,7 @@ pub fn connect(named: &[String], timeout: Duration) -> Result<Client, Error> {
     Ok(Client::with_access(urls, timeout, access)?.with_notes(output::note))
 }
 
-/// Prints a response, as it is or as `told` puts it into words. Returns the parsed response.
+/// Prints a response, as JSON or formatted by the callback. Returns the parsed response.
 pub fn show<T: DeserializeOwned>(
     answer: &Answer,
     format: Format,

@@ -1,6 +1,6 @@
 //! Printing to stdout and stderr, and formatting of tables, times and values.
 //!
-//! It is no error if the reader closes the pipe (`bitacora list | head`): the rest of the output is
+//! It is not an error if the reader closes the pipe (`bitacora list | head`): the rest of the output is
 //! dropped. Any other error of stdout is kept until the process ends ([`unwritten`]), so no command
 //! has to handle it.
 
@@ -12,7 +12,7 @@ use super::curl::quoted;
 static IS_COMMAND: OnceLock<fn(&str) -> bool> = OnceLock::new();
 
 /// Sets how to recognise a subcommand. In messages, `bitacora COMMAND` then gets the path with
-/// which the program was started.
+/// which the binary was started.
 pub fn set_is_command(is_command: fn(&str) -> bool) {
     IS_COMMAND.get_or_init(|| is_command);
 }
@@ -20,9 +20,9 @@ pub fn set_is_command(is_command: fn(&str) -> bool) {
 /// Output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Format {
-    /// Text for people
+    /// Human-readable text
     Table,
-    /// JSON for programs: one document, or one line for each item
+    /// JSON: one document, or one line per item
     Json,
 }
 
@@ -55,7 +55,7 @@ pub fn unwritten() -> Option<&'static io::Error> {
     UNWRITTEN.get()
 }
 
-/// Prints a text for people to stdout. Its commands work as printed ([`runnable`]).
+/// Prints a human-readable message to stdout. Its commands work as printed ([`runnable`]).
 pub fn say(text: &str) -> bool {
     line(&runnable(text))
 }
@@ -68,7 +68,7 @@ pub fn note(text: &str) {
 }
 
 /// Makes the commands in a text work as printed: `bitacora status` becomes
-/// `target/release/bitacora status` if the program was started as `target/release/bitacora`.
+/// `target/release/bitacora status` if the binary was started as `target/release/bitacora`.
 pub fn runnable(text: &str) -> String {
     let program = std::env::args_os().next().unwrap_or_default();
     with_program(text, &program.to_string_lossy())

@@ -1,5 +1,5 @@
-//! `bitacora secret`: makes and changes the cluster secret, and prints what follows from it. No
-//! node is asked.
+//! `bitacora secret`: generates and rotates the cluster secret, and prints the credentials derived
+//! from it. Works offline.
 
 use std::fs;
 use std::io::{self, IsTerminal};
@@ -26,36 +26,35 @@ pub struct SecretArgs {
 
 #[derive(Debug, clap::Subcommand)]
 enum Verb {
-    /// Print a new cluster secret
+    /// Generate a cluster secret
     ///
     /// Each node of a cluster needs the same file: `bitacora serve --cluster-secret-file`.
     ///
     /// Example: bitacora secret new --file cluster.secret
     New {
-        /// Write the secret to this file, which only this user can read. A secret that is there
-        /// stays
+        /// Write the secret to this file, readable only by its owner. An existing secret is kept
         #[arg(long, value_name = "FILE")]
         file: Option<PathBuf>,
     },
-    /// Print the certificate by which clients recognise the nodes
+    /// Print the CA certificate that clients use to verify the nodes
     ///
     /// Example: bitacora secret ca > ca.pem
     Ca(FileArgs),
-    /// Print the token that may do everything
+    /// Print the admin token
     ///
     /// Example: bitacora secret admin-token cluster.secret
     AdminToken(FileArgs),
-    /// Change the secret, step 1 of 3: add a new key, which the nodes will trust
+    /// Rotate the secret, step 1 of 3: add a new trusted key
     ///
-    /// After each step, give the file to all nodes. They read it within two seconds.
+    /// After each step, copy the file to all nodes. They reload it within two seconds.
     ///
     /// Example: bitacora secret add cluster.secret
     Add(FileArgs),
-    /// Change the secret, step 2 of 3: the nodes use the new key, and still trust the old one
+    /// Rotate the secret, step 2 of 3: switch to the new key and keep trusting the old one
     ///
     /// Example: bitacora secret swap cluster.secret
     Swap(FileArgs),
-    /// Change the secret, step 3 of 3: remove the old key, with which nobody gets in any more
+    /// Rotate the secret, step 3 of 3: remove the old key, revoking its access
     ///
     /// Example: bitacora secret drop cluster.secret
     Drop(FileArgs),
@@ -63,7 +62,7 @@ enum Verb {
 
 #[derive(Debug, clap::Args)]
 struct FileArgs {
-    /// The file with the secret
+    /// Path to the cluster secret
     #[arg(env = "BITACORA_CLUSTER_SECRET_FILE", default_value = "cluster.secret")]
     file: PathBuf,
 }
@@ -79,8 +78,7 @@ pub fn secret(args: SecretArgs) -> Result<Exit, Failure> {
             output::raw(read(&file)?.certificates().as_bytes());
             if io::stdout().is_terminal() {
                 output::note(
-                    "this is for curl --cacert and BITACORA_CA_FILE. Never add it to the \
-                     certificates that a machine trusts: a node could pass for any web site",
+                    "this is for curl --cacert and BITACORA_CA_FILE. Never add it to the system trust store: a node could impersonate any web site",
                 );
             }
         }
@@ -112,7 +110,7 @@ fn parse(file: &Path, text: &[u8]) -> Result<Secret, Failure> {
 }
 
 fn new_key() -> Result<String, Failure> {
-    generate().map_err(|error| Failure::Failed(format!("cannot make a key: {error}")))
+    generate().map_err(|error| Failure::Failed(format!("cannot generate a key: {error}")))
 }
 
 /// Writes a new secret, unless the file has one.
@@ -120,11 +118,11 @@ fn make(file: &Path) -> Result<(), Failure> {
     let name = file.display();
     if fs::symlink_metadata(file).is_ok() {
         read(file)?;
-        output::note(&format!("{name} has a secret already, which stays"));
+        output::note(&format!("{name} already contains a secret; keeping it"));
         return Ok(());
     }
     write(file, &new_key()?)?;
-    output::note(&format!("{name} has a new secret. Give the same file to all nodes"));
+    output::note(&format!("{name} has a new secret. Copy the same file to all nodes"));
     Ok(())
 }
 
@@ -137,7 +135,7 @@ fn write(file: &Path, text: &str) -> Result<(), Failure> {
     replace_file(&SystemDisk, dir, &name, text.as_bytes()).map_err(failed)
 }
 
-/// A step of a change of the secret.
+/// A step of secret rotation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
     Add,
@@ -160,17 +158,15 @@ fn change(file: &Path, step: Step) -> Result<(), Failure> {
     fs::set_permissions(file, before.permissions()).map_err(failed)?;
     let next = match step {
         Step::Add => {
-            "give the file to all nodes, and what `bitacora secret ca` prints now to all clients. \
+            "copy the file to all nodes, and the new output of `bitacora secret ca` to all clients. \
              Log in again. Then run `bitacora secret swap`"
         }
         Step::Swap => {
-            "give the file to all nodes. There is a new admin token. When nobody uses the old one, \
+            "copy the file to all nodes. There is a new admin token. When nobody uses the old one, \
              run `bitacora secret drop`"
         }
         Step::Drop => {
-            "give the file to all nodes, log in again, and give what `bitacora secret ca` prints \
-             now to all clients: with the old certificate, a thief of the old secret could still \
-             deceive them"
+            "copy the file to all nodes, log in again, and give the new output of `bitacora secret ca` to all clients: with the old certificate, anyone with the old secret could still impersonate a node"
         }
     };
     output::note(&format!("next: {next}"));

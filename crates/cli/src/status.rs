@@ -14,7 +14,8 @@ use super::output::{self, Format, or_dash};
 /// `bitacora probe`.
 #[derive(Debug, clap::Args)]
 pub struct ProbeArgs {
-    /// live: the process answers. ready: it also knows a leader with a majority and has caught up
+    /// The check to run. live: the process responds. ready: it also knows a leader with a quorum
+    /// and has caught up
     #[arg(value_enum, default_value = "ready")]
     what: Probe,
     #[command(flatten)]
@@ -28,7 +29,7 @@ enum Probe {
     Ready,
 }
 
-/// Asks the first node that answers for its health. The exit code is the result.
+/// Checks the health of the first node that responds. The exit code is the result.
 pub async fn probe(args: ProbeArgs) -> Result<Exit, Failure> {
     let path = match args.what {
         Probe::Live => "/livez",
@@ -53,7 +54,7 @@ pub async fn status(args: ClientArgs) -> Result<Exit, Failure> {
     doctor::examine(&args, told, exit).await
 }
 
-/// `urls`: those of the nodes that were asked.
+/// `urls` are those of the queried nodes.
 fn told(diagnosis: &Diagnosis, urls: &[String]) -> String {
     let mut lines = vec![table(diagnosis), String::new(), doctor::heading(diagnosis)];
     lines.extend(diagnosis.findings.iter().map(doctor::finding));
@@ -74,7 +75,7 @@ fn table(diagnosis: &Diagnosis) -> String {
 
 fn row(node: &ListedMember, diagnosis: &Diagnosis) -> Vec<String> {
     let said = node.report.as_ref().filter(|_| node.answers);
-    // For a node that does not answer, the column ROLE shows the code of its finding.
+    // For a node that does not respond, the column ROLE shows the code of its finding.
     let finding = diagnosis.findings.iter().find(|one| one.node.as_ref() == Some(&node.name));
     let missing = finding.map_or("missing", |finding| &finding.code);
     let role = match said.map_or(missing, |said| &said.role) {

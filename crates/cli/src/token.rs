@@ -1,4 +1,4 @@
-//! `bitacora token`: creates, lists and ends the tokens of clients.
+//! `bitacora token`: creates, lists and revokes client tokens.
 
 use bitacora_client::{Asked, Method, Request};
 use bitacora_types::TokenName;
@@ -26,11 +26,11 @@ enum Verb {
     ///
     /// Example: bitacora token create ci --read shared/ --write app/ --ttl 30d
     Create(CreateArgs),
-    /// List the tokens and what they allow
+    /// List tokens and their rights
     ///
     /// Example: bitacora token list
     List(ClientArgs),
-    /// End a token at once
+    /// Revoke a token immediately
     ///
     /// Example: bitacora token revoke ci
     Revoke {
@@ -39,7 +39,7 @@ enum Verb {
         #[command(flatten)]
         client: ClientArgs,
     },
-    /// Show which token this command uses, and what it allows
+    /// Show the current token and its rights
     ///
     /// Example: bitacora token whoami
     Whoami(ClientArgs),
@@ -47,11 +47,11 @@ enum Verb {
 
 #[derive(Debug, clap::Args)]
 struct CreateArgs {
-    /// A name for the token. The log shows it with each write
+    /// Name of the token, recorded in the log with each write
     name: TokenName,
     #[command(flatten)]
     rights: RightsArgs,
-    /// How long the token is valid, for example 12h or 30d, at most 365 days [default: 90d]
+    /// Lifetime of the token, e.g. 12h or 30d, at most 365 days [default: 90d]
     #[arg(long, value_name = "DURATION")]
     ttl: Option<String>,
     #[command(flatten)]
@@ -61,16 +61,16 @@ struct CreateArgs {
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = true)]
 struct RightsArgs {
-    /// Allow reading the keys that begin with this text. May be repeated. '' means all keys
+    /// Grant read access to keys with this prefix ('' for all keys). May be repeated
     #[arg(long, value_name = "PREFIX")]
     read: Vec<String>,
-    /// Allow changing the keys that begin with this text. May be repeated. Does not include reading
+    /// Grant write access to keys with this prefix. Does not imply read access. May be repeated
     #[arg(long, value_name = "PREFIX")]
     write: Vec<String>,
-    /// Allow reading metrics and the status of the cluster
+    /// Grant access to metrics and cluster status
     #[arg(long)]
     metrics: bool,
-    /// Allow everything
+    /// Grant all rights
     #[arg(long)]
     admin: bool,
 }
@@ -87,7 +87,7 @@ pub(super) struct Token {
     metrics: bool,
     admin: bool,
     expires_ms: Option<u64>,
-    /// Only in the answer to its creation.
+    /// Only in the response to its creation.
     #[serde(rename = "token")]
     text: String,
 }
@@ -109,7 +109,7 @@ pub async fn token(args: TokenArgs) -> Result<Exit, Failure> {
         Verb::Revoke { name, client } => {
             let request = Request::new(Method::DELETE, format!("{PATH}/{name}"));
             let request = request.asks(Asked::Token).timeout(client.timeout);
-            client.ask(&request, |_: &Token| format!("{name} has ended")).await?;
+            client.ask(&request, |_: &Token| format!("{name} revoked")).await?;
         }
         Verb::Whoami(client) => {
             client.ask(&own(), Token::told).await?;
@@ -145,7 +145,7 @@ async fn create(args: CreateArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The nodes know no days.
+/// Converts days to hours, because the API has no unit for days.
 fn in_hours(ttl: String) -> String {
     let days = ttl.strip_suffix('d').and_then(|days| days.parse::<u32>().ok());
     days.map_or(ttl, |days| format!("{}h", u64::from(days) * 24))

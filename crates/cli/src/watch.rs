@@ -14,18 +14,18 @@ use super::output::{self, Format};
 /// `bitacora watch`.
 #[derive(Debug, clap::Args)]
 pub struct WatchArgs {
-    /// Watch only keys that begin with this text [default: all keys]
+    /// Watch only keys with this prefix [default: all keys]
     prefix: Option<String>,
     /// Watch only this key
     #[arg(long, conflicts_with = "prefix")]
     key: Option<Key>,
-    /// The first index to show changes of [default: the next one]
+    /// Index to start watching from [default: the next index]
     #[arg(long, value_name = "INDEX")]
     from: Option<u64>,
-    /// First print the keys as they are now
+    /// Print the current keys first
     #[arg(long, conflicts_with = "from")]
     state: bool,
-    /// Also print what each key was before the change
+    /// Also print the previous value of each key
     #[arg(long)]
     prev: bool,
     #[command(flatten)]
@@ -37,7 +37,7 @@ pub struct WatchArgs {
 pub struct HistoryArgs {
     /// The key
     key: Key,
-    /// Show at most this many changes
+    /// Maximum number of changes to show
     #[arg(long, default_value = "20")]
     limit: u64,
     #[command(flatten)]
@@ -97,7 +97,7 @@ fn history_text(history: &History) -> String {
     let mut lines: Vec<_> = history.changes.iter().map(line).collect();
     if lines.is_empty() {
         lines.push(format!(
-            "no changes since index {}; older ones are forgotten",
+            "no changes since index {}; older ones are not retained",
             history.complete_from
         ));
     }

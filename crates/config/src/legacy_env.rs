@@ -1,5 +1,4 @@
-//! Reads the Spanish environment variables of the seed, the Python program from which bitacora
-//! grew.
+//! Reads the Spanish environment variables of the legacy Python program.
 //!
 //! Except for `ARCHIVO_LOG`, they are used only if `NODE_ID`, `PUERTO` or `ES_LIDER` is set. They
 //! override the file; `BITACORA_*` variables and flags override them.
@@ -7,7 +6,7 @@
 //! # Choices
 //! - `HEARTBEAT_INTERVAL` is the time between the leader's heartbeats, and `HEARTBEAT_TIMEOUT` the
 //!   time without one after which the leader counts as gone, both in seconds. If the timeout is
-//!   shorter than three intervals, it is raised to three: the seed accepted any values, and one
+//!   shorter than three intervals, it is raised to three: the legacy program accepted any values, and one
 //!   lost heartbeat must not cause an election. The longest election timeout is twice the timeout.
 
 use std::collections::BTreeMap;
@@ -32,10 +31,10 @@ pub const VARIABLES: [(&str, &str); 9] = [
     ("HEARTBEAT_TIMEOUT", "seconds without a heartbeat until an election"),
 ];
 
-/// Maximum of the seed's heartbeat variables, in seconds.
+/// Maximum of the legacy heartbeat variables, in seconds.
 const SECONDS_MAX: f64 = 600.0;
 
-/// Adds the values of the seed's variables, if they are used.
+/// Adds the values of the legacy variables, if they are used.
 pub(super) fn gather(environment: &BTreeMap<String, String>, found: &mut RawSettings) {
     let seed = LegacyEnv { environment };
     match seed.get("ARCHIVO_LOG") {
@@ -80,7 +79,8 @@ impl<'a> LegacyEnv<'a> {
         let port = text.parse::<NonZeroU16>();
         let port = port.map_err(|_| format!("expected a port from 1 to 65535, found {text:?}"));
         let Some(port) = found.accept("environment PUERTO", port) else { return default };
-        // Images set this variable. The other nodes would wait at the port that does not count.
+        // Container images set this variable. It overrides `PUERTO`, so peers would use the wrong
+        // port.
         let listen = self.get("BITACORA_LISTEN").filter(|it| !it.ends_with(&format!(":{port}")));
         if let Some(listen) = listen {
             let problem =

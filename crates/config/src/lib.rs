@@ -35,15 +35,15 @@ pub struct Config {
     pub backups: BackupConfig,
     /// Diagnostic output.
     pub telemetry: TelemetryConfig,
-    /// `MIN_CONFIRMACIONES_REQUERIDAS` of the seed: the number of followers that must have a write
-    /// of `/escribir` on disk before it is answered, not counting the leader. Never less than a
+    /// The legacy `MIN_CONFIRMACIONES_REQUERIDAS`: the number of followers that must have a write
+    /// of `/escribir` on disk before it is acknowledged, not counting the leader. Never less than a
     /// majority requires.
     pub seed_confirmations: Option<u32>,
     /// `ES_LIDER=1`: this node requests leadership when it returns.
     pub is_preferred_leader: bool,
     /// `ARCHIVO_LOG`: a text file with one line for each write.
     pub journal: Option<PathBuf>,
-    /// Who may speak with this node.
+    /// Authentication and TLS.
     pub security: SecurityConfig,
     /// `etcd_listen`: a second address of the HTTP server.
     pub etcd_listen: Option<SocketAddr>,
@@ -105,7 +105,7 @@ pub struct NodeConfig {
     pub advertise_client: Option<NodeUrl>,
     /// `data_dir`: the directory for all data of this node.
     pub data_dir: PathBuf,
-    /// `peers`, `join`: how a node with an empty disk gets into a cluster.
+    /// `peers`, `join`: how a node with an empty disk bootstraps or joins a cluster.
     pub founding: Bootstrap,
     /// `join_as`: its role in a cluster that it joins.
     pub join_as: JoinAs,
@@ -130,29 +130,29 @@ pub enum JoinAs {
     Learner,
 }
 
-/// How a node with an empty disk gets into a cluster.
+/// How a node with an empty disk bootstraps or joins a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Bootstrap {
     /// `peers` is empty: this node is a cluster of one.
     Alone,
-    /// `peers`: the founding members by name, including this node. The same on every node.
+    /// `peers`: the initial members by name, including this node. The same on every node.
     Static {
-        /// All founding members.
+        /// All initial members.
         members: Vec<Peer>,
-        /// `join`: more nodes to ask for an existing cluster before a new one is founded.
+        /// `join`: more nodes to query for an existing cluster before bootstrapping a new one.
         ask: Vec<NodeUrl>,
     },
-    /// The seed's leader (`ES_LIDER=1`): founds a cluster with the nodes at these URLs, whatever
+    /// The legacy leader (`ES_LIDER=1`): bootstraps a cluster with the nodes at these URLs, whatever
     /// their names are.
     Leader(Vec<NodeUrl>),
-    /// The seed's follower (`URL_LIDER`): waits until the node at this URL founds the cluster.
+    /// The legacy follower (`URL_LIDER`): waits until the node at this URL bootstraps the cluster.
     Follower(NodeUrl),
     /// `join`: joins the cluster of the nodes at these URLs. If the list is empty, waits for an
     /// invitation.
     Join(Vec<NodeUrl>),
 }
 
-/// A founding member.
+/// An initial member.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Peer {
     /// Its name.
@@ -233,7 +233,7 @@ pub enum Language {
     Spanish,
 }
 
-/// Who may speak with this node.
+/// Authentication and TLS.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SecurityConfig {
     /// `cluster_secret_file`. `None`: the node speaks only plain HTTP.
@@ -244,7 +244,7 @@ pub struct SecurityConfig {
     pub own_certificate: Option<(PathBuf, PathBuf)>,
 }
 
-/// Who may speak with a node without a proof, over plain HTTP.
+/// Which callers may use plain HTTP without authentication.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Insecure {
     /// Nobody. On a loopback address without a cluster secret: everybody on this machine.
@@ -267,14 +267,14 @@ impl Insecure {
     }
 }
 
-/// Format of the diagnostic lines.
+/// Format of the log output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogFormat {
     /// Text on a terminal, JSON otherwise.
     Auto,
     /// One JSON object per line.
     Json,
-    /// Text for people.
+    /// Human-readable text.
     Text,
 }
 
@@ -337,7 +337,7 @@ impl Default for TelemetryConfig {
 /// Maximum of `body_max_bytes`.
 pub const BODY_MAX_BYTES: u64 = 64 << 20;
 
-/// Default of `listen`: port 5000, as in the seed, reachable from this machine only.
+/// Default of `listen`: port 5000, as in the legacy program, reachable from this machine only.
 pub const DEFAULT_LISTEN: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 5000);
 

@@ -3,8 +3,8 @@
 //! [`environment`] is the only function that reads the environment of the process.
 //!
 //! # Invariants
-//! - CL1 An unknown name is an error, which suggests the nearest known name.
-//! - CL2 The result depends only on the arguments and the configuration file.
+//! - An unknown name is an error, which suggests the nearest known name.
+//! - The result depends only on the arguments and the configuration file.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -120,7 +120,7 @@ pub fn from_text(
     build(found, &environment.into_iter().collect(), &ServeArgs::default())
 }
 
-/// Adds the environment and the flags to what the file says.
+/// Applies the environment and the flags on top of the file.
 fn build(
     mut found: RawSettings,
     environment: &Variables,
@@ -154,7 +154,7 @@ fn gather_file(path: &Path, text: &str, found: &mut RawSettings) {
         match OPTIONS.iter().find(|row| row.name == name) {
             None if name == CONFIG => {
                 let instead = format!("use --config or {CONFIG_VARIABLE}");
-                found.refuse(place, format!("a file cannot name another file; {instead}"));
+                found.refuse(place, format!("not allowed in a configuration file; {instead}"));
             }
             None => found.refuse(place, unknown(name, |row| row.name.to_owned())),
             Some(row) => match file_value(row, value.as_ref()) {
@@ -174,7 +174,7 @@ fn file_value(row: &OptionRow, value: &DeValue<'_>) -> Result<String, String> {
             let parsed = i128::from_str_radix(number.as_str(), number.radix());
             return Ok(parsed.map_or_else(|_| number.as_str().to_owned(), |it| it.to_string()));
         }
-        (Kind::Text(_), _) => format!("a text in quotes ({})", row.shape),
+        (Kind::Text(_), _) => format!("a quoted string ({})", row.shape),
         (Kind::Switch(_), _) => format!("{} without quotes", row.shape),
         (Kind::Number(..), _) => format!("a whole number of {}", row.shape),
     };
@@ -208,11 +208,11 @@ fn of_a_service(variable: &str, value: &str) -> bool {
         || ends(&["_SERVICE_HOST"])
 }
 
-/// Says that no option has this name, and suggests the name of an option that is similar.
+/// The error for an unknown option, with the closest known name.
 fn unknown(name: &str, name_of: impl Fn(&OptionRow) -> String) -> String {
     let known = OPTIONS.iter().map(name_of);
     let nearest = known.map(|known| (strsim::levenshtein(name, &known), known)).min();
     let nearest = nearest.filter(|(distance, _)| *distance <= 2 + name.len() / 4);
     let suggestion = nearest.map(|(_, known)| format!("; did you mean {known}?"));
-    format!("no option has this name{}", suggestion.unwrap_or_default())
+    format!("unknown option{}", suggestion.unwrap_or_default())
 }

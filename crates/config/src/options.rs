@@ -1,10 +1,10 @@
 //! The table of all options: their names, limits, help texts, and the field that each one sets.
 //!
-//! The flags, the variables and the pages in `pages` are generated from it.
+//! The flags, the variables and the reference documents are generated from it.
 //!
 //! # Invariants
-//! - CO1 Every option is one row.
-//! - CO2 The default in a row equals the default in the code. A test compares them.
+//! - Every option is one row.
+//! - The default in a row equals the default in the code. A test compares them.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -125,8 +125,7 @@ pub const OPTIONS: &[OptionRow] = &[
     row("listen", "\"127.0.0.1:5000\"", "ADDRESS:PORT", Text(set_listen),
         "Address and port of the HTTP server. 0.0.0.0:5000 listens on all interfaces."),
     row("etcd_listen", "\"\"", "ADDRESS:PORT", Text(set_etcd_listen),
-        "A second address and port of the HTTP server, for clients of etcd that expect it at a \
-         port of its own: 127.0.0.1:2379. Both ports speak all that the node knows, gRPC too. \
+        "Additional listen address for etcd clients that expect a separate port, e.g. 127.0.0.1:2379. Both ports serve all APIs, including gRPC. \
          Empty: none."),
     row("advertise", "\"http://127.0.0.1:5000\"", "URL",
         Text(|draft, text| { draft.advertise = Some(text.parse()?); Ok(()) }),
@@ -138,12 +137,12 @@ pub const OPTIONS: &[OptionRow] = &[
          proxy, or with published container ports. It appears in redirects and in the list of \
          members. Set it only after all nodes run a version that has this option."),
     row("peers", "\"\"", "NAME=URL,…", Text(set_peers),
-        "The nodes that found the cluster, including this one. Must be the same on all of them: \
+        "Initial cluster members, including this node. Must be the same on all of them: \
          node1=http://host1:5000,node2=http://host2:5000. Empty: this node is a cluster of one."),
     row("join", "\"\"", "URL,…", Text(set_join),
         "URLs of members of a running cluster. A node with an empty disk joins that cluster. With \
-         the value wait, it waits until bitacora cluster add names it. Ignored if the disk is not \
-         empty. If peers is set too, a node that is listed in peers founds a new cluster if none \
+         the value wait, it waits to be added with bitacora cluster add. Ignored if the disk is not \
+         empty. If peers is set too, a node that is listed in peers bootstraps a new cluster if none \
          of these URLs belongs to a cluster; otherwise it joins. If that cluster knows none of the \
          peers, the node does not join: it waits and reports this."),
     row("join_as", "\"voter\"", "voter|learner", Text(set_join_as),
@@ -154,53 +153,49 @@ pub const OPTIONS: &[OptionRow] = &[
          be on one file system."),
     row("cluster_secret_file", "\"\"", "FILE",
         Text(|draft, text| { draft.secret_file = path(text); Ok(()) }),
-        "File with the secret of the cluster, from bitacora secret new: the same on all nodes. \
-         With it, nodes speak TLS to each other, and clients need TLS and a token. Required if \
-         other machines can reach the node. The node reads it again when it changes."),
+        "Path to the cluster secret from bitacora secret new. Must be the same on all nodes. Enables TLS between nodes, and requires TLS and a token from clients. Required if \
+         other machines can reach the node. Reloaded when it changes."),
     row("insecure", "\"\"", "clients|all", Text(set_insecure),
-        "Lets clients in without a token. clients: every client that reaches this node can read \
+        "Disable authentication. clients: every client that reaches this node can read \
          and change all data, and nodes still need the secret. all: nodes need no secret either, \
-         so every client can also act as a node. For tests, and while a running cluster gets its \
-         secret."),
+         so every client can also act as a node. For tests, and for rolling out a secret to a running cluster."),
     row("tls_cert", "\"\"", "FILE", Text(|draft, text| { draft.tls_cert = path(text); Ok(()) }),
-        "Certificate that clients see, with its chain, as PEM. Empty: one of the cluster's own \
-         authority. The node reads it again when it changes."),
+        "Client-facing TLS certificate chain, as PEM. Empty: a certificate issued by the cluster CA. Reloaded when it changes."),
     row("tls_key", "\"\"", "FILE", Text(|draft, text| { draft.tls_key = path(text); Ok(()) }),
         "Private key of tls_cert, as PEM."),
     row("heartbeat_interval_ms", "100", "milliseconds",
         Number(1, HOUR_MS, |draft, n| draft.timing.heartbeat_interval = ms(n)),
-        "How often the leader sends a heartbeat to its followers. Must be less than half of \
+        "Interval between leader heartbeats. Must be less than half of \
          election_timeout_min_ms."),
     row("election_timeout_min_ms", "500", "milliseconds",
         Number(1, HOUR_MS, |draft, n| draft.timing.election_timeout_min = ms(n)),
-        "Shortest random time that a follower without a leader waits before it starts an \
-         election."),
+        "Lower bound of the randomized election timeout."),
     row("election_timeout_max_ms", "1000", "milliseconds",
         Number(1, HOUR_MS, |draft, n| draft.timing.election_timeout_max = ms(n)),
-        "Longest random time before an election. Also how long a follower considers a silent \
+        "Upper bound of the randomized election timeout. Also how long a follower considers a silent \
          leader alive. A shorter time replaces a hanging leader sooner; if it is too short, a busy \
-         leader is replaced without need."),
+         leader is replaced needlessly."),
     row("slow_disk_handover_ms", "250", "milliseconds",
         Number(0, HOUR_MS, |draft, n| draft.timing.slow_disk = ms(n)),
-        "A leader hands leadership over if its entries take this long to reach its disk, and four \
+        "A leader transfers leadership if its entries take this long to reach its disk, and four \
          times longer than on the fastest follower. 0: never."),
     row("segment_size_bytes", "33554432", "bytes",
         Number(64 << 10, 1 << 30, |draft, n| draft.log.segment_size_bytes = n),
-        "Size of a log file. Log files are preallocated. A larger entry gets a file of its own."),
+        "Size of a log segment. Segments are preallocated. A larger entry gets its own segment."),
     row("log_cache_bytes", "16777216", "bytes",
         Number(1, 64 << 30, |draft, n| draft.log.cache_bytes = n),
-        "How much of the newest log stays in memory. Followers and readers of the log get these \
+        "Size of the in-memory cache of recent log entries. Followers and readers of the log get these \
          entries without a disk read."),
     row("snapshot_entries", "100000", "entries",
         Number(1, u64::MAX, |draft, n| draft.log.snapshot_entries = n),
-        "Make a snapshot after this many entries since the last one. If a snapshot took long, the \
+        "Take a snapshot after this many entries since the last one. If a snapshot took long, the \
          next one waits for more entries."),
     row("snapshot_log_bytes", "268435456", "bytes",
         Number(1, u64::MAX, |draft, n| draft.log.snapshot_log_bytes = n),
-        "Make a snapshot also after this many bytes of log since the last one."),
+        "Also take a snapshot after this many bytes of log since the last one."),
     row("log_keep_entries", "100000", "entries",
         Number(0, u64::MAX, |draft, n| draft.log.keep_entries = n),
-        "How many entries before the last snapshot to keep, for readers of the log and for slow \
+        "Number of entries to retain before the last snapshot, for readers of the log and for slow \
          followers. A follower that needs older entries receives the snapshot instead."),
     row("changes_max_bytes", "268435456", "bytes",
         Number(0, 64 << 30, |draft, n| draft.log.changes_max_bytes = n),
@@ -210,7 +205,7 @@ pub const OPTIONS: &[OptionRow] = &[
     row("disk_reserve_bytes", "67108864", "bytes",
         Number(0, u64::MAX, |draft, n| draft.log.disk_reserve_bytes = n),
         "Free disk space to keep in reserve. With less free space, writes are refused with 507 \
-         until there is room again. The reserve is larger if two log files and a snapshot need \
+         until space is freed. The reserve is larger if two segments and a snapshot need \
          more."),
     row("body_max_bytes", "3145728", "bytes",
         Number(1, BODY_MAX_BYTES, |draft, n| draft.limits.body_max_bytes = n),
@@ -228,42 +223,42 @@ pub const OPTIONS: &[OptionRow] = &[
          has been idle longest. The limit is lower if the system allows fewer open files."),
     row("proposals_max", "4096", "writes",
         Number(1, 1_000_000, |draft, n| draft.limits.proposals_max = n),
-        "Maximum number of writes in progress on this node. Further writes are refused with 503. \
+        "Maximum number of in-flight writes on this node. Further writes are refused with 503. \
          Streams may have half as many in addition, and wait instead."),
     row("proposals_max_bytes", "67108864", "bytes",
         Number(1, 64 << 30, |draft, n| draft.limits.proposals_max_bytes = n),
-        "Maximum total size of the writes in progress on this node. Further writes are refused \
+        "Maximum total size of the in-flight writes on this node. Further writes are refused \
          with 503. A leader refuses all writes while this many bytes wait for the disk. Streams \
          may have half as many in addition, and wait instead."),
     row("http_threads", "0", "threads", Number(0, 64, |draft, n| draft.http_threads = n),
-        "Threads that serve the connections of clients. 0: two less than the machine has cores; \
+        "Number of threads that serve client connections. 0: the number of cores minus two; \
          with one or two cores, the main thread serves all connections."),
     row("header_timeout_ms", "10000", "milliseconds",
         Number(1, HOUR_MS, |draft, n| draft.limits.header_timeout = ms(n)),
-        "Maximum time for a client to send the head of a request."),
+        "Maximum time for a client to send the request headers."),
     // The maximum of the parameter `timeout=`.
     row("request_timeout_ms", "5000", "milliseconds",
         Number(1, 60_000, |draft, n| draft.limits.request_timeout = ms(n)),
         "Timeout of a request that has no timeout= parameter."),
     row("drain_timeout_ms", "10000", "milliseconds",
         Number(1, HOUR_MS, |draft, n| draft.limits.drain_timeout = ms(n)),
-        "How long requests may continue after SIGTERM, before the node stops."),
+        "Grace period for in-flight requests after SIGTERM."),
     row("backup_dir", "\"\"", "DIRECTORY", Text(set_backup_dir),
-        "The leader writes backups into this directory. Empty: no backups. Set it on all nodes: to \
+        "Directory for scheduled backups, written by the leader. Empty: no backups. Set it on all nodes: to \
          a shared directory, or to one on another disk than data_dir."),
     row("backup_interval_ms", "3600000", "milliseconds",
         Number(1000, 8760 * HOUR_MS, |draft, n| draft.backups.interval = ms(n)),
-        "How often to write a backup, if anything has changed."),
+        "Interval between backups. A backup is skipped if nothing has changed."),
     row("backups_kept", "24", "backups", Number(1, 1_000_000, |draft, n| draft.backups.kept = n),
-        "How many backups to keep in backup_dir. Older ones of this cluster are deleted."),
+        "Number of backups to retain in backup_dir. Older ones of this cluster are deleted."),
     row("log_level", "\"info\"", "LEVEL", Text(set_log_level),
-        "Least severe level of the diagnostic lines to print: error, warn, info, debug or trace. \
+        "Minimum log level: error, warn, info, debug or trace. \
          A module can have its own level: info,bitacora_consensus=debug."),
     row("log_format", "\"auto\"", "auto|json|text", Text(set_log_format),
-        "Format of the diagnostic lines, which go to standard error. json prints one JSON object \
-         per line; text is easier for people to read; auto is text on a terminal, json otherwise."),
+        "Format of the log output on stderr. json prints one JSON object \
+         per line; text is human-readable; auto is text on a terminal, json otherwise."),
     row("enable_faults", "false", "true|false", Switch(|draft, on| draft.enable_faults = on),
-        "Accept POST /v1/faults, with which anyone can cut off, slow down, pause or kill this \
+        "Enable fault injection (POST /v1/faults), which lets anyone partition, slow down, pause or kill this \
          node. For tests only: never enable it where the data matters."),
 ];
 
@@ -346,7 +341,7 @@ fn set_data_dir(draft: &mut Draft, text: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// An empty text is no path.
+/// Returns `None` for an empty string.
 fn path(text: &str) -> Option<PathBuf> {
     Some(text).filter(|text| !text.is_empty()).map(PathBuf::from)
 }

@@ -1,5 +1,4 @@
-//! What is generated from the options: `bitacora.example.toml`, and the table of options in
-//! `docs/configuration.md`.
+//! Generates `bitacora.example.toml` and the option table in `docs/configuration.md`.
 
 use std::fmt::Write as _;
 

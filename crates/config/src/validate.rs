@@ -31,9 +31,9 @@ pub(super) struct RawSettings {
     pub(super) settings: BTreeMap<&'static str, (String, String)>,
     /// Errors found so far.
     pub(super) errors: Vec<String>,
-    /// How the seed's variables found a cluster. `peers` overrides it.
+    /// The bootstrap mode from the legacy variables. `peers` overrides it.
     pub(super) seed_founding: Option<Bootstrap>,
-    /// `MIN_CONFIRMACIONES_REQUERIDAS` of the seed.
+    /// The legacy `MIN_CONFIRMACIONES_REQUERIDAS`.
     pub(super) seed_confirmations: Option<u32>,
     /// `ES_LIDER`.
     pub(super) seed_leads: Option<bool>,
@@ -46,7 +46,7 @@ impl RawSettings {
         self.settings.insert(name, (place.to_owned(), text.into()));
     }
 
-    /// Reports an error. Its place is a line of a file, a variable, a flag, or several options that
+    /// Reports an error. Its origin is a line of a file, a variable, a flag, or several options that
     /// contradict each other.
     pub(super) fn refuse(&mut self, place: impl fmt::Display, problem: impl fmt::Display) {
         self.errors.push(format!("{place}: {problem}"));
@@ -163,7 +163,7 @@ impl Validator {
         });
     }
 
-    /// A node that other machines can reach never stands open by accident.
+    /// Ensures that a node reachable from other machines is never left unauthenticated by accident.
     fn security(&mut self) -> SecurityConfig {
         let draft = &mut self.draft;
         let insecure = draft.insecure;
@@ -178,7 +178,7 @@ impl Validator {
             let open = open.unwrap_or(DEFAULT_LISTEN);
             format!(
                 "other machines can reach {open}, so this node needs the secret of its cluster. \
-                 Make it once, and give the same file to all nodes:\n      \
+                 Generate it once, and copy the file to all nodes:\n      \
                  bitacora secret new --file cluster.secret\n      \
                  bitacora serve --cluster-secret-file cluster.secret …\n    \
                  Or, if everybody on this network may read and change all data: --insecure all"
@@ -186,7 +186,7 @@ impl Validator {
         });
         let names = ["insecure", "cluster_secret_file"];
         self.require(has_secret || insecure != Insecure::Clients, &names, || {
-            "expected a cluster secret, with which nodes prove themselves; without one, use all, \
+            "expected a cluster secret, with which nodes authenticate; without one, use all, \
              or nothing on a loopback address"
                 .to_owned()
         });

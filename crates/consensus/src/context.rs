@@ -14,7 +14,7 @@ use bitacora_types::NodeName;
 use super::spans::Spans;
 use super::transcript::Transcript;
 
-/// What the consensus of one node uses.
+/// Dependencies shared by all consensus components of a node.
 pub(crate) struct Context {
     /// This node's cluster and id.
     pub(crate) me: Address,

@@ -1,5 +1,5 @@
-//! Questions that nodes ask each other outside of raft, and their answers: about identities,
-//! memberships, disk space and acknowledged entries.
+//! Control RPCs between nodes, outside of raft: identity, membership, disk space and acknowledged
+//! entries.
 //!
 //! They are JSON messages of the kind [`Rpc::Found`], without an envelope: a node that joins has no
 //! identity yet.
@@ -16,20 +16,20 @@ use serde::{Deserialize, Serialize};
 use super::followers::DiskSpace;
 use super::identity::MemberRecord;
 
-/// Timeout of a question.
+/// Timeout of a request.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout of a question that is soon asked again.
+/// Timeout of a periodic request.
 const ROOM_TIMEOUT: Duration = Duration::from_secs(1);
-/// Timeout of a question that can be answered only after a majority has responded.
+/// Timeout of a request that needs a quorum round trip.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A question.
+/// A control request.
 #[derive(Serialize, Deserialize)]
 #[serde(tag = "ask", rename_all = "snake_case", deny_unknown_fields)]
 pub(crate) enum ControlRequest {
     /// Which node are you, and which cluster do you belong to?
     Hello,
-    /// From a founder to a node without an identity: this is your identity.
+    /// From a bootstrap node to a node without an identity: this is your identity.
     Join { cluster_id: String, founder: String, members: Vec<MemberRecord>, you: u64 },
     /// From a leader to a node without an identity: ask one of these members to admit you.
     Invite { cluster_id: String, urls: Vec<String>, learner: bool },
@@ -37,9 +37,9 @@ pub(crate) enum ControlRequest {
     Admit { cluster_id: String, raft_id: u64, node: String, url: String },
     /// From a learner that has caught up: make me a voter.
     Promote { cluster_id: String, raft_id: u64 },
-    /// From the preferred leader, which has caught up: hand leadership over to me.
+    /// From the preferred leader, which has caught up: transfer leadership to me.
     HandOver { cluster_id: String, raft_id: u64 },
-    /// Am I still a member? Asked by a node that has just started, hears no leader, is being
+    /// Am I still a member? Asked by a node that has just started, has no contact with a leader, is being
     /// removed, or has a new address. `joined_at` is the index of a membership that contains it,
     /// `at` is its address.
     Standing {
@@ -56,7 +56,7 @@ pub(crate) enum ControlRequest {
     Acknowledged { cluster_id: String, known: DurabilityReport },
     /// From a node whose disk has lost entries; the node had acknowledged all entries up to this
     /// one. Does the cluster work without me, and does it have this entry? Zeros: the node's data
-    /// is damaged, and it does not know what it had acknowledged.
+    /// is corrupt, and it does not know what it had acknowledged.
     GoOnWithout { cluster_id: String, raft_id: u64, term: u64, index: u64 },
 }
 
@@ -92,7 +92,7 @@ pub(crate) struct Acknowledgement {
     pub(crate) index: u64,
 }
 
-/// Where a member says that it can be reached.
+/// The addresses that a member advertises.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ReportedAddress {
@@ -101,23 +101,22 @@ pub(crate) struct ReportedAddress {
     /// Its URL for clients, if it is another one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) client_url: Option<String>,
-    /// The process that answers there.
+    /// The process that responds there.
     pub(crate) instance: u64,
-    /// Whether all members that answered have found it there. Then the leader may record the
-    /// address.
+    /// Whether all responding members have verified the address. Then the leader may record it.
     #[serde(default)]
     pub(crate) is_agreed: bool,
 }
 
-/// How a node without a cluster is to get into one. It tells this to other nodes.
+/// How a node without a cluster is configured to enter one. Reported to other nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum BootstrapMode {
-    /// `peers`: founds a cluster together with the nodes of these names.
+    /// `peers`: bootstraps a cluster together with the nodes of these names.
     Peers(Vec<String>),
-    /// `ES_LIDER=1`: founds a cluster with the nodes at the URLs of `SEGUIDORES`.
+    /// `ES_LIDER=1`: bootstraps a cluster with the nodes at the URLs of `SEGUIDORES`.
     Lead,
-    /// `URL_LIDER`: waits until the node at this URL founds a cluster.
+    /// `URL_LIDER`: waits until the node at this URL bootstraps a cluster.
     Follow(String),
     /// `join`: joins an existing cluster.
     Join,
@@ -138,48 +137,48 @@ impl ControlRequest {
     }
 }
 
-/// An answer. It has only the fields that the question needs.
+/// A response. It has only the fields that the request needs.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ControlResponse {
-    /// The node that answers.
+    /// The responding node.
     pub(crate) node: String,
     /// Its cluster, if it belongs to one.
     pub(crate) cluster_id: Option<String>,
-    /// Whether that cluster has begun: its log is not empty.
+    /// Whether that cluster is initialized: its log is not empty.
     pub(crate) begun: bool,
     /// Its id in that cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) raft_id: Option<u64>,
-    /// The process that answers. A node that gets its own instance has asked itself.
+    /// The process that responds. A node that gets its own instance has asked itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) instance: Option<u64>,
-    /// From a node without a cluster: how it is to get into one.
+    /// The bootstrap mode of a node without a cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) aim: Option<BootstrapMode>,
-    /// From a node that waits for its founder: the process that answered at the founder's URL.
+    /// From a node that waits for its bootstrap node: the process that responded at the bootstrap node's URL.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) founder: Option<u64>,
     /// The leader's URL, if only the leader can do what was asked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) leader: Option<String>,
-    /// Index of a committed membership that contains the node that asked.
+    /// Index of a committed membership that contains the requesting node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) joined_at: Option<u64>,
-    /// The members: for a node that was admitted, and for questions about the members.
+    /// The members: for a node that was admitted, and for requests about the members.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) members: Vec<MemberRecord>,
-    /// Whether the node that asked is a member.
+    /// Whether the requesting node is a member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) standing: Option<MembershipStatus>,
-    /// The disk space of the node that answers.
+    /// The disk space of the responding node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) disk: Option<DiskSpace>,
     /// The newest format that the responding node reads.
     pub(crate) format: u8,
-    /// What the node that answers knows about the disks of all members.
+    /// What the responding node knows about the disks of all members.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) known: Option<DurabilityReport>,
-    /// The wall clock of the node that answers, in milliseconds since 1970.
+    /// The wall clock of the responding node, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) wall_unix_ms: Option<u64>,
     /// Why the request cannot be met yet. With [`MembershipStatus::Copied`]: where the other
@@ -193,7 +192,7 @@ impl ControlResponse {
         Format::new(self.format)
     }
 
-    /// An answer that says only which node answers, and its cluster.
+    /// A response with only the responder's name and cluster.
     pub(crate) fn of(node: &NodeName, cluster_id: Option<String>, begun: bool) -> Self {
         Self {
             node: node.to_string(),
@@ -216,7 +215,7 @@ impl ControlResponse {
     }
 }
 
-/// Whether a node is a member, as far as the node that answers knows.
+/// Whether a node is a member, as far as the responding node knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum MembershipStatus {
@@ -224,13 +223,13 @@ pub(crate) enum MembershipStatus {
     Member,
     /// It was a member and was removed.
     Removed,
-    /// The node that answers does not know yet.
+    /// The responding node does not know yet.
     Unknown,
     /// Another process has the same id.
     Copied,
 }
 
-/// Sends a question and waits for the answer.
+/// Sends a request and waits for the response.
 pub(crate) async fn ask(
     transport: &dyn Transport,
     url: &NodeUrl,
@@ -248,12 +247,12 @@ pub(crate) async fn ask(
     Ok(answer)
 }
 
-/// Decodes a question.
+/// Decodes a request.
 pub(crate) fn parse(body: &Bytes) -> Result<ControlRequest, Refusal> {
     serde_json::from_slice(body).map_err(|error| Refusal::new(RefusalReason::Malformed, error))
 }
 
-/// Encodes an answer.
+/// Encodes a response.
 pub(crate) fn encode(answer: &ControlResponse) -> Result<Bytes, Refusal> {
     let bytes = serde_json::to_vec(answer);
     bytes.map(Bytes::from).map_err(|error| Refusal::new(RefusalReason::NotReady, error))

@@ -15,11 +15,11 @@ use serde::{Deserialize, Serialize};
 
 /// The file's name inside the data directory.
 pub const FILE_NAME: &str = "identity";
-/// The folder of snapshots inside the data directory.
+/// The directory of snapshots inside the data directory.
 pub const SNAPSHOTS_FOLDER: &str = "snapshots";
-/// The end of the name of a complete snapshot.
+/// File name suffix of a complete snapshot.
 pub const SNAPSHOT_SUFFIX: &str = ".snap";
-/// The end of the name of an incomplete file.
+/// File name suffix of an incomplete file.
 pub(crate) const TEMPORARY: &str = ".tmp";
 /// Maximum size of the file: enough for 1,000 members.
 const MAX_BYTES: u64 = 1 << 20;
@@ -29,7 +29,7 @@ pub(crate) fn draw_id(random: &Random) -> RaftId {
     RaftId::new(DRAWN_FROM + (random.next_u64() & DRAWN_BITS))
 }
 
-/// The smallest random id. The ids of founding members are smaller.
+/// The smallest random id. The ids of initial members are smaller.
 pub(crate) const DRAWN_FROM: u64 = 1 << 32;
 /// Random bits of an id. JSON numbers represent such an id exactly.
 const DRAWN_BITS: u64 = (1 << 52) - 1;
@@ -43,14 +43,14 @@ pub struct Identity {
     pub name: NodeName,
     /// This node's raft id. It is never given to another disk.
     pub node: RaftId,
-    /// Whether this node founds the cluster. If the founding is interrupted, this node completes
+    /// Whether this node bootstraps the cluster. If the bootstrap is interrupted, this node completes
     /// it.
     pub founder: bool,
     /// Whether its log has been created. If the log is missing after that, it is lost.
     pub has_log: bool,
-    /// How it joined an existing cluster; `None` for a founding member.
+    /// How it joined an existing cluster; `None` for an initial member.
     pub joined: Option<Joined>,
-    /// The founding members, with this node. For a node that joined later: the members at that
+    /// The initial members, with this node. For a node that joined later: the members at that
     /// time.
     pub members: Vec<InitialMember>,
 }
@@ -64,7 +64,7 @@ pub struct Joined {
     pub join_as: JoinAs,
 }
 
-/// A founding member and its id.
+/// An initial member and its id.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InitialMember {
     /// Its id.
@@ -87,8 +87,8 @@ pub enum IdentityError {
     /// This release cannot read the data directory.
     #[error("the data directory has {0}. Nothing was changed")]
     Format(#[from] UnsupportedFormat),
-    /// The file is damaged.
-    #[error("the identity file is damaged: {0}")]
+    /// The file is corrupt.
+    #[error("the identity file is corrupt: {0}")]
     Corrupt(String),
     /// There is no identity, but there are files of a node or of an interrupted restore.
     #[error(
@@ -153,11 +153,17 @@ impl TryFrom<MemberRecord> for InitialMember {
 }
 
 /// Reads the identity of a data directory. `None` if there is none.
+///
+/// # Errors
+/// Returns an error if the file is unreadable, corrupt or in an unsupported format.
 pub fn load(disk: &dyn Disk, dir: &Path) -> Result<Option<Identity>, IdentityError> {
     load_line(disk, dir, FILE_NAME)?.map(|line| decode(&line)).transpose()
 }
 
 /// Reads a file of one line and its checksum. `None` if there is no such file.
+///
+/// # Errors
+/// Returns an error if the file is unreadable, too large or corrupt.
 pub fn load_line(disk: &dyn Disk, dir: &Path, name: &str) -> Result<Option<String>, IdentityError> {
     let file = match disk.open(&dir.join(name), OpenMode::Read) {
         Ok(file) => file,
@@ -175,6 +181,10 @@ pub fn load_line(disk: &dyn Disk, dir: &Path, name: &str) -> Result<Option<Strin
 
 /// Refuses a data directory that has a log or a snapshot, but no identity. A node that started with
 /// them would have other data than the other nodes.
+///
+/// # Errors
+/// [`IdentityError::Leftover`] if such a file exists, [`IdentityError::Io`] if a directory cannot
+/// be listed.
 pub fn refuse_leftovers(
     disk: &dyn Disk,
     data_dir: &Path,
@@ -186,7 +196,7 @@ pub fn refuse_leftovers(
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             Err(error) => return Err(error.into()),
         };
-        // Incomplete files do not count: they are removed when the folder is opened.
+        // Incomplete files do not count: they are removed when the directory is opened.
         if let Some(name) = names.into_iter().find(|name| !name.ends_with(TEMPORARY)) {
             return Err(IdentityError::Leftover(dir.join(name).display().to_string()));
         }
@@ -196,12 +206,18 @@ pub fn refuse_leftovers(
 
 /// Writes the identity durably, before the node does anything under it. The data directory and its
 /// parents may be new, so their names are synced too.
+///
+/// # Errors
+/// Returns an error if a write or a sync fails.
 pub fn save(disk: &dyn Disk, dir: &Path, identity: &Identity) -> Result<(), IdentityError> {
     disk::sync_names(disk, dir)?;
     save_line(disk, dir, FILE_NAME, &encode(identity)?)
 }
 
 /// Writes a file of one line and its checksum durably.
+///
+/// # Errors
+/// Returns an error if the file cannot be written, synced or renamed.
 pub fn save_line(disk: &dyn Disk, dir: &Path, name: &str, line: &str) -> Result<(), IdentityError> {
     Ok(disk::replace_file(disk, dir, name, &seal(line))?)
 }

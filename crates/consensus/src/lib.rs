@@ -1,13 +1,12 @@
 //! Consensus: one order of proposals on all nodes.
-//!
-//! | folder | content |
+//! | directory | content |
 //! |---|---|
 //! | `followers` | one record for each member: what it has acknowledged, its disk, its lag |
 //! | `transcript` | log lines about writes, responses, votes and lost peers |
 //! | `raft` | openraft over the log, the state and the network |
 //! | `disk_space` | what a leader may accept, given the space on all disks; purges the log |
-//! | `leadership` | when a leader hands leadership over, and when a follower stands for election |
-//! | `members` | how a cluster begins; how nodes join, move, vote and leave |
+//! | `leadership` | when a leader transfers leadership, and when a follower campaigns |
+//! | `members` | bootstrap; how nodes join, move, vote and leave |
 //! | `archive` | backups, and a new cluster from a backup |
 //!
 //! | file | content |
@@ -15,14 +14,14 @@
 //! | `identity` | the cluster and the id of a node, and the file that keeps them |
 //! | `status` | the role of a node, its log, the members |
 //! | `spans` | the spans of replication in traces |
-//! | `context` | clock, disk, transport, tasks and metrics, for all folders |
-//! | `questions` | what nodes ask each other outside of raft |
+//! | `context` | clock, disk, transport, tasks and metrics, for all directories |
+//! | `control` | RPCs between nodes outside of raft |
 //! | `upgrade` | newer formats of entries, once all members know them |
-//! | `watcher` | metrics, log lines about the leader, and when a snapshot is due |
+//! | `monitor` | metrics, log lines about the leader, and when a snapshot is due |
 //! | `fuzzing` | what the fuzzer checks |
 //!
 //! # Invariants
-//! - C3 A fatal error of the log or of openraft ends the node ([`Raft::failed`]).
+//! - C3 A fatal error of the log or of openraft stops the node ([`Raft::failed`]).
 
 pub mod archive;
 mod context;
@@ -89,7 +88,7 @@ pub struct Consensus {
     pub disks: Disks,
     /// Transfers of leadership.
     pub leadership: Leadership,
-    /// This node's place in the cluster, and changes of the members.
+    /// This node's membership, and membership changes.
     pub cluster: Cluster,
 }
 
@@ -119,6 +118,9 @@ pub struct ConsensusParts {
 
 impl Consensus {
     /// Reads the newest snapshot and the log, and starts consensus.
+    ///
+    /// # Errors
+    /// Returns an error if the snapshot or the log cannot be loaded, or if openraft fails to start.
     pub async fn start(parts: ConsensusParts) -> Result<Self, StartError> {
         let ConsensusParts { config, identity, home, wal, .. } = parts;
         let context = Context {
@@ -134,7 +136,7 @@ impl Consensus {
             transcript: Transcript::new(config.telemetry.language),
             health: parts.health,
         };
-        // The disk of a node with a log may have lost votes. Such a node stands for election only
+        // The disk of a node with a log may have lost votes. Such a node campaigns only
         // after its disk is confirmed (`members::lost_entries`).
         let may_stand = !identity.has_log;
         let data_dir = config.node.data_dir;
@@ -146,7 +148,7 @@ impl Consensus {
         consensus.keep_watch(config.log);
         consensus.disks.watch().await;
         // This must follow the last `await`. It makes the other members check this node's address,
-        // and this node can answer them only after `start` has returned.
+        // and this node can respond to them only after `start` has returned.
         consensus.cluster.watch();
         consensus.leadership.watch();
         if config.is_preferred_leader {
@@ -155,7 +157,10 @@ impl Consensus {
         Ok(consensus)
     }
 
-    /// Begins the cluster if this node founds it. Idempotent.
+    /// Initializes the cluster if this is the bootstrap node. Idempotent.
+    ///
+    /// # Errors
+    /// Returns an error if openraft has stopped or refuses the initial membership.
     pub async fn begin(&self) -> Result<(), StartError> {
         self.cluster.begin().await
     }
@@ -199,7 +204,7 @@ impl Consensus {
     }
 }
 
-/// Answers the messages of other nodes.
+/// Handles messages from other nodes.
 impl Handler for Consensus {
     fn handle(&self, from: RaftId, message: Message) -> BoxFuture<Result<Bytes, Refusal>> {
         let Message { rpc, body, trace } = message;

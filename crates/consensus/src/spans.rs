@@ -66,7 +66,7 @@ impl Spans {
     }
 
     /// The span of a received message with entries. `trace` is the trace context that the leader
-    /// has sent. The envelope was checked before, so a stranger's message gets no span.
+    /// has sent. The envelope was checked before, so a foreign message gets no span.
     pub(super) fn received(&self, trace: Option<TraceContext>) -> Span {
         self.traces.follow(trace, "POST /replicate", Kind::Server, None)
     }
@@ -148,7 +148,7 @@ impl Spans {
         span
     }
 
-    /// Records that this node has applied the entries `first..=last` since `began`.
+    /// Records that this node has applied the entries `first..=last` since `started`.
     pub(super) fn applied(&self, first: Index, last: Index, began: Duration) {
         let marks = self.marks.within(first, last);
         let span = self.traces.follow(parent(&marks), "raft.apply", Kind::Internal, Some(began));

@@ -12,7 +12,7 @@ pub enum Role {
     Leader,
     /// Follows a leader, or waits for one.
     Follower,
-    /// Asks for votes.
+    /// Requests votes.
     Candidate,
     /// Receives the log but does not vote.
     Learner,
@@ -69,9 +69,9 @@ pub struct Status {
     pub applied: Option<Index>,
     /// The last index in its newest snapshot.
     pub snapshot: Option<Index>,
-    /// On a leader: how long ago a majority last answered.
+    /// On a leader: how long ago a majority last responded.
     pub quorum_age: Option<Duration>,
-    /// On a leader that hands leadership over and accepts no proposals: the node that is to lead.
+    /// On a leader that transfers leadership and accepts no proposals: the node that is to lead.
     pub successor: Option<RaftId>,
     /// The members.
     pub members: Members,
@@ -91,7 +91,7 @@ impl Status {
         self.member(self.leader?)
     }
 
-    /// Whether this node leads, and a majority has answered it less than `lease` ago.
+    /// Whether this node leads, and a majority has responded to it less than `lease` ago.
     pub fn leads_majority(&self, lease: Duration) -> bool {
         let is_answered = || self.quorum_age.is_some_and(|age| age < lease);
         self.role == Role::Leader && (self.voters() == 1 || is_answered())

@@ -4,12 +4,12 @@
 //! refused until the last member runs the new release. Until then, each member can go back to the
 //! old release.
 //!
-//! A member says what it knows when the leader asks it.
+//! The leader polls each member for the newest format that it supports.
 //!
 //! # Invariants
 //! - UP1 A command of a newer format is proposed only after an `Upgrade` to this format was
 //!   applied.
-//! - UP2 An `Upgrade` is proposed only after each member, learners too, has said that it knows the
+//! - UP2 An `Upgrade` is proposed only after each member, learners too, has reported that it supports the
 //!   format.
 
 use std::time::Duration;
@@ -24,7 +24,7 @@ use super::error::ProposeError;
 use super::raft::POLL_INTERVAL;
 use super::status::Role;
 
-/// How long to wait until each member has said what it knows. A leader asks once a second.
+/// How long to wait for each member to report its format. A leader polls once a second.
 const TOLD_WITHIN: Duration = Duration::from_secs(3);
 
 impl Consensus {
@@ -66,7 +66,7 @@ impl Consensus {
         self.raft.with_state(StateView::format) >= format
     }
 
-    /// Whether all members have said that they know `format`.
+    /// Whether all members have reported that they support `format`.
     fn all_know(&self, format: Format) -> bool {
         let (old, silent) = self.cannot_read(format);
         old.is_empty() && silent.is_empty()
@@ -91,7 +91,7 @@ impl Consensus {
         Ok(())
     }
 
-    /// The members that do not know the format, and those that have not said yet what they know.
+    /// The members that do not support the format, and those that have not reported theirs.
     fn cannot_read(&self, format: Format) -> (Vec<NodeName>, Vec<NodeName>) {
         let members = self.raft.newest_membership();
         let me = self.raft.context().me.node.get();

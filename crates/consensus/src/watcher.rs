@@ -1,7 +1,7 @@
 //! Updates metrics, logs changes of the leader, and starts a snapshot when it is due.
 //!
-//! The watcher checks each change of role, term or leader at once, and at everything else every 200
-//! ms.
+//! The monitor handles each change of role, term or leader immediately, and polls everything else
+//! every 200 ms.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ impl Consensus {
         context.metrics.follower.show_timing(&context.timing);
         context.metrics.show_cluster(context.me.cluster, &context.name);
         let mut watch = Watch::new(self.raft.now());
-        // Between two checks, a leader's last sign of its majority must not get too old.
+        // Between two checks, a leader's last contact with a majority must not get too old.
         let interval = WATCH_INTERVAL.min(self.raft.lease() / 5);
         let watch = async move {
             while !stop.is_requested() {
@@ -86,7 +86,7 @@ impl Consensus {
         self.show_peers(status, now, floor);
     }
 
-    /// Shows what this leader knows about its followers. On any other node these series are
+    /// Exports what this leader knows about its followers. On any other node these series are
     /// removed.
     fn show_peers(&self, status: &Status, now: Duration, floor: Option<Index>) {
         let (metrics, followers) = (&self.raft.context().metrics, self.raft.followers());
@@ -101,8 +101,8 @@ impl Consensus {
         let index = |index: Option<Index>| index.map_or(0, Index::get);
         for member in others.clone() {
             let peer = metrics.peer(&member.name);
-            // If a follower has not answered this leader yet, it is assumed to have what was
-            // committed when this leadership began.
+            // If a follower has not responded to this leader yet, it is assumed to have what was
+            // committed when this leadership started.
             let at_least = member.matched.or(floor);
             let behind = followers.appended.behind(at_least);
             let age = behind.since.map_or(Duration::ZERO, |since| now.saturating_sub(since));
@@ -128,13 +128,13 @@ struct Watch {
     warned_at: Option<Duration>,
     /// The term in which this node leads.
     leads: Option<Term>,
-    /// The commit index when that leadership began.
+    /// The commit index when that leadership started.
     floor: Option<Index>,
-    /// The term in which this node asks for votes.
+    /// The term in which this node requests votes.
     asks: Option<Term>,
     /// While there is no leader: when one was last heard.
     lost: Option<Duration>,
-    /// When this watcher started.
+    /// When this monitor started.
     began: Duration,
 }
 

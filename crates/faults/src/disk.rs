@@ -1,8 +1,8 @@
-//! A disk that the fault lab can make slow.
+//! A disk wrapper that injects sync latency.
 //!
-//! `node` uses it for the files of the log, only when the fault lab is on. The delay blocks the
-//! thread that syncs, so everything that needs the sync really waits. [`Faults::disk_delay`] says
-//! how long.
+//! `node` uses it for the files of the log, only if fault injection is enabled. The delay
+//! ([`Faults::disk_delay`]) blocks the syncing thread, so everything that needs the sync really
+//! waits.
 
 use std::io;
 use std::path::Path;
@@ -13,7 +13,7 @@ use bitacora_os::process::stand_still;
 
 use super::{Faults, PanicSite};
 
-/// A disk with the faults of the fault lab.
+/// A disk with injected faults.
 pub struct FaultyDisk {
     inner: Arc<dyn Disk>,
     faults: Faults,

@@ -1,13 +1,12 @@
-//! The faults that the fault lab plays on this node: which ones, for which other nodes, and for how
-//! long.
+//! Fault injection: the active faults of this node, the peers they affect, and their deadlines.
 //!
 //! Exists only if the node was started with `enable_faults`. The transport and the inbox of `peer`
 //! call [`Faults::fate`] for each message. The log's disk ([`disk`]) calls [`Faults::disk_delay`]
-//! for each sync. Each fault has an end from the start, so it ends even if no one can reach the
+//! for each sync. Each fault has a deadline, so it expires even if no one can reach the
 //! node.
 //!
 //! # Invariants
-//! - FL1 A fault is active until its time is over, and never longer.
+//! - FL1 A fault is active until its deadline, and never longer.
 //! - FL2 At most one fault of each kind is active. A new one replaces the old one.
 //! - FL3 Without an active fault, no message is delayed or lost, and no sync takes longer.
 
@@ -36,7 +35,7 @@ names! {
         SlowPeer = "slow-peer",
         /// Some of the messages are lost.
         Drop = "drop",
-        /// The process ends as after `kill -9`.
+        /// The process exits as after `kill -9`.
         Crash = "crash",
         /// A part of the node panics.
         Panic = "panic",
@@ -57,7 +56,7 @@ names! {
     }
 }
 
-/// The direction of a message or an answer, as this node sees it.
+/// The direction of a message or a response, as this node sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MessageDirection {
     /// From another node to this one.
@@ -145,7 +144,7 @@ pub enum Effect {
     SlowPeer(Link, Duration),
     /// This percentage of the messages over the link is lost.
     Drop(Link, u8),
-    /// The process ends at once.
+    /// The process exits immediately.
     Crash,
     /// The code at this site panics.
     Panic(PanicSite),
@@ -254,7 +253,7 @@ impl Faults {
         switched.deadline.checked_sub(now).filter(|left| !left.is_zero())
     }
 
-    /// Ends all faults and returns those that were active.
+    /// Clears all faults and returns those that were active.
     pub fn end(&self) -> Vec<Active> {
         let ended = self.active();
         lock(&self.0.on).clear();
@@ -273,7 +272,7 @@ impl Faults {
         on.values().map(active).collect()
     }
 
-    /// What happens to a message or an answer.
+    /// Decides whether a message or a response is lost or delayed.
     pub fn fate(&self, way: MessageDirection, other: PeerRef<'_>) -> Delivery {
         let mut delay = Duration::ZERO;
         for Active { effect, .. } in self.active() {

@@ -1,7 +1,7 @@
 //! Files. Everything that a node stores goes through this file.
 //!
 //! Written bytes are durable only after [`DiskFile::sync_data`]. A new or changed name is durable
-//! only after [`Disk::sync_dir`]. After an error from a write or a sync, do not try again: the
+//! only after [`Disk::sync_dir`]. After an error from a write or a sync, do not retry: the
 //! kernel may have dropped the pages (invariant W3 of `wal`).
 
 use std::fs::{File, OpenOptions};
@@ -89,12 +89,12 @@ pub trait DiskFile: Send + Sync + 'static {
     }
 }
 
-/// A long file is synced each time after this many bytes.
+/// A large file is synced at this interval while it is written.
 pub const SYNC_EVERY_BYTES: u64 = 512 << 10;
-/// The number of the error that a failing device returns.
+/// The errno of a failing device.
 pub const EIO: i32 = 5;
 
-/// Whether the error means that there is no space. It can pass when space is freed.
+/// Whether the error means that the disk is full. Freeing space can resolve it.
 pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
@@ -107,8 +107,7 @@ pub fn has_failed(error: &io::Error) -> bool {
         || error.kind() == io::ErrorKind::FileTooLarge
 }
 
-/// The error for a lack of space that was found before the write: `wanted` bytes are needed, `free`
-/// are available.
+/// The error for a write that is refused in advance for lack of space.
 pub fn no_room(wanted: u64, free: u64) -> io::Error {
     let why = format!("no space left on device: {wanted} bytes needed, {free} free");
     io::Error::new(io::ErrorKind::StorageFull, why)
@@ -128,15 +127,14 @@ fn too_long(wanted: u64) -> io::Error {
     io::Error::new(io::ErrorKind::FileTooLarge, why)
 }
 
-/// Refuses a file of `wanted` bytes that does not fit, so that no incomplete file uses the last
-/// free space.
+/// Refuses a file that does not fit, so that no incomplete file uses up the free space.
 pub fn look_for_room(disk: &dyn Disk, dir: &Path, wanted: u64) -> io::Result<()> {
     check_length(wanted)?;
     let Ok(space) = disk.space(dir) else { return Ok(()) };
     if space.free >= wanted { Ok(()) } else { Err(no_room(wanted, space.free)) }
 }
 
-/// Writes a file of `length` bytes under a temporary name, and syncs it. Replaces what is there. An
+/// Writes a file of `length` bytes under a temporary name, and syncs it. Replaces an existing file. An
 /// incomplete file is removed. Blocks.
 pub fn write_new(
     disk: &dyn Disk,
@@ -161,9 +159,8 @@ pub fn write_new(
     }
 }
 
-/// Writes the next bytes of a long file and returns the new end. Syncs in steps: after a single
-/// sync of everything at the end, the syncs of the log, for which clients wait, would have to wait
-/// for it.
+/// Writes the next bytes of a large file and returns the new end offset. Syncs periodically,
+/// because one large sync at the end would stall the log syncs that clients wait for.
 pub fn write_in_steps(file: &dyn DiskFile, bytes: &[u8], offset: u64) -> io::Result<u64> {
     let mut end = offset;
     for part in bytes.chunks(usize::try_from(SYNC_EVERY_BYTES).unwrap_or(usize::MAX)) {
@@ -177,7 +174,7 @@ pub fn write_in_steps(file: &dyn DiskFile, bytes: &[u8], offset: u64) -> io::Res
     Ok(end)
 }
 
-/// Syncs `dir` and the directories above it, so that all names on the way are durable.
+/// Syncs `dir` and its ancestors, so that the whole path is durable.
 pub fn sync_names(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported};
     let needs_none =
@@ -193,7 +190,7 @@ pub fn sync_names(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes a file. It is no error if there is none.
+/// Removes a file, if it exists.
 pub fn remove_if_there(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     match disk.remove(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -220,7 +217,7 @@ impl DiskHealth {
         self.0.0.get_or_init(|| Failure::Io(failure.to_string()));
     }
 
-    /// Reports damaged data. Only the first failure is kept.
+    /// Reports corrupt data. Only the first failure is kept.
     pub fn damaged(&self, what: &dyn std::fmt::Display) {
         self.0.0.get_or_init(|| Failure::Damage(what.to_string()));
     }

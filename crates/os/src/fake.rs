@@ -261,7 +261,7 @@ impl MemDisk {
         self.machine().ignores_syncs = true;
     }
 
-    /// The disk that the next start finds.
+    /// The disk as found on restart after a crash.
     #[must_use]
     pub fn after_crash(&self, tear: Tear, seed: u64) -> Self {
         let machine = self.machine();

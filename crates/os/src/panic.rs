@@ -1,6 +1,6 @@
 //! Decides whether a panic may unwind, or must abort the process.
 //!
-//! A panic in the code of one request damages nothing else: its future is dropped, as if the client
+//! A panic in the code of one request corrupts nothing else: its future is dropped, as if the client
 //! had disconnected. Any other panic may leave shared data half changed. The panic hook of a node
 //! (`telemetry::diagnostics`) calls [`may_unwind`]. See `docs/adr/0028-panics.md`.
 //!

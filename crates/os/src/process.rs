@@ -21,12 +21,12 @@ pub fn has_terminal() -> bool {
 /// How often a process checks whether its parent still runs.
 const PARENT_LOOK: Duration = Duration::from_millis(200);
 
-/// How to end a process.
+/// How to terminate a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Termination {
-    /// SIGTERM: the node hands leadership over, completes its requests and exits.
+    /// SIGTERM: the node transfers leadership, completes its requests and exits.
     Terminate,
-    /// SIGKILL: the process ends at once.
+    /// SIGKILL: the process exits immediately.
     Kill,
 }
 
@@ -44,15 +44,14 @@ pub fn send(pid: u32, ask: Termination) -> io::Result<()> {
     Ok(rustix::process::kill_process(pid_of(pid)?, ask.signal())?)
 }
 
-/// Sends a signal to all processes of the group that this process has begun.
+/// Sends a signal to the process group that `pid` leads.
 pub fn send_to_group(pid: u32, ask: Termination) -> io::Result<()> {
     Ok(rustix::process::kill_process_group(pid_of(pid)?, ask.signal())?)
 }
 
-/// Sends a signal to a process and to all processes that it has started, as far as the system tells
-/// which these are.
+/// Sends a signal to a process and to its descendants, if the system can list them.
 pub fn send_to_family(pid: u32, ask: Termination) -> io::Result<()> {
-    // Linux only. Read first: the children of a process that has ended get another parent.
+    // Linux only. Read first: the children of a process that has exited are reparented.
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
     let of_thread = |thread: std::fs::DirEntry| {
         std::fs::read_to_string(thread.path().join("children")).unwrap_or_default()
@@ -61,21 +60,20 @@ pub fn send_to_family(pid: u32, ask: Termination) -> io::Result<()> {
     let sent = send(pid, ask);
     let children = children.iter().flat_map(|children| children.split_whitespace());
     for child in children.filter_map(|child| child.parse().ok()) {
-        // Fails if the child has just ended.
+        // Fails if the child has just exited.
         let _ = send_to_family(child, ask);
     }
     sent
 }
 
-/// From now on, this process receives SIGTERM when its parent ends for any reason.
+/// From now on, this process receives SIGTERM when its parent exits for any reason.
 ///
-/// `parent` is the expected parent. Returns an error if it has already ended. A thread polls for
-/// the parent: Linux could send a signal, but it does so when the thread that started this process
-/// ends, and other systems cannot.
+/// `parent` is the expected parent. Returns an error if it has already exited. A thread polls for
+/// the parent: Linux could send a signal, but it does so when the thread that started this process exits, and other systems cannot.
 pub fn end_with_parent(parent: u32) -> io::Result<()> {
     let has_parent = move || std::os::unix::process::parent_id() == parent;
     if !has_parent() {
-        let why = format!("process {parent} is not the parent of this node, or has already ended");
+        let why = format!("process {parent} is not the parent of this node, or has already exited");
         return Err(io::Error::new(io::ErrorKind::NotFound, why));
     }
     let watch = move || {
@@ -183,7 +181,7 @@ pub fn usage() -> io::Result<Usage> {
 const BACKGROUND_NICE: i32 = 5;
 
 /// Runs long work on a background thread and waits for it. If there is more work than CPUs, this
-/// thread yields to all others: to the thread that answers clients, and to other nodes on this
+/// thread yields to all others: to the thread that serves clients, and to other nodes on this
 /// machine.
 ///
 /// A new thread is started for each call, because a thread cannot raise its priority again.
@@ -242,7 +240,7 @@ pub fn wake_in_time() {
     let _ = rustix::thread::set_current_timer_slack(std::num::NonZeroU64::new(1));
 }
 
-/// Ends this process at once, like `kill -9`, without hand-over and without flushing.
+/// Terminates this process immediately, like `kill -9`: no leadership transfer, no flush.
 pub fn crash() -> ! {
     // The first process of a container cannot kill itself with a signal. Then `abort` ends it.
     let _ = send(std::process::id(), Termination::Kill);
@@ -288,7 +286,7 @@ mod tests {
         output.read_line(&mut pid).unwrap();
         send_to_family(family.id(), Termination::Kill).unwrap();
         family.wait().unwrap();
-        // The last process that has this output has ended.
+        // EOF: every process that held the pipe has exited.
         assert_eq!(output.read_line(&mut pid).unwrap(), 0);
     }
 

@@ -1,8 +1,7 @@
-//! The tasks of one simulated process, which can be paused and ended together.
+//! The tasks of one simulated process, which can be paused and killed together.
 //!
 //! The simulator runs many nodes on one runtime. Every task that a node spawns, directly or through
-//! openraft, belongs to the [`Scope`] in which it was spawned. So a simulated crash ends all of
-//! them at once, like the end of a real process.
+//! openraft, belongs to the [`Scope`] in which it was spawned. So a simulated crash kills all of them, as in a real process.
 //!
 //! # Invariants
 //! - OS1 After [`Scope::end`], no code of the scope's tasks runs, except destructors.
@@ -113,7 +112,7 @@ impl Scope {
         let _ = self.0.state.compare_exchange(RUNS, HELD, Ordering::Relaxed, Ordering::Relaxed);
     }
 
-    /// Continues after [`Scope::hold`].
+    /// Resumes after [`Scope::hold`].
     pub fn release(&self) {
         let _ = self.0.state.compare_exchange(HELD, RUNS, Ordering::Relaxed, Ordering::Relaxed);
         for waker in lock(&self.0.held).drain(..) {
@@ -121,7 +120,7 @@ impl Scope {
         }
     }
 
-    /// Ends all tasks, like SIGKILL.
+    /// Kills all tasks, like SIGKILL.
     pub fn end(&self) {
         self.0.state.store(ENDED, Ordering::Relaxed);
         lock(&self.0.held).clear();
@@ -145,13 +144,13 @@ pub fn random() -> TaskRandom {
 }
 
 /// Starts a task, which belongs to the current simulated process, if there is one.
-#[expect(clippy::disallowed_methods, reason = "this is what a task is started with")]
+#[expect(clippy::disallowed_methods, reason = "the wrapper that all other code uses")]
 pub fn spawn<F>(future: F) -> JoinHandle<F::Output>
 where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
-    // tokio's code for a task would be compiled four times for each type of future.
+    // Boxed: otherwise tokio's task code is compiled four times for each type of future.
     let future: BoxFuture<'static, F::Output> = Box::pin(future);
     match Scope::current() {
         Some(scope) => scope.spawn(future),

@@ -1,11 +1,11 @@
-//! Signals: the ones that ask the process to stop, and SIGXFSZ, which must not kill it.
+//! Signals: those that request a shutdown, and SIGXFSZ, which must not kill the process.
 
 use std::io;
 
 use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// The signal that asked the process to stop.
+/// The signal that requested the shutdown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StopSignal {
     /// SIGINT, from Ctrl-C.
@@ -24,8 +24,7 @@ impl StopSignal {
     }
 }
 
-/// Waits for SIGINT or SIGTERM. After the first call, these signals no longer end the process by
-/// themselves.
+/// Waits for SIGINT or SIGTERM. After the first call, these signals no longer terminate the process.
 pub async fn stop_requested() -> io::Result<StopSignal> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;

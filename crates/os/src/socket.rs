@@ -1,4 +1,4 @@
-//! Options of sockets.
+//! Socket options.
 
 use std::io::{self, Write as _};
 use std::net::TcpStream;
@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
 
-/// Makes the system close a connection if the other machine does not answer for two minutes.
-/// Connections that a listening socket accepts inherit this. Without it, a client that has lost its
-/// network would keep a stream open for ever.
+/// Enables TCP keepalive: the kernel closes a connection whose peer is unresponsive for two
+/// minutes. Accepted connections inherit this. Without it, a client that has lost its network would
+/// keep a stream open forever.
 pub fn notice_dead_clients(socket: impl AsFd) -> io::Result<()> {
     let keepalive = TcpKeepalive::new()
         .with_time(Duration::from_mins(1))
@@ -18,8 +18,8 @@ pub fn notice_dead_clients(socket: impl AsFd) -> io::Result<()> {
     SockRef::from(&socket).set_tcp_keepalive(&keepalive)
 }
 
-/// Sends as many bytes as the system takes at once. tokio tries this only after the other side has
-/// read about a third of the system's buffer, which is megabytes.
+/// Sends as many bytes as fit into the send buffer. tokio tries this only after the peer has
+/// drained about a third of that buffer, which is megabytes.
 pub fn send_now(socket: impl AsFd, bytes: &[u8]) -> io::Result<usize> {
     TcpStream::from(socket.as_fd().try_clone_to_owned()?).write(bytes)
 }

@@ -4,8 +4,8 @@
 //! thread calls: otherwise a heartbeat could wait for a thread that serves clients.
 //!
 //! # Invariants
-//! - PC1 A connection is used again only after the whole answer to its last message was read. So a
-//!   late answer never counts for another message.
+//! - PC1 A connection is used again only after the whole response to its last message was read. So a
+//!   late response never counts for another message.
 
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr};
@@ -150,7 +150,7 @@ mod tests {
             stream
         }
 
-        /// Sends a message, which must come over a new connection, and answers it with `raw`.
+        /// Sends a message, which must come over a new connection, and responds to it with `raw`.
         async fn answer(&self, rpc: Rpc, raw: &str) -> (Result<Bytes, PeerError>, TcpStream) {
             let node = async {
                 let mut stream = self.accept().await;

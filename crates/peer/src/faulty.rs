@@ -1,9 +1,9 @@
-//! Delays and loses messages for the fault lab.
+//! Fault injection for peer messages: delays and drops.
 //!
-//! Used only when the fault lab is on: by `node` around the real transport, by the inbox and by the
+//! Used only when fault injection is enabled: by `node` around the real transport, by the inbox and by the
 //! proxy. As in a real network, the sender gets no error for a lost message and waits until its
-//! deadline. A message and its answer travel in opposite directions. A fault in one direction
-//! therefore loses the messages of one node and the answers of the other. [`Faults::fate`] selects
+//! deadline. A message and its response travel in opposite directions. A fault in one direction
+//! therefore loses the messages of one node and the responses of the other. [`Faults::fate`] selects
 //! the messages.
 
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use bytes::Bytes;
 
 use super::{BoxFuture, Message, PeerError, Transport, within};
 
-/// The faults between this node and other nodes, if the fault lab is on.
+/// The faults between this node and other nodes, if fault injection is enabled.
 #[derive(Clone, Default)]
 pub struct LinkFaults(Option<Faults>);
 
@@ -25,7 +25,7 @@ impl LinkFaults {
         Self(faults)
     }
 
-    /// Whether the fault lab is on.
+    /// Whether fault injection is enabled.
     pub fn is_under_the_lab(&self) -> bool {
         self.0.is_some()
     }
@@ -37,8 +37,8 @@ impl LinkFaults {
         }
     }
 
-    /// Passes a message on and its answer back. The fault lab may delay or lose both. The message
-    /// goes in the direction `way`, and `work` handles it.
+    /// Passes a message on and its response back. Fault injection may delay or lose both. The message
+    /// goes in `direction`, and `work` handles it.
     pub async fn exchange<T>(
         &self,
         way: MessageDirection,
@@ -55,7 +55,7 @@ impl LinkFaults {
         answer
     }
 
-    /// Waits as long as the fault lab delays a message; without end if the message is lost.
+    /// Waits as long as fault injection delays a message; without end if the message is lost.
     async fn travel(&self, way: MessageDirection, other: PeerRef<'_>) {
         let Some(faults) = &self.0 else { return };
         match faults.fate(way, other) {
@@ -66,7 +66,7 @@ impl LinkFaults {
     }
 }
 
-/// A transport with the faults of the fault lab.
+/// A transport with injected faults.
 pub struct FaultyTransport {
     inner: Arc<dyn Transport>,
     wire: LinkFaults,
@@ -117,7 +117,7 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// Answers every message at once and counts them.
+    /// Handles every message at once and counts them.
     #[derive(Default)]
     struct Answers(AtomicUsize);
 
@@ -195,6 +195,6 @@ mod tests {
         rig.faults.begin(Effect::SlowPeer(link(Direction::Both), delay), SECOND * 60);
         assert_eq!(rig.call().await.0, Err(PeerError::Timeout(SECOND)));
         let odd = PeerError::Timeout(Duration::from_nanos(748_883_937));
-        assert_eq!(odd.to_string(), "no answer within 748 ms");
+        assert_eq!(odd.to_string(), "no response within 748 ms");
     }
 }

@@ -12,7 +12,7 @@ use super::envelope::{self, Address};
 use super::faulty::LinkFaults;
 use super::{BoxFuture, Handler, Message, Refusal, RefusalReason, Rpc};
 
-/// How long the sender of a lost message gets no answer. The sender gives up earlier.
+/// How long the sender of a lost message gets no response. The sender gives up earlier.
 const LOST: Duration = Duration::from_secs(10);
 
 /// Receives the messages for this node, over HTTP or in a simulation.
@@ -30,14 +30,14 @@ impl Inbox {
         Self { me, handler, wire: LinkFaults::default() }
     }
 
-    /// Adds the faults of the fault lab.
+    /// Enables fault injection.
     #[must_use]
     pub fn over(mut self, wire: LinkFaults) -> Self {
         self.wire = wire;
         self
     }
 
-    /// Answers a message. A refused message changes nothing.
+    /// Handles a message. A refused message changes nothing.
     pub async fn receive(&self, sealed: Message) -> Result<Bytes, Refusal> {
         if sealed.rpc == Rpc::Found {
             return self.answered(PeerRef::Unknown, || self.handler.found(sealed.body)).await;
@@ -51,7 +51,7 @@ impl Inbox {
         self.answered(PeerRef::Id(from), || self.handler.handle(from, message)).await
     }
 
-    /// Handles a message. The fault lab may delay or lose the message or its answer. A lost message
+    /// Handles a message. Fault injection may delay or lose the message or its response. A lost message
     /// is not handled.
     async fn answered(
         &self,
@@ -68,7 +68,7 @@ impl Inbox {
         if !self.wire.is_under_the_lab() {
             return exchange.await;
         }
-        let lost = |_| Refusal::new(RefusalReason::NotReady, "the fault lab lost this message");
+        let lost = |_| Refusal::new(RefusalReason::NotReady, "fault injection dropped this message");
         tokio::time::timeout(LOST, exchange).await.map_err(lost)?
     }
 }

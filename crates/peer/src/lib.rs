@@ -4,8 +4,8 @@
 //! ([`client`] sends, `api::peers` receives), a simulation uses its own network.
 //!
 //! # Invariants
-//! - PM1 A message for another cluster or another node is refused before its body is read.
-//! - PM2 Every call has a deadline.
+//! - A message for another cluster or another node is refused before its body is read.
+//! - Every call has a deadline.
 
 pub mod client;
 pub mod envelope;
@@ -64,7 +64,7 @@ pub enum Rpc {
     Snapshot,
     /// The leader asks the receiver to take over.
     TransferLeader,
-    /// The founding of a cluster: the only message without an envelope.
+    /// A control request (bootstrap, membership, disk space): the only message without an envelope.
     Found,
 }
 
@@ -134,9 +134,9 @@ impl Message {
     }
 }
 
-/// Sends a message to a node and returns the answer.
+/// Sends a message to a node and returns the response.
 pub trait Transport: Send + Sync + 'static {
-    /// Sends a message and waits for the answer, at most `timeout`.
+    /// Sends a message and waits for the response, at most `timeout`.
     ///
     /// After [`PeerError::Unreachable`] and [`PeerError::Refused`] the receiver has not acted.
     /// After other errors it may have acted.
@@ -148,11 +148,11 @@ pub trait Transport: Send + Sync + 'static {
     ) -> BoxFuture<Result<Bytes, PeerError>>;
 
     /// Whether the machine at `to` refuses a connection within `timeout`, because no process
-    /// listens there. False in all other cases, also if the machine does not answer.
+    /// listens there. False in all other cases, also if the machine does not respond.
     fn is_refused(&self, to: &NodeUrl, timeout: Duration) -> BoxFuture<bool>;
 }
 
-/// Waits for an answer, at most `timeout`.
+/// Waits for a response, at most `timeout`.
 async fn within<T>(
     timeout: Duration,
     answer: impl Future<Output = Result<T, PeerError>>,
@@ -160,13 +160,13 @@ async fn within<T>(
     tokio::time::timeout(timeout, answer).await.unwrap_or(Err(PeerError::Timeout(timeout)))
 }
 
-/// Answers messages from other nodes.
+/// Handles messages from other nodes.
 pub trait Handler: Send + Sync + 'static {
-    /// Answers a message with a valid envelope. `from` is the sender that the envelope names. The
+    /// Handles a message with a valid envelope. `from` is the sender that the envelope names. The
     /// body is without its envelope.
     fn handle(&self, from: RaftId, message: Message) -> BoxFuture<Result<Bytes, Refusal>>;
 
-    /// Answers an [`Rpc::Found`].
+    /// Handles an [`Rpc::Found`].
     fn found(&self, body: Bytes) -> BoxFuture<Result<Bytes, Refusal>>;
 }
 
@@ -215,7 +215,7 @@ pub enum RefusalReason {
     WrongCluster,
     /// For another node.
     WrongNode,
-    /// This node cannot answer now.
+    /// This node cannot respond now.
     NotReady,
 }
 
@@ -228,8 +228,8 @@ pub enum PeerError {
     Unreachable(String),
     #[error("refused with {status} {code}: {detail}")]
     Refused { status: u16, code: String, detail: String },
-    #[error("no answer within {} ms", .0.as_millis())]
+    #[error("no response within {} ms", .0.as_millis())]
     Timeout(Duration),
-    #[error("the connection broke, or the answer is not valid: {0}")]
+    #[error("the connection broke, or the response is not valid: {0}")]
     Broken(String),
 }

@@ -27,7 +27,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 pub struct HttpRequest {
     /// The method.
     pub method: Method,
-    /// Begins with a slash.
+    /// Starts with a slash.
     pub path_and_query: String,
     /// The headers, without `Host` and `Content-Length`.
     pub headers: HeaderMap,

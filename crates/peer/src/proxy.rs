@@ -1,4 +1,4 @@
-//! Forwards a client's request to the leader and returns the answer.
+//! Forwards a client's request to the leader and returns the response.
 //!
 //! [`Forwarder`] can be replaced: real nodes use HTTP ([`HttpForwarder`]), a simulation uses its
 //! own network.
@@ -23,9 +23,9 @@ const LIMITS: Limits = Limits {
     tcp_user_timeout: Duration::from_secs(5),
 };
 
-/// Sends a request to the leader and returns the whole answer.
+/// Sends a request to the leader and returns the whole response.
 pub trait Forwarder: Send + Sync + 'static {
-    /// Sends the request and waits for the answer without a time limit.
+    /// Sends the request and waits for the response without a time limit.
     ///
     /// Only [`PeerError::Unreachable`] proves that the leader has not received the request.
     fn pass(
@@ -64,12 +64,12 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// Creates a proxy. `wire` adds the faults of the fault lab.
+    /// Creates a proxy that is subject to the given injected faults.
     pub fn new(passage: Arc<dyn Forwarder>, wire: LinkFaults) -> Self {
         Self { passage, wire }
     }
 
-    /// Sends the request and waits for the whole answer, at most `timeout`.
+    /// Sends the request and waits for the whole response, at most `timeout`.
     ///
     /// # Errors
     /// Only [`PeerError::Unreachable`] proves that the leader has not received the request.
@@ -84,7 +84,7 @@ impl Proxy {
             .await
     }
 
-    /// Like [`Proxy::send`], but the fault lab does not disturb the request.
+    /// Like [`Proxy::send`], but bypasses fault injection.
     pub async fn send_past_faults(
         &self,
         node: &NodeUrl,

@@ -45,7 +45,7 @@ impl Schemes {
     }
 
     /// Lets `send` use TLS, or plain HTTP: a node that has no secret yet does not speak TLS.
-    /// `code_of` finds the error code in a result.
+    /// `error_code` finds the error code in a result.
     pub(super) async fn exchange<T, F>(
         &self,
         to: &NodeUrl,
@@ -95,7 +95,7 @@ pub(super) fn unconnected(error: &(dyn Error + 'static)) -> PeerError {
     })
 }
 
-/// Why a request has no answer.
+/// Why a request has no response.
 pub(super) fn unanswered(error: &(dyn Error + 'static)) -> PeerError {
     match TlsFailure::of(error) {
         // In TLS 1.3 a client learns only at its first read that its certificate was refused.

@@ -1,4 +1,4 @@
-//! The TLS handshake of a node with a client, or with another node that has connected to it.
+//! The server side of the TLS handshake, for clients and for other nodes.
 
 use std::io;
 use std::net::IpAddr;
@@ -18,15 +18,15 @@ pub const FIRST_BYTE: u8 = 22;
 /// An encrypted connection.
 pub type Encrypted<S> = TlsStream<S>;
 
-/// Whether both sides have agreed on HTTP/2.
+/// Whether ALPN selected HTTP/2.
 pub fn speaks_http2<S>(connection: &Encrypted<S>) -> bool {
     connection.get_ref().1.alpn_protocol() == Some(HTTP2)
 }
 
-/// A connection on which the first message of the handshake has arrived.
+/// A connection whose `ClientHello` has arrived.
 pub struct PendingHandshake<S>(StartHandshake<S>);
 
-/// Reads the first message. That takes little time, in contrast to the rest of the handshake.
+/// Reads the `ClientHello`. That is cheap, unlike the rest of the handshake.
 ///
 /// # Errors
 /// The other side does not speak TLS, or has disconnected.
@@ -37,7 +37,7 @@ pub async fn greet<S: AsyncRead + AsyncWrite + Unpin>(
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> PendingHandshake<S> {
-    /// Whether the other side says that it is a node. It must prove that in the handshake.
+    /// Whether the other side claims to be a node. It must prove that in the handshake.
     pub fn is_node(&self) -> bool {
         let hello = self.0.client_hello();
         hello.alpn().is_some_and(|mut protocols| protocols.any(|protocol| protocol == OF_NODES))
@@ -47,7 +47,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> PendingHandshake<S> {
     /// address to which a client has connected.
     ///
     /// # Errors
-    /// The other side does not trust this node, or a node has shown no certificate of the cluster.
+    /// The other side does not trust this node, or a node presented no certificate of the cluster.
     pub async fn finish(
         self,
         keyring: &Keyring,

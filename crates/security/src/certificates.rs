@@ -1,8 +1,8 @@
 //! X.509 certificates (RFC 5280) that a node issues with a key of the cluster.
 //!
 //! Those between nodes are valid from 2020 to 2099: a node that knows the key can always issue
-//! another one, so a shorter time would protect nothing, and a wrong clock would stop the cluster.
-//! Those for clients are valid for 90 days, because programs and browsers refuse long ones.
+//! another one, so a shorter validity would protect nothing, and a wrong clock would stop the cluster.
+//! Those for clients are valid for 90 days, because libraries and browsers refuse long-lived ones.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use super::secret::{KeyId, admin_token};
 use super::token::TokenText;
 
 /// The name in all certificates between nodes. Nodes have many addresses, and some change, so a
-/// node does not look for the address that it has dialled (SC1).
+/// node does not verify the address that it has dialled (SC1).
 pub(super) const NODE_NAME: &str = "node.bitacora.internal";
 const DAY: Duration = Duration::from_hours(24);
 /// How long a certificate for clients is valid, from the day before it is issued.
@@ -40,17 +40,17 @@ impl Authority {
         Ok(Self { id, issuer: CertifiedIssuer::self_signed(params, key)?, admin_token })
     }
 
-    /// The public name of the key.
+    /// The fingerprint of the key.
     pub fn id(&self) -> KeyId {
         self.id
     }
 
-    /// The token with which an administrator begins.
+    /// The initial admin token, derived from the key.
     pub fn admin_token(&self) -> &TokenText {
         &self.admin_token
     }
 
-    /// The certificate of the key as text, for clients.
+    /// The CA certificate as PEM, for clients.
     pub fn pem(&self) -> String {
         self.issuer.pem()
     }
@@ -59,7 +59,7 @@ impl Authority {
         self.issuer.der()
     }
 
-    /// A certificate with which a node shows other nodes that it knows the key.
+    /// Issues the certificate with which a node proves to its peers that it has the key.
     pub(super) fn for_nodes(&self, key: &KeyPair) -> Result<CertificateDer<'static>, Error> {
         let mut params = params("bitacora node");
         params.subject_alt_names = vec![SanType::DnsName(NODE_NAME.try_into()?)];
@@ -79,7 +79,7 @@ impl Authority {
         let mut params = params("bitacora");
         let name = |name: String| match name.parse::<IpAddr>() {
             Ok(ip) => Some(SanType::IpAddress(ip)),
-            // A name that no certificate can have is of no use for a client.
+            // Skip names that are invalid in a certificate.
             Err(_) => name.try_into().ok().map(SanType::DnsName),
         };
         params.subject_alt_names = names.filter_map(name).collect();
@@ -94,7 +94,7 @@ impl Authority {
         mut params: CertificateParams,
         key: &KeyPair,
     ) -> Result<CertificateDer<'static>, Error> {
-        // Browsers refuse a second certificate with the same number.
+        // Browsers refuse a second certificate with the same serial number.
         let mut serial = [0; 16];
         SystemRandom::new().fill(&mut serial).map_err(|_| Error::RingUnspecified)?;
         params.serial_number = Some(SerialNumber::from_slice(&serial));

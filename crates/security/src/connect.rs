@@ -1,4 +1,4 @@
-//! Connections to a node, for a client that does without an HTTP library.
+//! TCP and TLS connections to a node, for a client without an HTTP library.
 
 use std::io;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for S {}
 pub struct Connector(TlsConnector);
 
 impl Connector {
-    /// `tls` says which certificates are trusted.
+    /// `tls` defines which certificates are trusted.
     pub fn new(tls: ClientConfig) -> Self {
         Self(Arc::new(tls).into())
     }

@@ -1,4 +1,4 @@
-//! The keys that a node uses now. It reads their files again, so a key changes without a restart.
+//! The current keys of a node. Their files are reloaded, so key rotation needs no restart.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use super::tls::{Tls, TlsError};
 
 /// How often the files are read.
 pub const LOOK: Duration = Duration::from_secs(2);
-/// A file of keys is never longer.
+/// Maximum size of a key file.
 const FILE_MAX_BYTES: u64 = 1 << 20;
 
 /// The files with the keys of a node.
@@ -41,7 +41,7 @@ struct Inner {
 
 struct Current {
     tls: Arc<Tls>,
-    /// What the files had when they were last read, also if it was refused.
+    /// The file contents at the last read, even if they were refused.
     contents: Vec<Vec<u8>>,
 }
 
@@ -61,7 +61,7 @@ pub enum KeyringError {
 
 impl Keyring {
     /// Reads the files. `names` are host names and addresses at which clients reach this node.
-    /// `takes_plain`: other nodes may speak plain HTTP.
+    /// `allows_plaintext`: other nodes may speak plain HTTP.
     ///
     /// # Errors
     /// [`KeyringError`].
@@ -78,7 +78,7 @@ impl Keyring {
         Ok(Self(Arc::new(Inner { files, names, takes_plain, os, current })))
     }
 
-    /// What this node needs for a new connection.
+    /// The TLS configuration for new connections.
     pub fn current(&self) -> Arc<Tls> {
         lock(&self.0.current).tls.clone()
     }
@@ -93,7 +93,7 @@ impl Keyring {
         self.0.os.clock.wall_unix()
     }
 
-    /// Reads the files again. Returns whether there are new keys. Blocks.
+    /// Reloads the files. Returns whether there are new keys. Blocks.
     ///
     /// # Errors
     /// The files cannot be used. Each content is reported once.

@@ -1,7 +1,7 @@
-//! The cluster secret, the certificates that nodes make from it, TLS, and the text of tokens.
+//! The cluster secret, the certificates derived from it, TLS, and the token format.
 //!
-//! Each node issues its own certificates, in memory, with the key in the file of the secret. So
-//! there is nothing to copy besides this file, and nothing expires unseen.
+//! Each node issues its own certificates, in memory, with the key in the secret file. So
+//! there is nothing to copy besides this file, and nothing expires unnoticed.
 //!
 //! # Invariants
 //! - SC1 A certificate proves only that the other side knows a key of the cluster. It does not
@@ -23,7 +23,7 @@ use std::sync::{Arc, LazyLock};
 
 use rustls::crypto::CryptoProvider;
 
-/// The cryptography of all connections.
+/// The crypto provider for all connections.
 pub fn provider() -> Arc<CryptoProvider> {
     #[expect(deprecated, reason = "only because ring has no post-quantum algorithms")]
     static PROVIDER: LazyLock<Arc<CryptoProvider>> =

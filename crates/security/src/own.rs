@@ -1,6 +1,6 @@
-//! A certificate that the operator gives a node, for clients only: `tls_cert` and `tls_key`.
+//! An operator-provided certificate, for clients only: `tls_cert` and `tls_key`.
 //!
-//! Other nodes never accept it: the authority that has signed it signs other certificates too.
+//! Other nodes never accept it, because its CA signs other certificates too.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use rustls::{CertificateError, Error, RootCertStore};
 use super::certificates::NODE_NAME;
 use super::provider;
 
-/// Later than the end of any certificate, but early enough for its form of time: the year 9964.
+/// After the expiry of any certificate, but still representable in X.509: the year 9964.
 const LATE: Duration = Duration::from_hours(24 * 365 * 8000);
 
 /// The certificate with its chain and its key.
@@ -38,12 +38,12 @@ pub enum OwnError {
         "tls_key has no private key; expected a file with a line like -----BEGIN PRIVATE KEY-----"
     )]
     NoKey,
-    #[error("the certificate in tls_cert and the key in tls_key do not fit: {0}")]
+    #[error("the certificate in tls_cert and the key in tls_key do not match: {0}")]
     Unusable(Error),
 }
 
 impl OwnCertificate {
-    /// Reads the texts of both files.
+    /// Parses the contents of both files.
     ///
     /// # Errors
     /// [`OwnError`].
@@ -66,8 +66,8 @@ impl OwnCertificate {
     }
 }
 
-/// When the first certificate expires. The library does not tell this, but it names the time when
-/// it refuses a certificate that has expired, and it checks that before anything else.
+/// When the leaf certificate expires. rustls does not expose this, but includes it in the error for
+/// an expired certificate, and checks expiry first.
 fn expiry(chain: &[CertificateDer<'static>]) -> Result<Duration, Error> {
     let mut roots = RootCertStore::empty();
     let (first, others) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;

@@ -2,7 +2,7 @@
 //!
 //! The file has one or two keys, as PEM (RFC 7468) blocks with PKCS #8 (RFC 5958) keys for P-256.
 //! The first key signs the node's certificates. All keys are trusted, so that a secret can be
-//! changed while the cluster works.
+//! rotated without downtime.
 
 use std::fmt;
 use std::path::Path;
@@ -18,7 +18,7 @@ use super::token::TokenText;
 /// Maximum number of keys in the file. A third one would be a forgotten one.
 const KEYS_MAX: usize = 2;
 
-/// What stands before the key in a new file.
+/// The comment at the top of a new file.
 const COMMENT: &str = "# The secret of a bitacora cluster. Each node needs this file. A program \
                        that reads it can do everything.\n";
 
@@ -32,12 +32,12 @@ pub struct Secret {
 #[expect(missing_docs, reason = "the messages explain the errors")]
 pub enum SecretError {
     #[error(
-        "expected a secret that `bitacora secret new` has made: a text with the line -----BEGIN \
+        "expected a secret from `bitacora secret new`: a file with the line -----BEGIN \
          PRIVATE KEY-----. A password is not enough: everybody who reaches a node could guess it"
     )]
     NotASecret,
     #[error(
-        "its key number {number} is damaged or no P-256 key; make a new one with `bitacora secret \
+        "its key number {number} is corrupt or not a P-256 key; create a new one with `bitacora secret \
          new`"
     )]
     Key {
@@ -45,13 +45,13 @@ pub enum SecretError {
         #[source]
         source: rcgen::Error,
     },
-    #[error("expected one key, or the new and the old one while the secret changes; found {0}")]
+    #[error("expected one key, or the new and the old one during a rotation; found {0}")]
     TooMany(usize),
-    #[error("the same key stands there twice; remove one of them")]
+    #[error("the same key appears twice; remove one of them")]
     Twice,
 }
 
-/// A short public name of a key: the beginning of the SHA-256 of its public part.
+/// The fingerprint of a key: the first bytes of the SHA-256 of its public key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeyId([u8; 4]);
 
@@ -68,16 +68,16 @@ impl KeyId {
     }
 }
 
-/// Makes a new secret: the text of its file.
+/// Generates a secret and returns the contents of its file.
 ///
 /// # Errors
-/// The system gives no random numbers.
+/// The system's random number generator failed.
 pub fn generate() -> Result<String, rcgen::Error> {
     Ok(format!("{COMMENT}{}", KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?.serialize_pem()))
 }
 
 impl Secret {
-    /// Reads the text of a file.
+    /// Parses the contents of a secret file.
     ///
     /// # Errors
     /// [`SecretError`].
@@ -105,13 +105,13 @@ impl Secret {
         &self.keys
     }
 
-    /// The certificates of all keys, as text. Clients trust a node with one of them.
+    /// The CA certificates of all keys, as PEM. Clients verify nodes against them.
     pub fn certificates(&self) -> String {
         self.keys.iter().map(Authority::pem).collect()
     }
 }
 
-/// The token that follows from a key. It may do everything, and has the id 0.
+/// Derives the admin token from a key. It has all rights, and the id 0.
 pub(super) fn admin_token(key: &KeyPair) -> TokenText {
     let salt = hkdf::Salt::new(hkdf::HKDF_SHA256, b"bitacora admin token");
     let mut secret = [0; 32];
@@ -124,7 +124,7 @@ pub(super) fn admin_token(key: &KeyPair) -> TokenText {
     TokenText::new(0, &secret)
 }
 
-/// Whether other users of the machine can read the file; a warning for people.
+/// Whether other users of the machine can access the file. Used for a warning.
 pub fn is_open(path: &Path) -> bool {
     rustix::fs::stat(path).is_ok_and(|stat| stat.st_mode & 0o007 != 0)
 }

@@ -27,18 +27,18 @@ use super::own::OwnCertificate;
 use super::provider;
 use super::secret::{KeyId, Secret};
 
-/// The protocol (ALPN) that a node asks for when it connects to another node.
+/// The protocol (ALPN) that a node offers when it connects to another node.
 pub(super) const OF_NODES: &[u8] = b"bitacora-node";
-/// Clients that know both get this one.
+/// Preferred if a client offers both.
 const HTTP: &[u8] = b"http/1.1";
 /// For clients of gRPC.
 pub(super) const HTTP2: &[u8] = b"h2";
-/// Certificates for clients are issued again after this time.
+/// Certificates for clients are reissued after this time.
 const FRESH: Duration = Duration::from_hours(24);
-/// Maximum number of names for which a certificate is kept.
+/// Maximum number of names for which a certificate is cached.
 const LEAVES_MAX: usize = 64;
 
-/// What a node needs for its connections while its keys stay the same.
+/// The TLS configurations of a node for one version of its keys.
 pub struct Tls {
     /// Increases when the keys change.
     pub(super) version: u64,
@@ -70,7 +70,7 @@ pub enum TlsError {
 }
 
 impl Tls {
-    /// Prepares the connections. `names` are the host names and addresses at which clients reach
+    /// Builds the configurations. `names` are the host names and addresses at which clients reach
     /// this node, as far as it knows them.
     pub(super) fn new(
         version: u64,
@@ -98,7 +98,7 @@ impl Tls {
             .with_client_cert_verifier(verifier.build()?)
             .with_single_cert(chain.clone(), private(&key))?;
         from_nodes.alpn_protocols = vec![OF_NODES.to_vec()];
-        // A node that continued an old session would show no certificate.
+        // A resumed session would present no certificate.
         from_nodes.send_tls13_tickets = 0;
         let mut from_clients = build()
             .with_protocol_versions(&[&TLS13])?
@@ -140,7 +140,7 @@ impl Tls {
         &self.secret
     }
 
-    /// The node's own certificate for clients, if it has one.
+    /// The operator-provided certificate for clients, if any.
     pub fn own(&self) -> Option<&OwnCertificate> {
         self.own.as_ref()
     }
@@ -154,8 +154,8 @@ impl Tls {
         self.from_nodes.clone()
     }
 
-    /// For a client that asks for the host `asked`, and has connected to the address `local`. `now`
-    /// is the time since 1970.
+    /// The configuration for a client that sent this server name (SNI) and connected to the address
+    /// `local`. `now` is the time since 1970.
     pub(super) fn serving_client(
         &self,
         asked: Option<&str>,
@@ -163,7 +163,7 @@ impl Tls {
         now: Duration,
     ) -> Result<Arc<ServerConfig>, TlsError> {
         let key = match &self.own {
-            // Commands beside the node know only the authority of the cluster.
+            // Commands on the node's own host trust only the cluster CA.
             Some(own) if !local.is_loopback() => own.key(),
             _ => self.leaf(asked.unwrap_or_default(), local, now)?,
         };
@@ -277,7 +277,7 @@ impl TimeProvider for FixedTime {
     }
 }
 
-/// How a failed connection to another node has to do with TLS.
+/// The TLS cause of a failed connection to another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TlsFailure {
     /// The other side does not speak TLS.
@@ -288,7 +288,7 @@ pub enum TlsFailure {
 }
 
 impl TlsFailure {
-    /// Looks for the reason among the causes of an error.
+    /// Searches the source chain of an error.
     pub fn of(error: &(dyn StdError + 'static)) -> Option<Self> {
         let mut next = Some(error);
         while let Some(error) = next {

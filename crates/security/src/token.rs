@@ -1,40 +1,40 @@
-//! The text of a token: what a client shows, and how a node recognises it.
+//! The token format: what a client presents, and how a node verifies it.
 //!
 //! ```text
 //! bita_ | id: 16 hexadecimal digits | 32 random bytes: 64 digits | CRC-32C of all before: 8 digits
 //! ```
-//! The fixed beginning and the checksum let programs that look for lost secrets find a token in a
-//! file, without asking a node. Nodes store only the SHA-256 of the text. A slow hash would protect
-//! a word that people choose, but nobody can guess 256 random bits.
+//! The fixed prefix and the checksum let secret scanners find a leaked token offline. Nodes store
+//! only the SHA-256 of the text. A slow hash would protect a password, but nobody can guess 256
+//! random bits.
 
 use std::fmt::{self, Write};
 
 use ring::digest;
 use ring::rand::{SecureRandom, SystemRandom};
 
-/// How the text begins.
+/// The prefix of every token.
 const PREFIX: &str = "bita_";
 const ID_DIGITS: usize = 16;
 const SECRET_BYTES: usize = 32;
 const CHECK_DIGITS: usize = 8;
 const LENGTH: usize = PREFIX.len() + ID_DIGITS + 2 * SECRET_BYTES + CHECK_DIGITS;
 
-/// A token, as its client shows it.
+/// A token, as its client presents it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct TokenText(String);
 
-/// The text is not that of a token.
+/// The token is malformed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "this is not the text of a token: expected bita_ and {} hexadecimal digits. Part of it may \
-     be missing, or a letter may have changed",
+    "malformed token: expected bita_ and {} hexadecimal digits. Part of it may \
+     be missing, or a character may have changed",
     LENGTH - PREFIX.len()
 )]
 pub struct NotAToken;
 
-/// The system gives no random numbers.
+/// The system's random number generator failed.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
-#[error("the system gives no random numbers")]
+#[error("the system's random number generator failed")]
 pub struct NoRandomness;
 
 impl TokenText {
@@ -59,7 +59,7 @@ impl TokenText {
         Self(text)
     }
 
-    /// Checks the form of a text.
+    /// Validates the format and the checksum.
     ///
     /// # Errors
     /// [`NotAToken`].
@@ -80,7 +80,7 @@ impl TokenText {
         &self.0
     }
 
-    /// The number that names the token in the log.
+    /// The id of the token in the log.
     pub fn id(&self) -> u64 {
         let id = self.0.get(PREFIX.len()..PREFIX.len() + ID_DIGITS);
         id.and_then(|id| u64::from_str_radix(id, 16).ok()).unwrap_or_default()
@@ -93,8 +93,8 @@ impl TokenText {
         hash
     }
 
-    /// Whether this is the token with the given hash. The time that the comparison takes could only
-    /// tell parts of the hash, and nobody can find a token for a hash.
+    /// Whether this token has the given hash. Not constant-time: timing could leak only parts of
+    /// the hash, which does not reveal the token.
     pub fn has_hash(&self, hash: &[u8; 32]) -> bool {
         self.hash() == *hash
     }

@@ -1,12 +1,12 @@
 //! The recent changes of all keys. Watches, histories and reads at an old index use them.
 //!
-//! The list is no part of the state hash: a node that allows less memory keeps fewer changes.
+//! The list is not part of the state hash: a node that allows less memory keeps fewer changes.
 //!
 //! # Invariants
 //! - KC1 The changes are ordered by index. An entry has at most one change of each key. Up to
 //!   [`UNSORTED_MAX`] changes of an entry are in the order in which they were made. Otherwise they
 //!   are in the order of their keys.
-//! - KC2 No change from `complete_from` on is missing. An entry is kept or forgotten as a whole.
+//! - KC2 No change from `complete_from` on is missing. An entry is kept or evicted as a whole.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -50,7 +50,7 @@ impl KeyChange {
         both.map(|entry| entry.value().stored().len()).sum()
     }
 
-    /// The memory that it takes.
+    /// Estimated memory usage.
     pub(super) fn bytes(&self) -> u64 {
         let value = self.before.as_ref().map_or(0, |entry| entry.value().stored().len());
         CHANGE_BYTES.saturating_add(self.key.as_bytes().len() as u64).saturating_add(value as u64)
@@ -124,7 +124,7 @@ impl Changes {
         self.complete_from
     }
 
-    /// The index of the newest change, also if it is forgotten; 0 before the first one.
+    /// The index of the newest change, even if it was evicted; 0 before the first one.
     pub(super) fn newest(&self) -> Index {
         let forgotten = || self.complete_from.previous().unwrap_or_default();
         self.list.last().map_or_else(forgotten, |change| change.index)
@@ -167,8 +167,8 @@ impl Changes {
         self.of_entry.push(change);
     }
 
-    /// Ends an entry: joins the changes of each key (KC1), and forgets those before `compacted` and
-    /// those that no longer fit (KC2).
+    /// Finishes an entry: merges the changes of each key (KC1), and evicts those before `compacted`
+    /// and those over the memory limit (KC2).
     pub(super) fn settle(&mut self, compacted: Index) {
         if self.of_entry.len() > 1 && !may_stay(&self.of_entry) {
             self.of_entry.sort_by(|one, other| one.key.cmp(&other.key));

@@ -2,7 +2,7 @@
 //!
 //! Only [`super::State`] changes it. The map is persistent: a view shares its tree nodes with the
 //! map, and a change copies only the few tree nodes on the path to the key. Keeps invariants S3 to
-//! S7, listed in `mod.rs`.
+//! S7, listed in `lib.rs`.
 
 use std::fmt;
 
@@ -112,7 +112,7 @@ pub(super) struct Source {
 }
 
 impl StateView {
-    /// The value and the numbers of a key.
+    /// The value and the metadata of a key.
     pub fn get(&self, key: &Key) -> Option<&KeyEntry> {
         self.map.get(key)
     }
@@ -169,8 +169,8 @@ impl StateView {
         self.changes.newest()
     }
 
-    /// A client has asked the cluster to forget the state before this index; 0: no client has. The
-    /// next entries of the log remove the changes.
+    /// The index before which a client has compacted the history, or 0. The next log entries remove
+    /// the changes.
     pub fn compacted(&self) -> Index {
         self.compacted
     }

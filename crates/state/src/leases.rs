@@ -1,11 +1,11 @@
 //! The leases and their keys. When a lease ends, its keys are removed in one entry.
 //!
-//! There is no clock here: the leader decides when a lease ends, and proposes a `Revoke`
+//! There is no clock here: the leader decides when a lease expires, and proposes a `Revoke`
 //! (`store/leases.rs`).
 //!
 //! # Invariants
 //! - KL1 Each key with a lease has one that exists.
-//! - KL2 A lease with `is_of_key` has exactly one key, and ends with it.
+//! - KL2 An implicit lease has exactly one key, and is removed with it.
 
 use bitacora_types::{Index, Key, LeaseId};
 use imbl::{OrdMap, OrdSet};
@@ -26,7 +26,7 @@ pub struct Lease {
     pub ttl_ms: u64,
     /// The index of the entry that granted it.
     pub granted: Index,
-    /// `PUT …?ttl=` has made it for a single key.
+    /// `PUT …?ttl=` created it for a single key.
     pub is_of_key: bool,
     /// How many keys it has.
     pub keys: u32,
@@ -74,7 +74,7 @@ impl Leases {
             && self.by_id.values().all(|lease| !lease.is_of_key || lease.keys == 1)
     }
 
-    /// Whether a key can get this lease.
+    /// Checks that a key can be attached to this lease.
     pub(super) fn takes(&self, id: LeaseId, key: &Key) -> Result<(), TxnError> {
         match self.by_id.get(&id) {
             Some(Lease { is_of_key: false, .. }) if self.keys.contains(&(id, key.clone())) => {
@@ -86,7 +86,7 @@ impl Leases {
         }
     }
 
-    /// Forgets a lease that has no keys.
+    /// Removes a lease that has no keys.
     pub(super) fn forget(&mut self, id: LeaseId) {
         if let Some(lease) = self.by_id.remove(&id) {
             self.granted.remove(&(lease.granted, id));

@@ -1,19 +1,19 @@
 //! The deterministic state machine: it applies committed commands and returns their outcomes, which
 //! are the same on every node.
 //!
-//! `consensus` applies entries and makes snapshots; `store` reads through [`StateView`]. The effect
+//! `consensus` applies entries and builds snapshots; `store` reads through [`StateView`]. The effect
 //! of an entry depends only on the entries before it. There is no clock, I/O or randomness here.
 //!
 //! # Invariants
 //! - S1 Entries are applied one by one in the order of their indexes. Applying an entry
 //!   again changes nothing; a debug build panics. `consensus` checks that no entry is
 //!   skipped, because only it knows where the log begins.
-//! - S2 [`State::apply`] returns an outcome for every command, also if a precondition fails. Every
+//! - S2 [`State::apply`] returns an outcome for every command, even if a precondition fails. Every
 //!   new entry advances `applied`.
 //! - S3 The same history gives the same state: equal outcomes and equal [`StateHash`]. Snapshots
 //!   have equal bytes if they also have the same recent changes.
 //! - S4 The hash is updated with each change and equals a hash computed from all entries.
-//! - S6 Every key has `create_index <= modify_index <= applied` and `version >= 1`.
+//! - Every key has `create_index <= modify_index <= applied` and `version >= 1`.
 //! - S7 A view never changes: it is the state at its `applied` position.
 
 mod changes;

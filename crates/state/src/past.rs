@@ -1,4 +1,4 @@
-//! Reads of the past: what changed since an index, what a key was before, and all keys of a range
+//! Historical reads: what changed since an index, what a key was before, and all keys of a range
 //! at an old index.
 
 use std::collections::BTreeMap;
@@ -9,7 +9,7 @@ use super::changes::{Changes, KeyChange};
 use super::kv::StateView;
 use crate::command::txn::KeyRange;
 
-/// The changes that are needed were forgotten.
+/// The requested changes were compacted or evicted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Forgotten {
     /// The first index from which no change is missing.
@@ -27,16 +27,15 @@ impl StateView {
         self.changes.len()
     }
 
-    /// A view that remembers no changes.
+    /// The same view with an empty history.
     #[must_use]
     pub fn without_changes(mut self) -> Self {
         self.changes = Changes::from(self.next_index());
         self
     }
 
-    /// The changes of a range of keys from the entry `from` on, and the index to continue at. Looks
-    /// at `limit` changes, or finds `max_bytes` of values, and a few more so that no entry is
-    /// divided.
+    /// The changes of a range of keys from the entry `from` on, and the index to continue at. Scans `limit` changes, or finds `max_bytes` of values, and a few more so that no entry is
+    /// split.
     pub fn changes(
         &self,
         from: Index,
@@ -60,7 +59,7 @@ impl StateView {
         Ok((found, end))
     }
 
-    /// The changes of a key in entries before `end`, the newest first. Older ones may be forgotten.
+    /// The changes of a key in entries before `end`, the newest first. Older ones may be evicted.
     pub fn history(&self, key: &Key, end: Index) -> impl Iterator<Item = &KeyChange> {
         self.changes.within(Index::default()..end).rev().filter(move |change| change.key == *key)
     }

@@ -5,7 +5,7 @@
 //! `docs/formats.md` specifies the bytes.
 //!
 //! # Invariants
-//! - SN1 Numbers are little endian. Equal states with equal changes and equal `extra` have equal
+//! - Numbers are little endian. Equal states with equal changes and equal `extra` have equal
 //!   bytes.
 //! - SN2 A snapshot with a changed, missing or additional byte is refused. No input causes a panic.
 //! - SN3 Memory for a long part is allocated while its bytes arrive, not in advance because of a
@@ -65,9 +65,9 @@ pub enum SnapshotError {
         #[source]
         source: Invalid,
     },
-    #[error("the snapshot is damaged: {0}")]
+    #[error("the snapshot is corrupt: {0}")]
     Damaged(&'static str),
-    #[error("the snapshot is damaged: expected CRC-32C {expected:08x}, found {found:08x}")]
+    #[error("the snapshot is corrupt: expected CRC-32C {expected:08x}, found {found:08x}")]
     Checksum { expected: u32, found: u32 },
     #[error("the snapshot has additional bytes at its end")]
     TrailingBytes,
@@ -126,13 +126,13 @@ pub fn encoded_len(view: &StateView, extra: &[u8]) -> u64 {
     fixed.chain(content).fold(FRAME_BYTES, u64::saturating_add)
 }
 
-/// What follows the head of a snapshot.
+/// What follows the header of a snapshot.
 enum Part<'a> {
     Entry(&'a Key, &'a KeyEntry),
     Write(&'a WriteId, &'a KnownWrite),
     Lease(LeaseId, Lease),
     Token(TokenId, &'a Token),
-    /// What stands between lists.
+    /// The fields between lists.
     Bytes(Vec<u8>),
     Change(&'a KeyChange),
     Checksum,

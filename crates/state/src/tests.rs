@@ -1,5 +1,5 @@
 //! Tests of the state: against a simple model, its hash against one computed from all entries, and
-//! damaged snapshots.
+//! corrupt snapshots.
 
 #![expect(clippy::unnecessary_wraps, reason = "a history is a list of optional proposals")]
 
@@ -733,7 +733,7 @@ fn end(id: u64) -> Option<Proposal> {
     Some(proposal(Command::Token(TokenChange::End { id, why })))
 }
 
-/// The same entry, as a client with this token asks for it.
+/// The same entry, requested with this token.
 fn by(token: u64, entry: Option<Proposal>) -> Option<Proposal> {
     let by = Some(Principal { token: TokenId::new(token), name: "ci".parse().unwrap() });
     entry.map(|entry| Proposal { by, ..entry })
@@ -848,7 +848,6 @@ fn a_snapshot_has_the_tokens_and_none_that_cannot_be() {
     assert_eq!(bytes.len() as u64, snapshot::encoded_len(state.current(), b""));
     let (decoded, _) = snapshot::decode(&*bytes, u64::MAX).unwrap();
     assert!(decoded.current().tokens().eq(state.current().tokens()));
-    // A reader that has seen the tokens at index 1 must look again.
     // Changes a byte, counted back from the first one of a name.
     let is_refused = |name: &str, back: usize, byte: u8| {
         let place = bytes.windows(name.len()).position(|part| part == name.as_bytes()).unwrap();
@@ -991,7 +990,7 @@ fn any_token_change() -> impl Strategy<Value = TokenChange> {
     prop_oneof![2 => create, 1 => end]
 }
 
-/// Some writes have an id, and some of them come again or are cancelled. Some have a token.
+/// Some writes have an id, and some of them are retried or cancelled. Some have a token.
 fn any_history() -> impl Strategy<Value = Vec<Option<Proposal>>> {
     let id = || select(vec!["a", "b", "c"]).prop_map(|id| id.parse::<WriteId>().unwrap());
     let once = (any_entry(), option::of(id())).prop_map(|(entry, id)| match (entry, id) {

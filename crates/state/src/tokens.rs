@@ -1,11 +1,11 @@
 //! The tokens of clients, and whether they allow a command.
 //!
-//! There is no clock here: the leader decides when a token expires, and proposes its end.
+//! There is no clock here: the leader decides when a token expires, and proposes its removal.
 //!
 //! # Invariants
 //! - TN1 No two tokens have the same id or the same name, and none has those of the admin token.
-//! - TN2 A token never changes. It exists from the entry that creates it to the entry that ends it.
-//! - TN3 A command changes nothing if its token has ended or lacks a right for it.
+//! - A token never changes. It exists from the entry that creates it to the entry that removes it.
+//! - TN3 A command changes nothing if its token was removed or lacks a right for it.
 
 use std::sync::Arc;
 
@@ -34,7 +34,7 @@ pub struct Token {
     pub rights: Rights,
     /// The index of the entry that created it.
     pub created: Index,
-    /// When the leader proposes its end, in milliseconds since 1970.
+    /// When the leader proposes its removal, in milliseconds since 1970.
     pub expires_unix_ms: u64,
 }
 
@@ -107,7 +107,7 @@ fn digest_of(created: Index, encoded: &[u8]) -> u128 {
 }
 
 impl StateView {
-    /// A token, if it has not ended.
+    /// A token, if it exists.
     pub fn token(&self, id: TokenId) -> Option<&Arc<Token>> {
         self.tokens.by_id.get(&id)
     }

@@ -1,4 +1,4 @@
-//! Applies transactions: checks the conditions and does the operations in order.
+//! Applies transactions: checks the conditions and runs the operations in order.
 //!
 //! While a transaction runs, all other requests wait. So the number of keys and bytes that it reads
 //! is limited. All nodes have the same limits, because all nodes must get the same outcome.
@@ -22,7 +22,7 @@ const NUMBER_MAX_BYTES: usize = 64;
 /// Counted for each key in a result, besides its key and its value.
 const ITEM_BYTES: usize = 100;
 
-/// Does a transaction. `before` is a copy of `state`. After an error, `state` has changed in part
+/// Executes a transaction. `before` is a copy of `state`. After an error, `state` has changed in part
 /// and must be thrown away.
 pub(super) fn run(
     state: &mut StateView,
@@ -38,7 +38,7 @@ impl StateView {
     /// What a transaction would do now. Changes nothing.
     ///
     /// # Errors
-    /// Why it would change nothing.
+    /// Returns the error with which the transaction would fail.
     pub fn try_txn(&self, txn: &Txn) -> Result<TxnResult, TxnError> {
         run(&mut self.clone(), self, Source { index: self.next_index(), wall_unix_ms: 0 }, txn)
     }
@@ -54,7 +54,7 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
-    /// The conditions look at `seen`, or else at the current state.
+    /// The conditions are evaluated on `seen`, or else at the current state.
     fn txn(&mut self, txn: &Txn, seen: Option<&StateView>) -> Result<TxnResult, TxnError> {
         let mut succeeded = true;
         for condition in &txn.conditions {
@@ -189,7 +189,7 @@ impl Run<'_> {
         Ok(TxnOpResult::Listed { items, next })
     }
 
-    /// With this many keys, `look_at` fails.
+    /// One more than the remaining key budget.
     fn one_too_many(&self) -> usize {
         self.keys_left.saturating_add(1)
     }
@@ -236,7 +236,7 @@ fn compare(condition: &Condition, entry: Option<&KeyEntry>) -> bool {
     }
 }
 
-/// The whole number in a value. A long value is none, so that a transaction cannot take long.
+/// Parses a value as an integer. A long value is not parsed, to bound the time of a transaction.
 fn number(value: &Value) -> Option<i64> {
     let text = Some(value.as_bytes()).filter(|bytes| bytes.len() <= NUMBER_MAX_BYTES)?;
     std::str::from_utf8(text.trim_ascii()).ok()?.parse().ok()

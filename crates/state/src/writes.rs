@@ -1,13 +1,13 @@
-//! The writes that clients may send again, and what came of them.
+//! Deduplicates retried writes: stores their ids and outcomes.
 //!
-//! A client that gets no answer sends its write again with the same id. The write is done once, and
-//! each repetition gets the outcome of the first one.
+//! A client that gets no response retries its write with the same id. The write is applied once,
+//! and each retry gets the outcome of the first attempt.
 //!
 //! # Invariants
 //! - WR1 Each id has at most one write. The limits depend only on the entries before, so all nodes
 //!   remember the same writes.
-//! - WR2 Only newer writes with an id make the state forget that a write was done, never the size
-//!   of what they returned.
+//! - WR2 The record of an applied write is evicted only by newer writes with an id, never because
+//!   of the size of their results.
 
 use bitacora_types::{Index, Position, WriteId};
 use imbl::{OrdMap, OrdSet};
@@ -17,34 +17,34 @@ use super::kv::StateView;
 use crate::command::txn::{TxnOpResult, TxnResult};
 use crate::command::{Outcome, decode_outcome, encode_outcome};
 
-/// How many writes are remembered. Then the oldest one is forgotten.
+/// Maximum number of recorded writes. Beyond it, the oldest one is evicted.
 pub const WRITES_MAX: usize = 100_000;
-/// Maximum bytes of their ids and outcomes. Then the oldest results of transactions are forgotten.
+/// Maximum bytes of their ids and outcomes. Then the oldest results of transactions are evicted.
 const WRITES_MAX_BYTES: u64 = 64 << 20;
 /// Only transactions have longer outcomes: they return values, or name a key. Even the largest
 /// number of shorter ones stays below the limit.
 const SHORT_BYTES: usize = 32;
 
-/// A write that was done, or that was cancelled before it came.
+/// A write that was applied, or cancelled before it arrived.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KnownWrite {
     /// Its entry.
     pub position: Position,
-    /// What the client asked for. Another write must not use the same id.
+    /// The hash of its command. Another write must not use the same id.
     pub command_hash: u128,
     /// The outcome, encoded.
     pub outcome: Box<[u8]>,
 }
 
 impl KnownWrite {
-    /// What came of it.
+    /// The decoded outcome.
     pub fn outcome(&self) -> Outcome {
         // Only valid outcomes are stored.
         decode_outcome(&self.outcome).unwrap_or(Outcome::Nothing)
     }
 }
 
-/// The writes that are remembered.
+/// The recent writes that have an id.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Writes {
     by_id: OrdMap<WriteId, KnownWrite>,
@@ -67,7 +67,7 @@ impl Writes {
         self.by_id.len()
     }
 
-    /// In the order in which they were done.
+    /// In the order in which they were applied.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&WriteId, &KnownWrite)> {
         self.ids.values().filter_map(|id| Some((id, self.by_id.get(id)?)))
     }
@@ -81,7 +81,7 @@ impl Writes {
         self.digests
     }
 
-    /// What a repetition of a write gets; `None` if it is new.
+    /// The outcome for a retry of a write; `None` if the write is new.
     pub(super) fn repeated(&self, id: &WriteId, command_hash: u128) -> Option<Outcome> {
         let known = self.get(id)?;
         Some(match known.outcome() {
@@ -91,7 +91,7 @@ impl Writes {
         })
     }
 
-    /// Remembers a write, and forgets old ones if there are too many.
+    /// Records a write, and evicts old ones if there are too many.
     pub(super) fn add(
         &mut self,
         id: &WriteId,
@@ -113,7 +113,7 @@ impl Writes {
         }
     }
 
-    /// Forgets what a transaction returned. If it changed nothing, forgets all of it.
+    /// Evicts the results of a transaction. If it changed nothing, evicts its whole record.
     fn shorten(&mut self, index: Index) {
         let Some((id, known)) = self.remove(index) else { return };
         if let Outcome::Txn(TxnResult { succeeded, .. }) = known.outcome() {
@@ -156,7 +156,7 @@ fn digest_of(id: &WriteId, known: &KnownWrite) -> u128 {
 }
 
 impl StateView {
-    /// The write with this id, if it was done or cancelled and is not forgotten.
+    /// The write with this id, if it was applied or cancelled and is not evicted.
     pub fn write(&self, id: &WriteId) -> Option<&KnownWrite> {
         self.writes.get(id)
     }

@@ -1,5 +1,4 @@
-//! Background tasks. Each has a name, a policy for errors, and an end. No other module spawns
-//! tasks.
+//! Supervised background tasks, each with a name and an error policy. No other module spawns tasks.
 //!
 //! A [`Tasks`] belongs to one node and is passed down. `node` awaits [`Tasks::failed`], and calls
 //! [`Tasks::shutdown`] at the end.
@@ -40,7 +39,7 @@ const ABORT_GRACE: Duration = Duration::from_secs(1);
 /// What happens when a task fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OnError {
-    /// The failure is logged, and the node goes on.
+    /// The failure is logged, and the node continues.
     Log,
     /// The node needs this task, so it stops.
     StopNode,
@@ -101,7 +100,7 @@ impl Tasks {
         Self { shared: self.shared.clone(), on_panic: OnPanic::Unwind }
     }
 
-    /// Signals a task when it must end.
+    /// The token that signals shutdown to a task.
     pub fn stop(&self) -> Stop {
         Stop(self.shared.stop.token().clone())
     }
@@ -195,7 +194,7 @@ impl Tasks {
             None => drop(self.home().spawn_blocking(run)),
         }
         let lost =
-            move |_| Err(TaskFailure { task: name, cause: "the runtime has ended".to_owned() });
+            move |_| Err(TaskFailure { task: name, cause: "the runtime has shut down".to_owned() });
         async move { receiver.await.unwrap_or_else(lost) }
     }
 
@@ -213,7 +212,7 @@ impl Tasks {
         }
     }
 
-    /// Asks all tasks to end, waits until the deadline, and aborts the rest (TK3). Returns the
+    /// Signals all tasks to stop, waits until the deadline, and aborts the rest (TK3). Returns the
     /// names of the tasks that did not end by themselves.
     pub async fn shutdown(&self, deadline: Duration) -> Vec<&'static str> {
         self.shared.stop.token().cancel();
@@ -304,22 +303,22 @@ fn panic_text(panic: &(dyn Any + Send)) -> String {
     format!("it panicked: {}", text.unwrap_or("no message"))
 }
 
-/// Signals when a task must end. Clones share the same signal.
+/// Signals shutdown to a task. Clones share the same signal.
 #[derive(Debug, Clone)]
 pub struct Stop(CancellationToken);
 
 impl Stop {
-    /// Waits until the task must end. Returns at once if that is already so. Cancel-safe.
+    /// Waits until shutdown is requested. Cancel-safe.
     pub async fn requested(&self) {
         self.0.cancelled().await;
     }
 
-    /// Waits for this time, or until the task must end. Returns whether the task may go on.
+    /// Sleeps for this time, or until shutdown. Returns whether the task should continue.
     pub async fn pause(&self, time: Duration) -> bool {
         tokio::time::timeout(time, self.requested()).await.is_err()
     }
 
-    /// Whether the task must end.
+    /// Whether shutdown was requested.
     pub fn is_requested(&self) -> bool {
         self.0.is_cancelled()
     }

@@ -9,7 +9,7 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 use tokio::task::{AbortHandle, JoinSet};
 
-/// A thread with its own runtime, for work that must not wait for other threads. It ends when all
+/// A thread with its own runtime, for work that must not wait for other threads. It exits when all
 /// clones of this are dropped and its last task has ended.
 #[derive(Clone)]
 pub struct Worker {
@@ -56,7 +56,7 @@ impl Worker {
         if Handle::current().id() == self.runtime.id() {
             return Some(future.await);
         }
-        // A set ends its tasks when it is dropped. So the work ends if nobody waits for it.
+        // A `JoinSet` aborts its tasks on drop, so the work is cancelled with its caller.
         let mut work = JoinSet::new();
         work.spawn_on(future, &self.runtime);
         work.join_next().await?.ok()

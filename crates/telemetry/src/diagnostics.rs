@@ -1,11 +1,11 @@
-//! Diagnostic lines: prints `tracing` events as JSON or text to standard error.
+//! Logging: prints `tracing` events as JSON or text to standard error.
 //!
 //! `cli` starts this once per process. Code that logs never waits for the reader of standard error:
 //! the lines go through a bounded queue to a separate thread, and are dropped and counted if the
 //! queue is full. Never log values or tokens.
 //!
 //! # Invariants
-//! - G1 An event costs only its formatting and a short lock, never a write.
+//! - An event costs only its formatting and a short lock, never a write.
 //! - G2 At most [`QUEUE_BYTES`] of lines wait in the queue. Every lost line is counted.
 //! - G3 Dropping the guard waits until all lines are written, but at most for [`FLUSH_DEADLINE`].
 
@@ -57,7 +57,7 @@ pub enum DiagnosticsError {
 
 /// Starts the diagnostics of the process on standard error. Every line contains the name `node`;
 /// use `None` if the process runs several nodes. `traces` receives the spans of requests. Keep the
-/// guard until the process ends.
+/// guard until the process exits.
 ///
 /// Also installs the panic hook, which logs each panic and aborts unless it may unwind.
 pub fn start(
@@ -86,7 +86,7 @@ fn on_panic(info: &PanicHookInfo<'_>, queue: &Queue) {
         error = info.payload_as_str(),
         location = info.location().map(tracing::field::display),
         backtrace = backtrace.map(tracing::field::display),
-        "a panic has ended {}; please report this bug",
+        "a panic has aborted {}; please report this bug",
         if may_unwind { "one request" } else { "this node" }
     );
     if !may_unwind {
@@ -111,7 +111,7 @@ fn printer(
         .parse::<Targets>()
         .map_err(|source| DiagnosticsError::Filter { found: config.log_level.clone(), source })?;
     // Spans go to the trace collector only. Without the hint, `tracing` forgets the configured
-    // level, and looks at each `debug!` and `trace!` of all libraries whenever it is passed.
+    // level, and evaluates each `debug!` and `trace!` of all libraries whenever it is reached.
     let filter = filter.and(filter_fn(|it| !it.is_span()).with_max_level_hint(Level::TRACE));
     let (queue, events) = (Arc::clone(&guard.0), metrics.output.log_events.clone());
     let is_json = match config.log_format {

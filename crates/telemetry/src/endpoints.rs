@@ -84,7 +84,7 @@ impl EndpointMetrics {
         lock(&self.codes).entry(code).or_insert_with(counter).add(more);
     }
 
-    /// Counts an answered request.
+    /// Records the status code and the latency of a response.
     pub fn answered(&self, code: u16, took: Duration, exemplar: Option<Exemplar>) {
         self.duration.observe_in(took, exemplar);
         self.count(code, 1);

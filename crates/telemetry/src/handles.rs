@@ -16,7 +16,7 @@ use super::recorder::{Gauge, Recorder, Series};
 use super::text::{self, Format};
 use super::vitals::Vitals;
 
-/// All metrics of one node. Share it in an `Arc`. The help texts in [`super::metrics`] say what
+/// All metrics of one node. Share it in an `Arc`. The help texts in [`super::metrics`] describe what
 /// each metric means.
 pub struct Metrics {
     /// Recent measurements, for the doctor.
@@ -33,7 +33,7 @@ pub struct Metrics {
     pub state: StateMetrics,
     /// The disk, the runtime and the process.
     pub machine: MachineMetrics,
-    /// Diagnostic lines and traces.
+    /// Log lines and traces.
     pub output: OutputMetrics,
     pub(super) peers: Mutex<BTreeMap<NodeName, Peer>>,
     pub(super) recorder: Arc<Recorder>,

@@ -1,7 +1,7 @@
-//! Metrics, diagnostic lines and traces of a node.
+//! Metrics, logs and traces of a node.
 //!
 //! Other modules receive handles as arguments. Nothing here is global, so that two nodes can run in
-//! one process. An exception is the subscriber for diagnostic lines, one per process.
+//! one process. An exception is the log subscriber, one per process.
 
 mod context;
 pub mod diagnostics;
@@ -27,7 +27,7 @@ pub use traces::{Span, Traces};
 /// What a node records about itself. Clones share state.
 #[derive(Clone)]
 pub struct Telemetry {
-    /// Numbers, for `/metrics`.
+    /// The metrics, for `/metrics`.
     pub metrics: Arc<Metrics>,
     /// Spans of requests.
     pub traces: Traces,

@@ -1,10 +1,10 @@
-//! The table of all metrics: field, kind, labels, name and help text. One macro makes the typed
+//! The table of all metrics: field, kind, labels, name and help text. One macro generates the typed
 //! handles from it, and `docs/metrics.md`.
 //!
 //! # Invariants
 //! - M1 Every name begins with `bitacora_`, or with `process_` for the standard metrics of a
 //!   process. Names of counters end in `_total`, other names never do. The unit comes last.
-//! - M2 Histograms have fixed buckets; there are no summaries. Every threshold of an alert is the
+//! - Histograms have fixed buckets; there are no summaries. Every threshold of an alert is the
 //!   bound of a bucket.
 //! - M3 Label values are closed enums (`labels`), never keys, ids or error texts. The exceptions
 //!   are `peer`, whose values are the members, and the labels of the two `_info` metrics.
@@ -83,15 +83,15 @@ macro_rules! table {
 table! {
     rows {
         HTTP_REQUESTS: Counter ["method" "route" "code"] = "bitacora_http_requests_total"
-            "Answered HTTP requests, by route and status code.";
+            "Completed HTTP requests, by route and status code.";
         HTTP_REQUEST_DURATION: Histogram(Net) ["method" "route"]
             = "bitacora_http_request_duration_seconds"
-            "Time from the head of a request to the head of its response.";
+            "Time from the request headers to the response headers.";
         CLUSTER_INFO: Gauge ["cluster_id" "node_id"] = "bitacora_cluster_info"
             "Always 1. The labels are the cluster id and the name of this node. Missing until the \
              node belongs to a cluster.";
         BUILD_INFO: Gauge ["version" "revision" "rustc" "profile"] = "bitacora_build_info"
-            "Always 1. The labels describe the running program.";
+            "Always 1. The labels describe the running binary.";
     }
     /// Requests, writes and reads.
     ApiMetrics {
@@ -119,8 +119,7 @@ table! {
             "Size of the bodies of the writes in progress. The option `proposals_max_bytes` limits \
              it.";
         forwarded: Counter [OkOrError] = "bitacora_forwarded_requests_total"
-            "Requests that this node forwarded to the leader. `error`: the other node did not \
-             answer, or was not the leader.";
+            "Requests that this node forwarded to the leader. `error`: the other node did not respond, or was not the leader.";
         reads: Counter [ReadConsistency ReadResult] = "bitacora_reads_total"
             "Reads by consistency and result, counted on the node that served them.";
         read_duration: Histogram(Net) [ReadConsistency] = "bitacora_read_duration_seconds"
@@ -134,8 +133,7 @@ table! {
         log_entries_served: Counter [] = "bitacora_log_entries_served_total"
             "Entries read for clients of the log. Clients that follow it share them.";
         peer_messages_refused: Counter [RefusedReason] = "bitacora_peer_messages_refused_total"
-            "Messages from other nodes that were refused: sent to the wrong node or cluster, or \
-             not understood.";
+            "Messages from other nodes that were refused: sent to the wrong node or cluster, or malformed.";
     }
     /// Leadership, elections and the log indexes.
     RaftMetrics {
@@ -155,11 +153,11 @@ table! {
         elections: Counter [ElectionResult] = "bitacora_raft_elections_total"
             "Elections in which this node was a candidate, by result.";
         votes: Counter [VoteKind VoteResult] = "bitacora_raft_votes_total"
-            "Responses of this node to candidates that asked for its vote.";
+            "Responses of this node to vote requests.";
         stepdowns: Counter [] = "bitacora_raft_stepdowns_total"
             "Number of times that this node stopped being the leader.";
         transfers: Counter [OkOrError] = "bitacora_raft_leadership_transfers_total"
-            "Attempts of this node to hand leadership over to another node.";
+            "Leadership transfers that this node attempted.";
         leaderless: Gauge [] = "bitacora_raft_leaderless_seconds"
             "Time since the last contact with a leader; 0 while there is a leader.";
         election_duration: Histogram(Long) [] = "bitacora_raft_election_duration_seconds"
@@ -194,15 +192,15 @@ table! {
     /// What the leader measures about one other node.
     PeerMetrics {
         acks: Counter ["peer" AckResult] = "bitacora_replication_acks_total"
-            "Messages with entries to a follower, by result: `timeout` and `error` have failed.";
+            "Append requests with entries to a follower, by result: `timeout` and `error` have failed.";
         ack_duration: Histogram(Net) ["peer"] = "bitacora_replication_ack_duration_seconds"
             "Time from sending entries to a follower until it acknowledges them as durable.";
         entries: Counter ["peer"] = "bitacora_replication_entries_total"
-            "Entries delivered to a follower, including those that were sent again.";
+            "Entries delivered to a follower, including retransmissions.";
         bytes: Counter ["peer"] = "bitacora_replication_bytes_total"
-            "Size of the messages of the log to a follower, also those without entries.";
+            "Size of the append requests to a follower, including those without entries.";
         inflight: Gauge ["peer"] = "bitacora_replication_inflight_requests"
-            "Messages with entries that a follower has not answered yet.";
+            "Append requests with entries that are in flight to a follower.";
         match_index: Gauge ["peer"] = "bitacora_replication_match_index"
             "Last index that is known to be on a follower's disk.";
         lag_entries: Gauge ["peer"] = "bitacora_replication_lag_entries"
@@ -227,16 +225,16 @@ table! {
         heartbeats_sent: Counter ["peer"] = "bitacora_heartbeats_sent_total"
             "Heartbeats sent to a follower.";
         heartbeat_misses: Counter ["peer" MissReason] = "bitacora_heartbeat_misses_total"
-            "Heartbeats that a follower did not answer, or not successfully, by reason.";
+            "Heartbeats to a follower that failed or timed out, by reason.";
         heartbeat_rtt: Histogram(Net) ["peer"] = "bitacora_heartbeat_rtt_seconds"
             "Time from sending a heartbeat to a follower until its response.";
     }
     /// What a follower measures about its leader. [`PeerMetrics`] is the opposite.
     FollowerMetrics {
         append_requests: Counter [AppendResult] = "bitacora_append_requests_total"
-            "Messages with entries from the leader that this node has answered, by result.";
+            "Append requests with entries that this node has handled, by result.";
         append_duration: Histogram(Disk) [] = "bitacora_append_handler_duration_seconds"
-            "Time to process a message with entries from the leader, including the fdatasync.";
+            "Time to handle an append request with entries, including the fdatasync.";
         truncations: Counter [] = "bitacora_log_truncations_total"
             "Number of times that entries at the end of the log were replaced by those of a new \
              leader.";
@@ -270,21 +268,20 @@ table! {
         errors: Counter [] = "bitacora_wal_errors_total"
             "Failed writes and syncs of the log. The first one stops the node.";
         segments: Gauge [] = "bitacora_wal_segments"
-            "Log files that contain entries.";
+            "Log segments that contain entries.";
         segments_rolled: Counter [] = "bitacora_wal_segments_rolled_total"
-            "Number of times that a log file was full and the next one was started.";
+            "Number of times that a log segment was full and the next one was started.";
         segments_retired: Counter [] = "bitacora_wal_segments_retired_total"
-            "Log files that were removed or reused after their entries were purged.";
+            "Log segments that were removed or recycled after their entries were purged.";
         recovery_duration: Gauge [] = "bitacora_wal_recovery_duration_seconds"
-            "Time that the last start needed to read the log.";
+            "Duration of log recovery at the last start.";
         recovered_entries: Gauge [] = "bitacora_wal_recovered_entries"
             "Number of entries that the last start read from the log.";
         torn_tail: Gauge [] = "bitacora_wal_torn_tail"
-            "1 if the last start cut off an incomplete write at the end of the log, otherwise 0. \
+            "1 if the last start truncated a torn write at the end of the log, otherwise 0. \
              This can happen after a crash.";
         lost_entries: Gauge [] = "bitacora_wal_lost_entries"
-            "Entries that this node had acknowledged but that are missing on its disk; 0 again \
-             when the node has joined the cluster again.";
+            "Entries that this node had acknowledged but that are missing on its disk; reset to 0 when the node has rejoined the cluster.";
     }
     /// The state and its snapshots.
     StateMetrics {
@@ -332,14 +329,14 @@ table! {
             "1 if the disk has too little free space, so that this node would refuse writes, \
              otherwise 0.";
         storage: Gauge [StorageComponent] = "bitacora_storage_size_bytes"
-            "Size of this node's files, including the empty log files that are ready for use.";
+            "Size of this node's files, including preallocated log segments.";
         insecure: Gauge [] = "bitacora_config_insecure"
-            "Who may use this node without a proof: 0 nobody, 1 clients, 2 clients and nodes. A \
+            "Who may use this node without authentication: 0 nobody, 1 clients, 2 clients and nodes. A \
              node that only its own machine can reach has 0.";
         certificate_expires: Gauge [] = "bitacora_tls_certificate_expires_seconds"
             "Unix time at which the certificate of `tls_cert` expires; 0 without one.";
         loop_lag: Histogram(Disk) [] = "bitacora_runtime_loop_lag_seconds"
-            "Delay of a timer on the main thread and on those for clients. Up to 1 ms is normal. \
+            "Event loop lag of the main thread and the client threads. Up to 1 ms is normal. \
              More means that a thread is busy or does not get the CPU.";
         alive_tasks: Gauge [] = "bitacora_runtime_alive_tasks"
             "Number of tasks on the main thread.";
@@ -350,7 +347,7 @@ table! {
         max_fds: Gauge [] = "process_max_fds"
             "Maximum number of open file descriptors.";
         resident: Gauge [] = "process_resident_memory_bytes"
-            "Memory of the process in RAM.";
+            "Resident memory of the process.";
         virtual_memory: Gauge [] = "process_virtual_memory_bytes"
             "Virtual memory of the process.";
         started: Gauge [] = "process_start_time_seconds"
@@ -358,16 +355,16 @@ table! {
         threads: Gauge [] = "process_threads"
             "Number of threads of the process.";
     }
-    /// Diagnostic lines and traces.
+    /// Log lines and traces.
     OutputMetrics {
         log_events: Counter [EventLevel] = "bitacora_log_events_total"
-            "Diagnostic events by level. Events below the configured level are not counted.";
+            "Logged events by level. Events below the configured level are not counted.";
         log_lines_dropped: Counter [] = "bitacora_log_lines_dropped_total"
-            "Diagnostic lines that were lost because standard error was not read fast enough.";
+            "Log lines that were dropped because standard error was not read fast enough.";
         trace_spans_exported: Counter [] = "bitacora_trace_spans_exported_total"
             "Spans sent to the trace collector.";
         trace_spans_dropped: Counter [] = "bitacora_trace_spans_dropped_total"
-            "Spans that were lost because the queue was full or the trace collector did not accept \
+            "Spans that were dropped because the queue was full or the trace collector did not accept \
              them.";
     }
     /// Injected faults. These series exist only with `enable_faults`.
@@ -376,7 +373,7 @@ table! {
             "1 while an injected fault of this kind is active, otherwise 0. Only exists with the \
              option `enable_faults`.";
         start: Gauge [] = "bitacora_fault_start_timestamp_seconds"
-            "Unix time at which the last injected fault began, including pauses; 0 if there was \
+            "Unix time at which the last injected fault started, including pauses; 0 if there was \
              none. Only exists with the option `enable_faults`.";
     }
 }

@@ -42,7 +42,7 @@ impl Metrics {
         }
     }
 
-    /// The beginnings of the labels of all hidden series.
+    /// The label prefixes of all hidden series.
     pub(super) fn hidden_peers(&self) -> Vec<String> {
         let peers = lock(&self.peers);
         let hidden = peers.iter().filter(|(_, peer)| !peer.is_shown);

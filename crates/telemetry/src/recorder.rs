@@ -52,7 +52,7 @@ pub enum Buckets {
     Disk,
     /// Seconds, for network operations and whole requests.
     Net,
-    /// Numbers of things.
+    /// Counts, such as batch sizes.
     Size,
     /// Seconds, for long operations.
     Long,
@@ -76,7 +76,7 @@ impl Buckets {
     }
 }
 
-/// One metric.
+/// The definition of one metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Row {
     /// Its full name.
@@ -142,7 +142,7 @@ fn key(row: &Row, labels: &[(&'static str, &str)]) -> Key {
 
 /// A handle to one series, or to several.
 pub(super) trait Series {
-    /// Creates the series of this row. `with` are labels with fixed values.
+    /// Creates the series of this metric, with the given fixed labels.
     fn new(recorder: &Recorder, row: &Row, with: &[(&'static str, &str)]) -> Self;
 }
 
@@ -162,7 +162,7 @@ impl Counter {
         self.0.increment(1);
     }
 
-    /// Adds `more`.
+    /// Adds the given amount.
     pub fn add(&self, more: u64) {
         self.0.increment(more);
     }

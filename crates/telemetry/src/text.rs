@@ -1,5 +1,5 @@
-//! Adds to the exporter's text what the exporter cannot do: a stable order, hidden series, a
-//! counter with decimals, and OpenMetrics with exemplars.
+//! Post-processes the exporter's text to add what it lacks: a stable order, hidden series, a
+//! floating-point counter, and OpenMetrics with exemplars.
 //!
 //! Formats: <https://prometheus.io/docs/instrumenting/exposition_formats/> and
 //! <https://prometheus.io/docs/specs/om/open_metrics_spec/>.
@@ -9,7 +9,7 @@ use std::fmt::{self, Write as _};
 use super::context::Exemplar;
 use super::recorder::Recorder;
 
-/// Only the first one has empty lines between metrics, for people. OpenMetrics allows none.
+/// The exposition format. Only Prometheus allows empty lines between metrics.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Format {
     Prometheus,

@@ -2,7 +2,7 @@
 //! count since the start of the process.
 //!
 //! # Invariants
-//! - MV1 Memory is bounded: at most `KEPT` samples of each kind.
+//! - MV1 Memory is bounded: at most `SAMPLES_MAX` samples of each kind.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -57,9 +57,9 @@ impl DurationWindow {
 pub struct Vitals {
     /// Durations of syncs of the log.
     pub syncs: DurationWindow,
-    /// Delays of a timer on the main thread and on those for clients.
+    /// Event loop lag of the main thread and the client threads.
     pub lateness: DurationWindow,
-    /// Size of the data that the node has set aside, because its disk lost entries.
+    /// Size of the data that the node has quarantined, because its disk lost entries.
     pub set_aside_bytes: AtomicU64,
     space: Mutex<Option<Space>>,
 }

@@ -195,7 +195,7 @@ impl fmt::Display for NodeName {
     }
 }
 
-/// A name that a client gives to a write, so that it can send the write again.
+/// The idempotency key that a client gives to a write, so that it can retry the write.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WriteId(Arc<str>);
 

@@ -14,7 +14,7 @@ pub const PREFIXES_MAX: usize = 100;
 pub struct TokenId(u64);
 
 impl TokenId {
-    /// The id of the admin token, which follows from the cluster secret. It is never replicated.
+    /// The id of the admin token, which is derived from the cluster secret. It is never replicated.
     pub const ADMIN: Self = Self(0);
 
     /// Wraps the number.
@@ -83,7 +83,7 @@ pub type Prefix = Box<[u8]>;
 pub struct Rights {
     /// The keys that it may read.
     pub read: Vec<Prefix>,
-    /// The keys that it may write. It may not read them for this reason.
+    /// The keys that it may write. This does not include reading them.
     pub write: Vec<Prefix>,
     /// It may read metrics.
     pub metrics: bool,

@@ -20,7 +20,7 @@ const VERSION_MAX: u64 = (1 << 56) - 1;
 static EMPTY: LazyLock<Value> =
     LazyLock::new(|| Value(ThinArc::from_header_and_slice(Head::default(), &[])));
 
-/// What a buffer has before the value. Only an [`KeyEntry`] uses the numbers and the digest.
+/// What a buffer has before the value. Only a [`KeyEntry`] uses the metadata and the digest.
 #[derive(Clone, Copy, Default)]
 struct Head {
     create_index: Index,
@@ -33,10 +33,9 @@ struct Head {
     digest: [u8; 16],
 }
 
-/// A value: any bytes, up to [`VALUE_MAX_BYTES`], and what they are. Cloning is cheap.
+/// A value: any bytes, up to [`VALUE_MAX_BYTES`], with an optional content type. Cloning is cheap.
 ///
-/// Its buffer has room for the numbers of an [`KeyEntry`]. Equal values may have different ones
-/// there.
+/// Its buffer has space for the metadata of a [`KeyEntry`], which equality ignores.
 #[derive(Clone)]
 pub struct Value(ThinArc<Head, u8>);
 
@@ -89,9 +88,9 @@ impl Value {
         &self.0.slice
     }
 
-    /// What the value is, like `application/json`; empty if that is not known.
+    /// The content type, like `application/json`; empty if that is not known.
     pub fn content_type(&self) -> &str {
-        // Always valid UTF-8, because `joined` takes only text.
+        // Always valid UTF-8, because the constructor accepts only text.
         std::str::from_utf8(self.parts().1).unwrap_or_default()
     }
 
@@ -115,7 +114,7 @@ impl Value {
         self.0.header.header
     }
 
-    /// Replaces the head. Copies the buffer if it is shared.
+    /// Replaces the header. Copies the buffer if it is shared.
     fn set_head(&mut self, head: Head) {
         let is_set = self.0.with_arc_mut(|buffer| {
             Arc::get_mut(buffer).map(|own| *own.header_mut() = head).is_some()
@@ -146,7 +145,7 @@ impl fmt::Debug for Value {
     }
 }
 
-/// The numbers of one key.
+/// The metadata of one key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct KeyMetadata {
     /// The index at which the key was created. A key that is deleted and set again starts anew.
@@ -159,12 +158,12 @@ pub struct KeyMetadata {
     pub lease: Option<LeaseId>,
 }
 
-/// The value and the numbers of one key. Cloning is cheap.
+/// The value and the metadata of one key. Cloning is cheap.
 #[derive(Clone)]
 pub struct KeyEntry(Value);
 
 impl KeyEntry {
-    /// Writes the numbers into the buffer of the value, or into a copy if the buffer is shared.
+    /// Writes the metadata into the buffer of the value, or into a copy if the buffer is shared.
     pub fn new(mut value: Value, numbers: KeyMetadata) -> Self {
         let KeyMetadata { create_index, modify_index, version, lease } = numbers;
         let [version @ .., _] = version.min(VERSION_MAX).to_le_bytes();
@@ -178,7 +177,7 @@ impl KeyEntry {
         self.0.set_head(Head { digest: digest.to_le_bytes(), ..self.0.head() });
     }
 
-    /// What [`KeyEntry::keep_digest`] has kept; 0 before.
+    /// The stored digest; 0 if none was set.
     pub fn digest(&self) -> u128 {
         u128::from_le_bytes(self.0.head().digest)
     }
@@ -188,7 +187,7 @@ impl KeyEntry {
         &self.0
     }
 
-    /// The numbers.
+    /// The metadata.
     pub fn numbers(&self) -> KeyMetadata {
         let Head { create_index, modify_index, version: low, lease, .. } = self.0.head();
         let mut version = [0; 8];

@@ -1,13 +1,13 @@
-//! Which operation wrote which value, and which operation has which index.
+//! Maps each value and each log index to the operation that wrote it.
 //!
-//! All checks use these facts. To gather them already shows some of the contradictions.
+//! All checks use this map. Building it already reveals some violations.
 
 use std::collections::HashMap;
 
 use super::history::{Action, Change, Consistency, Found, Operation, Outcome};
 use super::violation::{Rule, Violation, shown};
 
-/// The place of a write in the log, and how it is known.
+/// The position of a write in the log, and how it is known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct LogPosition {
     pub index: u64,
@@ -17,18 +17,18 @@ pub(super) struct LogPosition {
     pub seen_by: Option<usize>,
 }
 
-/// What the operations say about values and their places in the log.
+/// The writer of each value, and the log position of each write.
 pub(super) struct Facts<'a> {
     pub operations: &'a [Operation],
     /// For each value: the operation that wrote it, and the key.
     writers: HashMap<&'a str, (usize, &'a str)>,
-    /// For each operation that is known to have changed something: its place.
+    /// For each operation that is known to have changed something: its position.
     places: HashMap<usize, LogPosition>,
     at: HashMap<u64, usize>,
 }
 
 impl<'a> Facts<'a> {
-    /// Collects the facts, and returns the contradictions between them.
+    /// Builds the map, and returns the violations found on the way.
     pub(super) fn gather(operations: &'a [Operation]) -> (Self, Vec<Violation>) {
         let mut found = Vec::new();
         let (writers, places, at) = (HashMap::new(), HashMap::new(), HashMap::new());
@@ -56,7 +56,7 @@ impl<'a> Facts<'a> {
         self.at.get(&index).copied()
     }
 
-    /// The place of an operation, if it is known.
+    /// The log position of an operation, if it is known.
     pub(super) fn place(&self, number: usize) -> Option<LogPosition> {
         self.places.get(&number).copied()
     }
@@ -67,7 +67,7 @@ impl<'a> Facts<'a> {
             out.push(Violation::new(Rule::Flaw, [number], why));
         }
         if !operation.is_sound() {
-            out.push(Violation::new(Rule::Flaw, [number], "the answer does not fit the request"));
+            out.push(Violation::new(Rule::Flaw, [number], "the response does not match the request"));
         }
         for (key, value) in operation.change().into_iter().flat_map(Change::effects) {
             let Some(value) = value else { continue };
@@ -92,7 +92,7 @@ impl<'a> Facts<'a> {
         }
     }
 
-    /// Compares a value that was read with its write, and learns the write's place.
+    /// Compares a value that was read with its write, and learns the write's position.
     fn take_read(&mut self, number: usize, read: &Operation, out: &mut Vec<Violation>) {
         let (Some((key, _)), Some(seen)) = (read.read_key(), read.found()) else { return };
         let value = shown(&seen.value);
@@ -162,7 +162,7 @@ impl Operation {
         }
     }
 
-    /// Whether the answer fits the request.
+    /// Whether the response matches the request.
     fn is_sound(&self) -> bool {
         match (&self.action, &self.outcome) {
             (_, Outcome::Unknown | Outcome::NotApplied)

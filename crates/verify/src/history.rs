@@ -1,4 +1,4 @@
-//! What clients asked, when, and what they were answered; and what the nodes showed at the end.
+//! The history of a run: timed requests and responses, and the final logs and keys of the nodes.
 //!
 //! As text, a history has one JSON document per line. If a run was cut short, everything before
 //! that can still be read, and `grep` finds an operation.
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// The version of the text form.
 pub const VERSION: u64 = 1;
 
-/// Everything that was seen of a cluster.
+/// Everything that was observed of a cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct History {
     /// Describes the run.
@@ -43,21 +43,21 @@ impl Default for Head {
     }
 }
 
-/// One request and its answer.
+/// One request and its response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Operation {
     /// The client. It sends one request after the other.
     pub client: u64,
-    /// The node that was asked, if a reader needs to know it.
+    /// The target node, if a reader needs to know it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
     /// The time just before the request was sent, in nanoseconds of the observer's monotonic clock.
     pub call_ns: u64,
-    /// The time just after the answer arrived, or when the client gave up.
+    /// The time just after the response arrived, or when the client gave up.
     pub return_ns: u64,
     /// The request.
     pub action: Action,
-    /// The answer.
+    /// The response.
     pub outcome: Outcome,
 }
 
@@ -82,11 +82,11 @@ pub enum Action {
 pub enum Consistency {
     /// The read sees everything that was acknowledged before it was sent.
     Linearizable,
-    /// The read returns the data of the node that answers. This data may be old.
+    /// The read returns the data of the serving node. This data may be old.
     Stale,
 }
 
-/// A change, as a client asks for it or as an entry of the log has it.
+/// A change, as a client requests it or as an entry of the log has it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Change {
@@ -168,7 +168,7 @@ impl Condition {
     }
 }
 
-/// The answer to a request.
+/// The response to a request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
@@ -178,7 +178,7 @@ pub enum Outcome {
         index: u64,
         /// The term of its entry.
         term: u64,
-        /// Whether the key existed before, if the answer says so. Never set for a `Write`.
+        /// Whether the key existed before, if the response says so. Never set for a `Write`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         existed: Option<bool>,
     },
@@ -196,8 +196,7 @@ pub enum Outcome {
     },
     /// Nothing happened and nothing will.
     NotApplied,
-    /// For a change: it may happen once, at any time after the call, or never. For a read: no
-    /// answer.
+    /// For a change: it may happen once, at any time after the call, or never. For a read: no response.
     Unknown,
 }
 

@@ -1,9 +1,9 @@
-//! Searches for an order of the operations in which every answer about a key is right.
+//! The linearizability checker: searches for an order of operations that explains every response.
 //!
 //! Each key is treated as a register with put, delete, compare-and-set and read. A history is
 //! linearizable if the history of each key is (Herlihy and Wing, "Linearizability: a correctness
 //! condition for concurrent objects", 1990). The search is that of Wing and Gong ("Testing and
-//! verifying concurrent objects", 1993) with Lowe's memory of configurations ("Testing for
+//! verifying concurrent objects", 1993) with Lowe's memoization of configurations ("Testing for
 //! linearizability", 2017). In each step, the next operation is one that was called before any of
 //! the remaining operations returned. If the same set of operations leads to the same value again,
 //! it is not tried again.
@@ -13,16 +13,16 @@
 //! - a value is not overwritten while an operation must still see it, because it never comes back;
 //! - an unknown write that an operation saw happened before that operation returned, so it is
 //!   treated like any other write;
-//! - an unknown write that no operation saw is tried only if it can explain an answer that does not
+//! - an unknown write that no operation saw is tried only if it can explain a response that does not
 //!   fit.
 //!
 //! Stale reads are left out, because they need not fit.
 //!
 //! # Invariants
-//! - VL1 Indexes only identify writes (for an `If-Match`). They never decide about the order.
-//! - VL2 After the maximum number of steps the answer is [`Finding::GaveUp`], never a guess.
-//! - VL3 A set of operations is remembered as 128 bits. Two sets with the same bits would hide an
-//!   order. Among a million sets the probability is below 10^-26.
+//! - Indexes only identify writes (for an `If-Match`). They never decide the order.
+//! - After the maximum number of steps the result is [`Finding::GaveUp`], never a guess.
+//! - A set of operations is memoized as a 128-bit hash. A collision would hide an order. Among a
+//!   million sets the probability is below 10^-26.
 
 mod register;
 mod search;

@@ -1,11 +1,11 @@
-//! Checks the logs of the nodes against the answers that clients got, and against the keys.
+//! Checks the logs of the nodes against the responses that clients got, and against the keys.
 //!
-//! The logs must be read after the last answer, each to the end of what its node had applied. At
+//! The logs must be read after the last response, each to the end of what its node had applied. At
 //! least one of them must be from a node that had caught up.
 //!
 //! The entries must be in order, without gaps or duplicates, and equal on all nodes. Each
 //! acknowledged write must be in the log once, at its index. The log must not have a write that was
-//! reported as not applied, or one that no client asked for. If the log is complete from the first
+//! reported as not applied, or one that no client requested. If the log is complete from the first
 //! entry of the run, it is replayed: every read and every scan must show the result of the entries
 //! up to its index.
 
@@ -162,7 +162,7 @@ fn identify(
     let Some((number, _)) =
         writer.filter(|(number, _)| asked(*number).is_some_and(|asked| same(asked, change)))
     else {
-        let says = format!("index {index} is {}, but no client asked for it", change_text(change));
+        let says = format!("index {index} is {}, but no client requested it", change_text(change));
         let involved = writer.map(|(number, _)| number);
         out.push(Violation::new(Rule::Phantom, involved, says).of_key(key));
         return None;

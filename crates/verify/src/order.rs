@@ -3,7 +3,7 @@
 //!
 //! Takes as long as a sort. Each index must belong to one write. An operation that was called after
 //! another one had returned must come after it. A read must show what the key had at the read's
-//! index. Terms must not decrease. These checks believe the indexes; [`super::linear`] does not
+//! index. Terms must not decrease. These checks trust the indexes; [`super::linear`] does not
 //! need them.
 
 use std::cmp::Ordering;
@@ -151,7 +151,7 @@ fn changes<'a>(facts: &Facts<'a>) -> HashMap<&'a str, OfKey> {
     keys
 }
 
-/// What is wrong with an answer, and the change that contradicts it.
+/// What is wrong with a response, and the change that contradicts it.
 type Wrong = Option<(String, Option<Known>)>;
 
 /// A read must show what the key had at the index of the read.
@@ -177,7 +177,7 @@ fn read(of_key: &OfKey, operation: &Operation) -> Wrong {
     }
 }
 
-/// What an answer says about the key before the change must agree with the earlier changes.
+/// What a response says about the key before the change must agree with the earlier changes.
 fn precondition(of_key: &OfKey, operation: &Operation, condition: Condition) -> Wrong {
     match operation.outcome {
         Outcome::Changed { index, existed, .. } => {
@@ -186,13 +186,13 @@ fn precondition(of_key: &OfKey, operation: &Operation, condition: Condition) -> 
                 .or_else(|| presence(of_key, operation, before, existed?))
         }
         Outcome::PreconditionFailed { actual } if condition.holds(actual) => {
-            let says = "the answer says that the precondition failed, but also that it held";
+            let says = "the response says that the precondition failed, but also that it held";
             Some((says.to_owned(), None))
         }
         Outcome::PreconditionFailed { actual: Some(actual) } => {
             let last = of_key.last_at(actual);
             let deleted = last.filter(|known| known.index == actual && !known.is_there)?;
-            let says = format!("the answer names {actual} as last change, but that is a delete");
+            let says = format!("the response names {actual} as last change, but that is a delete");
             Some((says, Some(deleted)))
         }
         _ => None,
@@ -223,7 +223,7 @@ fn held(
     }
 }
 
-/// The key must have existed or not, as `was_there` says.
+/// Checks whether the key can have existed, or not, as the response claims.
 fn presence(
     of_key: &OfKey,
     operation: &Operation,
@@ -236,12 +236,12 @@ fn presence(
     }
     let says = match before {
         Some(last) if was_there => {
-            format!("the answer says that the key existed, but index {} deleted it", last.index)
+            format!("the response says that the key existed, but index {} deleted it", last.index)
         }
         Some(last) => {
-            format!("the answer says that the key did not exist, but index {} set it", last.index)
+            format!("the response says that the key did not exist, but index {} set it", last.index)
         }
-        None => "the answer says that the key existed, but no write had set it".to_owned(),
+        None => "the response says that the key existed, but no write had set it".to_owned(),
     };
     Some((says, before))
 }

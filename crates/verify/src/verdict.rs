@@ -19,7 +19,7 @@ const TOLD_MAX: usize = 5;
 /// Maximum steps of the search for an order, for each key.
 const STEPS_MAX: u64 = 2_000_000;
 
-/// The numbers of requests and answers.
+/// The numbers of requests and responses.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 #[expect(missing_docs, reason = "the name of each field says what it counts")]
 pub struct Counts {
@@ -34,14 +34,14 @@ pub struct Counts {
     pub stale_gets: usize,
     /// Changes that were acknowledged.
     pub acknowledged: usize,
-    /// Reads that were answered.
+    /// Reads that were served.
     pub read: usize,
     pub precondition_failed: usize,
     /// Refused: nothing happened.
     pub not_applied: usize,
-    /// Changes without an answer.
+    /// Changes without a response.
     pub unknown: usize,
-    /// Reads without an answer.
+    /// Reads without a response.
     pub unanswered: usize,
     /// The longest time without an acknowledged change, from the first call to the last return.
     pub longest_pause_ns: u64,
@@ -75,7 +75,7 @@ pub struct Coverage {
 /// The result of all checks.
 #[derive(Debug, Clone, Serialize)]
 pub struct Verdict {
-    /// The numbers of requests and answers.
+    /// The numbers of requests and responses.
     pub counts: Counts,
     /// How much of the log was seen.
     pub log: Coverage,
@@ -260,16 +260,16 @@ impl fmt::Display for Counts {
             (self.gets, "linearizable gets"),
             (self.stale_gets, "stale gets"),
         ]);
-        writeln!(f, "asked     {asked}")?;
+        writeln!(f, "requests  {asked}")?;
         let answered = list(&[
             (self.acknowledged, "changes acknowledged"),
-            (self.read, "reads answered"),
+            (self.read, "reads served"),
             (self.precondition_failed, "preconditions failed"),
             (self.not_applied, "not applied"),
             (self.unknown, "changes unknown"),
-            (self.unanswered, "reads without an answer"),
+            (self.unanswered, "reads without a response"),
         ]);
-        writeln!(f, "answered  {answered}")?;
+        writeln!(f, "outcomes  {answered}")?;
         writeln!(f, "pause     {} s without an acknowledgement", seconds(self.longest_pause_ns))
     }
 }

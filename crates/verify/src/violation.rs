@@ -1,4 +1,4 @@
-//! Contradictions between two things that were seen, in words.
+//! Violations of the consistency rules, and their descriptions.
 
 use serde::Serialize;
 
@@ -29,7 +29,7 @@ impl Rule {
     /// A short description.
     pub const fn as_str(self) -> &'static str {
         match self {
-            Self::Flaw => "the history itself is wrong",
+            Self::Flaw => "the history is malformed",
             Self::Phantom => "a value that no client wrote",
             Self::NotApplied => "a write happened, but was reported as not applied",
             Self::Lost => "an acknowledged write is lost",
@@ -37,9 +37,9 @@ impl Rule {
             Self::RealTime => "the order of the log contradicts the order in time",
             Self::Future => "a value was read before it was written",
             Self::ReadAtIndex => "a read contradicts its index",
-            Self::Precondition => "an answer contradicts the state of the key before",
+            Self::Precondition => "a response contradicts the prior state of the key",
             Self::Term => "a later entry has a lower term",
-            Self::Linearizability => "no order of the operations explains their answers",
+            Self::Linearizability => "no order of the operations explains their responses",
             Self::LogShape => "a log has a gap or an entry twice",
             Self::LogsDiffer => "two nodes have different entries at one index",
             Self::Replay => "the log does not lead to what a read or a scan shows",
@@ -79,7 +79,7 @@ impl Violation {
     }
 }
 
-/// A longer key or value is cut, in characters.
+/// Longer keys and values are truncated.
 const SHOWN_MAX: usize = 60;
 
 /// A key or value, escaped for a terminal and not too long.
@@ -91,7 +91,7 @@ pub(super) fn shown(text: &str) -> String {
     out
 }
 
-/// Describes an operation in one line: the client, the time, the request and the answer.
+/// Describes an operation in one line: the client, the time, the request and the response.
 pub fn sentence(number: usize, operation: &Operation) -> String {
     let Operation { client, node, call_ns, return_ns, action, outcome } = operation;
     let via = node.as_ref().map_or_else(String::new, |node| format!(" on {}", shown(node)));

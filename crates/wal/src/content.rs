@@ -1,9 +1,9 @@
-//! The content of a log as a value: its range of entries, the purge frontier and the two slots.
+//! The logical state of a log: its range of entries, the purge frontier and the two slots.
 //!
 //! Three copies follow the same rules: what callers see ([`super::view`]), what the writer has
 //! written ([`super::writer`]) and what recovery reads back ([`super::recovery`]).
 //!
-//! Keeps invariants W1 and W2, listed in `mod.rs`: an entry is appended at [`Content::expected`],
+//! Keeps invariants W1 and W2, listed in `lib.rs`: an entry is appended at [`Content::expected`],
 //! or at any index if the log is empty and was never purged.
 
 use bitacora_types::Index;

@@ -40,7 +40,7 @@ pub enum WalError {
     #[error("invalid log options: {0}")]
     Options(&'static str),
     #[error(
-        "the log is damaged in segment {segment} at byte {offset}{}: {damage}",
+        "the log is corrupt in segment {segment} at byte {offset}{}: {damage}",
         at_index(*index)
     )]
     Corrupt {
@@ -86,7 +86,7 @@ impl WalError {
         }
     }
 
-    /// Whether the disk is full. This can pass, and the log is not damaged by it.
+    /// Whether the disk is full. This can be temporary, and does not corrupt the log.
     pub fn is_full(&self) -> bool {
         match self {
             Self::Io { source, .. } => disk::is_full(source),
@@ -140,7 +140,7 @@ pub enum Damage {
     /// Both batches are valid, but one between them is missing.
     #[error("a batch does not continue the one before it")]
     BatchChain,
-    #[error("a batch is damaged, although the batch at byte {later} says that it was durable")]
+    #[error("a batch is corrupt, although the batch at byte {later} says that it was durable")]
     Rot { later: u64 },
     #[error("the segment has no seal, although the next segment contains data")]
     Unsealed,

@@ -29,8 +29,8 @@
 //! ```
 //!
 //! # Invariants
-//! - The check of a batch covers the salt, the segment number and the offset. Bytes that were
-//!   written for another segment or another offset are therefore never valid. The check covers the
+//! - The checksum of a batch covers the salt, the segment number and the offset. Bytes that were
+//!   written for another segment or another offset are therefore never valid. The checksum covers the
 //!   body through the body's CRC.
 //! - Decoding accepts any input: it never panics, and never allocates memory for a length that it
 //!   read.
@@ -66,7 +66,7 @@ pub(crate) struct Header {
     pub(crate) next_index: Option<Index>,
     pub(crate) salt: u64,
     pub(crate) size: u64,
-    /// Check of the last batch of the previous segment, not counting its seal; 0 in the first
+    /// Checksum of the last batch of the previous segment, not counting its seal; 0 in the first
     /// segment.
     pub(crate) chain: u32,
 }
@@ -79,7 +79,7 @@ pub(crate) enum HeaderFault {
 }
 
 impl Header {
-    /// Returns the block and its CRC. The first batch stores this CRC as the check of the batch
+    /// Returns the block and its CRC. The first batch stores this CRC as the checksum of the batch
     /// before it.
     pub(crate) fn encode(&self) -> (Vec<u8>, u32) {
         let mut head = Vec::with_capacity(4096);
@@ -133,7 +133,7 @@ impl Header {
     }
 }
 
-/// The segment that a batch is written for. It is part of the batch's check.
+/// The segment that a batch is written for. It is part of the batch's checksum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SegmentRef {
     pub(crate) salt: u64,
@@ -215,7 +215,7 @@ pub(crate) struct BatchBuilder {
 /// What connects a batch to the data before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Link {
-    /// Check of the previous batch.
+    /// Checksum of the previous batch.
     pub(crate) previous: u32,
     /// Offset up to which this file is durable.
     pub(crate) synced_offset: u32,
@@ -258,7 +258,7 @@ impl BatchBuilder {
         begin
     }
 
-    /// Finishes the batch for its position in the file. Returns its bytes and its check.
+    /// Finishes the batch for its position in the file. Returns its bytes and its checksum.
     pub(crate) fn finish(
         &mut self,
         place: SegmentRef,
@@ -278,7 +278,7 @@ impl BatchBuilder {
         out.put_u32_le(0);
         out.put_u64_le(link.synced.map_or(NONE, Index::get));
         let check = crc32c::crc32c_append(place.seed(offset), &tail);
-        // The bytes begin with room for the header.
+        // The bytes start with space for the header.
         let mut header = self.bytes.as_mut_slice();
         header.put_slice(BATCH_MAGIC.as_slice());
         header.put_u32_le(check);
@@ -294,7 +294,7 @@ impl BatchBuilder {
     }
 }
 
-/// A batch header whose check matches its position.
+/// A batch header whose checksum matches its position.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct BatchHeader {
     pub(crate) check: u32,

@@ -1,4 +1,4 @@
-//! Fuzz targets of the log: records, batches and headers, and a directory of damaged files.
+//! Fuzz targets of the log: records, batches and headers, and a directory of corrupted files.
 //!
 //! Only [`bitacora::fuzzing`] uses this file; it is not part of the product. A fuzzer cannot guess
 //! a checksum. Each input is therefore tried twice: unchanged, and with corrected checksums.
@@ -7,7 +7,7 @@
 //! - W11 No input causes a panic. Decoding an accepted input and encoding it again gives the same
 //!   bytes.
 //! - W12 A single flipped bit under a checksum is always detected, as CRC-32C guarantees.
-//! - W13 If the files of a log are damaged and their checksums are not corrected, the log is
+//! - W13 If the files of a log are corrupted and their checksums are not corrected, the log is
 //!   refused, or its content is one that it had at some time before.
 //! - W14 After a log was opened, the next start finds nothing to repair, `check` reports the same
 //!   as recovery, and the log accepts and keeps another entry.
@@ -32,7 +32,7 @@ use super::{
 const DIR: &str = "log";
 const PLACE: SegmentRef = SegmentRef { salt: 0x5A17, segment: 3 };
 const OFFSET: u64 = 8192;
-/// Maximum number of times that the files of a log are damaged.
+/// Maximum number of times that the files of a log are corrupted.
 const HARMS_MAX: usize = 16;
 
 fn byte(input: &mut &[u8]) -> u8 {
@@ -116,7 +116,7 @@ fn link() -> Link {
     Link { previous: 9, synced_offset: 4096, synced: Some(Index::new(7)) }
 }
 
-/// Builds a batch of records from the input, decodes it, and then moves and damages it.
+/// Builds a batch of records from the input, decodes it, and then moves and corrupts it.
 fn batch(bytes: &[u8]) {
     let mut input = bytes;
     let mut builder = BatchBuilder::default();
@@ -328,7 +328,7 @@ impl Rig {
     }
 }
 
-/// Fuzz target `wal_recovery`: uses a log, damages its files, and opens it again.
+/// Fuzz target `wal_recovery`: uses a log, corrupts its files, and opens it again.
 ///
 /// # Panics
 /// If an invariant is broken.
@@ -371,7 +371,7 @@ pub fn recovery(bytes: &[u8]) {
     check(&disk, &options, &lived, harmed, repair);
 }
 
-/// Damages one file. With `repair` the checksums are corrected afterwards.
+/// Corrupts one file. With `repair` the checksums are corrected afterwards.
 fn harm(disk: &MemDisk, input: &mut &[u8], repair: bool) {
     let files: Vec<(PathBuf, Vec<u8>)> = disk.contents().into_iter().collect();
     let (kind, which) = (byte(input), usize::from(byte(input)));
@@ -432,7 +432,7 @@ fn check(disk: &MemDisk, options: &Options, lived: &Life, harmed: bool, repaired
     let rig = match Rig::open(disk, options) {
         Ok(rig) => rig,
         Err(error) => {
-            assert!(harmed, "an undamaged log is refused: {error}");
+            assert!(harmed, "an intact log is refused: {error}");
             return;
         }
     };

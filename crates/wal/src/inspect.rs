@@ -12,7 +12,7 @@ use super::error::{Damage, WalError};
 use super::scan::{Listing, Loaded, Torn, Walk, remains};
 use super::segment::{Map, Segment};
 
-/// What a log contains, and whether it is damaged.
+/// What a log contains, and whether it is corrupt.
 #[derive(Debug, Clone, Default)]
 pub struct Report {
     /// The cluster and the node that own the log, from its oldest segment.
@@ -70,7 +70,7 @@ pub enum Verdict {
 /// Reads the whole log of a stopped node.
 ///
 /// # Errors
-/// The directory cannot be listed, or contains an unknown file. Damage is not an error here: it is
+/// The directory cannot be listed, or contains an unknown file. Corruption is not an error here: it is
 /// in the report.
 pub fn inspect(disk: &dyn Disk, dir: &Path) -> Result<Report, WalError> {
     let listing = Listing::read(disk, dir)?;

@@ -16,9 +16,9 @@
 //!   `truncate_after`.
 //! - W3 After the first failed write or sync, nothing more is written, and every request fails with
 //!   the same cause: the kernel may have dropped the pages that it could not write. A disk without
-//!   room for the *next* segment is not such a failure: nothing was written yet, and the writer
+//!   space for the *next* segment is not such a failure: nothing was written yet, and the writer
 //!   waits.
-//! - W4 Each request is answered exactly once, and with `Ok` only after its bytes are durable.
+//! - W4 Each request is completed exactly once, and with `Ok` only after its bytes are durable.
 //! - W5 A segment file gets its name only after its header is durable. Its length never changes.
 //! - W6 The indexes inside a segment are consecutive.
 //! - W7 An entry is dropped from memory only when it is durable and its position on disk is known.
@@ -32,7 +32,7 @@
 //! # Crash behaviour
 //! The first bad batch of the last segment is a *torn tail* and is cut off. If a later batch says
 //! that the bad one was durable, it is *corruption* instead, and the log refuses to open. One case
-//! stays ambiguous, as in any log: the disk damages the last durable batch before anything was
+//! stays ambiguous, as in any log: the disk corrupts the last durable batch before anything was
 //! written after it, and then the node crashes. To close this window, the writer adds a marker
 //! 50 ms after the last batch and at every clean stop.
 
@@ -132,7 +132,7 @@ pub struct Synced {
     pub upto: Option<Index>,
     /// Bytes written.
     pub bytes: u64,
-    /// Number of requests that it answered.
+    /// Number of requests that it completed.
     pub requests: usize,
     /// Number of entries that it made durable.
     pub entries: usize,
@@ -149,7 +149,7 @@ pub trait Observer: Send + Sync + 'static {
     /// No spare segment could be prepared ahead of time. The writer creates the next segment
     /// itself.
     fn spare_failed(&self, _error: &WalError) {}
-    /// The current segment is full and the disk has no room for another one.
+    /// The current segment is full and the disk has no space for another one.
     fn waits_for_room(&self, _error: &WalError) {}
     /// The log has stopped and accepts no more requests.
     fn failed(&self, _first: &WalError) {}
@@ -157,7 +157,7 @@ pub trait Observer: Send + Sync + 'static {
 
 /// Runs the writer. Dropping it processes the queued requests and closes the log.
 pub trait Driver: Send + Sync {
-    /// If the log is waiting for room on a full disk, it fails now, so that its callers can end.
+    /// If the log is waiting for space on a full disk, it fails now, so that its callers can return.
     fn stop_waiting(&self);
 
     /// Processes the queued requests and closes the log.

@@ -1,7 +1,7 @@
 //! Opens a log: reads the files, cuts off a torn tail, completes what a crash interrupted, and
-//! refuses damage.
+//! refuses a corrupt log.
 //!
-//! Keeps invariant W10, listed in `mod.rs`. After `kill -9` the last bytes may be only in the page
+//! Keeps invariant W10, listed in `lib.rs`. After `kill -9` the last bytes may be only in the page
 //! cache. After a failed sync they are there too, and Linux considers them written, so that another
 //! sync would do nothing. So recovery writes everything again that no later batch proves durable,
 //! and then syncs.
@@ -58,8 +58,8 @@ pub struct Recovered {
 /// Opens the log in `dir`, or creates one. The caller holds the lock of the data directory.
 ///
 /// # Errors
-/// Damage, a file of another node, an unknown file, or a disk failure. If there is damage, no file
-/// is changed.
+/// Corruption, a file of another node, an unknown file, or a disk failure. A corrupt log is left
+/// unchanged.
 pub fn open(
     disk: Arc<dyn Disk>,
     clock: Arc<dyn Clock>,
@@ -68,7 +68,7 @@ pub fn open(
     observer: Arc<dyn Observer>,
 ) -> Result<Opened, WalError> {
     options.check()?;
-    // Another node may accept the longest entry. A node that may not write it would end each time
+    // Another node may accept the longest entry. A node that may not write it would exit each time
     // the leader sends it.
     let longest = options.segment_size_bytes.max(ENTRY_MAX_BYTES);
     disk::check_length(longest).map_err(|e| WalError::io("open", dir, e))?;
@@ -162,7 +162,7 @@ fn recover(
 ) -> Result<InitialState, WalError> {
     let mut walk = Walk::new(options.cluster, options.node);
     let mut map = Map::default();
-    // Nothing is written until all files are read: if a later file is damaged, all files must stay
+    // Nothing is written until all files are read: if a later file is corrupt, all files must stay
     // as they are.
     let mut before: Option<(Loaded, Scan)> = None;
     let mut newest: Option<(Loaded, Scan)> = None;
@@ -228,7 +228,7 @@ fn tail(loaded: &Loaded, scan: &Scan, remains: &[u64]) -> Vec<u8> {
 }
 
 /// Writes the end of a file and syncs the file (W10). Most of these bytes are the same as before. A
-/// power loss during the write does not damage those, because a disk writes a sector completely or
+/// power loss during the write does not corrupt those, because a disk writes a sector completely or
 /// not at all.
 fn settle(dir: &Path, loaded: &Loaded, from: u64, tail: &[u8]) -> Result<(), WalError> {
     let path = dir.join(segment_name(loaded.header.segment));
@@ -255,7 +255,7 @@ fn usable_spares(
     for number in numbers {
         let path = dir.join(spare_name(*number));
         let length = disk.open(&path, OpenMode::Read).and_then(|file| file.len());
-        let length = length.map_err(|e| WalError::io("look at", &path, e))?;
+        let length = length.map_err(|e| WalError::io("stat", &path, e))?;
         if length == size && size > HEADER_BYTES && usable.len() < SPARES_MAX {
             usable.push(*number);
         } else {

@@ -1,6 +1,6 @@
-//! The requests to the writer. Each is answered exactly once.
+//! The requests to the writer. Each is completed exactly once.
 //!
-//! Keeps invariant W4, listed in `mod.rs`: [`Callback`] runs after the bytes are durable, or with
+//! Keeps invariant W4, listed in `lib.rs`: [`Callback`] runs after the bytes are durable, or with
 //! an error. It also runs if the request is dropped.
 
 use std::sync::Arc;
@@ -64,7 +64,7 @@ impl Request {
         u64::try_from(bytes).unwrap_or(u64::MAX)
     }
 
-    /// Whether it may be answered before a sync.
+    /// Whether it may complete before a sync.
     pub(crate) fn is_hint(&self) -> bool {
         matches!(self.work, Work::Save(Slot::Committed, _))
     }
@@ -97,7 +97,7 @@ impl Completion {
         }
     }
 
-    /// Answers another request together with this one.
+    /// Completes another request together with this one.
     fn join(&mut self, mut older: Self) {
         self.older.append(&mut older.older);
         self.older.push(older);
@@ -179,13 +179,16 @@ impl Hints {
 pub enum Refused {
     /// Too many requests are waiting.
     Full(Request),
-    /// The writer has ended.
+    /// The writer has stopped.
     Closed(Request),
 }
 
 /// Transports requests to the writer, in the order of submission.
 pub trait Queue: Send + Sync + 'static {
     /// Takes a request. Must not block or process it, because the view is locked during the call.
+    ///
+    /// # Errors
+    /// Returns the request if the queue is full or closed.
     fn submit(&self, request: Request) -> Result<(), Refused>;
 }
 

@@ -1,9 +1,9 @@
 //! Reads the files of a log in order and finds where the valid part ends, and whether the rest is
-//! torn or damaged. Changes nothing: [`super::recovery`] repairs, [`super::inspect`] reports.
+//! torn or corrupt. Changes nothing: [`super::recovery`] repairs, [`super::inspect`] reports.
 //!
-//! # Torn or damaged
-//! Batches are synced in order, so a crash can only damage what was written after the last sync.
-//! Each batch says how far its file was durable when the batch was written. A bad batch is damage
+//! # Torn or corrupt
+//! Batches are synced in order, so a crash can only affect what was written after the last sync.
+//! Each batch says how far its file was durable when the batch was written. A bad batch is corruption
 //! if a later header in the file says that it was durable, or if the next segment continues after
 //! it. Otherwise it was never acknowledged, and it is cut off.
 
@@ -120,7 +120,7 @@ pub(crate) struct Scan {
     pub(crate) written: u64,
     /// Everything before this offset was durable, according to the batches.
     pub(crate) proven: u64,
-    /// Check of the last valid batch, not counting the seal.
+    /// Checksum of the last valid batch, not counting the seal.
     pub(crate) chain: u32,
     pub(crate) sealed: bool,
     pub(crate) batches: u64,
@@ -322,7 +322,7 @@ impl Walk {
 }
 
 /// An incomplete last write. Either a crash interrupted it before it was acknowledged, or the disk
-/// damaged it later. The files do not show which.
+/// corrupted it later. The files do not show which.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Torn {
     /// Segment number.

@@ -1,6 +1,6 @@
 //! The segment files: their names, how they are created and reused, and the position of each entry.
 //!
-//! Keeps invariants W5 and W6, listed in `mod.rs`. Because of W6, an entry costs four bytes of
+//! Keeps invariants W5 and W6, listed in `lib.rs`. Because of W6, an entry costs four bytes of
 //! memory here: its offset.
 
 use std::collections::VecDeque;
@@ -18,12 +18,12 @@ use super::Observer;
 use super::error::WalError;
 use super::format::Header;
 
-/// Spare segments to keep when the disk is short of space.
+/// Spare segments to keep when the disk is low on space.
 const SPARES_MIN: usize = 2;
 /// Maximum number of spare segments. The log grows until the next snapshot, and a reused file does
 /// not have to be filled with zeros again.
 pub(crate) const SPARES_MAX: usize = 8;
-/// New files are filled with zeros in pieces of this size. Linux may cache each piece as one unit
+/// New files are filled with zeros in chunks of this size. Linux may cache each chunk as one unit
 /// (a folio), and then visits all its blocks for each later write and sync of a single block.
 const ZERO_PIECE_BYTES: usize = 32 << 10;
 /// While commits are running, zeros are synced in steps of this size, because the syncs of commits
@@ -31,7 +31,7 @@ const ZERO_PIECE_BYTES: usize = 32 << 10;
 const GENTLE_STEP_BYTES: u64 = 8 * ZERO_PIECE_BYTES as u64;
 /// Pause after each of these steps.
 const GENTLE_PAUSE: Duration = Duration::from_millis(2);
-/// How often to check whether a full disk has room again.
+/// How often to check whether a full disk has space again.
 const LOOK_FOR_ROOM: Duration = Duration::from_millis(100);
 
 /// What a file name in the log directory means.
@@ -109,7 +109,7 @@ pub(crate) struct Spares {
     /// Notified when there may be a new spare, and when waiting ends.
     changed: Condvar,
     next_number: AtomicU64,
-    /// Whether to wait for room on a full disk and to prepare spares. False when the log closes.
+    /// Whether to wait for space on a full disk and to prepare spares. False when the log closes.
     waits: AtomicBool,
     /// Free bytes in the current segment.
     left: AtomicU64,
@@ -158,7 +158,7 @@ impl Spares {
         self.changed.notify_all();
     }
 
-    /// Waits a moment for room on the disk or for a new spare.
+    /// Waits a moment for space on the disk or for a new spare.
     pub(crate) fn pause(&self) {
         self.wait(LOOK_FOR_ROOM);
     }
@@ -248,7 +248,7 @@ impl Spares {
     }
 
     /// Returns the file for the next segment: a spare, or a new file if no spare is ready or the
-    /// segment must be larger. If the disk is full it waits for room, if allowed. Nothing can be
+    /// segment must be larger. If the disk is full it waits for space, if allowed. Nothing can be
     /// lost meanwhile, because nothing was written yet.
     pub(crate) fn take(&self, size: u64, observer: &dyn Observer) -> Result<PathBuf, WalError> {
         let mut is_told = false;
@@ -270,7 +270,7 @@ impl Spares {
         }
     }
 
-    /// Says whether the disk has room for the maximum number of spares. If not, surplus spares are
+    /// Sets whether the disk has space for the maximum number of spares. If not, surplus spares are
     /// removed. Returns whether any were removed.
     pub(crate) fn allow_many(&self, allowed: bool) -> Result<bool, WalError> {
         let most = if allowed { SPARES_MAX } else { SPARES_MIN };
@@ -295,7 +295,7 @@ impl Spares {
     /// the file can be written again, so that its old name is durably gone.
     pub(crate) fn retire(&self, segment: &Segment) -> Result<(), WalError> {
         let path = self.segment_path(segment.id);
-        let length = segment.file.len().map_err(|e| WalError::io("look at", &path, e))?;
+        let length = segment.file.len().map_err(|e| WalError::io("stat", &path, e))?;
         let wanted =
             length == self.size && lock(&self.ready).len() < self.most.load(Ordering::Relaxed);
         let kept = wanted.then(|| self.next_path());

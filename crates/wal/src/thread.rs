@@ -109,7 +109,7 @@ impl LogThread {
 
 impl Drop for LogThread {
     fn drop(&mut self) {
-        // Callers that need the result call `close`. The observer was told about a failure.
+        // Callers that need the result call `close`. The observer was notified of a failure.
         let _closed = self.stop();
     }
 }
@@ -246,7 +246,7 @@ fn gather(
 }
 
 /// Prepares a spare at each notification. After a failure because of a full disk it tries again,
-/// because there may be room later. Any other failure ends this thread. That breaks no promise: the
+/// because there may be space later. Any other failure ends this thread. That breaks no promise: the
 /// writer then creates its own segments, and its failures are final.
 fn prepare_spares(woken: &Receiver<()>, spares: &Spares, observer: &dyn Observer) {
     let mut is_told = false;

@@ -4,7 +4,7 @@
 //! is requested; the writer reports later that it is durable. Only [`Handle::read`] can block on
 //! the disk, for entries that are no longer in memory.
 //!
-//! Keeps invariants W7 and W8, listed in `mod.rs`. For W8, one lock covers the change and its place
+//! Keeps invariants W7 and W8, listed in `lib.rs`. For W8, one lock covers the change and its position
 //! in the queue.
 
 use std::collections::VecDeque;
@@ -244,7 +244,7 @@ fn read_stored(
     Ok(found)
 }
 
-/// An opened log, from which handles are made.
+/// An opened log, from which handles are created.
 #[derive(Clone)]
 pub struct Log(pub(crate) Arc<View>, pub(crate) Arc<Spares>);
 
@@ -268,8 +268,8 @@ impl Handle {
     /// durable when `done` is called with `Ok`.
     ///
     /// # Errors
-    /// `Gap`, `TooLarge`, `Full`, `Closed`, `Poisoned`: nothing was appended, and `done` receives
-    /// the same error.
+    /// The entries would leave a gap, one is too large, the queue is full, or the log is closed or
+    /// has failed. Nothing was appended, and `done` receives the same error.
     pub fn append(
         &self,
         first: Index,
@@ -280,11 +280,18 @@ impl Handle {
     }
 
     /// Removes the entries after `after`, or all entries if it is `None`.
+    ///
+    /// # Errors
+    /// The queue is full, or the log is closed or has failed. `done` receives the same error.
     pub fn truncate_after(&self, after: Option<Index>, done: Callback) -> Result<(), WalError> {
         self.submit(&Work::TruncateFrom(after.map_or(Index::default(), Index::next)), done)
     }
 
     /// Saves bytes in a slot, in order with the other requests.
+    ///
+    /// # Errors
+    /// `bytes` exceeds [`SLOT_MAX_BYTES`], the queue is full, or the log is closed or has failed.
+    /// `done` receives the same error.
     pub fn save(&self, slot: Slot, bytes: Bytes, done: Callback) -> Result<(), WalError> {
         self.submit(&Work::Save(slot, bytes), done)
     }
@@ -292,6 +299,10 @@ impl Handle {
     /// Removes the entries up to `upto`. If `upto` is after the last entry, the log becomes empty
     /// and continues at `upto` + 1. `note` is saved with the purge frontier. Does nothing if the
     /// frontier is already at `upto` or later.
+    ///
+    /// # Errors
+    /// `note` exceeds [`SLOT_MAX_BYTES`], the queue is full, or the log is closed or has failed.
+    /// `done` receives the same error.
     pub fn purge(&self, upto: Index, note: Bytes, done: Callback) -> Result<(), WalError> {
         self.submit(&Work::Purge { upto, note }, done)
     }
@@ -334,7 +345,7 @@ impl Handle {
         self.spares.room()
     }
 
-    /// Says whether the disk has room for many spare segments, which the log keeps for speed only.
+    /// Sets whether the disk has space for many spare segments, which the log keeps for speed only.
     /// If not, surplus spares are removed. Returns whether any were removed. Blocks.
     ///
     /// # Errors
@@ -395,7 +406,7 @@ impl Handle {
             Piece::Stored { segment, file, first, offsets } => {
                 let read = read_stored(&*file, segment, first, &offsets);
                 // A purge may have reused the file during the read. Then a failed read does not
-                // mean damage.
+                // mean corruption.
                 let purged = self.bounds().purged.filter(|upto| first <= *upto);
                 match (read, purged) {
                     (Err(_), Some(upto)) => Err(WalError::Purged { upto }),

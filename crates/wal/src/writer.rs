@@ -1,9 +1,9 @@
-//! The writer: takes a batch of requests, does one write and one sync, and answers the requests.
+//! The writer: takes a batch of requests, does one write and one sync, and completes the requests.
 //!
 //! Synchronous code. [`super::thread`] runs it in production, a task in the simulator. Nothing else
 //! writes to the segments after recovery.
 //!
-//! Keeps invariants W3, W4 and W9, listed in `mod.rs`. [`super::view`] has checked the requests.
+//! Keeps invariants W3, W4 and W9, listed in `lib.rs`. [`super::view`] has checked the requests.
 
 use std::sync::Arc;
 
@@ -48,7 +48,7 @@ pub(crate) struct Active {
     size: u64,
     /// Offset of the next batch.
     end: u64,
-    /// Check of the last batch, which the next batch stores.
+    /// Checksum of the last batch, which the next batch stores.
     chain: u32,
     /// Everything before this offset is durable.
     synced_to: u64,
@@ -116,7 +116,7 @@ pub struct Writer {
     pub(super) observer: Arc<dyn Observer>,
     pub(super) options: Options,
     pub(super) active: Active,
-    /// What the file contains, including the current round.
+    /// What the file contains, including the pending batch.
     pub(super) content: Content,
     /// The last durable index.
     pub(super) synced: Option<Index>,
@@ -125,7 +125,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Processes all requests in order and empties `batch`. Every request is answered when this
+    /// Processes all requests in order and empties `batch`. Every request is completed when this
     /// returns.
     pub fn process(&mut self, batch: &mut Vec<Request>) {
         for request in batch.drain(..) {
@@ -157,7 +157,7 @@ impl Writer {
     }
 
     /// Called when no request has arrived for a while. Writes a marker, which says that everything
-    /// before it was durable. If the last batch is damaged later, it is then not mistaken for a
+    /// before it was durable. If the last batch is corrupted later, it is then not mistaken for a
     /// torn write. Needs no sync.
     pub fn idle(&mut self) {
         if self.failed.is_none()
@@ -316,7 +316,7 @@ impl Writer {
         Ok(true)
     }
 
-    /// One write, one sync, then the answers.
+    /// One write, one sync, then the callbacks.
     fn flush(&mut self) -> Result<(), WalError> {
         let began = self.clock.monotonic();
         if !self.round.builder.is_empty() {
@@ -338,7 +338,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Starts the next segment, with room for `payload`. The order matters: all batches of this
+    /// Starts the next segment, with space for `payload`. The order matters: all batches of this
     /// segment are durable, then the header of the next one, then its name, then the seal of this
     /// segment. Only then is a batch written to the next segment.
     fn roll(&mut self, payload: usize) -> Result<(), WalError> {
@@ -350,7 +350,7 @@ impl Writer {
             self.write_batch()?;
         }
         self.sync_all()?;
-        // The files of purged segments may be the only room that is left.
+        // The files of purged segments may be the only space that is left.
         self.retire()?;
         let id = self.active.place.segment.saturating_add(1);
         let header = Header {

@@ -27,11 +27,11 @@ use crate::store::Store;
 pub(crate) const STREAMS_MAX: usize = 256;
 /// Maximum backups at a time. Each may keep an old version of the state in memory.
 const BACKUPS_MAX: usize = 2;
-/// Maximum reads of the past at a time. Each may have to look at all recent changes.
+/// Maximum concurrent historical reads. Each may have to scan all recent changes.
 const PAST_READS_MAX: usize = 2;
 /// Maximum memory of the watches in all streams: enough for 100,000 with short keys.
 const WATCHES_MAX_BYTES: usize = 64 << 20;
-/// After this many streams of `follow` have sent their text, the node serves other requests.
+/// After this many feed streams have sent a chunk, the node serves other requests.
 const GROUP: usize = 8;
 
 /// Shared state of the handlers. Each request gets a clone.
@@ -63,7 +63,7 @@ pub struct AppParts {
     pub store: Store,
     /// Handles messages from other nodes.
     pub inbox: Inbox,
-    /// What this node demands of clients and of other nodes.
+    /// The authentication required of clients and peers.
     pub guard: AuthPolicy,
     /// Forwards requests to the leader.
     pub proxy: Proxy,
@@ -79,7 +79,7 @@ pub struct AppParts {
     pub traces: Traces,
     /// Run slow work outside of the runtime's thread, and signal the shutdown of the node.
     pub tasks: Tasks,
-    /// The fault lab; `None` unless `enable_faults` is set.
+    /// The fault injector; `None` unless `enable_faults` is set.
     pub lab: Option<FaultInjector>,
 }
 
@@ -88,7 +88,7 @@ pub struct AppParts {
 pub struct NodeInfo {
     /// The node's name.
     pub name: NodeName,
-    /// The same for a header of each answer.
+    /// The name as a response header value.
     pub(crate) header: HeaderValue,
     /// The process id.
     pub pid: u32,
@@ -110,7 +110,7 @@ impl NodeInfo {
     }
 }
 
-/// The fault lab of a node that was started with `enable_faults`. Its functions are in `faults`.
+/// The fault injector of a node that was started with `enable_faults`. Its functions are in `faults`.
 pub struct FaultInjector {
     pub(crate) faults: Faults,
     pub(crate) wire: LinkFaults,
@@ -122,7 +122,7 @@ pub struct FaultInjector {
 pub(crate) struct RequestLimits {
     /// The bytes of large bodies that are being read.
     pub(crate) bodies: Semaphore,
-    /// The KiB of long answers that clients of etcd have not taken yet, and their maximum.
+    /// The KiB of large responses that etcd clients have not read yet, and their maximum.
     pub(crate) answers: (Arc<Semaphore>, u32),
     /// For bodies from other nodes that are larger than a client's body may be.
     pub(crate) large_bodies: Semaphore,
@@ -135,7 +135,7 @@ pub(crate) struct RequestLimits {
     pub(crate) crowd: Arc<FeedCache>,
     /// For clients that wait for locks.
     pub(crate) locks: Arc<Semaphore>,
-    /// For reads that look at all recent changes, or at very many keys.
+    /// For reads that scan all recent changes, or at very many keys.
     pub(crate) past: Arc<Semaphore>,
     pub(crate) backups: Arc<Semaphore>,
     /// For the clients of `POST /v1/stream`.
@@ -144,12 +144,12 @@ pub(crate) struct RequestLimits {
     pub(crate) forwards: Semaphore,
     /// For groups of stream lines that this node is forwarding to the leader.
     pub(crate) sent_on: Semaphore,
-    /// Only one request at a time may ask the leader about a token that this node does not know.
+    /// Only one request at a time may query the leader about an unknown token.
     pub(crate) strangers: Semaphore,
     /// This node knows all tokens that clients had at this time.
     pub(crate) caught_up: Mutex<Option<Instant>>,
     pub(crate) audit: Audit,
-    /// The newest activity of all members, and when it was complete. The task that asks the
+    /// The newest activity of all members, and when it was complete. The task that queries the
     /// members holds the lock meanwhile.
     pub(crate) activity: Arc<tokio::sync::Mutex<Option<(Instant, Bytes)>>>,
 }
@@ -162,7 +162,7 @@ impl RequestLimits {
             usize::try_from(places).unwrap_or(usize::MAX).max(1)
         };
         let bodies = usize::try_from(limits.proposals_max_bytes.max(limits.body_max_bytes));
-        // While an answer is made, it takes twice its size.
+        // While a response is built, it takes twice its size.
         let answers_kib = (limits.state_max_bytes / 4).clamp(64 << 20, 1 << 30) >> 10;
         let answers_kib = u32::try_from(answers_kib).unwrap_or(u32::MAX);
         Self {
@@ -192,20 +192,20 @@ impl RequestLimits {
     }
 }
 
-/// What the streams of `follow` share. Each stream has a clone of the `Arc`.
+/// State shared by all feed streams. Each stream has a clone of the `Arc`.
 pub(crate) struct FeedCache {
-    /// A write wakes all streams at once. They go through here in groups.
+    /// A write wakes all streams at once. These permits let them run in batches.
     pub(crate) turnstile: Semaphore,
-    /// The newest text of each feed name. A stream that continues at the same index sends it too.
+    /// The newest chunk of each feed name. A stream that continues at the same index sends it too.
     pub(crate) newest: Mutex<BTreeMap<String, CachedChunk>>,
 }
 
-/// A text that a stream has sent.
+/// A chunk that a stream has sent.
 #[derive(Clone)]
 pub(crate) struct CachedChunk {
     pub(crate) from: Index,
     pub(crate) next: Index,
-    /// Whether the text ended before the newest entry, because it was long enough.
+    /// Whether the chunk ended before the newest entry, because it was long enough.
     pub(crate) is_full: bool,
     pub(crate) bytes: Bytes,
 }

@@ -24,7 +24,7 @@ use crate::store::{ErrorCode, StoreError, WriteOutcome};
 /// Maximum time for a client to send its body, even if `timeout=` is longer.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A body of at most this size is read at once: as many as there can be connections.
+/// Bodies up to this size need no reservation: the connection limit bounds their memory.
 const SMALL_BYTES: u64 = 64 << 10;
 
 /// The error for a request with a compressed body. It would be stored or parsed as it is, because
@@ -62,7 +62,7 @@ pub(crate) async fn read(
             PartialBody::Open(body, bytes) => (body, bytes),
         }
     };
-    // Bodies that wait would fill the window of an HTTP/2 connection, and block those with a place.
+    // Bodies that wait would fill the window of an HTTP/2 connection, and block those with a permit.
     let wait_until = (*version != Version::HTTP_2).then_some(deadline);
     let place = place(bytes, &app.limits.bodies, wait_until).await?;
     if headers.contains_key(HOP) {
@@ -87,7 +87,7 @@ pub(crate) async fn read(
 
 /// A body of unknown length.
 enum PartialBody {
-    /// It is small, and has come in one piece, like most calls of gRPC.
+    /// A small body that arrived in one chunk, like most gRPC calls.
     Whole(Bytes),
     /// The body from its first byte, and how long it may be.
     Open(Body, u64),
@@ -127,7 +127,7 @@ async fn begin(mut body: Body, is_grpc: bool, max_bytes: u64, deadline: Instant)
     PartialBody::Open(Body::from_stream(begun.chain(body.into_data_stream())), at_most)
 }
 
-/// The length of a call of gRPC: a flag, the length of the message, and the message.
+/// The length of a gRPC call: a flag, the length of the message, and the message.
 fn grpc_length(begun: &[u8]) -> Option<u64> {
     let [_, length @ ..] = *begun.first_chunk::<5>()?;
     Some(5 + u64::from(u32::from_be_bytes(length)))
@@ -198,7 +198,7 @@ pub(crate) async fn read_up_to(
         Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large()),
         Ok(Err(error)) => {
             let detail =
-                format!("the body did not arrive as a whole ({error}); send the request again");
+                format!("the body is incomplete ({error}); send the request again");
             Err(ApiError::new(ErrorCode::BadRequest, detail))
         }
         Err(_) => {
@@ -209,8 +209,8 @@ pub(crate) async fn read_up_to(
     }
 }
 
-/// Joins the pieces of a body while they arrive. `collect` would keep each piece until the end, and
-/// a piece of one byte takes 40 bytes.
+/// Concatenates the chunks of a body as they arrive. `collect` would keep every chunk until the
+/// end, and a one-byte chunk takes 40 bytes.
 async fn join(mut body: Limited<Body>) -> Result<Bytes, BoxError> {
     let mut joined = BytesMut::new();
     while let Some(frame) = body.frame().await {
@@ -264,7 +264,7 @@ mod tests {
             let piece = |_| Ok::<_, std::io::Error>(Bytes::from(vec![7; 1000]));
             let body = Body::from_stream(stream::iter((0..pieces).map(piece)));
             let begun = begin(body, false, 1 << 20, Instant::now() + BODY_TIMEOUT).await;
-            let PartialBody::Open(body, bytes) = begun else { panic!("a stream may go on") };
+            let PartialBody::Open(body, bytes) = begun else { panic!("a stream may continue") };
             assert_eq!(bytes, expected);
             assert_eq!(body.collect().await.unwrap().to_bytes().len(), pieces * 1000);
         }
@@ -284,14 +284,14 @@ mod tests {
     async fn the_pieces_of_a_body_are_not_kept_until_its_end() {
         let byte: Arc<[u8]> = Arc::new([7]);
         let pieces = stream::iter(0..100_000).map(move |_| {
-            assert_eq!(Arc::strong_count(&byte), 1, "an earlier piece is still there");
+            assert_eq!(Arc::strong_count(&byte), 1, "an earlier chunk is still allocated");
             Ok::<_, std::io::Error>(Bytes::from_owner(byte.clone()))
         });
         let deadline = Instant::now() + 10 * BODY_TIMEOUT;
         let PartialBody::Open(body, _) =
             begin(Body::from_stream(pieces), false, 1 << 20, deadline).await
         else {
-            panic!("a stream may go on");
+            panic!("a stream may continue");
         };
         let whole = read_up_to(body, &HeaderMap::new(), 1 << 20, deadline).await;
         assert_eq!(whole.ok(), Some(vec![7; 100_000].into()));

@@ -16,7 +16,7 @@ use super::plan::PlanJson;
 use super::receipt::ReceiptJson;
 use crate::store::{DiskSpace, ErrorCode, READ_FIRST, StoreError, WriteOutcome};
 
-/// The error answer to a request.
+/// The error response to a request.
 #[derive(Debug, Clone)]
 pub(crate) struct ApiError(Box<Inner>);
 
@@ -147,7 +147,7 @@ impl ApiError {
         self
     }
 
-    /// Adds the place in the body, like `line 3`.
+    /// Adds the location in the body, like `line 3`.
     #[must_use]
     pub(crate) fn at(mut self, place: &str) -> Self {
         self.0.detail = format!("{place}: {}", self.0.detail);
@@ -160,15 +160,14 @@ impl ApiError {
         InlineError { error: code.as_str().to_owned(), outcome, detail, more }
     }
 
-    /// Adds how to find out what became of a write, if that is not known.
+    /// If the outcome is unknown, adds the path at which to query it.
     #[must_use]
     pub(crate) fn with_link(mut self, id: Option<&WriteId>) -> Self {
         let is_unknown = self.write_outcome() == Some(WriteOutcome::Unknown);
         let Some(id) = id.filter(|_| is_unknown) else { return self };
         let path = format!("{WRITES}{id}");
         let advice = format!(
-            "Send the same request again with the same Idempotency-Key: it is done only once. Or \
-             ask GET {path} what became of it"
+            "Send the same request again with the same Idempotency-Key: it is applied only once. Or query GET {path} for its outcome"
         );
         self.0.detail = self.0.detail.replace(READ_FIRST, &advice);
         self.with(|it| it.write = Some(path))
@@ -331,7 +330,7 @@ mod tests {
         assert!(unknown().detail().contains("Only a write that already had an Idempotency-Key"));
         let id: WriteId = "payment-71".parse().unwrap();
         let error = unknown().with_link(Some(&id));
-        assert!(error.detail().contains("it is done only once. Or ask GET /v1/writes/payment-71"));
+        assert!(error.detail().contains("it is applied only once. Or query GET /v1/writes/payment-71"));
         assert!(!error.detail().contains("later"), "{}", error.detail());
     }
 }

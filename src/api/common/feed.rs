@@ -1,7 +1,7 @@
-//! Streams without end: the log, or the changes of keys, as NDJSON or server-sent events.
+//! Unbounded streams of the log or of key changes, as NDJSON or server-sent events.
 //!
-//! A stream says now and then how fresh it is, and ends with a reason when its node has been cut
-//! off for too long. Without that, a client would think that there is nothing new.
+//! A stream periodically reports its staleness, and ends with an error when its node has been
+//! partitioned for too long. Otherwise a client would assume that there is nothing new.
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -43,16 +43,16 @@ pub(crate) const MAX_STALENESS_DEFAULT: Duration = Duration::from_secs(10);
 pub(crate) const RESUME: &[Param] = &[Param::new(
     "Last-Event-ID",
     Kind::Number(0, u64::MAX, None),
-    "The answer begins after this index. Overrides `from`.",
+    "The response starts after this index. Overrides `from`.",
 )];
 /// How often a stream checks the age of the node's data.
 const LOOK: Duration = Duration::from_millis(500);
-/// How often a stream says how fresh it is.
+/// How often a stream reports its staleness.
 const TELL: Duration = Duration::from_secs(5);
-/// How many texts all streams of a node together may send in a millisecond. This leaves time for
-/// other requests: a text takes some 10 µs.
+/// How many chunks all streams of a node together may send in a millisecond. This leaves time for
+/// other requests: a chunk takes some 10 µs.
 const TEXTS_PER_MS: usize = 10;
-/// A node keeps the newest text of at most this many feeds.
+/// A node caches the newest chunk of at most this many feeds.
 const NAMES_MAX: usize = 16;
 
 /// The format of the lines.
@@ -90,7 +90,7 @@ impl Framing {
     }
 }
 
-/// Text that is made while the client reads it.
+/// Output that is produced lazily as the client reads it.
 pub(crate) type Chunks = Box<dyn Iterator<Item = Bytes> + Send>;
 
 /// What a stream follows.
@@ -98,8 +98,8 @@ pub(crate) trait Feed: Send + 'static {
     /// The content type of the stream.
     fn media(&self) -> HeaderValue;
 
-    /// Feeds with the same name have the same text from the same index on. `None`: this feed has a
-    /// text of its own now.
+    /// Feeds with the same key produce the same output from the same index. `None` if the output
+    /// cannot currently be shared.
     fn name(&self) -> Option<&str>;
 
     /// Whether the stream sends less often when the node has many streams.
@@ -107,7 +107,7 @@ pub(crate) trait Feed: Send + 'static {
         true
     }
 
-    /// Waits until the client asks for something more, which `read` then does. Cancel-safe.
+    /// Waits for the client's next request, which `read` then handles. Cancel-safe.
     fn asked(&mut self) -> impl Future<Output = ()> + Send {
         std::future::pending()
     }
@@ -122,18 +122,18 @@ pub(crate) trait Feed: Send + 'static {
         applied >= Some(next)
     }
 
-    /// Reads from `next` on. Returns the text and the index to continue at.
+    /// Reads from `next` on. Returns the chunks and the index to continue at.
     fn read(
         &mut self,
         next: Index,
     ) -> impl Future<Output = Result<(Chunks, Index), StoreError>> + Send;
 
-    /// Says that nothing is missing up to the index `upto`, and how old that may be. The age is
+    /// Reports that nothing is missing up to the index `upto`, and how old that may be. The age is
     /// `None` if there is already more to read.
     fn bookmark(&self, upto: Option<Index>, age: Option<Duration>) -> Option<Bytes>;
 
-    /// Whether a stream that begins while the node is cut off lasts as long as any other. Such a
-    /// stream also says later how fresh it is.
+    /// Whether staleness counts only from the start of the stream, even if the node is already
+    /// partitioned. Such a stream also delays its first bookmark.
     fn is_patient(&self) -> bool {
         false
     }
@@ -142,8 +142,8 @@ pub(crate) trait Feed: Send + 'static {
     fn error_frame(&self, error: StoreError) -> Frame<Bytes>;
 }
 
-/// The answer: the first text, then everything else that `feed` has from `next` on. Ends when the
-/// node's data is too old, or when the token ends.
+/// Streams the first chunks, then the rest of `feed` from `next` on. Ends when the node's data is
+/// too stale or the token becomes invalid.
 pub(crate) fn respond(
     app: &App,
     place: FeedPermit,
@@ -172,7 +172,7 @@ pub(crate) fn respond(
     let rest = stream::unfold(Some(tail), async |tail| tail?.go_on().await);
     let first = stream::once(std::future::ready(framed(first)));
     let frames = first.chain(rest).flat_map(stream::iter).map(move |frame| {
-        // Keeps the place until the client disconnects.
+        // Holds the permit until the client disconnects.
         let _place = &place;
         Ok::<_, Infallible>(frame)
     });
@@ -189,10 +189,10 @@ pub(crate) fn with_headers(body: Body, media: HeaderValue) -> Response {
     response
 }
 
-/// A place for a stream, and its part of the metric.
+/// The permit of a stream, and its share of the gauge.
 pub(crate) type FeedPermit = (OwnedSemaphorePermit, GaugeGuard);
 
-/// Takes one of the places for streams. To be called before anything is read.
+/// Acquires a stream permit. Call it before reading anything.
 pub(crate) fn acquire_permit(app: &App) -> Result<FeedPermit, ApiError> {
     let place = app.limits.tails.clone().try_acquire_owned().map_err(|_| {
         let detail = "too many clients follow the log or watch keys at this node; ask another \
@@ -207,7 +207,7 @@ pub(crate) fn max_staleness(params: &mut Params) -> Result<Duration, ApiError> {
     Ok(params.duration(MAX_STALENESS.name)?.unwrap_or(MAX_STALENESS_DEFAULT))
 }
 
-/// Waits until this node is cut off, for a client that waits for news.
+/// Waits until this node's data is too stale, for a client that waits for changes.
 pub(crate) async fn is_cut_off(app: &App) {
     let began = Instant::now();
     while app.store.staleness().unwrap_or_else(|| began.elapsed()) <= MAX_STALENESS_DEFAULT {
@@ -224,8 +224,8 @@ pub(crate) fn resume_after(headers: &HeaderMap) -> Result<Option<Index>, ApiErro
     index.map(|index| Some(Index::new(index).next())).ok_or_else(wrong)
 }
 
-/// The client pulls one text after the other. A slow client uses its place and the memory of one
-/// text.
+/// The client pulls one chunk at a time. A slow client holds its permit and the memory of one
+/// chunk.
 struct FeedStream<F> {
     feed: F,
     app: App,
@@ -238,9 +238,9 @@ struct FeedStream<F> {
     max_staleness: Duration,
     access: Access,
     began: Instant,
-    /// When the stream last said how fresh it is.
+    /// When the stream last reported its staleness.
     told: Option<Instant>,
-    /// Whether the last text went up to the newest entry.
+    /// Whether the last chunk went up to the newest entry.
     is_up_to_date: bool,
 }
 
@@ -255,7 +255,7 @@ impl<F: Feed> FeedStream<F> {
             self.stop.pause(Duration::from_millis(period_ms - over_ms)).await;
         }
         loop {
-            // Clients also get answers while there are always changes to read.
+            // Clients also get responses while there are always changes to read.
             poll_immediate(pin!(self.feed.asked())).await;
             // A node that was never up to date gets the same time to catch up. The age is read
             // first: entries that are applied afterwards only make the state newer.
@@ -305,14 +305,14 @@ impl<F: Feed> FeedStream<F> {
         Box::new(std::iter::once(self.feed.error_frame(error)))
     }
 
-    /// Reads the next text, or takes the one that another stream has made.
+    /// Reads the next chunk, or takes it from the cache.
     async fn read(&mut self) -> Result<Chunks, StoreError> {
         let turnstile = &self.crowd.turnstile;
         let turn = if self.feed.is_paced() { turnstile.acquire().await.ok() } else { None };
         tokio::task::yield_now().await;
         drop(turn);
         let news = self.applied.borrow().map(Index::next);
-        // Whether another stream has made the text that this stream needs now.
+        // Whether another stream has cached the chunk that this stream needs.
         let is_it = |text: &&CachedChunk| {
             text.from == self.next && (text.is_full || Some(text.next) == news)
         };
@@ -346,7 +346,7 @@ fn framed(chunks: Chunks) -> Frames {
     Box::new(chunks.map(Frame::data))
 }
 
-/// No text.
+/// No output.
 pub(crate) fn none() -> Chunks {
     Box::new(std::iter::empty())
 }

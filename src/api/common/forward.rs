@@ -40,7 +40,7 @@ const RETRY_MAX: Duration = Duration::from_millis(320);
 const REROUTE_DELAY: Duration = Duration::from_millis(2);
 /// Path prefix of the routes that change the members.
 const CHANGES: &str = "/v1/cluster/";
-/// The leader gets a tenth less time than is left, within these limits, so that its answer can
+/// The leader gets a tenth less time than is left, within these limits, so that its response can
 /// arrive in time.
 const WAY_BACK: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(250)];
 
@@ -66,7 +66,7 @@ const PASSED_ON: [HeaderName; 7] = [
     PREFER,
 ];
 
-/// Headers of the leader's answer that the client needs, besides those of bitacora.
+/// Headers of the leader's response that the client needs, besides those of bitacora.
 const PASSED_BACK: [HeaderName; 8] = [
     GRPC_STATUS,
     GRPC_MESSAGE,
@@ -143,7 +143,7 @@ impl<'a> Request<'a> {
 pub(crate) enum Served<T> {
     /// This node leads, and has served the request.
     Here(T),
-    /// The leader's answer to the forwarded request.
+    /// The leader's response to the forwarded request.
     Elsewhere(Response),
 }
 
@@ -195,7 +195,7 @@ pub(crate) async fn route(app: &App, request: &Request<'_>) -> Result<Served<()>
     route_write(app, request, &mut false).await
 }
 
-/// Like `route`. Sets `is_lost` if a leader may do the write although its answer was lost.
+/// Like `route`. Sets `is_lost` if a leader may apply the write although its response was lost.
 async fn route_write(
     app: &App,
     request: &Request<'_>,
@@ -238,7 +238,7 @@ async fn look_further(
         match sent {
             Ok(answer) if says(&answer, UNKNOWN) => return Err(not_upgraded(&member)),
             Ok(answer) if *is_lost && !is_decided(answer.status) => {
-                let detail = format!("{} cannot say what became of the write", member.url);
+                let detail = format!("{} does not know the outcome of the write", member.url);
                 return Err(ApiError::new(ErrorCode::Timeout, detail));
             }
             Ok(answer) if !says(&answer, MOVED) => return Ok(Served::Elsewhere(respond(answer))),
@@ -283,7 +283,7 @@ async fn send_in_turn(
             return if is_moved { Ok(None) } else { Err(StoreError::Overloaded { what }.into()) };
         }
     };
-    // When leadership changes, places become free. They are for requests to the next leader.
+    // When leadership changes, permits become free. They are for requests to the next leader.
     if app.store.leadership() != *leadership {
         return Ok(None);
     }
@@ -324,7 +324,7 @@ fn not_upgraded(leader: &Member) -> ApiError {
 /// Returns the result of `sending`; `None` if leadership changes first.
 ///
 /// If the time of `moved` runs out, `sending` is still awaited and ends by its own timeout. This
-/// timeout needs a runtime that looks at its clock. After this node was suspended, a caller that
+/// timeout needs a runtime that polls its timers. After this node was suspended, a caller that
 /// tried again at once would loop without ever letting the runtime do that.
 async fn unless_moved<T>(
     sending: impl Future<Output = T>,
@@ -350,8 +350,8 @@ fn is_safe(error: &PeerError, is_repeatable: bool) -> bool {
     }
 }
 
-/// The leader's answer to a `GET` about the cluster. `None` if this node leads or the leader does
-/// not answer; the caller then uses this node's own view.
+/// The leader's response to a `GET` about the cluster. `None` if this node leads or the leader does
+/// not respond; the caller then uses this node's own view.
 pub(crate) async fn leaders_view(
     app: &App,
     head: &Parts,
@@ -369,9 +369,9 @@ pub(crate) async fn leaders_view(
     }
 }
 
-/// Asks one member in the name of this node, which has checked the rights of its client. People
-/// must see and end a fault from any node. So the fault lab lets the request through, and the
-/// request has no token: a member that is cut off could not check it.
+/// Sends a request to one member on behalf of this node, which has authorized its client. Faults
+/// must be visible and healable from any node, so the request bypasses injected faults and has no
+/// token: a partitioned member could not check it.
 pub(crate) async fn to_member(
     app: &App,
     member: &Member,
@@ -384,7 +384,7 @@ pub(crate) async fn to_member(
     app.proxy.send_past_faults(&member.url, request, timeout).await
 }
 
-/// The index of the state from which the leader has answered.
+/// The index of the state from which the leader has responded.
 pub(crate) fn index_of(answer: &Response) -> Option<Index> {
     answer.headers().get(INDEX)?.to_str().ok()?.parse().ok().map(Index::new)
 }
@@ -415,10 +415,10 @@ fn elsewhere(leader: &str, uri: &Uri) -> ApiError {
     ApiError::new(ErrorCode::NotLeader, detail).header(header::LOCATION, &location)
 }
 
-/// The request was sent, but its answer was lost.
+/// The request was sent, but its response was lost.
 fn lost(request: &Request<'_>, leader: &NodeUrl, error: &PeerError) -> ApiError {
     let detail =
-        format!("the request was sent to the leader at {leader}, but the answer was lost: {error}");
+        format!("the request was sent to the leader at {leader}, but the response was lost: {error}");
     if request.may_repeat() {
         let detail = format!("{detail}; it is safe to send the request again");
         let error = ApiError::new(ErrorCode::Timeout, detail);
@@ -433,7 +433,7 @@ fn lost(request: &Request<'_>, leader: &NodeUrl, error: &PeerError) -> ApiError 
     ApiError::new(ErrorCode::Timeout, format!("{detail}. {next}")).outcome(WriteOutcome::Unknown)
 }
 
-/// Whether the other node has answered with one of these errors.
+/// Whether the other node has responded with one of these errors.
 fn says(answer: &HttpResponse, codes: &[ErrorCode]) -> bool {
     let code = answer.headers.get(CODE).and_then(|code| code.to_str().ok());
     codes.iter().any(|known| code == Some(known.as_str()))
@@ -511,7 +511,7 @@ fn literal(path: &str) -> Cow<'_, str> {
     format!("{before}{}", percent_encode(&key, NON_ALPHANUMERIC)).into()
 }
 
-/// The answer of another node, for the client.
+/// The response of another node, for the client.
 pub(crate) fn respond(answer: HttpResponse) -> Response {
     let status = StatusCode::from_u16(answer.status).unwrap_or(StatusCode::BAD_GATEWAY);
     // Bytes alone would get a content type, also if there is no body.
@@ -533,9 +533,9 @@ mod tests {
     async fn a_read_that_is_out_of_time_ends_by_itself_and_is_not_sent_again() {
         let late = async {
             tokio::task::yield_now().await;
-            "no answer in time"
+            "timed out"
         };
-        assert_eq!(unless_moved(late, async { false }).await, Some("no answer in time"));
+        assert_eq!(unless_moved(late, async { false }).await, Some("timed out"));
         assert_eq!(unless_moved(std::future::pending::<()>(), async { true }).await, None);
         assert_eq!(unless_moved(async { 7 }, async { true }).await, Some(7));
     }

@@ -16,7 +16,7 @@ pub(crate) fn object(members: Json) -> Json {
     json!({"type": "object", "required": required, "properties": members})
 }
 
-/// An object in a request. Unknown members are errors.
+/// An object in a request. Unknown fields are errors.
 pub(crate) fn request(members: Json) -> Json {
     with(object(members), json!({"additionalProperties": false}))
 }
@@ -29,7 +29,7 @@ pub(crate) fn with(mut schema: Json, more: Json) -> Json {
     schema
 }
 
-/// An object has members of exactly one of these groups.
+/// An object has fields of exactly one of these groups.
 pub(crate) fn one_of(groups: &[&[&str]]) -> Json {
     let has = |name: &&str| json!({"required": [name]});
     let group = |group: &&[&str]| json!({"anyOf": group.iter().map(has).collect::<Json>()});

@@ -7,11 +7,11 @@ use tokio::sync::OwnedSemaphorePermit;
 use crate::api::App;
 use crate::store::StoreError;
 
-/// How long a client stays in line after its node was asked to stop, and how long it may then take
+/// How long a client stays queued after its node was asked to stop, and how long it may then take
 /// to leave.
 pub(crate) const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 
-/// Takes one of the places for clients that wait for locks.
+/// Acquires a permit for a client that waits for a lock.
 pub(crate) fn acquire_waiter_permit(app: &App) -> Result<OwnedSemaphorePermit, StoreError> {
     let place = app.limits.locks.clone().try_acquire_owned();
     place.map_err(|_| StoreError::Overloaded { what: "too many clients wait for locks" })

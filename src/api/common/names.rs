@@ -22,7 +22,7 @@ pub(crate) const LEASES: &str = "/v1/leases/";
 /// Path prefix of the locks.
 pub(crate) const LOCKS: &str = "/v1/locks/";
 
-/// The seed's name for the path `/replicate`.
+/// The legacy API's name for the path `/replicate`.
 pub(crate) const REPLICAR: &str = "/replicar";
 
 /// Path prefix of the writes with an id.
@@ -30,14 +30,14 @@ pub(crate) const WRITES: &str = "/v1/writes/";
 /// The id that a client gives to a write, so that it can send the write again.
 pub(crate) const WRITE_ID: HeaderName = HeaderName::from_static("idempotency-key");
 
-/// How the client wants its answer.
+/// How the client wants its response.
 pub(crate) const PREFER: HeaderName = HeaderName::from_static("prefer");
 /// The trace that the client's request belongs to.
 pub(crate) const TRACEPARENT: HeaderName = HeaderName::from_static(traces::TRACEPARENT);
 
-/// The log index that the answer is about.
+/// The log index that the response is about.
 pub(crate) const INDEX: HeaderName = HeaderName::from_static("bitacora-index");
-/// The term of the log entry, or else of the answering node.
+/// The term of the log entry, or else of the responding node.
 pub(crate) const TERM: HeaderName = HeaderName::from_static("bitacora-term");
 /// The error code of every error, so that a forwarding node need not parse the body.
 pub(crate) const CODE: HeaderName = HeaderName::from_static("bitacora-error-code");

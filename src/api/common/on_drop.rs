@@ -1,4 +1,4 @@
-//! Runs code when something is dropped. If a client disconnects before its answer, the future of
+//! Runs code when something is dropped. If a client disconnects before its response, the future of
 //! its request is dropped, and only destructors run.
 
 /// Runs a closure when it is dropped, unless it was disarmed.
@@ -9,7 +9,7 @@ impl<F: FnOnce()> OnDrop<F> {
         Self(Some(deed))
     }
 
-    /// The request was answered, so the closure must not run.
+    /// The request has completed, so the closure must not run.
     pub(crate) fn disarm(mut self) {
         self.0 = None;
     }

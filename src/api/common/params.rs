@@ -67,13 +67,13 @@ const LIMIT_MAX: u64 = 1000;
 pub(crate) const FORWARD: Param = Param::new(
     "forward",
     Kind::Flag(true),
-    "Whether a node that does not lead sends the request on to the leader.",
+    "Whether a follower forwards the request to the leader.",
 );
 /// `acks=`.
 pub(crate) const ACKS: Param = Param::new(
     "acks",
     Kind::Text("Acks", Some("quorum")),
-    "How many nodes have the write on disk before the answer: a majority, all, or a number from a \
+    "How many nodes have the write on disk before the response: a majority, all, or a number from a \
      majority to all voters.",
 );
 /// `consistency=`.
@@ -81,7 +81,7 @@ pub(crate) const CONSISTENCY: Param = Param::new(
     "consistency",
     Kind::Text("Consistency", Some("linearizable")),
     "`linearizable`: sees every write acknowledged before the request. `lease`: the leader's \
-     state, without asking a majority. `stale`: the state of the node that is asked.",
+     state, without confirmation by a majority. `stale`: the state of the contacted node.",
 );
 /// `key=`, `prefix=`, `start=` and `end=`: see [`Params::keys`].
 pub(crate) const KEY: Param =
@@ -94,7 +94,7 @@ pub(crate) const END: Param =
     Param::new("end", Kind::Text("Text", None), "Only keys before this one.");
 /// Parameters of `PUT /v1/kv/{key}`.
 pub(crate) const PUT: &[Param] = &[
-    Param::new("lease", Kind::Text("LeaseId", None), "Removes the key when this lease ends."),
+    Param::new("lease", Kind::Text("LeaseId", None), "Removes the key when this lease expires or is revoked."),
     Param::new(
         "ttl",
         Kind::Text("Duration", None),
@@ -111,13 +111,13 @@ pub(crate) const WRITE: &[Param] = &[ACKS, TIMEOUT, FORWARD];
 pub(crate) const PREFER: Param = Param::new(
     "Prefer",
     Kind::Text("Text", None),
-    "`return=minimal`: the answer has no body, and status 204.",
+    "`return=minimal`: the response has no body, and status 204.",
 );
 /// `Idempotency-Key`.
 pub(crate) const IDEMPOTENCY_KEY: Param = Param::new(
     "Idempotency-Key",
     Kind::Text("WriteId", None),
-    "The client's id of this write. The same request with the same id is done only once.",
+    "The client's id of this write. The same request with the same id is applied only once.",
 );
 /// `traceparent`.
 pub(crate) const TRACEPARENT: Param =
@@ -140,7 +140,7 @@ pub(crate) const CONDITIONS: &[Param] = &[
 
 /// `timeout=` with another default.
 pub(crate) const fn timeout(default: &'static str) -> Param {
-    let about = "The answer comes within this time.";
+    let about = "Maximum time until the response.";
     Param::new("timeout", Kind::Text("Timeout", Some(default)), about)
 }
 
@@ -410,7 +410,7 @@ pub(crate) fn prefers_minimal(headers: &HeaderMap) -> bool {
     all.flat_map(|value| value.split(',')).any(|w| w.trim().eq_ignore_ascii_case("return=minimal"))
 }
 
-/// Whether the body has the form of gRPC.
+/// Whether the content type is gRPC.
 pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
     let media = headers.get(header::CONTENT_TYPE);
     media.is_some_and(|media| media.as_bytes().starts_with(GRPC.as_bytes()))

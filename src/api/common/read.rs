@@ -41,7 +41,7 @@ pub(crate) async fn blocking<T: Send + 'static>(
     let late = |why: &str| StoreError::ReadTimeout { why: why.to_owned() };
     let place = timeout_at(deadline, app.limits.past.clone().acquire_owned());
     let Ok(Ok(place)) = place.await else {
-        return Err(late("other reads of the past are still running"));
+        return Err(late("other historical reads are still running"));
     };
     let store = app.store.clone();
     let task = move || {
@@ -50,7 +50,7 @@ pub(crate) async fn blocking<T: Send + 'static>(
         read(&store)
     };
     let done = timeout_at(deadline, app.tasks.spawn_blocking("read-past", task)).await;
-    let done = done.map_err(|_| late("there are many changes to look at"))?;
+    let done = done.map_err(|_| late("there are many changes to scan"))?;
     done.map_err(|failure| StoreError::Internal { why: failure.to_string() })
 }
 
@@ -91,7 +91,7 @@ pub(crate) fn freshness_headers<T>(
     staleness_header(headers, read.staleness);
 }
 
-/// Adds the header with the maximum age of the answer, if that is known.
+/// Adds the header with the maximum age of the response, if that is known.
 pub(crate) fn staleness_header(headers: &mut HeaderMap, staleness: Option<Duration>) {
     if let Some(staleness) = staleness {
         headers.insert(STALENESS, whole_ms(staleness).into());

@@ -10,7 +10,7 @@ use crate::api::App;
 use crate::store::ErrorCode;
 
 /// Why a node is not ready, for a client without a token.
-pub(crate) const REDACTED_REASON: &str = "this node is not ready; with a token it says why";
+pub(crate) const REDACTED_REASON: &str = "this node is not ready; send a token to see the reason";
 
 /// Fails with `not_ready` or `shutting_down`.
 pub(crate) fn check(app: &App, head: &Parts) -> Result<(), ApiError> {

@@ -18,7 +18,7 @@ use crate::store::{Ack, Member, Receipt, Role};
 
 /// Size of the buffer. A receipt of five nodes is shorter.
 const USUAL_BYTES: usize = 512;
-/// Maximum headers of an answer about a key, if the connection stays open. With room for one more,
+/// Maximum headers of a response about a key, if the connection stays open. With room for one more,
 /// the table would be twice as large, and hyper keeps it for the next request.
 const USUAL_HEADERS: usize = 12;
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
@@ -154,7 +154,7 @@ pub(crate) fn rounded_ms(duration: Duration) -> f64 {
     (duration.as_secs_f64() * 100_000.0).round() / 100.0
 }
 
-/// A 200 answer. Reserves memory for all its headers, because it is expensive to grow the map
+/// A 200 response. Reserves memory for all its headers, because it is expensive to grow the map
 /// later.
 pub(crate) fn ok(body: impl Into<Body>, media: HeaderValue) -> Response {
     let mut response = Response::new(body.into());
@@ -201,7 +201,7 @@ pub(crate) fn with_lease(receipt: &Receipt, lease: &str) -> Response {
     response
 }
 
-/// Says in headers where the write is in the log.
+/// Sets the headers with the log position of the write.
 fn position(headers: &mut HeaderMap, receipt: &Receipt) {
     headers.insert(INDEX, receipt.position.index.get().into());
     headers.insert(TERM, receipt.position.term.get().into());

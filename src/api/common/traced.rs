@@ -18,7 +18,7 @@ use super::names::{CODE, HOP, REPLICAR, TRACEPARENT};
 
 const TRACE_ID: HeaderName = HeaderName::from_static("trace-id");
 
-/// A request that is being answered.
+/// The trace of a request in flight.
 pub(crate) struct Traced {
     /// The span around all work for the request.
     pub(crate) span: tracing::Span,
@@ -65,7 +65,7 @@ impl Traced {
         recorded.set("http.request.method", method);
         recorded.set("http.route", endpoint.route);
         // The leader gets the client's own trace context, even if this node does not record it. A
-        // message between nodes is recorded after its envelope was opened.
+        // message between nodes is recorded after its envelope is decoded.
         let is_message = ["/replicate", REPLICAR].contains(&endpoint.route);
         let is_ours = traces.are_on() && !is_message;
         let passed =

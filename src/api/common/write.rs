@@ -13,7 +13,7 @@ use super::params;
 use crate::api::App;
 use crate::store::{Acks, ErrorCode, Event, Receipt, WriteOptions, WriteOutcome};
 
-/// The receipt of a write, the answer of the leader, or an error.
+/// The receipt of a write, the response of the leader, or an error.
 pub(crate) type ServedWrite = Result<Served<Receipt>, ApiError>;
 
 /// Performs the command of a request, or forwards the request to the leader.
@@ -46,8 +46,8 @@ fn log_failure(app: &App, command: &Command, code: ErrorCode) {
     app.store.log_event(&Event::WriteFailed { command, code: code.as_str(), lacks_confirmations });
 }
 
-/// Begins to time a write. The closure counts its result. If the closure is dropped, the client has
-/// disconnected before the answer, and the outcome counts as unknown.
+/// Starts timing a write. The closure counts its result. If the closure is dropped, the client has
+/// disconnected before the response, and the outcome counts as unknown.
 pub(crate) fn counter(
     app: &App,
     op: WriteOp,

@@ -1,4 +1,4 @@
-//! Memory for responses. A client of etcd may ask for all keys at once, and gets one message.
+//! Memory budget for responses. An etcd client may request all keys at once, in one message.
 
 use bitacora_types::Index;
 use bytes::Bytes;
@@ -12,9 +12,9 @@ use crate::api::common::error::ApiError;
 use crate::api::common::names::INDEX;
 use crate::store::{ErrorCode, StateView, StoreError};
 
-/// A shorter response is not counted: there are at most as many as there can be connections.
+/// Smaller responses are not counted: the connection limit bounds their memory.
 const SMALL_BYTES: usize = 64 << 10;
-/// The leader sends no longer response to another node. That node reads its own state instead.
+/// Maximum size of a response to a forwarded call. Above it, the follower reads its own state.
 const FORWARDED_MAX_BYTES: usize = 4 << 20;
 
 /// The memory of one response.
@@ -79,7 +79,7 @@ impl ResponseBudget {
         Ok(())
     }
 
-    /// Keeps the memory taken until the client has all of the response.
+    /// Keeps the memory reserved until the client has read the whole response.
     pub(super) fn attach(self, response: Bytes) -> Bytes {
         struct Charged {
             bytes: Bytes,

@@ -1,4 +1,4 @@
-//! The context of one call: its client, its deadline, and its way to the leader.
+//! The context of one call: its client, its deadline, and forwarding to the leader.
 
 use axum::extract::Request;
 use axum::http::header::CONTENT_TYPE;

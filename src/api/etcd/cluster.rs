@@ -87,8 +87,7 @@ pub(super) async fn status(call: Call, _: Empty) -> Result<Reply<StatusResponse>
     }))
 }
 
-/// A node has the alarm `NOSPACE` while it refuses writes for lack of space. The alarm begins and
-/// ends by itself.
+/// A node has the alarm `NOSPACE` while it refuses writes for lack of space. The alarm is raised and cleared automatically.
 pub(super) async fn alarm(
     call: Call,
     request: AlarmRequest,
@@ -96,7 +95,7 @@ pub(super) async fn alarm(
     let action = AlarmAction::try_from(request.action).map_err(|_| UNKNOWN_OPTION)?;
     let store = &call.app.store;
     if action == AlarmAction::Activate {
-        let detail = "alarms begin and end by themselves; `bitacora doctor` says what is wrong";
+        let detail = "alarms are raised and cleared automatically; `bitacora doctor` reports what is wrong";
         return Err(ApiError::new(ErrorCode::NoSuchRoute, detail).into());
     }
     let is_full = store.is_state_full() || store.disk_space().room != SpaceLevel::Enough;
@@ -166,7 +165,7 @@ pub(super) async fn authenticate(app: App, request: Request) -> Result<Response,
     if app.guard.keyring().is_none() {
         return Err(NO_TOKENS.into());
     }
-    // Anybody may ask this, so a long body is not read.
+    // This call needs no token, so a large body is not read.
     let (head, body) = request.into_parts();
     let deadline = Instant::now() + app.config.limits.request_timeout;
     let body = body::read_up_to(body, &head.headers, AUTHENTICATE_MAX_BYTES, deadline).await?;

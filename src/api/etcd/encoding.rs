@@ -20,7 +20,7 @@ use crate::store::ErrorCode;
 /// Maximum number of fields and list elements in a request. A decoded element may take a hundred
 /// times the memory of its encoding.
 const PARTS_MAX: usize = 1 << 16;
-/// What precedes a message of gRPC: whether it is compressed, and its length.
+/// The length of a gRPC frame header: the compression flag and the message length.
 pub(super) const PREFIX_BYTES: usize = 1 + 4;
 
 /// A request or a response.
@@ -81,7 +81,7 @@ impl Encoding {
     /// A message as a whole body.
     pub(super) fn encode<T: Message>(self, message: &T) -> Bytes {
         if self == Self::Json {
-            // A message has no map with keys that are no text, so this cannot fail.
+            // Cannot fail: all map keys are strings.
             return serde_json::to_vec(message).unwrap_or_default().into();
         }
         let length = message.encoded_len();

@@ -40,7 +40,7 @@ errors! {
     COMPACTED = OutOfRange "etcdserver: mvcc: required revision has been compacted";
     /// This revision does not exist yet.
     FUTURE = OutOfRange "etcdserver: mvcc: required revision is a future revision";
-    /// The client has selection the id of another watch.
+    /// The client has chosen the id of another watch.
     DUPLICATE_WATCH = InvalidArgument "mvcc: duplicate watch ID provided on the WatchStream";
     /// The range of a watch ends before it begins.
     EMPTY_RANGE = InvalidArgument "mvcc: watcher range is empty";
@@ -49,7 +49,7 @@ errors! {
         "etcdserver: too many watches; use another stream, or another node";
     /// More than 9,000,000,000 seconds.
     TTL_TOO_LARGE = OutOfRange "etcdserver: too large lease TTL";
-    /// The lease has ended, or never was one.
+    /// The lease has expired, was revoked or never existed.
     NO_LEASE = NotFound "etcdserver: requested lease not found";
     /// Another lease has this id.
     LEASE_EXISTS = FailedPrecondition "etcdserver: lease already exists";

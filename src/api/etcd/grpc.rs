@@ -1,8 +1,8 @@
-//! gRPC, which most clients of etcd speak.
+//! gRPC, which most etcd clients use.
 //!
 //! Inside the node, a call is the request `POST /v3/…` with the client's frame as its body. So it
 //! meets the same checks, limits and metrics as a call in JSON. The response is a frame too, and
-//! gets the status of gRPC at its end:
+//! gets the gRPC status in its trailers:
 //! <https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md>.
 
 use std::pin::Pin;

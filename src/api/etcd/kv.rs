@@ -70,7 +70,7 @@ async fn serve_read<T: Send + 'static>(
     }
 }
 
-/// Lets `find` look at the ranges in a state that is fresh enough.
+/// Calls `find` on a state that is fresh enough.
 async fn with_fresh_state<T: Send + 'static>(
     call: &Call,
     ranges: &[RangeRequest],
@@ -187,7 +187,7 @@ pub(super) async fn txn(call: Call, mut request: TxnRequest) -> Result<Reply<Txn
     Ok(call.write(WriteOp::Write, &command, format).await?.with_budget(budget))
 }
 
-/// Answers a transaction that only reads. The state checks only its conditions, so its ranges may
+/// Serves a transaction that only reads. The state checks only its conditions, so its ranges may
 /// be as long as any others.
 fn read_txn(
     mut request: TxnRequest,

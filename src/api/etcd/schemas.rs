@@ -1,4 +1,4 @@
-//! What `GET /openapi.json` says about etcd's API. etcd's own documentation has the members of its
+//! The OpenAPI schemas of etcd's API. etcd's own documentation describes the fields of its
 //! messages.
 
 use schemars::SchemaGenerator;

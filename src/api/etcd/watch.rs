@@ -1,7 +1,7 @@
 //! `POST /v3/watch`: the changes of keys. Over gRPC, a client may watch many ranges in one stream.
 //!
 //! # Invariants
-//! - EW1 All changes of a revision that a watch sees come in one response, unless its client takes
+//! - EW1 All changes of a revision that a watch sees come in one response, unless its client accepts
 //!   fragments.
 //! - EW2 A response without changes has a revision up to which no more changes come.
 
@@ -92,7 +92,7 @@ struct Watches {
     next_id: i64,
     /// Identifies the only watch.
     name: Option<String>,
-    /// The last text has more than new changes, so no other stream may send it.
+    /// The last chunk has more than new changes, so it must not be shared with other streams.
     is_own_text: bool,
     /// The client wants to know up to which revision it has all changes.
     wants_progress: bool,
@@ -110,7 +110,7 @@ struct Watch {
     is_behind: bool,
 }
 
-/// What a client wants to know.
+/// The range and options of a watch.
 struct WatchSpec {
     keys: KeyRange,
     /// Without its filters.
@@ -159,7 +159,7 @@ impl Watches {
         WatchResponse { created: true, ..self.canceled(NO_WATCH, reason) }
     }
 
-    /// Answers a message.
+    /// Handles a message.
     fn serve(&mut self, asked: Result<WatchRequest, Status>) -> Option<WatchResponse> {
         match asked.map(|message| message.request) {
             Ok(Some(CreateRequest(request))) => {
@@ -216,7 +216,7 @@ impl Watches {
         Ok(WatchResponse { created: true, ..self.response(id, revision) })
     }
 
-    /// Finds the next changes. A watch that is behind goes on alone, and the others need not wait
+    /// Finds the next changes. A watch that is behind catches up separately, and the others need not wait
     /// for it.
     fn look(&mut self) -> Result<Chunks, StoreError> {
         let behind = self.all.iter().find(|(_, watch)| watch.is_behind);
@@ -283,7 +283,7 @@ impl Watches {
             let parts = changes.chunk_by(is_same_revision);
             parts.filter_map(|part| Some((part.first()?.index, part.to_vec()))).collect()
         };
-        // Each response is made when the client reads it: all together could fill the memory.
+        // Each response is built when the client reads it: all together could fill the memory.
         let (app, encoding, specs) = (self.app.clone(), self.encoding, Arc::new(specs));
         let responses = parts.into_iter().flat_map(move |(revision, changes)| {
             let (app, specs, changes) = (app.clone(), specs.clone(), Arc::new(changes));
@@ -311,8 +311,8 @@ impl Watches {
         })
     }
 
-    /// If the client has asked for it, and all watches have seen the same: says up to which
-    /// revision (EW2).
+    /// The progress notification, if the client has requested one and all watches are at the same
+    /// index (EW2).
     fn progress(&mut self) -> Option<Bytes> {
         let next = self.next();
         let is_seen = |watch: &Watch| watch.next == next;
@@ -375,7 +375,7 @@ impl WatchSpec {
             && changes.chunk_by(is_same_revision).any(|changes| bytes(changes) > RESPONSE_MAX_BYTES)
     }
 
-    /// The response with changes up to a revision, in fragments if the client takes them.
+    /// The response with changes up to a revision, in fragments if the client accepts them.
     fn responses(
         &self,
         app: &App,
@@ -429,7 +429,7 @@ impl Feed for Watches {
         self.name.as_deref().filter(|_| self.all.len() == 1 && !is_own)
     }
 
-    /// Streams of gRPC share a connection. The node sends their texts together.
+    /// gRPC streams share a connection, so their chunks are already sent together.
     fn is_paced(&self) -> bool {
         self.encoding == Encoding::Json
     }
@@ -465,7 +465,7 @@ impl Feed for Watches {
 
     /// Each response in a chunk of its own: some clients parse chunks.
     async fn read(&mut self, next: Index) -> Result<(Chunks, Index), StoreError> {
-        // The only watch may have got the text of another stream.
+        // The only watch may have sent the cached chunk of another stream.
         self.all.values_mut().for_each(|watch| watch.next = watch.next.max(next));
         let is_behind = self.all.values().any(|watch| watch.is_behind);
         self.is_own_text = self.asked.is_some() || self.wants_progress || is_behind;

@@ -1,4 +1,4 @@
-//! The Spanish routes of the seed, the Python program that bitacora grew from: `/escribir` and
+//! The Spanish routes of the legacy Python program that bitacora grew from: `/escribir` and
 //! `/replicar`.
 //!
 //! They use the same handlers as the English routes. Only this file of the API has Spanish texts.
@@ -39,9 +39,9 @@ fn failure(status: StatusCode, error: &str) -> Response {
     (status, axum::Json(LegacyError { error })).into_response()
 }
 
-/// `POST /escribir`: answers as the seed's leader and followers did.
+/// `POST /escribir`: responds like the legacy program's leader and followers.
 pub(crate) async fn write(State(app): State<App>, request: Request) -> Response {
-    // Without a known leader the request goes on, and ends as the seed's "not enough
+    // Without a known leader the request continues, and fails with the legacy error "not enough
     // confirmations".
     let status = app.store.status();
     if status.role != Role::Leader && status.leader.is_some() {
@@ -59,7 +59,7 @@ pub(crate) async fn write(State(app): State<App>, request: Request) -> Response 
     }
 }
 
-/// Uses the seed's text for errors that the seed had. Other errors keep their English text.
+/// Uses the legacy text for errors that the legacy API had. Other errors keep their English text.
 pub(crate) fn complain(error: &ApiError) -> Response {
     match error.code() {
         ErrorCode::Timeout
@@ -78,7 +78,7 @@ fn as_json(error: &ApiError) -> Response {
 }
 
 /// `POST /replicar`: a message between nodes, as on `/replicate`. If the message is not valid, a
-/// leader answers with the seed's text.
+/// leader responds with the legacy text.
 pub(crate) async fn replicate(State(app): State<App>, request: Request) -> Response {
     match peers::answer(app.door(), Rpc::Replicate, request).await {
         Ok(answer) => answer.into_response(),

@@ -44,7 +44,7 @@ impl App {
     }
 }
 
-/// Answers a message. A refused message changes nothing.
+/// Handles a message. A refused message changes nothing.
 pub(crate) async fn answer(
     door: PeerContext<'_>,
     rpc: Rpc,
@@ -94,7 +94,7 @@ mod tests {
 
     use super::*;
 
-    /// Answers with the length of the message.
+    /// Responds with the length of the message.
     struct Length;
 
     impl Handler for Length {

@@ -1,4 +1,4 @@
-//! The page that a browser gets at `/`. `npm run build` in `web/` makes both files in `page/`.
+//! The web UI that a browser gets at `/`. `npm run build` in `web/` builds both files in `web_ui/`.
 
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
@@ -11,7 +11,7 @@ const PAGE: &str = include_str!("web_ui/index.html");
 /// clients have stored.
 const POLICY: &str = include_str!("web_ui/policy.txt");
 
-/// The page, if the client is a browser.
+/// The web UI, if the client is a browser.
 pub(crate) fn for_browser(headers: &HeaderMap) -> Option<Response> {
     let ours = [
         (header::CONTENT_TYPE, "text/html; charset=utf-8"),

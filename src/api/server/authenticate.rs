@@ -1,11 +1,12 @@
-//! Decides whether a request may come in: how it came, its token, and what its endpoint needs.
+//! Authenticates a request: checks its connection and its token against the permission that its
+//! endpoint requires.
 //!
 //! # Invariants
-//! - AD1 With a cluster secret, a request without a token reaches only endpoints that need nothing,
+//! - AD1 With a cluster secret, a request without a token reaches only public endpoints,
 //!   unless the option `insecure` lets all clients in.
-//! - AD2 A request without a valid certificate never passes for one that a node has forwarded.
-//! - AD3 A node vouches for the clients that need no token there. It sends on all tokens, except
-//!   with requests to the fault lab of another node.
+//! - A request without a valid certificate never passes for one that a node has forwarded.
+//! - AD3 A node vouches for the clients that need no token there. It forwards all tokens, except
+//!   with fault injection requests to another node.
 
 use axum::extract::Request;
 use axum::http::{Method, header};
@@ -21,7 +22,7 @@ use crate::api::common::error::ApiError;
 use crate::api::common::names::{ADDRESSEE, HOP};
 use crate::store::{ErrorCode, StoreError, WriteOutcome};
 
-/// Lets a request in, and notes what it may do.
+/// Authenticates a request, and stores its [`Access`] in the extensions.
 pub(super) async fn admit(app: &App, route: &str, request: &mut Request) -> Result<(), ApiError> {
     if !app.guard.is_node(request.extensions()) {
         request.headers_mut().remove(HOP);
@@ -48,7 +49,7 @@ pub(super) async fn admit(app: &App, route: &str, request: &mut Request) -> Resu
         app.limits.audit.refused(request.method(), route, refused.detail());
     }
     let access = access.map_err(|error| error.outcome(WriteOutcome::NotApplied))?;
-    // The node that has forwarded the request has written this line.
+    // The forwarding node has already logged this.
     if need == Permission::Admin
         && !request.method().is_safe()
         && !request.headers().contains_key(HOP)
@@ -64,7 +65,7 @@ pub(super) async fn admit(app: &App, route: &str, request: &mut Request) -> Resu
     Ok(())
 }
 
-/// What an endpoint needs. A route that is not in the table needs a token.
+/// The permission that an endpoint requires. A route that is not in the table requires a token.
 fn need(method: &Method, route: &str) -> Permission {
     // Messages between nodes need a certificate, which `peers` checks.
     if *method == Method::POST && Rpc::ALL.iter().any(|rpc| rpc.path() == route) {
@@ -75,7 +76,7 @@ fn need(method: &Method, route: &str) -> Permission {
     ENDPOINTS.iter().find(is_it).map_or(Permission::Token, |endpoint| endpoint.needs)
 }
 
-/// Refuses a request that others on the way could read.
+/// Refuses a request that could be read in transit.
 pub(super) fn check_private(request: &Request) -> Result<(), ApiError> {
     if AuthPolicy::is_private(request.extensions()) {
         return Ok(());
@@ -90,7 +91,7 @@ pub(super) fn check_private(request: &Request) -> Result<(), ApiError> {
     Err(ApiError::new(ErrorCode::TlsNeeded, detail))
 }
 
-/// What a node may do that sends on the request of a client without a token (AD3).
+/// The access of a node that forwards the request of a client without a token (AD3).
 fn of_node(request: &Request) -> Access {
     match request.extensions().get() {
         Some(ConnectionTrust::Node(key)) => Access::Node(*key),
@@ -98,7 +99,7 @@ fn of_node(request: &Request) -> Access {
     }
 }
 
-/// Lets a request in while the node belongs to no cluster: it knows only the admin token.
+/// Authenticates a request while the node belongs to no cluster and knows only the admin token.
 pub(super) fn admit_early(
     guard: &AuthPolicy,
     need: Permission,

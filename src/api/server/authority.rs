@@ -1,4 +1,4 @@
-//! Replaces the `:authority` of an HTTP/2 request if it is no host name.
+//! Replaces the `:authority` of an HTTP/2 request if it is not a host name.
 //!
 //! Several clients of etcd send nothing there, or the list of all their endpoints. etcd ignores the
 //! field, but the library h2 refuses such a request and has no option for it. So this module
@@ -34,7 +34,7 @@ const HEADERS: u8 = 1;
 const PADDED: u8 = 0x08;
 const PRIORITY: u8 = 0x20;
 const PRIORITY_BYTES: usize = 5;
-/// The index of `:authority`, with an empty value, in the table that all clients know.
+/// The index of `:authority`, with an empty value, in HPACK's static table.
 const AUTHORITY: usize = 1;
 /// A part of the Huffman table in RFC 7541, appendix B. The first row has the characters with a
 /// code of 1 bit, and the last row has those with 13 bits. Each row is sorted by code. Host names
@@ -74,7 +74,7 @@ impl Received {
         self.frames = 0;
     }
 
-    /// Reads from `line`, and puts checked bytes into `buffer`.
+    /// Reads from the socket, and puts checked bytes into `buffer`.
     pub(super) fn poll_read(
         &mut self,
         line: &mut (impl AsyncRead + Unpin),
@@ -131,7 +131,7 @@ fn replace(flags: &mut u8, payload: &mut [u8]) -> Option<()> {
             *payload.get_mut(head)? &= 0x7f;
             let value = payload.get_mut(bytes)?;
             value.fill(b'x');
-            // A node trusts a name without a dot (`Guard::knows_host`).
+            // A node trusts a name without a dot (`AuthPolicy::is_allowed_host`).
             *value.first_mut()? = b'.';
         }
     }

@@ -31,7 +31,7 @@ use crate::store::{ErrorCode, Role, WriteOutcome};
 /// Shared state of these handlers.
 #[derive(Clone)]
 pub struct BootstrapState {
-    /// Handles the founder's messages.
+    /// Handles bootstrap messages.
     pub inbox: Inbox,
     /// What the node waits for, in words.
     pub progress: watch::Receiver<String>,
@@ -39,7 +39,7 @@ pub struct BootstrapState {
     pub me: NodeInfo,
     /// Metrics.
     pub metrics: Arc<Metrics>,
-    /// What this node demands of clients and of other nodes.
+    /// The authentication required of clients and peers.
     pub guard: AuthPolicy,
 }
 
@@ -63,7 +63,7 @@ pub fn router(waiting: BootstrapState) -> Router {
         .with_state(waiting)
 }
 
-/// The page tells a person what this node waits for.
+/// The web UI shows what this node waits for.
 async fn root(State(waiting): State<BootstrapState>, request: Request) -> Response {
     let page = admit_early(&waiting.guard, Permission::Nothing, &request).ok();
     let page = page.and_then(|()| web_ui::for_browser(request.headers()));

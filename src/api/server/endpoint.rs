@@ -18,7 +18,7 @@ pub(super) const EVENTS: &str = "text/event-stream";
 pub(super) struct Endpoint {
     pub method: MethodFilter,
     pub path: Str,
-    /// What the client needs.
+    /// The permission that the client needs.
     pub needs: Permission,
     pub make_route: MakeRoute,
     pub summary: Str,
@@ -36,11 +36,11 @@ pub(super) struct Endpoint {
 }
 
 type Str = &'static str;
-/// Makes the route from its method.
+/// Builds the route from its method.
 type MakeRoute = fn(MethodFilter) -> MethodRouter<App>;
 /// The media type of a request's body, and the name of its schema.
 pub(super) type Content = (Str, Str);
-/// An answer that is no problem document: its status, its media type, and the name of its schema.
+/// A response that is no problem document: its status, its media type, and the name of its schema.
 /// Without a body, the texts are empty.
 pub(super) type ResponseRow = (u16, Str, Str);
 

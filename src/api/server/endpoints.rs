@@ -1,5 +1,5 @@
 //! The table of all endpoints for clients. The router, metrics, traces, `GET /` and
-//! `GET /openapi.json` are made from it.
+//! `GET /openapi.json` are built from it.
 
 use std::sync::LazyLock;
 
@@ -57,7 +57,7 @@ const WRITES: &[ErrorCode] = &[
 /// Errors of all changes of members, besides those of [`LEADER`].
 const CHANGES: &[ErrorCode] =
     &[BadRequest, BodyTimeout, BodyTooLarge, ChangeInProgress, ChangeRefused, NoSuchMember];
-/// Errors of all requests to the fault lab.
+/// Errors of all fault injection requests.
 const LAB: &[ErrorCode] = &[
     BadParameter,
     BadRequest,
@@ -76,7 +76,7 @@ const TXN: &[ErrorCode] = &[KeyNotFound, LeaseNotFound, TxnFailed, ValueTooLarge
 const PLAN: &[ResponseRow] = &[(200, JSON, "Plan")];
 const RECEIPT: &[ResponseRow] = &[(200, JSON, "Receipt")];
 
-/// All answers of etcd's API.
+/// All responses of etcd's API.
 const ETCD: &[ResponseRow] = &[
     (200, JSON, "EtcdAnswer"),
     (400, JSON, "EtcdError"),
@@ -96,12 +96,12 @@ const STATE: &[&str] = &["Bitacora-Index", "Bitacora-Consistency", "Bitacora-Sta
 
 /// Every endpoint for clients.
 pub(super) const ENDPOINTS: &[Endpoint] = &[
-    get("/", Nothing, |m| on(m, root), "This node's role and links; for a browser, the page")
+    get("/", Nothing, |m| on(m, root), "This node's role and links; for a browser, the web UI")
         .answers(&[(200, JSON, "Root"), (200, "text/html", "Text")])
         .sends(&["Vary"]),
     get("/openapi.json", Nothing, |m| on(m, describe), "This document")
         .answers(&[(200, JSON, "Document")]),
-    // Keys. `Routes::answer` serves `GET`, `PUT` and `DELETE` of a key without the router.
+    // Keys.
     get("/v1/kv/{key}", Token, |m| on(m, get::get), "The value of a key")
         .query(get::READ)
         .headers(get::KNOWN)
@@ -154,7 +154,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     .answers(&[(200, JSON, "History")])
     .errors(&[LEADER, KEY])
     .traced(),
-    get("/v1/writes/{id}", Token, |m| on(m, write_status::find), "What became of a write")
+    get("/v1/writes/{id}", Token, |m| on(m, write_status::find), "The outcome of a write")
         .query(write_status::FIND)
         .answers(&[(200, JSON, "WriteStatus")])
         .errors(&[LEADER, &[WriteNotFound]]),
@@ -162,7 +162,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         "/v1/writes/{id}/cancel",
         Token,
         |m| on(m, write_status::cancel),
-        "Cancels a write, if not yet done",
+        "Cancels a write, if not yet applied",
     )
     .query(WRITE)
     .answers(&[(200, JSON, "WriteStatus")])
@@ -171,7 +171,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         "/write",
         Token,
         |m| on(m, put::write),
-        "Sets each member of an object as a key, all or none",
+        "Sets each field of an object as a key, all or none",
     )
     .write()
     .takes(&[(JSON, "Pairs")])
@@ -180,7 +180,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         .write()
         .takes(&[(JSON, "Batch"), (LINES, "Operation")])
         .errors(&[LEADER, WRITES, KEY, &[BadJson, PreconditionFailed, ValueTooLarge]]),
-    post("/v1/txn", Token, |m| on(m, txn::txn), "Checks conditions, and does `then` or `else`")
+    post("/v1/txn", Token, |m| on(m, txn::txn), "Checks conditions, and runs `then` or `else`")
         .write()
         .takes(&[(JSON, "Txn")])
         .errors(&[LEADER, WRITES, KEY, TXN, &[BadJson]]),
@@ -188,7 +188,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         "/v1/stream",
         Token,
         |m| on(m, write_stream::stream),
-        "Applies and answers each line by itself",
+        "Applies and acknowledges each line separately",
     )
     .query(write_stream::STREAM)
     .may_take(&[(LINES, "Operation")])
@@ -236,7 +236,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         "/v1/leases/{lease}",
         Token,
         |m| on(m, leases::revoke),
-        "Ends a lease and removes its keys",
+        "Revokes a lease and removes its keys",
     )
     .write()
     .headers(&[IDEMPOTENCY_KEY])
@@ -251,7 +251,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     .query(leases::ONE)
     .answers(&[(200, JSON, "Lease")])
     .errors(&[LEADER, &[LeaseNotFound]]),
-    post("/v1/locks/{key}", Token, |m| on(m, locks::take), "Waits in line for a lock")
+    post("/v1/locks/{key}", Token, |m| on(m, locks::take), "Waits for a lock and acquires it")
         .query(locks::LOCK)
         .may_take(&[(BYTES, "Bytes")])
         .answers(&[(200, JSON, "LockClient")])
@@ -261,7 +261,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         "/v1/locks/{key}",
         Token,
         |m| on(m, locks::line),
-        "The clients that have a lock or wait for it",
+        "The clients that hold a lock or wait for it",
     )
     .query(leases::ONE)
     .answers(&[(200, JSON, "LockQueue")])
@@ -287,9 +287,9 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     .errors(&[&[BadParameter, NotReady]]),
     get("/v1/node", Metrics, |m| on(m, doctor::node), "The report of this node about itself")
         .answers(&[(200, JSON, "Report")]),
-    get(activity::OF_NODE, Metrics, |m| on(m, activity::node), "What this node has just done")
+    get(activity::OF_NODE, Metrics, |m| on(m, activity::node), "The recent activity of this node")
         .answers(&[(200, JSON, "Activity")]),
-    get("/v1/cluster/activity", Metrics, |m| on(m, activity::cluster), "The same of all members")
+    get("/v1/cluster/activity", Metrics, |m| on(m, activity::cluster), "The recent activity of all members")
         .answers(&[(200, JSON, "Activities")]),
     get(
         "/v1/cluster/members",
@@ -300,7 +300,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     .query(cluster::VIEW)
     .answers(&[(200, JSON, "Cluster")])
     .errors(&[&[BadParameter, NotReady]]),
-    post("/v1/cluster/members", Admin, |m| on(m, members::add), "Invites a node that waits")
+    post("/v1/cluster/members", Admin, |m| on(m, members::add), "Adds a node that is waiting to join")
         .query(members::CHANGE)
         .takes(&[(JSON, "Newcomer")])
         .answers(PLAN)
@@ -313,7 +313,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         "/v1/cluster/members/{name}/promote",
         Admin,
         |m| on(m, members::promote),
-        "Makes a learner a voter",
+        "Promotes a learner to voter",
     )
     .query(members::CHANGE)
     .answers(PLAN)
@@ -322,7 +322,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         "/v1/cluster/members/{name}/replace",
         Admin,
         |m| on(m, members::replace),
-        "Puts a learner in the place of a voter, in one step",
+        "Replaces a voter with a learner, in one step",
     )
     .query(members::CHANGE)
     .takes(&[(JSON, "Replacement")])
@@ -332,7 +332,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         "/v1/cluster/transfer",
         Admin,
         |m| on(m, members::transfer),
-        "Makes another voter the leader",
+        "Transfers leadership to another voter",
     )
     .query(members::CHANGE)
     .may_take(&[(JSON, "Heir")])
@@ -350,21 +350,21 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         .takes(&[(JSON, "NewToken")])
         .answers(&[(200, JSON, "CreatedToken")])
         .errors(&[LEADER, WRITES, OBJECT, &[ChangeRefused, TokenExists]]),
-    delete("/v1/tokens/{name}", Admin, |m| on(m, tokens::revoke), "Ends a token at once")
+    delete("/v1/tokens/{name}", Admin, |m| on(m, tokens::revoke), "Revokes a token immediately")
         .query(leases::ONE)
         .answers(&[(200, JSON, "RevokedToken")])
         .errors(&[LEADER, WRITES, &[TokenNotFound]]),
-    // The fault lab.
+    // Fault injection.
     get("/v1/faults", Admin, |m| on(m, faults::list), "The active faults")
         .query(faults::WHERE)
         .answers(&[(200, JSON, "FaultList")])
         .errors(&[LAB]),
-    post("/v1/faults", Admin, |m| on(m, faults::begin), "Starts a fault")
+    post("/v1/faults", Admin, |m| on(m, faults::begin), "Injects a fault")
         .query(faults::WHERE)
         .takes(&[(JSON, "NewFault")])
         .answers(&[(200, JSON, "FaultList")])
         .errors(&[LAB, OBJECT, &[BadFault]]),
-    delete("/v1/faults", Admin, |m| on(m, faults::end), "Ends all faults")
+    delete("/v1/faults", Admin, |m| on(m, faults::end), "Heals all faults")
         .query(faults::WHERE)
         .answers(&[(200, JSON, "FaultList")])
         .errors(&[LAB]),
@@ -393,14 +393,14 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         .traced(),
     get("/version", Nothing, |m| on(m, etcd::version), "The release of etcd with this API")
         .answers(&[(200, JSON, "EtcdVersion")]),
-    get("/health", Nothing, |m| on(m, etcd::health), "`GET /readyz` with the answers of etcd")
+    get("/health", Nothing, |m| on(m, etcd::health), "`GET /readyz` with etcd's responses")
         .answers(&[(200, JSON, "EtcdHealth"), (503, JSON, "EtcdHealth")]),
-    // `POST /write` for clients of the seed.
+    // `POST /write` for legacy clients.
     post(
         "/escribir",
         Token,
         |m| on(m, legacy::write),
-        "`POST /write` with the answers of the seed",
+        "`POST /write` with the legacy API's responses",
     )
     .query(WRITE)
     .takes(&[(JSON, "Pairs")])
@@ -438,7 +438,7 @@ async fn describe(State(app): State<App>) -> Response {
     ([(header::CONTENT_TYPE, JSON)], text.as_str()).into_response()
 }
 
-/// The OpenAPI document of a node that demands tokens.
+/// The OpenAPI document of a node that requires tokens.
 pub fn description() -> Json {
     openapi::document(ENDPOINTS, false)
 }

@@ -28,11 +28,11 @@ use super::timeouts::{LOOKS, Socket, WRITE_TIMEOUT};
 use super::write_coalescing::CoalescingWriter;
 use crate::api::etcd::grpc;
 
-/// How often to ask an idle client whether it is still there. It may have lost power.
+/// How often to ping an idle client. It may have lost power.
 const PING: Duration = Duration::from_secs(30);
-/// An answer is sent in parts of this size. The connection keeps a part that it cannot send yet.
+/// A response is sent in chunks of this size. The connection keeps a chunk that it cannot send yet.
 const PART_BYTES: usize = 64 << 10;
-/// One connection may use one quarter of the places for requests.
+/// One connection may use one quarter of the request permits.
 const PART_OF_PLACES: u64 = 4;
 /// How much of a request a client may send before the node has read it.
 const STREAM_WINDOW_BYTES: u32 = 64 << 10;
@@ -42,7 +42,7 @@ const STREAM_WINDOW_BYTES: u32 = 64 << 10;
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 
 thread_local! {
-    /// What the client has taken of the answer that [`send`] is polling. hyper is between the two.
+    /// What the client has read of the response that [`send`] is polling. hyper is between the two.
     static TAKEN: Cell<SendProgress> = Cell::default();
 }
 
@@ -53,8 +53,8 @@ impl Server {
         line: Socket,
         state: &Arc<Connection>,
     ) -> io::Result<()> {
-        // A gRPC client uses every node that answers the handshake, and does not repeat a refused
-        // write. So the node answers the handshake only after it has started, as etcd does.
+        // A gRPC client uses every node that completes the handshake, and does not repeat a refused
+        // write. So the node completes the handshake only after it has started, as etcd does.
         let mut routes = self.routes.clone();
         // Both branches are cancel-safe.
         tokio::select! {
@@ -99,7 +99,7 @@ impl Server {
         // The client sends its next requests over another connection.
         connection.as_mut().graceful_shutdown();
         if state.evicted.load(Ordering::Relaxed) && state.is_idle() {
-            // Another connection has its place (SV1).
+            // Another connection has its slot (SV1).
             return poll_immediate(connection).await.unwrap_or(Ok(()));
         }
         loop {
@@ -114,7 +114,7 @@ impl Server {
         }
     }
 
-    /// Answers a request. All connections together have as many requests at a time as there may be
+    /// Serves a request. All connections together have as many requests at a time as there may be
     /// connections.
     fn answer(
         &self,
@@ -148,15 +148,15 @@ impl Server {
     }
 }
 
-/// What a client has taken of an answer.
+/// What a client has read of a response.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 struct SendProgress {
     parts: u64,
-    /// The answer has more parts, and the client has no room for them.
+    /// The response has more chunks, but the client's flow-control window is full.
     is_blocked: bool,
 }
 
-/// An answer in parts. The connection takes a part when its client has room for more.
+/// A response in chunks. The connection takes a chunk when the client's window has capacity.
 struct ChunkedBody {
     body: Body,
     rest: Bytes,
@@ -202,12 +202,12 @@ impl HttpBody for ChunkedBody {
     }
 }
 
-/// Sends an answer. Gives up if its client takes nothing for [`WRITE_TIMEOUT`] (SV4). The other
-/// answers of the connection go on.
+/// Sends a response. Gives up if its client reads nothing for [`WRITE_TIMEOUT`] (SV4). The other
+/// responses of the connection continue.
 async fn send(mut stream: Pin<&mut impl Future<Output = ()>>) {
-    // Looks several times: the process may have had no CPU for a moment.
+    // Checks several times: the process may have had no CPU for a moment.
     let pause = WRITE_TIMEOUT / u32::from(LOOKS);
-    // Most answers never wait for their client, and need no timer.
+    // Most responses never wait for their client, and need no timer.
     let (mut look, mut looks, mut taken) = (None, 0_u8, SendProgress::default());
     std::future::poll_fn(|cx| {
         TAKEN.set(taken);
@@ -235,7 +235,7 @@ struct LocalExecutor(Tasks);
 
 impl<F: Future<Output = ()> + Send + 'static> Executor<F> for LocalExecutor {
     fn execute(&self, stream: F) {
-        // Boxed: each future around it would have room for a copy.
+        // Boxed: each future around it would reserve space for a copy.
         let mut stream = Box::pin(stream);
         let answer = async move {
             send(stream.as_mut()).await;
@@ -253,7 +253,7 @@ mod tests {
 
     use super::*;
 
-    /// Reads one part of an answer. If `goes_on`, tries to read one more part.
+    /// Reads one chunk of a response, and optionally tries to read another.
     async fn read(body: Body, goes_on: bool) {
         let mut parts = pin!(ChunkedBody::new(body));
         poll_fn(|cx| parts.as_mut().poll_frame(cx)).await;

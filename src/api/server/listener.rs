@@ -9,9 +9,9 @@
 //! - SV1 At most `connections_max` connections are open, and 64 more of other nodes.
 //! - SV2 The head of a request must arrive within `header_timeout` after its first byte. On a new
 //!   connection the time begins with the connection.
-//! - SV3 A drain ends. A busy connection ends after its answer or at the deadline, an idle one
-//!   after a short time, so that a request that is already on its way is still answered.
-//! - SV4 A connection ends if its client reads nothing of an answer for 10 s (`stream`).
+//! - A drain ends. A busy connection ends after its response or at the deadline, an idle one
+//!   after a short time, so that a request that is already on its way is still served.
+//! - SV4 A connection ends if its client reads nothing of a response for 10 s (`timeouts`).
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -82,14 +82,14 @@ pub struct Server {
     metrics: Arc<Metrics>,
     pub(super) tasks: Tasks,
     open: Arc<Mutex<BTreeMap<u64, Arc<Connection>>>>,
-    /// Set in a drain: each answer to a client is the last one on its connection.
+    /// Set in a drain: each response to a client is the last one on its connection.
     draining: Arc<AtomicBool>,
     /// Counts connections with messages of other nodes that have ended.
     lost: Arc<watch::Sender<u64>>,
     threads: Threads,
     /// `None`: this node speaks no TLS.
     keyring: Option<Keyring>,
-    /// Clients take turns for the part of a handshake that takes time, and nodes do not wait.
+    /// Serializes the CPU-heavy part of client handshakes. Nodes do not wait.
     handshakes: Arc<Semaphore>,
     /// For requests over HTTP/2, of which a connection may have many at a time.
     pub(super) streams: Arc<Semaphore>,
@@ -105,16 +105,16 @@ enum ConnectionClass {
 /// The state of an open connection.
 #[derive(Default)]
 pub(super) struct Connection {
-    /// Answers in progress.
+    /// Responses in progress.
     busy: AtomicU32,
-    /// End of the last answer, by the node's clock.
+    /// End of the last response, by the node's clock.
     idle_since_ms: AtomicU64,
     of_peer: AtomicBool,
     /// Another node forwards requests of its clients over it.
     forwards: AtomicBool,
     /// Accepted when clients used all connections, so only other nodes may use it.
     pub(super) is_for_peers: bool,
-    /// Must end: another connection needs its place, or its client is too slow.
+    /// Must end: another connection needs its slot, or its client is too slow.
     pub(super) evicted: AtomicBool,
     pub(super) progress: Arc<Progress>,
     pub(super) end: Notify,
@@ -208,7 +208,7 @@ impl Server {
     }
 
     fn admit(&self, id: u64, stream: TcpStream) {
-        // The places for other nodes are used up too, so the new connection is closed.
+        // The slots for other nodes are used up too, so the new connection is closed.
         let Some(place) = self.make_room() else { return };
         let connection = Arc::new(Connection {
             idle_since_ms: AtomicU64::new(self.now_ms()),
@@ -221,7 +221,8 @@ impl Server {
         self.tasks.spawn("http-connection", OnError::Log, ended(open.begin(stream)));
     }
 
-    /// Makes room for one more connection. `None` if all connections are busy.
+    /// Finds a slot for a new connection, evicting an idle one if needed. `None` if all connections
+    /// are busy.
     fn make_room(&self) -> Option<ConnectionClass> {
         let mut open = lock(&self.open);
         let (count, max) = (open.len() as u64, self.limits.connections_max);
@@ -229,7 +230,7 @@ impl Server {
             return Some(ConnectionClass::ForAnybody);
         }
         let has_spare = count < max.saturating_add(FOR_PEERS);
-        // A follower may soon send a request here. The next connection can take a free place.
+        // A follower may soon send a request here. The next connection can take a free slot.
         let is_spared = |it: &Connection| it.is_for_peers && count > max && has_spare;
         let idle = open.iter().filter(|(_, it)| it.may_go() && !is_spared(it));
         let since = |it: &Connection| it.idle_since_ms.load(Ordering::Relaxed);
@@ -239,7 +240,7 @@ impl Server {
         let closed = open.remove(&id)?;
         closed.evicted.store(true, Ordering::Relaxed);
         closed.end.notify_one();
-        // If the limit is still reached, the new connection gets the same kind of place.
+        // If the limit is still reached, the new connection gets the same kind of slot.
         Some(if closed.is_for_peers && count > max {
             ConnectionClass::ForPeers
         } else {
@@ -251,7 +252,7 @@ impl Server {
         whole_ms(self.clock.monotonic())
     }
 
-    /// Answers a request, which keeps its `place` until all of the answer was taken.
+    /// Serves a request, which holds its permit until the whole response is consumed.
     ///
     /// The future is small: hyper keeps memory for it as long as a connection is open.
     pub(super) fn respond(
@@ -296,7 +297,7 @@ impl Server {
             if state.is_clients() && draining.load(Ordering::Relaxed) {
                 response.headers_mut().insert(header::CONNECTION, CLOSE);
             }
-            // The connection is busy until hyper has taken the whole answer and drops its body.
+            // The connection is busy until hyper has taken the whole response and drops its body.
             let keep = move |error| {
                 let _answering = &answering;
                 error
@@ -316,7 +317,7 @@ impl Server {
         let mut connection = pin!(connection);
         // Both branches are cancel-safe: the connection is polled again below. The connection comes
         // first. If both are ready because the process had no CPU for a moment, a request that has
-        // arrived is still answered.
+        // arrived is still served.
         tokio::select! {
             biased;
             ended = connection.as_mut() => return ended,
@@ -328,7 +329,7 @@ impl Server {
             // graceful shutdown would wait for the rest of the head.
             return Ok(());
         }
-        // From now on each answer says that it is the last one. An earlier answer may still be on
+        // From now on each response says that it is the last one. An earlier response may still be on
         // its way, and its client may send one more request.
         while state.is_clients() && !is_evicted {
             // Cancel-safe, and in the same order as above.
@@ -342,7 +343,7 @@ impl Server {
             }
         }
         if state.progress.is_closing() {
-            // The client has its answer. A node that stops does not wait for the rest of a body.
+            // The client has its response. A node that stops does not wait for the rest of a body.
             return Ok(());
         }
         if state.is_idle() {
@@ -366,7 +367,7 @@ impl Server {
 
     /// Ends the connections of clients that are too slow with a request's head (SV2). Also ends
     /// connections of other nodes that have been idle for long: such a node may have lost power,
-    /// and its connections are never closed to make room.
+    /// and its connections are never closed to free a slot.
     fn end_slow(&self) {
         let now_ms = self.now_ms();
         let is_left = |it: &Connection| {
@@ -402,7 +403,7 @@ impl Server {
         }
     }
 
-    /// Ends connections; a busy one ends after its answer.
+    /// Ends connections; a busy one ends after its response.
     fn end(&self, which: impl Fn(&Connection) -> bool) {
         lock(&self.open).values().filter(|it| which(it)).for_each(|it| it.end.notify_one());
     }
@@ -437,7 +438,7 @@ impl Drop for ConnectionGuard {
 impl ConnectionGuard {
     /// Serves the connection until it ends, on another thread if there is one for it.
     async fn begin(self, stream: TcpStream) -> io::Result<()> {
-        // Small answers must not wait in the kernel.
+        // Small responses must not wait in the kernel.
         let _ = stream.set_nodelay(true);
         let thread = self.server.threads.of(self.id);
         let beginning = self.beginning(&stream).await?;
@@ -475,20 +476,20 @@ impl ConnectionGuard {
                 Err(io::Error::new(io::ErrorKind::TimedOut, "no request arrived"))
             }
             () = self.connection.end.notified() => {
-                // Another connection has its place now (SV1).
+                // Another connection has its slot now (SV1).
                 if self.connection.evicted.load(Ordering::Relaxed) {
                     return Err(io::ErrorKind::ConnectionAborted.into());
                 }
                 // Notifies again, because `serve` waits for this too.
                 self.connection.end.notify_one();
-                // A client that has just connected may be about to say something.
+                // A client that has just connected may be about to send a request.
                 timeout(LINGER, threads::beginning(stream)).await.unwrap_or(Ok(Beginning::Message))
             }
         }
     }
 
-    /// Makes the handshake on another thread (TH2). The messages of other nodes, and on a small
-    /// machine also the requests of clients, go on on the main thread.
+    /// Performs the handshake on another thread (TH2). The messages of other nodes, and on a small
+    /// machine also the requests of clients, continue on the main thread.
     fn begin_encrypted(self, stream: TcpStream) -> io::Result<()> {
         let (threads, tasks) = (self.server.threads.clone(), self.server.tasks.clone());
         let Some(thread) = threads.for_handshakes() else {
@@ -521,7 +522,7 @@ impl ConnectionGuard {
         Ok(())
     }
 
-    /// Makes the handshake. If the connection must end, it does so at once only to make room.
+    /// Performs the handshake. If the connection must end, it does so at once only to free a slot.
     async fn await_handshake(&self, stream: TimeoutStream) -> io::Result<(Socket, Option<KeyId>)> {
         let mut shaking = pin!(self.shake_hands(stream));
         let deadline = Instant::now() + self.server.limits.header_timeout;
@@ -557,9 +558,9 @@ impl ConnectionGuard {
         let is_node = greeted.is_node();
         let mut finishing = pin!(greeted.finish(keyring, local));
         let turn = if is_node { None } else { self.server.handshakes.acquire().await.ok() };
-        // The first step makes the certificate and the keys. Then the client has to answer.
+        // The first poll creates the certificate and the keys. Then the client has to respond.
         let begun = poll_immediate(finishing.as_mut()).await;
-        // Other handshakes go on before the next client's turn.
+        // Other handshakes progress before the next client's turn.
         tokio::task::yield_now().await;
         drop(turn);
         let (stream, key) = match begun {
@@ -589,23 +590,21 @@ impl Connection {
     }
 
     /// Whether a client opened this connection. Connections of other nodes carry their messages, or
-    /// requests that they forward. Other nodes learn by themselves which node leads, and get
-    /// answers until then.
+    /// requests that they forward. Other nodes learn by themselves which node leads, and are served until then.
     fn is_clients(&self) -> bool {
         !self.of_peer.load(Ordering::Relaxed) && !self.forwards.load(Ordering::Relaxed)
     }
 
-    /// No answer is being made or sent.
+    /// No response is being made or sent.
     pub(super) fn is_idle(&self) -> bool {
         self.busy.load(Ordering::Relaxed) == 0 && !self.progress.is_unsent()
     }
 }
 
-/// Waits for a request that may be on its way, for a part of [`LINGER`]. Then the caller looks
-/// again how long the connection has been idle.
+/// Waits for a request that may be on its way, for a part of [`LINGER`]. Then the caller rechecks how long the connection has been idle.
 async fn linger() {
     tokio::time::sleep(LINGER / 4).await;
-    // The runtime polls all sockets before this task goes on.
+    // The runtime polls all sockets before this task continues.
     tokio::task::yield_now().await;
 }
 

@@ -1,8 +1,8 @@
-//! `GET /openapi.json`: describes the HTTP API as an OpenAPI 3.1 document, made from the table of
+//! `GET /openapi.json`: describes the HTTP API as an OpenAPI 3.1 document, built from the table of
 //! endpoints.
 //!
 //! utoipa and aide derive such a document from the types of handlers. These handlers take whole
-//! requests and write most answers by hand, so everything would have to be described here anyway.
+//! requests and write most responses by hand, so everything would have to be described here anyway.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ use crate::store::ErrorCode;
 
 const PROBLEM: Content = ("application/problem+json", "Problem");
 const ABOUT: &str = "A replicated key-value store and log. docs/api.md explains the API. `HEAD` is \
-    answered like `GET`, without a body. Invalid HTTP gets status 400, 414 or 431 without a body.";
+    served like `GET`, without a body. Invalid HTTP gets status 400, 414 or 431 without a body.";
 
 /// Response headers: name, schema, description. An endpoint names those that only it has.
 const HEADERS: &[(&str, &str, &str)] = &[
@@ -30,15 +30,15 @@ const HEADERS: &[(&str, &str, &str)] = &[
     ("Bitacora-Staleness-Ms", "Whole", "The age of the state, without network delay."),
     ("Bitacora-Next-Index", "Whole", "The `from` of the next page."),
     ("Bitacora-Next-Cursor", "Text", "The `cursor` of the next page, percent-encoded."),
-    ("Bitacora-Current", "Boolean", "Whether the node was in touch with a majority."),
+    ("Bitacora-Current", "Boolean", "Whether the node was in contact with a majority."),
     ("Bitacora-Error-Code", "Text", "The `code` of the error."),
     ("ETag", "Text", "The index of the key's last change, in quotes. Of a list: of any key."),
     ("Retry-After", "Whole", "Seconds to wait before the next try."),
     ("Location", "Text", "The same request at the leader."),
-    ("Vary", "Text", "`accept`: the form of the answer depends on this header."),
+    ("Vary", "Text", "`accept`: the format of the response depends on this header."),
     ("Preference-Applied", "Text", "`return=minimal`, if the request asked for it."),
     ("Cache-Control", "Text", "`no-store`."),
-    ("X-Accel-Buffering", "Text", "`no`: nginx must not hold lines back."),
+    ("X-Accel-Buffering", "Text", "`no`: nginx must not buffer lines."),
     ("Content-Disposition", "Text", "A name for the file."),
 ];
 const ALWAYS_SENT: &[&str] = &["Bitacora-Node", "Bitacora-Leader", "Bitacora-Term", "Trace-Id"];
@@ -52,7 +52,7 @@ pub(super) const IN_PATHS: &[Param] = &[
     Param::new("call", Kind::Text("EtcdCall", None), "A call of etcd's API."),
 ];
 
-/// The whole document. `is_open`: the node demands no token.
+/// The whole document. The flag is set if the node requires no token.
 pub(super) fn document(endpoints: &[Endpoint], is_open: bool) -> Json {
     let mut paths: Map<String, Json> = Map::new();
     for endpoint in endpoints {
@@ -142,7 +142,7 @@ fn content((media, schema): &Content) -> (String, Json) {
     ((*media).to_owned(), json!({"schema": schema}))
 }
 
-/// All answers by status.
+/// All responses by status.
 fn responses(endpoint: &Endpoint) -> Json {
     let mut all: BTreeMap<u16, (Vec<String>, Map<String, Json>)> = BTreeMap::new();
     for (status, media, schema) in endpoint.answers {

@@ -1,7 +1,7 @@
-//! Refuses what a web page of another origin asks for.
+//! Protection against cross-origin writes (CSRF) and DNS rebinding.
 //!
 //! A browser sends any request that a page asks for, also to a node on the same machine; it only
-//! hides the answer from the page. A browser sends the page's address in `Origin`. Other clients do
+//! hides the response from the page. A browser sends the page's address in `Origin`. Other clients do
 //! not send this header.
 
 use axum::extract::{Request, State};
@@ -37,7 +37,7 @@ pub(super) fn refusal(
     Some(ApiError::new(ErrorCode::CrossOrigin, detail).outcome(WriteOutcome::NotApplied))
 }
 
-/// The host name of a request, if a web page may have used it to reach a node that demands no
+/// The host name of a request, if a web page may have used it to reach a node that requires no
 /// token: its owner can let the name point to the node, and then the page and the node have the
 /// same origin (DNS rebinding). Browsers send `Origin` with all but `GET` and `HEAD`.
 fn unknown_host<'a>(request: &'a Request, guard: &AuthPolicy) -> Option<&'a str> {

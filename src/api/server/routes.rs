@@ -1,5 +1,5 @@
 //! Finds the handler of a request, and adds what every request gets: metrics, a trace, and headers
-//! that name the answering node and the leader.
+//! that name the responding node and the leader.
 
 use std::convert::Infallible;
 use std::panic::AssertUnwindSafe;
@@ -37,7 +37,7 @@ use crate::api::http::{legacy, peers};
 use crate::api::{App, etcd};
 use crate::store::{ErrorCode, WriteOutcome};
 
-/// Counted when the client disconnects before its answer. nginx uses the same code.
+/// Counted when the client disconnects before its response. nginx uses the same code.
 const CLIENT_GONE: u16 = 499;
 const NODE: HeaderName = HeaderName::from_static("bitacora-node");
 const LEADER: HeaderName = HeaderName::from_static("bitacora-leader");
@@ -67,7 +67,7 @@ impl Routes {
         self.is_member
     }
 
-    /// Answers a request.
+    /// Serves a request.
     pub fn answer(&self, mut request: Request) -> BoxFuture<'static, Response> {
         etcd::rewrite_beta_path(&mut request);
         let answered = self.router.clone().oneshot(request);
@@ -154,7 +154,7 @@ async fn handle(State(app): State<App>, mut request: Request, next: Next) -> Res
     // This future is dropped when the client disconnects. The request is counted in that case too.
     let abandoned = OnDrop::new(|| endpoint.answered(CLIENT_GONE, started.elapsed(), None));
     if let Some(lab) = &app.lab {
-        // The main thread stands still too.
+        // The main thread pauses too.
         process::stand_still(lab.faults.pause_left());
     }
     let mut is_unauthenticated = true;
@@ -183,7 +183,7 @@ async fn handle(State(app): State<App>, mut request: Request, next: Next) -> Res
     let took = started.elapsed();
     endpoint.answered(response.status().as_u16(), took, traced.exemplar(&app.traces));
     let trace = traced.end(&method, route, &mut response, took);
-    // The names of the nodes are not for strangers.
+    // Node names are hidden from unauthenticated clients.
     if !is_unauthenticated && !knows_who(route, &response) {
         say_who(app, trace, &mut response);
     }
@@ -211,14 +211,14 @@ fn panicked(method: &Method) -> ApiError {
     if method.is_safe() { error } else { error.of_write() }
 }
 
-/// Whether the answer needs no headers with the names of nodes. The leader does not read them in a
+/// Whether the response needs no headers with the names of nodes. The leader does not read them in a
 /// follower's acknowledgement. A gRPC message already contains the member's id and the term.
 fn knows_who(route: &str, response: &Response) -> bool {
     response.status().is_success()
         && (route == Rpc::Replicate.path() || params::is_grpc(response.headers()))
 }
 
-/// Adds the names of this node and the leader, unless the leader has already answered with them.
+/// Adds the names of this node and the leader, unless the leader has already set them.
 fn say_who(app: &App, trace: Option<TraceId>, response: &mut Response) {
     let is_success = response.status().is_success();
     let headers = response.headers_mut();

@@ -20,7 +20,7 @@ use crate::api::http::data::{
 };
 use crate::api::http::legacy;
 
-/// A request has one of these members.
+/// A request has one of these fields.
 const KEY: &[&[&str]] = &[&["key"], &["key_base64"]];
 const VALUE: &[&[&str]] = &[&["value"], &["value_base64"]];
 const RANGE: &[&[&str]] = &[
@@ -30,7 +30,7 @@ const RANGE: &[&[&str]] = &[
     &["prefix_base64"],
     &["start", "start_base64", "end", "end_base64"],
 ];
-/// A condition has one of these members.
+/// A condition has one of these fields.
 const OPERAND: &[&[&str]] = &[
     &["exists"],
     &["value"],
@@ -118,7 +118,7 @@ fn keys() -> Json {
         },
         "Pairs": {
             "type": "object", "minProperties": 1, "propertyNames": like("Key"),
-            "description": "Each member becomes a key.", "examples": [{"clave": "valor"}],
+            "description": "Each field becomes a key.", "examples": [{"clave": "valor"}],
         },
         "Operation": with(request(json!({
             "op?": with(one_word(&["put", "delete"]), json!({"default": "put"})),
@@ -151,7 +151,7 @@ fn range() -> Json {
     with(one_of(RANGE), json!({"not": twice}))
 }
 
-/// `update` of a transaction; `key` are the members that name its key.
+/// `update` of a transaction; `key` are the fields that name its key.
 fn update(key: Json) -> Json {
     let members = json!({
         "op": {"const": "update"}, "value?": like("Value"), "value_base64?": like("Base64"),
@@ -236,7 +236,7 @@ fn tokens() -> Json {
     let prefix = json!({"anyOf": [text(), object(json!({"base64": like("Base64")}))]});
     json!({
         "Prefix": with(prefix, json!({
-            "description": "The beginning of keys; an empty text means all keys.",
+            "description": "A key prefix; an empty string means all keys.",
         })),
         "NewToken": with(request(json!({
             "name": like("Name"), "read?": list(like("Prefix")), "write?": list(like("Prefix")),

@@ -1,14 +1,14 @@
 //! The threads of a node for its connections.
 //!
-//! The main thread puts the writes of all clients in order, so it is the limit of a leader. On a
+//! The main thread puts the writes of all clients in order, so it is the bottleneck of a leader. On a
 //! machine with spare cores, other threads do the rest: some read the requests of clients, check
-//! them, ask the store and send the responses; one sends messages to other nodes. With one or two
+//! them, call the store and send the responses; one sends messages to other nodes. With one or two
 //! cores, the main thread does all this, because a change of threads costs more than it gains.
 //!
 //! # Invariants
 //! - TH1 Messages between nodes do not pass through the threads for clients: an election must not
 //!   wait for clients.
-//! - TH2 The main thread makes no TLS handshake for a client: each one takes about a millisecond,
+//! - TH2 The main thread performs no TLS handshake for a client: each one takes about a millisecond,
 //!   and after a change of leader all clients connect at once.
 
 use std::io;
@@ -102,7 +102,7 @@ pub(crate) async fn beginning(stream: &TcpStream) -> io::Result<Beginning> {
     })
 }
 
-/// If there are too few bytes to decide, the answer is true.
+/// Returns true if there are too few bytes to decide.
 fn may_be_message(head: &[u8]) -> bool {
     Rpc::ALL.iter().any(|rpc| {
         let known = b"POST ".iter().chain(rpc.path().as_bytes());

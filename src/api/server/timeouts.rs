@@ -1,4 +1,4 @@
-//! Ends the connections of clients that make no progress: they do not read an answer, or do not
+//! Ends the connections of clients that make no progress: they do not read a response, or do not
 //! finish the head of a request.
 
 use std::io;
@@ -17,18 +17,18 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
-/// How long a client may read nothing of its answer.
+/// How long a client may read nothing of its response.
 pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the node reads and drops what a client still sends after the last answer: as long as a
+/// How long the node reads and drops what a client still sends after the last response: as long as a
 /// body may take.
 const REST_TIMEOUT: Duration = Duration::from_secs(10);
-/// The node stops reading earlier if nothing at all arrives for this time after the answer.
+/// The node stops reading earlier if nothing at all arrives for this time after the response.
 const REST_SILENCE: Duration = Duration::from_millis(250);
 /// The same after something has arrived.
 const REST_PAUSE: Duration = Duration::from_secs(5);
 /// How many of these bytes the node reads at a time.
 const REST_BYTES: usize = 16 << 10;
-/// The answer to a client that sends a request while the node closes the client's idle connection.
+/// The response to a client that sends a request while the node closes the client's idle connection.
 /// It says that the node did not apply the request. RFC 9110 lets a server send this status without
 /// a request, and its client may repeat the request.
 const FAREWELL: &str = "HTTP/1.1 408 Request Timeout\r\n\
@@ -39,7 +39,7 @@ const FAREWELL: &str = "HTTP/1.1 408 Request Timeout\r\n\
     {\"type\":\"urn:bitacora:error:shutting_down\",\"status\":408,\"code\":\"shutting_down\",\
     \"outcome\":\"not_applied\",\"detail\":\"this connection was idle, and the node closes it; \
     send the request again, over a new one\"}\n";
-/// Answers of up to this size are copied into one buffer, because the kernel sends one buffer
+/// Responses of up to this size are copied into one buffer, because the kernel sends one buffer
 /// faster than two.
 const TOGETHER_MAX_BYTES: usize = 1024;
 /// A request's head may take this many calls of [`Progress::is_slow`].
@@ -51,7 +51,7 @@ pub(super) const LOOKS: u8 = 8;
 pub(super) struct Progress {
     /// The client has not read all that was sent.
     unsent: AtomicBool,
-    /// The connection ends while it is idle, and the node has not told its client.
+    /// The connection ends while it is idle, and the node has not notified its client.
     takes_leave: AtomicBool,
     /// Calls of [`Self::is_slow`] since the next request's head began, or one of the values below.
     head: AtomicU8,
@@ -59,11 +59,11 @@ pub(super) struct Progress {
 
 /// No byte of the head has arrived.
 const NOT_BEGUN: u8 = u8::MAX;
-/// The head is complete: the request is being answered.
+/// The head is complete: the request is being served.
 const WHOLE: u8 = u8::MAX - 1;
 /// The connection has many requests at a time.
 const MANY: u8 = u8::MAX - 2;
-/// The last answer was sent, and no more heads are read.
+/// The last response was sent, and no more heads are read.
 const CLOSING: u8 = u8::MAX - 3;
 
 impl Progress {
@@ -72,7 +72,7 @@ impl Progress {
         self.unsent.load(Ordering::Relaxed)
     }
 
-    /// Whether the last answer was sent, and the node only drops what the client still sends.
+    /// Whether the last response was sent, and the node only drops what the client still sends.
     pub(super) fn is_closing(&self) -> bool {
         self.head.load(Ordering::Relaxed) == CLOSING
     }
@@ -93,7 +93,7 @@ impl Progress {
         self.set_head(WHOLE);
     }
 
-    /// The answer is made.
+    /// The response is complete.
     pub(super) fn answered(&self) {
         self.set_head(NOT_BEGUN);
     }
@@ -130,7 +130,7 @@ pub(super) struct TimeoutStream {
     inner: TcpStream,
     /// Runs while the client reads nothing, and at the end while it sends nothing.
     patience: Option<Pin<Box<Sleep>>>,
-    /// The last answer was sent. After this time the socket is closed, even if the client still
+    /// The last response was sent. After this time the socket is closed, even if the client still
     /// sends.
     closes: Option<Instant>,
     progress: Arc<Progress>,
@@ -156,7 +156,7 @@ impl TimeoutStream {
             if patience.as_mut().poll(cx).is_ready() {
                 written = Poll::Ready(match socket::send_now(&self.inner, first) {
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                        let why = "the client did not read its answer in time";
+                        let why = "the client did not read its response in time";
                         Err(io::Error::new(io::ErrorKind::TimedOut, why))
                     }
                     sent => sent,
@@ -330,8 +330,8 @@ impl AsyncWrite for TimeoutStream {
         Pin::new(&mut self.inner).poll_flush(cx)
     }
 
-    /// Ends the answers, then throws away what the client still sends, such as a body that was
-    /// refused. If the socket were closed meanwhile, the client would lose the last answer.
+    /// Ends the responses, then throws away what the client still sends, such as a body that was
+    /// refused. If the socket were closed meanwhile, the client would lose the last response.
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(Pin::new(&mut self.inner).poll_shutdown(cx))?;
         self.progress.set_head(CLOSING);
@@ -376,9 +376,9 @@ mod tests {
     fn a_head_that_takes_too_long_is_slow_and_one_that_has_not_begun_is_not() {
         let progress = Progress::default();
         let is_slow_after = || (0_u8..100).find(|_| progress.is_slow());
-        assert_eq!(is_slow_after(), Some(LOOKS), "a new connection says nothing");
+        assert_eq!(is_slow_after(), Some(LOOKS), "a new connection sends nothing");
         progress.answers();
-        assert_eq!(is_slow_after(), None, "an answer takes its time");
+        assert_eq!(is_slow_after(), None, "a response has no head timeout");
         progress.answered();
         assert_eq!(is_slow_after(), None, "a client need not send another request");
         progress.received();

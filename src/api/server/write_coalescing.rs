@@ -1,8 +1,8 @@
-//! Sends all that an HTTP/2 connection has to say with one system call.
+//! Coalesces the pending writes of an HTTP/2 connection into one system call.
 //!
 //! The library flushes after each message of 256 bytes or more. With a thousand watches on a few
 //! connections, these system calls took as long as all other work. What the client sends
-//! passes through `authority`.
+//! passes through `h2_authority`.
 
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
@@ -16,9 +16,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use super::authority::Received;
 use super::timeouts::Socket;
 
-/// With this many bytes gathered, a write waits until they are sent.
+/// With this many bytes buffered, a write waits until they are sent.
 const GATHERED_MAX_BYTES: usize = 64 << 10;
-/// Enough for some dozen short answers. A smaller buffer would grow several times.
+/// Enough for some dozen short responses. A smaller buffer would grow several times.
 const GATHERED_USUAL_BYTES: usize = 4 << 10;
 
 /// A connection that keeps its writes until [`CoalescingWriter::drive`] sends them. Clones share

@@ -1,7 +1,7 @@
 //! `bitacora demo`: shows on a cluster of three nodes what happens when a leader is cut off, and
 //! when a leader dies.
 //!
-//! Each step is checked and has a deadline. If a step fails, the demo ends with exit code 1.
+//! Each step is checked and has a deadline. If a step fails, the demo exits with code 1.
 
 mod stage;
 mod story;
@@ -36,7 +36,7 @@ Examples:
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct DemoArgs {
-    /// Pause after each scene, from 0ms to 1m
+    /// Pause after each step, from 0ms to 1m
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = parse_pace)]
     pace: Duration,
     /// Empty or new directory for the data and the logs, which are kept [default: a temporary
@@ -66,10 +66,10 @@ async fn on_stage(dir: &Path, args: &DemoArgs, stop: impl Future) -> Result<(), 
         TopologyOptions { nodes: Some(NODES), base_port: Some(free_ports(args.base_port)?) };
     let plan = Plan::make(dir, asked, vec!["--enable-faults".to_owned()])?;
     let mut stage = DemoCluster::open(plan, args.pace)?;
-    // Cancel-safe: everything that the story started ends with the nodes.
+    // Cancel-safe: everything that the scenario started ends with the nodes.
     let played = tokio::select! {
         played = story::play(&mut stage) => played,
-        _ = stop => Err(Failure::Failed("the demo was stopped before its end".to_owned())),
+        _ = stop => Err(Failure::Failed("the demo was stopped before it finished".to_owned())),
     };
     for line in stage.children.stop().await {
         output::note(&line);
@@ -118,7 +118,7 @@ fn parse_pace(text: &str) -> Result<Duration, String> {
     parse_within(text, Duration::ZERO..=Duration::from_mins(1))
 }
 
-/// The first of three consecutive free ports. With `asked`, only that port is tried.
+/// The first of three consecutive free ports. If a port is requested, only that one is tried.
 fn free_ports(asked: Option<u16>) -> Result<u16, Failure> {
     let is_free = |port: u16| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
     let are_free = |base: &u16| (*base..base.saturating_add(NODES)).all(is_free);

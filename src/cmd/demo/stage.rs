@@ -1,4 +1,4 @@
-//! The cluster of the demo: starts and asks the nodes, waits for expected changes, and prints.
+//! The demo cluster: starts and queries the nodes, waits for expected changes, and prints.
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ pub(super) struct DemoCluster {
     measured: Vec<(String, Duration)>,
 }
 
-/// The name of each node with its heartbeat, if it answered.
+/// The name of each node with its heartbeat, if it responded.
 pub(super) type Heartbeats<'a> = [(&'a str, Option<Heartbeat>)];
 
 impl DemoCluster {
@@ -52,12 +52,12 @@ impl DemoCluster {
         output::say(&format!("{seconds:5.1} s  {text}"));
     }
 
-    /// Keeps a duration for the end of the demo.
+    /// Records a duration for the final summary.
     pub(super) fn measured(&mut self, what: &str, took: Duration) {
         self.measured.push((what.to_owned(), took));
     }
 
-    /// All durations that were kept, one in each line.
+    /// All recorded durations, one per line.
     pub(super) fn times(&self) -> String {
         let line = |(what, took): &(String, Duration)| format!("  {:>6}  {what}", ms(*took));
         self.measured.iter().map(line).collect::<Vec<_>>().join("\n")
@@ -79,8 +79,7 @@ impl DemoCluster {
         }
     }
 
-    /// Asks all nodes until `seen` finds what is expected. Returns what it found and the time since
-    /// `since`.
+    /// Polls all nodes until the condition yields a value. Returns it with the time since `since`.
     pub(super) async fn wait<T>(
         &mut self,
         expected: &str,
@@ -127,7 +126,7 @@ impl DemoCluster {
         Ok((answer, took))
     }
 
-    /// Like `ask`, for a request that the node has to refuse.
+    /// Sends a request that the node must refuse.
     pub(super) async fn ask_in_vain(
         &self,
         name: &str,
@@ -154,7 +153,7 @@ pub(super) fn show(command: &str) {
     output::say(&format!("         $ {command}"));
 }
 
-/// Prints a response word for word.
+/// Prints a response verbatim.
 fn quote(answer: &str) {
     output::line(&format!("         {}", output::shown(answer.trim_end(), SHOWN_MAX)));
 }

@@ -1,5 +1,5 @@
-//! The scenes of the demo: a write; a leader that is cut off, replaced and reconnected; a leader
-//! that is killed and comes back. Each scene checks what it reports.
+//! The demo scenario: a write; a leader that is partitioned, replaced and reconnected; a leader
+//! that is killed and restarted. Each step checks what it reports.
 
 use std::time::Duration;
 
@@ -16,10 +16,10 @@ use super::stage::{DemoCluster, Heartbeats, heading, ms, not_as_told, show};
 const KEY: &str = "/v1/kv/captain";
 /// How long the old leader may look for a majority.
 const SOON: Duration = Duration::from_millis(500);
-/// Longer than the scene takes: the demo ends the fault itself.
+/// Longer than the step takes: the demo clears the fault itself.
 const CUT_FOR: &str = "2m";
 
-/// Plays all scenes.
+/// Runs all steps.
 pub(super) async fn play(stage: &mut DemoCluster) -> Result<(), Failure> {
     let first = start(stage).await?;
     write(stage, &first).await?;
@@ -52,7 +52,7 @@ async fn write(stage: &mut DemoCluster, lead: &Heartbeat) -> Result<(), Failure>
     let (durable, within) = (durable(&receipt)?, ms(took));
     let Receipt { quorum, voters, .. } = receipt;
     stage.say(&format!(
-        "answered in {within}: {durable} have it on disk, and {quorum} of {voters} nodes are a \
+        "acknowledged in {within}: {durable} have it on disk, and {quorum} of {voters} nodes are a \
          majority"
     ));
     stage.measured("a write through a follower", took);
@@ -93,12 +93,12 @@ async fn refuse(stage: &mut DemoCluster, old: &Heartbeat) -> Result<(), Failure>
     stage.say("a linearizable read from this node:");
     let request = Request::new(Method::GET, KEY).timeout(SOON);
     let problem = stage.ask_in_vain(name, &request).await?;
-    stage.say(&format!("refused ({}): its data may be old", problem.code));
-    stage.say("a read that accepts old data:");
+    stage.say(&format!("refused ({}): its data may be stale", problem.code));
+    stage.say("a read that accepts stale data:");
     let request = Request::new(Method::GET, KEY).query("consistency", Some("stale"));
     let (answer, _) = stage.ask(name, &request).await?;
     equal("the value as it was before the cut", "Ahab", &answer.text())?;
-    stage.say("answered: clients get old data only if they ask for it");
+    stage.say("served: clients get stale data only if they request it");
     Ok(())
 }
 

@@ -1,7 +1,7 @@
-//! The processes that `up` started: starts them, notices their end, restarts and stops them.
+//! Supervises the node processes of `up`: starts them, detects exits, restarts and stops them.
 //!
 //! Each process has its own process group, so that Ctrl-C in the terminal reaches only `up`. Each
-//! process ends when `up` ends, for any reason (`--exit-with-parent`).
+//! process exits when `up` exits, for any reason (`--exit-with-parent`).
 
 use std::ffi::OsString;
 use std::io;
@@ -24,16 +24,16 @@ use super::plan::{Plan, is_withheld};
 use super::watch::ProbeResult;
 use crate::node::set_aside;
 
-/// A node that takes longer to answer counts as silent.
+/// A node that takes longer to respond counts as unresponsive.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_millis(400);
-/// How long a node may take to end after SIGTERM. In this time it hands over leadership and closes
-/// its connections.
+/// How long a node may take to exit after SIGTERM, while it transfers leadership and closes its
+/// connections.
 const STOP_PATIENCE: Duration = Duration::from_secs(15);
-/// A process that ends sooner counts as a quick death.
+/// A shorter uptime counts as an early exit.
 const QUICK: Duration = Duration::from_secs(10);
-/// The pause before a node is restarted. It doubles with each quick death.
+/// The delay before a restart. It doubles with each early exit.
 const RESTART_AFTER: Duration = Duration::from_secs(3);
-/// After this many quick deaths in a row, a node is not restarted.
+/// After this many consecutive early exits, a node is not restarted.
 const QUICK_DEATHS_MAX: u32 = 5;
 /// How many bytes of a log are read to find its last lines.
 const TAIL_BYTES: u64 = 8 * 1024;
@@ -83,7 +83,7 @@ struct Node {
     arguments: Vec<OsString>,
     log: PathBuf,
     data_dir: PathBuf,
-    /// How often it has set its data aside.
+    /// How often it has quarantined its data.
     losses: usize,
     process: Process,
     patience: RestartPolicy,
@@ -101,7 +101,7 @@ impl Children {
     /// Starts every node of the plan.
     pub fn start(plan: &Plan, restarts: bool) -> Result<Self, Failure> {
         let program = std::env::current_exe()
-            .map_err(|error| Failure::machine("cannot find this program's own file", error))?;
+            .map_err(|error| Failure::machine("cannot locate the current executable", error))?;
         let parent = std::process::id();
         let client = Client::new(Vec::<String>::new(), ANSWER_TIMEOUT)?;
         let mut children = Self { program, client, nodes: Vec::new(), restarts };
@@ -119,7 +119,7 @@ impl Children {
         Ok(children)
     }
 
-    /// Asks all nodes for their heartbeats. The result is in the order of the plan.
+    /// Fetches the heartbeats of all nodes, in the order of the plan.
     pub async fn heartbeats(&self) -> Vec<ProbeResult> {
         let asked = self.nodes.iter().map(|node| async move {
             if !matches!(node.process, Process::Running(_)) {
@@ -139,8 +139,8 @@ impl Children {
         self.nodes.iter().any(|node| !matches!(node.process, Process::Left))
     }
 
-    /// Notices lost data and processes that have ended, and restarts those that are due. Returns
-    /// the lines to print.
+    /// Detects lost data and exited processes, and restarts those that are due. Returns the lines
+    /// to print.
     pub fn look_after(&mut self) -> Vec<String> {
         let mut told = Vec::new();
         for node in &mut self.nodes {
@@ -151,7 +151,7 @@ impl Children {
         told
     }
 
-    /// Asks all processes to end and waits for them. Kills those that take too long, or all that
+    /// Sends SIGTERM to all processes and waits for them. Kills those that take too long, or all that
     /// still run at the next Ctrl-C. Returns the lines to print.
     pub async fn stop(&mut self) -> Vec<String> {
         let hurry = async {
@@ -182,7 +182,7 @@ impl Children {
             if let (Some(pid), Ok(None)) = (child.id(), child.try_wait()) {
                 let _ = send(pid, Termination::Kill);
                 let _ = child.wait().await;
-                told.push(format!("{name} did not end in time and was killed"));
+                told.push(format!("{name} did not exit in time and was killed"));
             }
         }
         told
@@ -204,7 +204,7 @@ impl Node {
         let is_new = losses > std::mem::replace(&mut self.losses, losses);
         is_new.then(|| {
             format!(
-                "{} has lost or damaged data, and joins again with an empty disk. The old data is \
+                "{} has lost or corrupt data, and rejoins with an empty disk. The old data is \
                  in {}. Check the disk",
                 self.name,
                 self.data_dir.join(set_aside::FOLDER).display()
@@ -279,16 +279,16 @@ fn spawn(program: &Path, arguments: &[OsString], log: &Path) -> Result<Running, 
 fn end_text(status: ExitStatus) -> String {
     use std::os::unix::process::ExitStatusExt;
     match (status.code(), status.signal()) {
-        (Some(0), _) | (None, None) => "ended".to_owned(),
+        (Some(0), _) | (None, None) => "exited".to_owned(),
         (Some(code), _) => {
             let known = [
                 (Exit::Disk, "its disk failed or is full"),
-                (Exit::Damaged, "its data is damaged"),
+                (Exit::Damaged, "its data is corrupt"),
                 (Exit::Removed, "it was removed from its cluster"),
             ];
             let why = known.iter().find(|(exit, _)| i32::from(exit.code()) == code);
             let why = why.map(|(_, why)| format!(": {why}")).unwrap_or_default();
-            format!("ended with exit code {code}{why}")
+            format!("failed with exit code {code}{why}")
         }
         (None, Some(signal)) => format!("was killed by signal {signal}"),
     }
@@ -360,8 +360,8 @@ mod tests {
     fn the_end_of_a_node_is_told_with_its_cause() {
         use std::os::unix::process::ExitStatusExt;
         let told = |code: i32| end_text(ExitStatus::from_raw(code << 8));
-        assert_eq!(told(75), "ended with exit code 75: its disk failed or is full");
-        assert_eq!(told(1), "ended with exit code 1");
+        assert_eq!(told(75), "failed with exit code 75: its disk failed or is full");
+        assert_eq!(told(1), "failed with exit code 1");
     }
 
     #[test]

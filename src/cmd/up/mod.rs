@@ -30,7 +30,7 @@ const ROUND: Duration = Duration::from_millis(200);
 const EXAMPLES: &str = "\
 Examples:
   bitacora up                             start three nodes on ports 5000 to 5002
-  bitacora up                             the same again: continues with their data
+  bitacora up                             run again to resume with the same data
   bitacora up --nodes 5 --base-port 7000 --data-dir /tmp/five
   bitacora up -- --log-level debug        options after -- go to `bitacora serve`
   bitacora up -- --enable-faults          allow `bitacora fault`";
@@ -44,10 +44,10 @@ pub struct UpArgs {
     /// Directory for the data and the logs of all nodes
     #[arg(long, value_name = "DIR", default_value = "./bitacora-data")]
     data_dir: PathBuf,
-    /// Do not restart a node that dies. By default it is restarted after 3 seconds
+    /// Do not restart nodes that exit. By default they are restarted after 3 seconds
     #[arg(long)]
     no_restart: bool,
-    /// Options for `bitacora serve` of each node
+    /// Arguments passed to `bitacora serve` on each node
     #[arg(last = true, value_name = "SERVE ARGUMENTS")]
     serve: Vec<String>,
 }

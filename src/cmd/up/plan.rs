@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 const SHAPE_FILE: &str = "up.json";
 const DEFAULT_NODES: u16 = 3;
 const DEFAULT_BASE_PORT: u16 = 5000;
-/// What `up` decides itself. Its nodes need no secret, because only this machine reaches them.
+/// The options that `up` manages. Its nodes need no secret, because only this machine reaches them.
 const OPTIONS_OF_UP: [&str; 13] = [
     "node_id",
     "listen",
@@ -45,7 +45,7 @@ pub struct Topology {
     pub base_port: u16,
 }
 
-/// The options of `up` that decide the shape.
+/// The topology options of `up`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::Args)]
 pub struct TopologyOptions {
     /// Number of nodes [default: as in the data directory, 3 if it is new]
@@ -58,8 +58,8 @@ pub struct TopologyOptions {
 }
 
 impl Topology {
-    /// The shape that the directory has. For a new directory, the requested shape or the default.
-    /// An error if the request contradicts the directory.
+    /// The saved topology or, for a new directory, the requested or default one. Fails if the
+    /// request conflicts with the saved topology.
     fn decide(asked: TopologyOptions, kept: Option<Self>) -> Result<Self, String> {
         let Some(kept) = kept else {
             let shape = Self {
@@ -141,7 +141,7 @@ impl Plan {
         Ok(Self { dir: dir.to_owned(), nodes, extra, resumes: kept.is_some() })
     }
 
-    /// The arguments for the process of one node. That process ends when the process `parent` ends.
+    /// The arguments for the process of one node. That process exits when `parent` exits.
     pub fn arguments(&self, node: &PlannedNode, parent: u32) -> Vec<OsString> {
         let peers: Vec<String> =
             self.nodes.iter().map(|peer| format!("{}={}", peer.name, peer.url)).collect();
@@ -205,12 +205,12 @@ fn kept_shape(dir: &Path) -> Result<Option<Topology>, Failure> {
             return Err(Failure::machine(format!("cannot read {}", path.display()), error));
         }
     };
-    let wrong = |error| Failure::Failed(format!("{} is damaged: {error}", path.display()));
+    let wrong = |error| Failure::Failed(format!("{} is corrupt: {error}", path.display()));
     serde_json::from_slice(&bytes).map(Some).map_err(wrong)
 }
 
-/// Whether the nodes must not get an environment variable: it is about a single node, about the
-/// cluster that `up` makes, or no option at all. They get all other options.
+/// Whether a variable is removed from the nodes' environment: it configures a single node, is
+/// managed by `up`, or is not an option. All other options are inherited.
 pub fn is_withheld(variable: &OsStr) -> bool {
     let Some(name) = variable.to_str() else {
         return false;

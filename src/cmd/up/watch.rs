@@ -1,7 +1,7 @@
-//! Finds out what happens in a cluster, from the heartbeats of its nodes.
+//! Derives cluster events from the heartbeats of the nodes.
 //!
 //! [`View::observe`] adds one round of heartbeats to what is known, and [`events`] compares two
-//! views. Neither does any I/O. `up` asks every node five times a second.
+//! views. Neither does any I/O. `up` polls every node five times a second.
 
 use bitacora_cli::fault;
 use bitacora_client::answers::{Fault, Heartbeat};
@@ -18,18 +18,18 @@ const WAITING_ROUNDS: u32 = 15;
 const READY_ROUNDS: u32 = 25;
 /// A start may take this many rounds before `up` reports that there is no majority.
 const STUCK_ROUNDS: u32 = 25;
-const NOBODY_LEADS: &str = "no node leads: the cluster refuses writes until it has elected one";
+const NOBODY_LEADS: &str = "no leader: the cluster refuses writes until it has elected one";
 
-/// The result of asking one node in one round.
+/// The result of polling one node in one round.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProbeResult {
     /// Its heartbeat.
     Heard(Box<Heartbeat>),
-    /// A process listens on the port, but did not answer in time.
+    /// A process listens on the port, but did not respond in time.
     Silent,
     /// No process listens on the port.
     Refused,
-    /// The process of the node has ended, which `up` has already reported.
+    /// The process of the node has exited, which `up` has already reported.
     Ended,
 }
 
@@ -46,7 +46,7 @@ enum Presence {
 struct NodeView {
     name: String,
     presence: Presence,
-    /// Whether its process has ended, which `up` has already reported.
+    /// Whether its process has exited, which `up` has already reported.
     ended: bool,
     silent_rounds: u32,
     /// What it waits for before it is a member, and for how many rounds.
@@ -66,7 +66,7 @@ impl NodeView {
             ProbeResult::Silent | ProbeResult::Refused | ProbeResult::Ended => None,
         };
         match reading {
-            // It answers, but its disk is empty and it is no member yet.
+            // It responds, but its disk is empty and it is not a member yet.
             ProbeResult::Heard(heartbeat) if heartbeat.waiting_for.is_some() => next.go_missing(),
             ProbeResult::Heard(heartbeat) => {
                 let applied = heartbeat.applied_index.unwrap_or(0);
@@ -235,7 +235,7 @@ pub fn events(previous: &View, current: &View, addresses: &str) -> Vec<String> {
     events
 }
 
-/// What has become of a node.
+/// Describes the state change of a node, if any.
 fn node_event(before: &NodeView, after: &NodeView) -> Option<String> {
     let applied = after.last.applied_index.unwrap_or(0);
     let pid = pid(&after.last);
@@ -252,7 +252,7 @@ fn node_event(before: &NodeView, after: &NodeView) -> Option<String> {
         (Presence::Here, Presence::Missing) if !after.ended => {
             let pid = after.last.pid.map_or_else(|| "PID".to_owned(), |pid| pid.to_string());
             Some(format!(
-                "does not answer, but its process is running. If this lasts, run `kill -9 {pid}`: \
+                "does not respond, but its process is running. If this lasts, run `kill -9 {pid}`: \
                  its data is safe on the disk"
             ))
         }
@@ -269,7 +269,7 @@ fn pid(heartbeat: &Heartbeat) -> String {
     heartbeat.pid.map_or_else(String::new, |pid| format!(" (pid {pid})"))
 }
 
-/// Faults that began or ended, as the node reports them. While a node does not answer, its faults
+/// Faults that began or ended, as the node reports them. While a node does not respond, its faults
 /// do not count as ended.
 fn fault_events(before: &NodeView, after: &NodeView) -> Vec<String> {
     let faults = |view: &NodeView| view.last.faults.clone().unwrap_or_default();
@@ -317,7 +317,7 @@ mod tests {
         [says(0, "leader", 1, 10), says(1, "follower", 1, 10), says(2, "follower", 1, 10)]
     }
 
-    /// Plays rounds and collects the events.
+    /// Feeds rounds to a view and collects the events.
     struct Play {
         view: View,
     }
@@ -362,7 +362,7 @@ mod tests {
 
     fn missing(at: usize) -> String {
         format!(
-            "{} does not answer, but its process is running. If this lasts, run `kill -9 PID`: its \
+            "{} does not respond, but its process is running. If this lasts, run `kill -9 PID`: its \
              data is safe on the disk",
             NAMES[at]
         )

@@ -13,7 +13,7 @@ const STARTING: &str = "starting";
 const SYNC_SLOW_MS: f64 = 50.0;
 /// A node has too little CPU if one in twenty of its timers is this late.
 const LATE_MS: f64 = 50.0;
-/// The network is slow if an answer takes this much longer than the node's own delays explain.
+/// The network is slow if a response takes this much longer than the node's own delays explain.
 const ROUND_TRIP_SLOW_MS: f64 = 50.0;
 /// Clocks that differ by more than this make the times in the log misleading.
 const CLOCKS_APART_MS: u128 = 1_000;
@@ -25,7 +25,7 @@ const SPACE_AMPLE_BYTES: u64 = 10 << 30;
 
 type Found = Option<Finding>;
 
-/// Findings about a member that answers as the right node.
+/// Findings about a member that responds as the right node.
 const PRESENT: &[fn(&MemberReport, &Report) -> Found] = &[
     lost_entries,
     set_aside,
@@ -65,7 +65,7 @@ fn silent(case: &DiagnosisInput<'_>, patient: &MemberReport, why: &str) -> Findi
     }
     let otherwise = if case.takes_writes {
         format!(
-            "If the node is lost for good, start a node with the same name, an empty data \
+            "If the node is permanently lost, start a node with the same name, an empty data \
              directory and --join URL-OF-A-MEMBER, or run `bitacora cluster remove {}`",
             patient.member.name
         )
@@ -77,7 +77,7 @@ fn silent(case: &DiagnosisInput<'_>, patient: &MemberReport, why: &str) -> Findi
     };
     let next = format!(
         "start the node with its old disk, or repair the network to it. If its process runs but \
-         hangs, first end it with kill -9: its data is safe on the disk. If the node ends again, \
+         hangs, first stop it with kill -9: its data is safe on the disk. If the node exits again, \
          the last lines of its log say why. If the node listens at another address now, correct \
          its own entry in --peers, or its --advertise. {otherwise}"
     );
@@ -85,7 +85,7 @@ fn silent(case: &DiagnosisInput<'_>, patient: &MemberReport, why: &str) -> Findi
     Warning.finding("silent", what, next)
 }
 
-/// Another node answers at its address, or the right one without its disk.
+/// Another node responds at its address, or the right one without its disk.
 fn somebody_else(case: &DiagnosisInput<'_>, patient: &MemberReport, report: &Report) -> Finding {
     let member = &patient.member;
     let is_successor = |other: &MemberReport| {
@@ -95,11 +95,11 @@ fn somebody_else(case: &DiagnosisInput<'_>, patient: &MemberReport, report: &Rep
     };
     if case.patients.iter().any(is_successor) {
         let next = if case.takes_writes {
-            "wait: the node votes again by itself when it has caught up"
+            "wait: the node votes again automatically when it has caught up"
         } else {
             "start the other missing nodes: a majority must admit this node"
         };
-        let what = "the node lost its disk and joins again under a new id; until the new member \
+        let what = "the node lost its disk and rejoins under a new id; until the new member \
                     votes, this voter is missing";
         return Warning.finding("rejoins", what, next);
     }
@@ -111,7 +111,7 @@ fn somebody_else(case: &DiagnosisInput<'_>, patient: &MemberReport, report: &Rep
     let id = |id: u64| format!(" (raft id {id})");
     let found = report.cluster_id.as_deref().unwrap_or("none");
     let what = format!(
-        "the node that answers at {} is {}{} of cluster {found}, not {}{} of cluster {}",
+        "the node that responds at {} is {}{} of cluster {found}, not {}{} of cluster {}",
         member.url,
         report.node,
         report.raft_id.map(id).unwrap_or_default(),
@@ -124,7 +124,7 @@ fn somebody_else(case: &DiagnosisInput<'_>, patient: &MemberReport, report: &Rep
     Severity::Critical.finding("wrong_node", what, next)
 }
 
-/// The right node answers at its address, but belongs to no cluster.
+/// The right node responds at its address, but belongs to no cluster.
 fn waiting(case: &DiagnosisInput<'_>, waits: &str) -> Finding {
     if waits.starts_with(STARTING) {
         let next = "wait: the node takes part when it has read its log";
@@ -132,21 +132,21 @@ fn waiting(case: &DiagnosisInput<'_>, waits: &str) -> Finding {
     }
     if waits.starts_with(DATA_DAMAGED) {
         let next = if case.takes_writes {
-            "wait: the node joins again by itself. Then check its disk"
+            "wait: the node rejoins automatically. Then check its disk"
         } else {
-            "start the other missing nodes: the node joins again when the cluster works without \
-             it. If their data is damaged too, do what the first finding says about lost disks"
+            "start the other missing nodes: the node rejoins when the cluster works without \
+             it. If their data is corrupt too, follow the first finding's advice about lost disks"
         };
         return Warning.finding("data_damaged", waits.to_owned(), next);
     }
     let next = if case.takes_writes {
-        "wait: the node joins by itself, under a new id, as soon as it reaches a member. If it \
+        "wait: the node joins automatically, under a new id, as soon as it reaches a member. If it \
          does not, compare its peers and its --join with the URLs of the members"
     } else {
         "if its disk still exists, start the node with that disk. If not, start the other \
          missing nodes: a majority must admit this node"
     };
-    Warning.finding("empty_disk", format!("its disk is empty; the node says: {waits}"), next)
+    Warning.finding("empty_disk", format!("its disk is empty; the node reports: {waits}"), next)
 }
 
 fn lost_entries(_: &MemberReport, report: &Report) -> Found {
@@ -154,7 +154,7 @@ fn lost_entries(_: &MemberReport, report: &Report) -> Found {
     Some(Warning.finding(
         "entries_lost",
         lost.clone(),
-        "while the cluster works without the node, it joins again by itself. If nobody has \
+        "while the cluster works without the node, it rejoins automatically. If nobody has \
          restored an older copy of its data, replace the disk",
     ))
 }
@@ -164,7 +164,7 @@ fn set_aside(_: &MemberReport, report: &Report) -> Found {
     (report.set_aside_bytes > 0).then(|| {
         Severity::Note.finding(
             "set_aside",
-            "its disk lost entries earlier; the node has set its old data aside and joined again",
+            "its disk lost entries earlier; the node has quarantined its old data and rejoined",
             "read the .txt files in set-aside/ of its data directory. If nobody restored an older \
              copy of its data, replace the disk, but only while all other nodes are healthy",
         )
@@ -180,9 +180,8 @@ fn unheard(patient: &MemberReport, report: &Report) -> Found {
     );
     Some(Warning.finding(
         "unheard",
-        format!("the node answers HTTP, but has acknowledged nothing to the leader {since}"),
-        "check the network between the node and the leader, in both directions; look at the \
-         messages that the node prints, and for active faults",
+        format!("the node responds to HTTP, but has acknowledged nothing to the leader {since}"),
+        "check the network between the node and the leader, in both directions; check the node's log output, and whether faults are injected",
     ))
 }
 
@@ -202,9 +201,9 @@ fn faults(patient: &MemberReport, report: &Report) -> Found {
     let member = &patient.member;
     Some(Warning.finding(
         "fault",
-        format!("the fault lab disturbs the node: {}", faults.join("; ")),
+        format!("faults are injected into the node: {}", faults.join("; ")),
         format!(
-            "wait until the fault ends, or run bitacora fault heal {} (DELETE {}/v1/faults)",
+            "wait until the fault expires, or run bitacora fault heal {} (DELETE {}/v1/faults)",
             member.name, member.url
         ),
     ))
@@ -214,7 +213,7 @@ fn fault_lab(_: &MemberReport, report: &Report) -> Found {
     report.faults.as_ref()?;
     Some(Severity::Note.finding(
         "fault_lab",
-        "the fault lab is on: anyone who can reach the node can cut it off or kill it",
+        "fault injection is enabled: anyone who can reach the node can cut it off or kill it",
         "if the data matters, start the node without --enable-faults",
     ))
 }
@@ -228,7 +227,7 @@ fn snapshot(_: &MemberReport, report: &Report) -> Found {
     } else {
         format!("the node is installing a snapshot: {} of {mib} MiB are decoded", decoded >> 20)
     };
-    let next = "wait: the node then gets the newer entries by itself";
+    let next = "wait: the node then gets the newer entries automatically";
     Some(Warning.finding("snapshot", what, next))
 }
 
@@ -247,12 +246,12 @@ fn behind(patient: &MemberReport, report: &Report) -> Found {
             "give the node more CPU",
         ),
         _ if over_network >= ROUND_TRIP_SLOW_MS => (
-            format!("the network is slow: an answer takes {}", Ms(over_network)),
+            format!("the network is slow: a round trip takes {}", Ms(over_network)),
             "check the network to the node",
         ),
         _ => (
             "disk, CPU and network are fast now, so it may be catching up".to_owned(),
-            "ask again in a few seconds: the number of entries should fall",
+            "check again in a few seconds: the number of entries should fall",
         ),
     };
     let (entries, seconds) = (seen.lag_entries, seen.lag.as_secs());
@@ -265,7 +264,7 @@ fn slow_disk(_: &MemberReport, report: &Report) -> Found {
     Some(Warning.finding(
         "slow_disk",
         format!("the disk is slow: a sync of the log usually takes {}", Ms(sync)),
-        "check what else uses the disk; a leader with a slow disk hands leadership over by itself",
+        "check what else uses the disk; a leader with a slow disk transfers leadership automatically",
     ))
 }
 
@@ -276,7 +275,7 @@ fn disk_full(_: &MemberReport, report: &Report) -> Found {
             "disk_full",
             format!("the disk is full: the node accepts no writes, and {free_mib} MiB are free"),
             "free space on the disk, but do not delete anything inside the data directory; the \
-             node then goes on by itself",
+             node then resumes automatically",
         )
     })
 }
@@ -287,7 +286,7 @@ fn disk_space(_: &MemberReport, report: &Report) -> Found {
     (is_little && !report.disk_full).then(|| {
         Warning.finding(
             "disk_space",
-            format!("there is little disk space: {} of {} MiB are free", free >> 20, size >> 20),
+            format!("disk space is low: {} of {} MiB are free", free >> 20, size >> 20),
             "free some space before the node has to refuse writes",
         )
     })
@@ -311,7 +310,7 @@ fn clock(patient: &MemberReport, _: &Report) -> Found {
     (u128::from(apart) > doubt).then(|| {
         Warning.finding(
             "clock",
-            format!("the clock is {apart} ms {side} that of the node that was asked"),
+            format!("the clock is {apart} ms {side} that of the queried node"),
             "repair the time synchronization of the machines; the data is safe, but times in the \
              log are misleading",
         )

@@ -41,7 +41,7 @@ pub(super) fn bodies(case: &DiagnosisInput<'_>) -> Option<Finding> {
                  {least}"
             ),
             format!(
-                "set body_max_bytes to the same value on every node, one node after the other; \
+                "set body_max_bytes to the same value on every node, one node at a time; \
                  until then, send large bodies to {large}"
             ),
         )
@@ -50,7 +50,7 @@ pub(super) fn bodies(case: &DiagnosisInput<'_>) -> Option<Finding> {
 
 /// Two nodes have different values of an option of which only the leader's value applies.
 pub(super) fn of_leader(case: &DiagnosisInput<'_>) -> Option<Finding> {
-    // Older releases do not tell these options.
+    // Older releases do not report these options.
     let (one, known) = told(case).find(|(_, options)| !options.of_leader.is_empty())?;
     let (name, what) = told(case).find_map(|(other, options)| {
         known.of_leader.iter().find_map(|(name, value)| {

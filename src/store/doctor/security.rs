@@ -1,23 +1,23 @@
-//! Finds nodes that let every client in, and nodes that do not have the same cluster secret.
+//! Finds nodes that accept unauthenticated clients, and nodes that do not have the same cluster secret.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{DiagnosisInput, Finding, MemberReport, Severity};
 
-/// Who may speak with a node.
+/// The access control settings of a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Security {
-    /// The option `insecure`; empty: everybody needs a proof, or only this machine can reach the
+    /// The option `insecure`; empty: every client must authenticate, or only this machine can reach the
     /// node.
     pub insecure: String,
     /// The public names of the keys in the file of the cluster secret. The first one is the key
-    /// that the node shows; it trusts all. Empty: it has no secret.
+    /// that the node presents; it trusts all. Empty: it has no secret.
     pub keys: Vec<String>,
 }
 
-/// What each node says, with its name.
+/// The reported settings of each node, with its name.
 fn told<'a>(case: &'a DiagnosisInput<'_>) -> impl Iterator<Item = (&'a str, &'a Security)> {
     let reports = case.patients.iter().filter_map(|patient| patient.said(case.cluster));
     reports.filter_map(|report| Some((report.node.as_str(), report.security.as_ref()?)))
@@ -27,20 +27,20 @@ fn names<'a>(nodes: impl Iterator<Item = (&'a str, &'a Security)>) -> String {
     nodes.map(|(name, _)| name).collect::<Vec<_>>().join(", ")
 }
 
-/// The node that was asked cannot speak with a majority, because they have another secret.
+/// The queried node cannot reach a majority, because their secrets differ.
 pub(super) fn apart(patients: &[MemberReport]) -> Finding {
     let others = patients.iter().filter(|patient| patient.has_other_secret);
     let others: Vec<_> = others.map(|patient| patient.member.name.as_str()).collect();
     Severity::Critical.finding(
         "other_secret",
-        format!("the node that was asked has another cluster secret than {}", others.join(", ")),
+        format!("the cluster secret of the queried node differs from that of {}", others.join(", ")),
         "copy the file of the cluster secret from one of them to it; the node reads it again \
          within 2 seconds. If the command says that a token is not valid there, log in again with \
-         the new secret. The cluster may work well without this node",
+         the new secret. The cluster may be healthy without this node",
     )
 }
 
-/// Some nodes let everybody in.
+/// Some nodes accept unauthenticated clients.
 pub(super) fn insecure(case: &DiagnosisInput<'_>) -> Option<Finding> {
     let open = || told(case).filter(|(_, said)| !said.insecure.is_empty());
     let (_, widest) = open().min_by_key(|(_, said)| &said.insecure)?;
@@ -64,7 +64,7 @@ pub(super) fn insecure(case: &DiagnosisInput<'_>) -> Option<Finding> {
     ))
 }
 
-/// Not all nodes have the same secret. Says which pass of a change is next.
+/// Not all nodes have the same secret. Names the next step of the rotation.
 pub(super) fn secrets(case: &DiagnosisInput<'_>) -> Option<Finding> {
     let (_, one) = told(case).max_by_key(|(_, said)| said.keys.len())?;
     if one.keys.is_empty()
@@ -91,7 +91,7 @@ pub(super) fn secrets(case: &DiagnosisInput<'_>) -> Option<Finding> {
         } else {
             format!(" and trusts {}", others.join(", "))
         };
-        format!("{name} shows {first}{also}")
+        format!("{name} presents {first}{also}")
     };
     let what = format!(
         "the cluster secret is being changed: {}",
@@ -114,7 +114,7 @@ pub(super) fn secrets(case: &DiagnosisInput<'_>) -> Option<Finding> {
          file to all nodes"
             .to_owned()
     } else {
-        "copy the file to the nodes that still show the old key".to_owned()
+        "copy the file to the nodes that still present the old key".to_owned()
     };
     Some(Severity::Note.finding("secret_changes", what, next))
 }
@@ -180,7 +180,7 @@ mod tests {
         says([old, first, &[]], "no cluster secret, but others have one: n3");
         says([first, old, old], "copy the file to n2, n3");
         says([first; 3], "`bitacora secret swap`, or");
-        says([second, first, first], "that still show the old key");
+        says([second, first, first], "that still present the old key");
         says([new, second, second], "copy the file to n1");
     }
 

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::line;
 
-/// A power loss can damage only this many bytes at the end, because the rest was synced.
+/// A power loss can corrupt only this many bytes at the end, because the rest was synced.
 const UNSYNCED_MAX_BYTES: u64 = 2 * SYNC_EVERY_BYTES;
 
 /// The content of the hidden file `.NAME.owner` beside the journal. The journal itself names no
@@ -124,7 +124,7 @@ fn owner_name(path: &Path) -> String {
     format!(".{}.owner", path.file_name().unwrap_or_default().display())
 }
 
-/// `None` if the file has no owner, or if that record is damaged.
+/// `None` if the file has no owner, or if that record is corrupt.
 fn read_owner(disk: &dyn Disk, path: &Path) -> io::Result<Option<Owner>> {
     let file = match disk.open(&path.with_file_name(owner_name(path)), OpenMode::Read) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -143,7 +143,7 @@ fn with_node_name(path: &Path, node: &str) -> PathBuf {
     path.with_file_name(name).with_added_extension(path.extension().unwrap_or_default())
 }
 
-/// Cuts the file at the first damaged line of its unsynced end. Returns the new length, and the
+/// Cuts the file at the first corrupt line of its unsynced end. Returns the new length, and the
 /// index after the last line. Keeps text that a person has inserted between whole lines.
 fn repair(file: &dyn DiskFile) -> io::Result<(u64, Index)> {
     let length = file.len()?;

@@ -67,7 +67,7 @@ pub(super) fn skipped(entries: Range<Index>) -> io::Result<Vec<u8>> {
     Ok(text)
 }
 
-/// The index after the entries of a line. `None` if the line is incomplete or damaged.
+/// The index after the entries of a line. `None` if the line is incomplete or corrupt.
 pub(super) fn next_index(line: &[u8]) -> Option<Index> {
     #[derive(Deserialize)]
     struct Line {

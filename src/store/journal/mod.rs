@@ -5,7 +5,7 @@
 //! data from it. After a start it continues after its own last line.
 //!
 //! # Invariants
-//! - JO1 The lines have no gap and no duplicate, also after a crash. If the history no longer has
+//! - JO1 The lines have no gap and no duplicate, even after a crash. If the history no longer has
 //!   some entries, one line says which.
 //! - JO2 The line of an entry is the same on all nodes.
 //! - JO3 A file belongs to one node of one cluster.

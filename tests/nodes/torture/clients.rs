@@ -1,10 +1,10 @@
-//! Clients that write and read continuously, and record the answers.
+//! Clients that write and read continuously, and record the responses.
 //!
 //! Four clients share four keys. A new key replaces each key after some hundred operations, which
 //! limits the search for an order of the operations. Every value is written once. A client that
-//! gets no answer from a node uses other nodes for a while.
+//! gets no response from a node uses other nodes for a while.
 //!
-//! `bitacora_verify` checks the answers.
+//! `bitacora_verify` checks the responses.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,12 +25,12 @@ const CLIENTS_A_GROUP: usize = 4;
 const KEYS_A_GROUP: usize = 4;
 /// The number of operations before a new key replaces a key.
 const OPERATIONS_A_KEY: u64 = 400;
-/// Mean time between an answer and the next request.
+/// Mean time between a response and the next request.
 const THINK: Duration = Duration::from_millis(15);
 /// The timeout that a request gives to a node, and the time that a client waits for the node.
 const TIMEOUT: &str = "1s";
 const PATIENCE: Duration = Duration::from_millis(1500);
-/// How long a client avoids a node that did not answer.
+/// How long a client avoids a node that did not respond.
 const SHY: Duration = Duration::from_secs(2);
 const PAUSE_AFTER_REFUSAL: Duration = Duration::from_millis(10);
 
@@ -58,7 +58,7 @@ pub struct Shared {
     served: Mutex<Vec<Served>>,
     /// The reasons for refusals and unknown outcomes, with their counts.
     reasons: Mutex<BTreeMap<String, u64>>,
-    /// Answers that break the contract.
+    /// Responses that break the contract.
     broken: Mutex<Vec<String>>,
     groups: Vec<Mutex<[Slot; KEYS_A_GROUP]>>,
 }
@@ -125,7 +125,7 @@ impl Clients {
         Client::new(&self.shared, GROUPS * CLIENTS_A_GROUP, 0)
     }
 
-    /// Ends the clients. Returns all operations, and the answers that break the contract.
+    /// Stops the clients. Returns all operations, and the responses that break the contract.
     pub fn finish(&mut self) -> (Vec<Operation>, Vec<String>) {
         self.shared.is_over.store(true, Ordering::Relaxed);
         let (mut all, mut broken) = (Vec::new(), Vec::new());
@@ -146,7 +146,7 @@ pub struct Client {
     random: StdRng,
     values: u64,
     connections: Vec<Option<Connection>>,
-    /// A node that did not answer, and until when the client avoids it.
+    /// A node that did not respond, and until when the client avoids it.
     shy_of: (usize, Instant),
     pub operations: Vec<Operation>,
 }
@@ -276,7 +276,7 @@ impl Client {
                 Ok(answer)
             }
             Err(error) => {
-                self.shared.note(&format!("no answer: {:?}", error.kind()));
+                self.shared.note(&format!("no response: {:?}", error.kind()));
                 self.shy_of = (node, Instant::now() + SHY);
                 Err(Outcome::Unknown)
             }
@@ -285,7 +285,7 @@ impl Client {
 
     fn told(&self, action: &Action, answer: &Response) -> Outcome {
         let Some(outcome) = outcome(action, answer) else {
-            let what = format!("{action:?} was answered {answer}");
+            let what = format!("{action:?} returned {answer}");
             self.shared.broken.lock().unwrap().push(what);
             return Outcome::Unknown;
         };

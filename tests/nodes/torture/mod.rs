@@ -1,15 +1,14 @@
 //! Tests real nodes under real faults while clients write and read: power loss of all disks at
-//! once, kills, hung processes, network cuts, and failing, slow and full disks. At the end every
-//! answer is checked against the logs and the keys of all nodes.
+//! once, kills, hung processes, network cuts, and failing, slow and full disks. At the end every response is checked against the logs and the keys of all nodes.
 //!
 //! `just torture` prints the seed that decides the order of the faults. `BITACORA_TORTURE_SEED`
 //! repeats that order. A failed run keeps its history, and the nodes' diagnostics and data.
 //!
 //! # What makes a run fail
-//! - A broken promise, or a check that was given up.
+//! - A violated guarantee, or a check that did not finish.
 //! - A fault that did not occur, or a recovery that took too long.
 //! - Fewer than [`SERVED_A_SECOND`] requests served in the second before a fault, or too few of any
-//!   kind of answer in the whole run. Such a run proves nothing.
+//!   kind of response in the whole run. Such a run proves nothing.
 
 mod clients;
 mod logs;
@@ -69,7 +68,7 @@ impl Run {
         self.history.events.push(Event { at_ns, what: format!("{fault:?}") });
         let felt = self.rig.play(fault, &self.clients);
         eprintln!(
-            "{:>4} s  {fault:?}: next acknowledgement after {:.2?}, whole after {:.2?}",
+            "{:>4} s  {fault:?}: next acknowledgement after {:.2?}, recovered after {:.2?}",
             at_ns / 1_000_000_000,
             felt.next_ack,
             felt.whole
@@ -99,7 +98,7 @@ impl Run {
     fn judge(&mut self) -> Verdict {
         let (mut operations, broken) = self.clients.finish();
         self.history.operations.append(&mut operations);
-        assert!(broken.is_empty(), "{} answers break the contract: {broken:#?}", broken.len());
+        assert!(broken.is_empty(), "{} responses break the contract: {broken:#?}", broken.len());
         self.last_words();
         let nodes = &self.rig.cluster.nodes;
         // Writes that clients gave up may still arrive.
@@ -116,7 +115,7 @@ impl Run {
     }
 
     fn tell(&self, lasted: Duration) {
-        eprintln!("                                  next write (s)     all whole (s)");
+        eprintln!("                                  next write (s)     recovered (s)");
         eprintln!("fault                     times   median     max    median     max");
         for (kind, felt) in &self.felt {
             let figures = |of: fn(&Felt) -> Duration| {
@@ -128,7 +127,7 @@ impl Run {
             eprintln!("{kind:<25} {:>5}   {next_ack}    {whole}", felt.len());
         }
         let reasons = self.clients.shared.reasons();
-        eprintln!("not answered or refused: {reasons:?}");
+        eprintln!("no response or refused: {reasons:?}");
         eprintln!("seed {}, {lasted:.0?}", self.seed);
     }
 
@@ -179,7 +178,7 @@ fn what_was_promised_holds_on_a_machine_that_breaks() {
     let verdict = run.judge();
     eprintln!("\n{verdict}");
     run.tell(began.elapsed());
-    assert!(verdict.holds(), "a promise is broken, or not all was checked");
+    assert!(verdict.holds(), "a guarantee is violated, or not all was checked");
     let counts = &verdict.counts;
     assert!(verdict.log.replayed, "the log was not replayed");
     for (what, count) in [
@@ -188,7 +187,7 @@ fn what_was_promised_holds_on_a_machine_that_breaks() {
         ("writes of several keys", counts.writes / 100),
         ("preconditions that failed", counts.precondition_failed),
         ("changes that were refused", counts.not_applied),
-        ("changes without an answer", counts.unknown),
+        ("changes without a response", counts.unknown),
     ] {
         assert!(count >= 20, "too few {what}: {counts:?}");
     }
@@ -213,6 +212,6 @@ fn a_power_loss_of_disks_that_lied_about_their_syncs_is_seen_as_lost_writes() {
     run.traffic();
     let verdict = run.judge();
     let lost = verdict.violations.iter().filter(|wrong| wrong.rule == Rule::Lost).count();
-    assert!(lost > 0, "the judge misses nothing: {verdict}");
-    eprintln!("{lost} acknowledged writes are missed, as they must be");
+    assert!(lost > 0, "the checker found no lost write: {verdict}");
+    eprintln!("{lost} acknowledged writes are lost, as expected");
 }

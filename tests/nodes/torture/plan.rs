@@ -1,6 +1,6 @@
 //! The faults of a run, in an order that a seed decides.
 //!
-//! `rig.rs` causes each fault and checks that it occurs.
+//! `injector.rs` injects each fault and checks that it takes effect.
 
 use std::time::Duration;
 
@@ -30,16 +30,16 @@ impl Role {
 
 const ROLES: [Role; 4] = [Role::Leader, Role::Follower(1), Role::Leader, Role::Follower(2)];
 
-/// Which nodes do not hear each other.
+/// Which links drop packets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cut {
     /// One node and all others, in both directions.
     Off(Role),
-    /// The leader hears no other node; the others hear the leader.
+    /// Only packets to the leader.
     LeaderIsDeaf,
-    /// No other node hears the leader; the leader hears the others.
+    /// Only packets from the leader.
     LeaderIsMute,
-    /// The leader and one follower, in both directions. The third node hears both.
+    /// The leader and one follower, in both directions. The third node reaches both.
     Bridge,
 }
 

@@ -1,4 +1,4 @@
-//! Runs three nodes, causes each fault, and checks that the fault occurs.
+//! Runs three nodes, injects each fault, and checks that it takes effect.
 
 use std::time::{Duration, Instant};
 
@@ -65,7 +65,7 @@ impl Rig {
         role.place(self.cluster.leader())
     }
 
-    /// Causes the fault, and waits for full recovery.
+    /// Injects the fault, and waits for full recovery.
     pub fn play(&mut self, fault: Fault, clients: &Clients) -> Felt {
         let (began, ended) = match fault {
             Fault::PowerLoss(how) => self.lose_power(how, None, clients),
@@ -131,7 +131,7 @@ impl Rig {
         self.cluster.nodes[place].kill();
         let killed = Instant::now();
         next_ack(clients, killed);
-        assert!(!self.cluster.nodes[place].is_live(), "it answers after kill -9");
+        assert!(!self.cluster.nodes[place].is_live(), "it responds after kill -9");
         let start = Instant::now();
         self.cluster.nodes[place].start();
         (killed, start)
@@ -165,7 +165,7 @@ impl Rig {
         last(paused);
         let question = get("/livez").within(Duration::from_millis(200));
         let answer = self.cluster.nodes[place].try_ask(&question);
-        assert!(answer.is_err(), "it answers while it is stopped");
+        assert!(answer.is_err(), "it responds while it is stopped");
         self.cluster.nodes[place].resume();
         (paused, Instant::now())
     }
@@ -230,7 +230,7 @@ fn snapshots(node: &Node) -> usize {
 }
 
 fn next_ack(clients: &Clients, since: Instant) -> Duration {
-    eventually("writes go on", BOUND, || clients.shared.next_ack(since))
+    eventually("writes continue", BOUND, || clients.shared.next_ack(since))
 }
 
 /// Sleeps until the fault has lasted long enough.

@@ -97,7 +97,7 @@ impl Counters {
         )
     }
 
-    /// The figures of reads and writes together.
+    /// The summary of reads and writes together.
     pub fn all(&self, measured: Duration, keys: u32) -> Summary {
         let mut latencies = self.reads.latencies.clone();
         latencies.0 += &self.writes.latencies.0;
@@ -107,7 +107,7 @@ impl Counters {
 }
 
 impl ResponseStats {
-    /// The figures for requests that each concern `keys` keys.
+    /// The summary for requests that each concern `keys` keys.
     pub fn figures(&self, measured: Duration, keys: u32) -> Summary {
         let ops = self.count.saturating_mul(u64::from(keys));
         let rate =

@@ -17,7 +17,7 @@ const COUNTER: &str = "process_cpu_seconds_total ";
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CpuUse {
-    /// For each node that answered.
+    /// For each node that responded.
     pub nodes_s: BTreeMap<String, f64>,
     /// For each other node, why its CPU time is not known.
     pub not_known: BTreeMap<String, String>,
@@ -26,7 +26,7 @@ pub struct CpuUse {
 }
 
 impl CpuUse {
-    /// Asks all nodes at the same time how much they have used until now.
+    /// Reads the cumulative CPU time of all nodes concurrently.
     pub async fn read(client: &Client, nodes: &BTreeMap<String, String>) -> Self {
         let answers = join_all(nodes.values().map(|url| ask(client, url))).await;
         let mut used = Self { bench_s: cpu_time().as_secs_f64(), ..Self::default() };

@@ -1,4 +1,4 @@
-//! The connection of a client. It is replaced when it is lost, and leads to the current leader.
+//! The connection of one bench client. It reconnects when lost and follows the current leader.
 
 use std::io;
 use std::time::Duration;
@@ -29,7 +29,7 @@ pub enum ConnectionState {
     Good,
     /// The connection is lost.
     Lost,
-    /// The node answered with status 503, or ended a stream. Perhaps another node leads.
+    /// The node responded with status 503, or ended a stream. Perhaps another node leads.
     Busy,
 }
 
@@ -55,7 +55,7 @@ impl<'a> Link<'a> {
         Some((self.connection.as_mut()?, authority(&self.target.url)))
     }
 
-    /// Hands over the connection, for a stream.
+    /// Takes ownership of the connection, for a stream.
     pub async fn take(&mut self) -> Option<(Connection, &str)> {
         self.ready().await?;
         Some((self.connection.take()?, authority(&self.target.url)))

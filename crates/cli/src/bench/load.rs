@@ -16,17 +16,17 @@ const NDJSON: &str = "application/x-ndjson";
 /// The kind of requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Op {
-    /// Set one key in each request: PUT /v1/kv/KEY
+    /// Write one key per request: PUT /v1/kv/KEY
     Put,
-    /// Read one key in each request: GET /v1/kv/KEY
+    /// Read one key per request: GET /v1/kv/KEY
     Get,
-    /// Read or set one key, at random; see --reads
+    /// Read or write one key at random; see --reads
     Mixed,
     /// Set several keys with one JSON object: POST /write; see --pairs
     Write,
-    /// Set several keys, all or none: POST /v1/batch; see --batch
+    /// Write several keys atomically: POST /v1/batch; see --batch
     Batch,
-    /// Set one key with each line, over connections that stay open: POST /v1/stream; see --window
+    /// Write one key per line over persistent connections: POST /v1/stream; see --window
     Stream,
 }
 
@@ -49,7 +49,7 @@ impl Op {
 pub struct Load {
     /// The options of the run.
     pub args: BenchArgs,
-    /// What each request shows.
+    /// The credentials sent with each request.
     pub access: Access,
     /// The value that all writes set.
     value: String,

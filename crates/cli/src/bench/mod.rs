@@ -101,7 +101,7 @@ pub async fn bench(args: BenchArgs) -> Result<Exit, Failure> {
             output::line(&format!("\n{comparison}"));
         }
     }
-    // A slow response may come after the end. It has a latency, but is no throughput.
+    // A slow response may come after the end. It has a latency, but adds no throughput.
     if report.all.latency_ms.is_none() {
         output::note("no request has succeeded; see the errors, or try a longer --duration");
         return Ok(Exit::Error);

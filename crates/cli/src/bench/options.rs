@@ -15,17 +15,17 @@ Examples:
   bitacora bench                                 puts per second, 64 clients
   bitacora bench --clients 1                     latency of a single put
   bitacora bench --rate 5000                     latency at 5,000 puts per second
-  bitacora bench --op get --consistency stale    reads of data that may be old
+  bitacora bench --op get --consistency stale    possibly stale reads
   bitacora bench --op mixed --reads 90           nine reads for each write
   bitacora bench --op batch --batch 16           16 keys in each request
-  bitacora bench --op stream --window 1000       up to 1,000 unanswered lines
+  bitacora bench --op stream --window 1000       up to 1,000 in-flight lines
 
 To see whether a change is faster, save a run before it and compare a run after it:
   bitacora bench --json > before.json
   bitacora bench --compare before.json
 
 Without --rate, each client waits for a response before it sends its next request
-(closed loop). This shows how much the cluster can do. With --rate, requests are sent on
+(closed loop). This shows the maximum throughput. With --rate, requests are sent on
 a schedule, as users send them, and latency counts from the scheduled time (open loop).
 This shows how long users wait. If the bench runs on the same machine as the nodes, it
 takes CPU time from them. The report shows how much.";
@@ -34,28 +34,27 @@ takes CPU time from them. The report shows how much.";
 #[derive(Debug, Clone, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct BenchArgs {
-    /// Nodes to ask, separated by commas [default: those of `bitacora login`, or else of
-    /// `bitacora up`]
+    /// Comma-separated node URLs [default: from `bitacora login`, else the nodes of `bitacora up`]
     #[arg(long = "url", env = "BITACORA_URL", value_name = "URL", value_delimiter = ',')]
     pub urls: Vec<String>,
-    /// Distribute the clients over all nodes. By default all requests go to the leader
+    /// Distribute clients over all nodes instead of sending all requests to the leader
     #[arg(long)]
     pub any_node: bool,
-    /// Kind of requests
+    /// Operation to benchmark
     #[arg(long, value_enum, default_value = "put")]
     pub op: Op,
     /// Number of concurrent clients, each with one connection
     #[arg(long, default_value = "64", value_parser = clap::value_parser!(u16).range(1..))]
     pub clients: u16,
-    /// Requests per second of all clients together, sent on a schedule even if the responses are
-    /// slow; for a stream, lines per second
+    /// Total requests per second (lines per second for a stream), sent on schedule even if
+    /// responses are slow
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub rate: Option<u32>,
     /// Size of each value in bytes
     #[arg(long, value_name = "BYTES", default_value = "256",
           value_parser = clap::value_parser!(u32).range(..=524_288))]
     pub value_size: u32,
-    /// Number of different keys
+    /// Number of distinct keys
     #[arg(long, default_value = "10000", value_parser = clap::value_parser!(u64).range(1..))]
     pub keys: u64,
     /// For --op mixed: percentage of requests that are reads
@@ -70,34 +69,34 @@ pub struct BenchArgs {
     #[arg(long, value_name = "OPERATIONS", default_value = "16",
           value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub batch: u32,
-    /// For --op stream: how many lines of a client may be unanswered at the same time
+    /// For --op stream: maximum number of in-flight lines per client
     #[arg(long, value_name = "LINES", default_value = "64",
           value_parser = clap::value_parser!(u16).range(1..))]
     pub window: u16,
-    /// How long to measure, for example 500ms, 30s or 5m
+    /// Duration of the measurement, e.g. 500ms, 30s or 5m
     #[arg(long, default_value = "10s", value_parser = parse_duration)]
     pub duration: Duration,
-    /// How long to run before the measurement begins
+    /// Duration of the warm-up before the measurement
     #[arg(long, default_value = "1s", value_parser = parse_duration)]
     pub warmup: Duration,
-    /// How long to wait for a response before the connection is closed. With --rate, also how long
-    /// a request may wait for a free client
+    /// Response timeout, after which the connection is closed. With --rate, also limits the wait
+    /// for a free client
     #[arg(long, default_value = "10s", value_parser = parse_duration)]
     pub timeout: Duration,
-    /// For writes: how many nodes must have the write on disk before the response: quorum (a
-    /// majority), all, or a number that is at least a majority
+    /// For writes: number of nodes that must persist a write before the response: quorum (a
+    /// majority), all, or a number of at least a majority
     #[arg(long, value_parser = parse_acks)]
     pub acks: Option<String>,
-    /// For reads: how fresh the data must be
+    /// For reads: consistency level
     #[arg(long, value_enum)]
     pub consistency: Option<Consistency>,
-    /// For reads: do not write all keys before the run
+    /// For reads: skip writing all keys before the run
     #[arg(long)]
     pub no_fill: bool,
     /// Print the report as JSON, with all parameters
     #[arg(long)]
     pub json: bool,
-    /// Compare this run with an earlier report that --json printed
+    /// Compare this run with a report saved from --json
     #[arg(long, value_name = "FILE")]
     pub compare: Option<PathBuf>,
 }
@@ -123,7 +122,7 @@ impl BenchArgs {
             Op::Write => format!(" of {} keys", self.pairs),
             Op::Batch => format!(" of {}", self.batch),
             Op::Mixed => format!(" ({} % reads)", self.reads),
-            Op::Stream => format!(" (up to {} unanswered lines)", self.window),
+            Op::Stream => format!(" (up to {} in-flight lines)", self.window),
             Op::Put | Op::Get => String::new(),
         };
         let (op, clients, size) = (self.op.as_str(), self.clients, self.value_size);

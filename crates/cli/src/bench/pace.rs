@@ -9,8 +9,8 @@
 //! out this wait is known as coordinated omission.)
 //!
 //! # Invariants
-//! - BP1 No request is sent before it is due, or later than the timeout after that.
-//! - BP2 Waiting requests take no memory: they are only counted.
+//! - No request is sent before it is due, or later than the timeout after that.
+//! - Waiting requests take no memory: they are only counted.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -18,10 +18,10 @@ pub struct Report {
     pub parameters: Json,
     /// The duration of the measurement, in seconds.
     pub measured_s: f64,
-    /// The figures of all requests.
+    /// The summary of all requests.
     #[serde(flatten)]
     pub all: Summary,
-    /// The figures of reads and of writes, if there were both.
+    /// The summary of reads and of writes, if there were both.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub by_op: BTreeMap<String, Summary>,
     /// For an open loop: whether the rate was reached.

@@ -16,9 +16,9 @@ use crate::failure::Failure;
 use crate::members::members;
 use crate::options::connect;
 
-/// How long the nodes may take to name the leader.
+/// Timeout for a leader lookup.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
-/// The pause before the nodes are asked again if there is no leader.
+/// The delay before the next lookup if there is no leader.
 const LOOKUP_PAUSE: Duration = Duration::from_millis(20);
 
 /// The node that a client sends to.
@@ -32,7 +32,7 @@ pub struct Target {
 
 /// Chooses the nodes.
 pub struct Route {
-    /// For questions about the cluster.
+    /// For cluster queries.
     pub client: Client,
     /// The URL of each member by its name, at the start of the run.
     pub members: BTreeMap<String, String>,
@@ -44,7 +44,7 @@ pub struct Route {
 }
 
 impl Route {
-    /// Reads the cluster.
+    /// Discovers the members and the leader.
     pub async fn find(args: &BenchArgs) -> Result<Self, Failure> {
         let client = connect(&args.urls, LOOKUP_TIMEOUT)?;
         let cluster = client.cluster().await?;

@@ -1,6 +1,6 @@
 //! A client of `POST /v1/stream`: sends lines while the responses to earlier lines come in.
 //!
-//! A limited number of lines (`--window`) may be unanswered. All lines that are due are sent
+//! A limited number of lines (`--window`) may be in flight. All lines that are due are sent
 //! together, and all responses that have come are read together. This keeps the cost of a line low.
 
 use std::collections::VecDeque;
@@ -150,7 +150,7 @@ impl StreamClient<'_> {
     }
 
     /// Takes the lines that are due, up to the window. At the end of the run, closes the stream
-    /// when all lines are answered.
+    /// when all lines have a response.
     fn fill(&mut self) {
         while !self.is_full()
             && let Some(due) = self.shared.pace.next_now()

@@ -57,7 +57,7 @@ impl Node {
         self.wrong.lock().unwrap().push(what);
     }
 
-    /// The key of an operation. Complains if the operation is not as the API defines it.
+    /// The key of an operation. Records a violation if the operation is not as the API defines it.
     fn key_of(&self, line: &str) -> String {
         let operation: Json = serde_json::from_str(line).unwrap_or_default();
         let (key, value) = (operation["key"].as_str(), operation["value"].as_str());
@@ -105,7 +105,7 @@ async fn batch(State(node): State<Arc<Node>>, body: String) -> Response {
     r#"{"index":1}"#.into_response()
 }
 
-/// Answers each line, also if it comes in parts. Every tenth response is an error; the stream
+/// Responds to each line, even if it comes in parts. Every tenth response is an error; the stream
 /// continues.
 async fn stream(State(node): State<Arc<Node>>, body: Body) -> Response {
     let is_first = node.streams.fetch_add(1, Relaxed) == 0;

@@ -21,7 +21,7 @@ use crate::output;
 
 /// How long the cluster may take to accept a write, and the nodes to catch up.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// The pause before a node is asked again.
+/// The delay between retries.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How many times the keys of a node are read if other writes interfere.
 const SCANS_MAX: usize = 5;
@@ -203,8 +203,8 @@ struct OfTokens {
     end: Option<String>,
 }
 
-/// Whether the entry has changed nothing, because its token had ended before. Adds the token that
-/// the entry ends to those that have `ended`.
+/// Whether the entry had no effect because its token was already revoked or expired. Records the
+/// token that this entry removes, if any.
 fn is_denied(line: &[u8], ended: &mut BTreeSet<String>) -> Result<bool, String> {
     let OfTokens { token_id, end } = serde_json::from_slice(line).map_err(|e| e.to_string())?;
     let is_denied = token_id.is_some_and(|id| ended.contains(&id));
@@ -322,7 +322,7 @@ mod tests {
         let put = r#"{"index":7,"kind":"put","key":"k","value":"v","token":"ci","token_id":"07"}"#;
         let end = r#"{"index":8,"kind":"token","end":"07","why":"revoked","token_id":"00"}"#;
         assert!(!is_denied(put) && !is_denied(end) && is_denied(put));
-        // A token that has ended cannot end another one.
+        // A revoked token cannot revoke another one.
         assert!(is_denied(r#"{"index":9,"kind":"token","end":"00","token_id":"07"}"#));
         assert!(!is_denied(r#"{"index":10,"kind":"put","key":"k","value":"v","token_id":"00"}"#));
         assert!(!is_denied(r#"{"index":11,"kind":"put","key":"k","value":"v"}"#));

@@ -45,7 +45,7 @@ pub(super) async fn allowed(run: &Run<'_>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Injects faults until the run is over. Returns the reasons why the run proves nothing.
+/// Injects faults until the run is over. Returns the reasons why the run is inconclusive.
 pub(super) async fn play(run: &Run<'_>) -> Vec<String> {
     let mut void = Vec::new();
     let Some(Kinds(kinds)) = &run.args.faults else { return void };
@@ -76,7 +76,7 @@ async fn one(run: &Run<'_>, kind: Kind, lasts: Duration, round: usize) -> Result
     let reply = run.client.exchange(&node.url, &begin(fault)).await;
     let status = reply.map(|reply| reply.status);
     if status != Ok(200) {
-        return Err(format!("{name} did not start the fault {kind_name}: it answered {status:?}"));
+        return Err(format!("{name} did not start the fault {kind_name}: it returned {status:?}"));
     }
     let role = if before.role == "leader" { "the leader" } else { "a follower" };
     run.event(format!("{kind_name}: {name}, {role}"));
@@ -96,7 +96,7 @@ async fn one(run: &Run<'_>, kind: Kind, lasts: Duration, round: usize) -> Result
     Ok(())
 }
 
-/// Looks again and again, for at most `patience`, until `look` finds something.
+/// Polls until the callback returns a value or the timeout elapses.
 async fn wait_for<T>(patience: Duration, mut look: impl AsyncFnMut() -> Option<T>) -> Option<T> {
     let deadline = Instant::now() + patience;
     while Instant::now() < deadline {

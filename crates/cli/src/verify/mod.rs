@@ -1,7 +1,7 @@
-//! `bitacora verify`: tests whether a cluster keeps its promises. It sends traffic, records the
+//! `bitacora verify`: tests whether a cluster upholds its guarantees. It sends traffic, records the
 //! responses, and compares them with the logs and the keys of all nodes.
 //!
-//! With `--judge` it judges a saved history instead.
+//! With `--judge` it checks a saved history instead.
 
 mod asking;
 mod collect;
@@ -34,7 +34,7 @@ use run::Run;
 /// The largest number of requests in a run. Each takes up to a kilobyte of memory, including its
 /// entries in the logs.
 const REQUESTS_MAX: u64 = 1_000_000;
-/// A run proves something only with this many acknowledged writes and as many answered reads.
+/// A run is conclusive only with this many acknowledged writes and as many completed reads.
 const ENOUGH: usize = 100;
 
 /// Verifies a cluster or a history.
@@ -42,7 +42,7 @@ pub async fn verify(args: VerifyArgs) -> Result<Exit, Failure> {
     let report = if let Some(file) = &args.judge {
         judge_kept(file)?
     } else {
-        // The first signal ends the traffic, which is then judged.
+        // The first signal stops the traffic, which is then checked.
         tokio::select! {
             report = verify_cluster(&args) => report?,
             Ok(signal) = second_stop() => return Ok(signal.into()),
@@ -54,7 +54,7 @@ pub async fn verify(args: VerifyArgs) -> Result<Exit, Failure> {
 
 async fn second_stop() -> io::Result<StopSignal> {
     stop_requested().await?;
-    output::note("press Ctrl-C again to end at once");
+    output::note("press Ctrl-C again to exit immediately");
     stop_requested().await
 }
 
@@ -85,7 +85,7 @@ async fn verify_cluster(args: &VerifyArgs) -> Result<Report, Failure> {
     if requests > REQUESTS_MAX {
         let why = format!(
             "--rate and --for allow {requests} requests, but a run may have at most \
-             {REQUESTS_MAX}, because it is judged in memory"
+             {REQUESTS_MAX}, because it is checked in memory"
         );
         return Err(Failure::Usage(why));
     }
@@ -108,7 +108,7 @@ async fn verify_cluster(args: &VerifyArgs) -> Result<Report, Failure> {
     report
 }
 
-/// Sends the traffic, reads the state of the nodes, and judges both. Saves the history if
+/// Sends the traffic, reads the state of the nodes, and checks both. Saves the history if
 /// `--history` is set or if something is wrong.
 async fn observe(run: &Run<'_>, id: &str) -> Result<Report, Failure> {
     let log_from = Some(collect::write(run).await?);
@@ -130,11 +130,11 @@ async fn observe(run: &Run<'_>, id: &str) -> Result<Report, Failure> {
         }
     };
     let history = run.history.take();
-    output::note(&format!("judging {} operations", history.operations.len()));
+    output::note(&format!("checking {} operations", history.operations.len()));
     let verdict = judge(&history);
     let counts = &verdict.counts;
     for (count, what) in
-        [(counts.acknowledged, "acknowledged writes"), (counts.read, "answered reads")]
+        [(counts.acknowledged, "acknowledged writes"), (counts.read, "completed reads")]
     {
         if count < ENOUGH {
             void.push(format!("too little traffic: {count} {what}, at least {ENOUGH} are needed"));

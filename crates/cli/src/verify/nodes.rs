@@ -21,7 +21,7 @@ pub(super) struct Node {
     pub url: String,
 }
 
-/// All nodes that answered.
+/// All nodes that responded.
 #[derive(Debug)]
 pub(super) struct Nodes(pub Vec<Node>);
 
@@ -45,7 +45,7 @@ impl Nodes {
         names.join(", ")
     }
 
-    /// The nodes that answer, with their heartbeats.
+    /// The nodes that respond, with their heartbeats.
     pub(super) async fn heartbeats(&self, client: &Client) -> Vec<(Node, Heartbeat)> {
         let asked = self.0.iter().map(|node| async move {
             let heartbeat = client.heartbeat(&node.url, HEARTBEAT_TIMEOUT).await.ok()?;
@@ -63,12 +63,12 @@ async fn answering(client: &Client, urls: &[String]) -> Result<Vec<Node>, Failur
         let heartbeat = match heard {
             Ok(heartbeat) => heartbeat,
             Err(silence) => {
-                output::note(&format!("{url} is left out: {}", silence.why));
+                output::note(&format!("{url} is skipped: {}", silence.why));
                 continue;
             }
         };
         let Some(id) = heartbeat.cluster_id else {
-            output::note(&format!("{url} is left out: it belongs to no cluster yet"));
+            output::note(&format!("{url} is skipped: it belongs to no cluster yet"));
             continue;
         };
         if *cluster.get_or_insert_with(|| id.clone()) != id {

@@ -9,29 +9,29 @@ use crate::output::Format;
 
 const AFTER_HELP: &str = "\
 Examples:
-  bitacora verify                        half a minute of traffic on keys of its own
+  bitacora verify                        30 seconds of traffic on dedicated keys
   bitacora verify --for 5m --history run.jsonl
-  bitacora verify --faults               also cut off and pause nodes
+  bitacora verify --faults               also partition and pause nodes
   bitacora verify --faults=crash         also kill a node, which must be restarted
-  bitacora verify --judge run.jsonl      judge a saved history again
+  bitacora verify --judge run.jsonl      check a saved history
 
 Exit codes of this command:
   0   all checks passed
-  1   it could not run, or it proved nothing: there was too little traffic, or a
+  1   error, or inconclusive: too little traffic, or a
       fault did not happen
-  2   a promise is broken; the history shows how";
+  2   a guarantee was violated; see the history";
 
 /// `bitacora verify`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = AFTER_HELP)]
 pub struct VerifyArgs {
-    /// Judge a history that an earlier run saved
+    /// Check a history saved by an earlier run
     #[arg(long, value_name = "FILE", conflicts_with_all = ["faults", "history", "keep"])]
     pub(super) judge: Option<PathBuf>,
-    /// How long to send traffic, from 1s to 60m. A slow cluster gets up to four times as long
+    /// Duration of the workload, from 1s to 60m. Extended up to four times for a slow cluster
     #[arg(long = "for", value_name = "DURATION", default_value = "30s", value_parser = parse_lasts)]
     pub(super) lasts: Duration,
-    /// Number of concurrent clients. Each sends one request after another, to random nodes
+    /// Number of concurrent clients, each sending sequential requests to random nodes
     #[arg(long, value_name = "NUMBER", default_value = "10",
           value_parser = clap::value_parser!(u16).range(1..=100))]
     pub(super) clients: u16,
@@ -40,18 +40,17 @@ pub struct VerifyArgs {
     #[arg(long, value_name = "NUMBER", default_value = "20",
           value_parser = clap::value_parser!(u16).range(1..=1000))]
     pub(super) keys: u16,
-    /// Largest number of requests per second, of all clients together
+    /// Maximum total requests per second
     #[arg(long, value_name = "NUMBER", default_value = "1000",
           value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub(super) rate: u32,
-    /// Beginning of all keys; the id of the run follows
+    /// Key prefix; the run id is appended
     #[arg(long, value_name = "TEXT", default_value = "bitacora-verify/")]
     pub(super) prefix: String,
-    /// Keep the keys of the run. By default they are deleted
+    /// Keep the test keys instead of deleting them
     #[arg(long)]
     pub(super) keep: bool,
-    /// Save the history in this file [default: a file in this directory, only if something is
-    /// wrong]
+    /// Save the history to this file [default: a file in the current directory, only on failure]
     #[arg(long, value_name = "FILE")]
     pub(super) history: Option<PathBuf>,
     /// Inject faults during the run: disconnect, pause, crash. All nodes need --enable-faults
@@ -59,10 +58,10 @@ pub struct VerifyArgs {
     #[arg(long, value_name = "KINDS", num_args = 0..=1, require_equals = true,
           default_missing_value = "disconnect,pause")]
     pub(super) faults: Option<Kinds>,
-    /// Nodes to test, separated by commas. By default, and with only one URL, all members
+    /// Comma-separated URLs of the nodes to test. With one URL or none, all members are tested
     #[arg(long = "url", env = "BITACORA_URL", value_name = "URL", value_delimiter = ',')]
     pub(super) urls: Vec<String>,
-    /// How long to wait for one response, from 1ms to 60s
+    /// Request timeout, from 1ms to 60s
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = parse_timeout)]
     pub(super) timeout: Duration,
     /// Output format

@@ -9,7 +9,7 @@ use crate::exit::Exit;
 use crate::output::{self, Format};
 
 const BROKEN: &str = "\
-A PROMISE IS BROKEN. Keep the history and the data directories, and report this bug.";
+A GUARANTEE WAS VIOLATED. Keep the history and the data directories, and report this bug.";
 const HOLDS: &str = "\
 All checks passed: no acknowledged write is lost or duplicated, no read was older than allowed, no \
 refused write happened, and the nodes agree.";
@@ -17,7 +17,7 @@ refused write happened, and the nodes agree.";
 /// The result of a run or of a saved history.
 pub(super) struct Report {
     pub verdict: Verdict,
-    /// The reasons why it proves nothing; empty if there are none.
+    /// The reasons why it is inconclusive; empty if there are none.
     pub void: Vec<String>,
     /// Other remarks.
     pub notes: Vec<String>,
@@ -33,7 +33,7 @@ impl Report {
         if !self.verdict.violations.is_empty() {
             (Exit::Unknown, "violated", BROKEN)
         } else if !self.void.is_empty() {
-            (Exit::Error, "void", "This run proves nothing, for the reason above.")
+            (Exit::Error, "void", "This run is inconclusive, for the reason above.")
         } else if !self.verdict.holds() {
             let sentence = "No error was found, but not all checks were completed.";
             (Exit::Error, "not_proven", sentence)
@@ -70,7 +70,7 @@ impl Report {
         lines.extend(self.void.iter().map(|why| format!("\nVOID: {why}")));
         lines.push(format!("\n{sentence}"));
         lines.extend(kept.map(|kept| {
-            format!("The history is in {kept}; `bitacora verify --judge {kept}` judges it again.")
+            format!("The history is in {kept}; `bitacora verify --judge {kept}` checks it again.")
         }));
         output::say(&lines.join("\n"));
     }

@@ -19,7 +19,7 @@ pub(super) struct Run<'a> {
     pub client: &'a Client,
     pub nodes: &'a Nodes,
     pub args: &'a VerifyArgs,
-    /// The beginning of all keys of this run.
+    /// The prefix of all keys of this run.
     pub prefix: String,
     pub history: RefCell<History>,
     pub start: Instant,
@@ -65,8 +65,8 @@ impl<'a> Run<'a> {
         self.left().is_zero()
     }
 
-    /// Whether the traffic goes on. A slow cluster gets up to four times as long, because a run
-    /// with few operations proves nothing.
+    /// Whether the traffic continues. A slow cluster gets up to four times as long, because a run
+    /// with few operations is inconclusive.
     pub(super) fn goes_on(&self) -> bool {
         let is_late = self.start.elapsed() >= self.args.lasts.saturating_mul(4);
         !self.is_over() || !(self.is_stopped.get() || is_late || self.has_enough())

@@ -41,8 +41,7 @@ struct Traffic<'a> {
     slots: RefCell<Vec<Slot>>,
 }
 
-/// Sends the traffic and injects the requested faults. Returns the reasons why the faults prove
-/// nothing.
+/// Sends the traffic and injects the requested faults. Returns the reasons why the run is inconclusive.
 pub(super) async fn play(run: &Run<'_>) -> Result<Vec<String>, Failure> {
     let groups = usize::from(run.args.clients).div_ceil(CLIENTS_A_KEY);
     let slots = vec![Slot::default(); usize::from(run.args.keys).max(groups)];
@@ -62,7 +61,7 @@ pub(super) async fn play(run: &Run<'_>) -> Result<Vec<String>, Failure> {
             done = &mut played => return done,
             _ = ticks.tick() => tell(run),
             _ = &mut stop, if !run.is_stopped.get() => {
-                output::note("stopping; the traffic so far is judged");
+                output::note("stopping; checking the traffic so far");
                 run.is_stopped.set(true);
             }
         }

@@ -1,17 +1,17 @@
-//! A backup: the state at one applied index, after a head that describes it.
+//! A backup: the state at one applied index, after a header that describes it.
 //!
 //! Any node can create a backup, even without a leader: a view of the state is always consistent.
-//! The head says how old the state was, as far as the node knew.
+//! The header says how old the state was, as far as the node knew.
 //!
 //! ```text
-//! one line of JSON, the head            for people and programs
+//! one line of JSON, the header          for people and programs
 //! its CRC-32C as eight hex digits
 //! a snapshot (`state::snapshot`)        with its own checksum at its end
 //! ```
 //!
 //! # Invariants
 //! - BA1 A backup with a flipped, missing or additional byte is refused.
-//! - BA2 The head and the snapshot have the same index, term and number of keys.
+//! - The header and the snapshot have the same index, term and number of keys.
 
 use std::io::{self, BufRead, Read};
 use std::time::Duration;
@@ -29,10 +29,10 @@ use crate::status::{Role, Status};
 pub use bitacora_state::snapshot::SnapshotError;
 
 const FORMAT: &str = "bitacora-backup";
-/// Maximum length of a line of the head.
+/// Maximum length of a line of the header.
 const HEAD_MAX_BYTES: u64 = 1 << 20;
 
-/// The head of a backup.
+/// The header of a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Head {
@@ -60,7 +60,7 @@ pub struct Head {
     pub members: Vec<String>,
 }
 
-/// The fields with which the head begins in every version.
+/// The fields with which the header starts in every version.
 #[derive(Deserialize)]
 struct VersionHeader {
     format: String,
@@ -76,22 +76,22 @@ pub enum BackupError {
     /// It is not a backup.
     #[error("this is not a backup made by bitacora")]
     NotABackup,
-    /// The head is not valid.
-    #[error("the backup is damaged: {0}")]
+    /// The header is not valid.
+    #[error("the backup is corrupt: {0}")]
     Head(String),
     /// This release cannot read its format.
     #[error("the backup has {0}")]
     Format(#[from] UnsupportedFormat),
-    /// The snapshot is not valid, or a newer program has made it.
+    /// The snapshot is invalid, or was written by a newer release.
     #[error("the backup cannot be read: {0}")]
     Snapshot(#[from] SnapshotError),
-    /// The head and the snapshot are valid, but do not belong together.
-    #[error("the backup is damaged: the {0} in its head does not match its content")]
+    /// The header and the snapshot are valid, but do not belong together.
+    #[error("the backup is corrupt: the {0} in its header does not match its content")]
     Mismatch(&'static str),
 }
 
 impl BackupError {
-    /// Whether the backup could be read, but is wrong.
+    /// Whether the content is corrupt, as opposed to unreadable or in an unsupported format.
     pub fn is_damage(&self) -> bool {
         match self {
             Self::Read(_) | Self::Format(_) => false,
@@ -105,7 +105,7 @@ impl BackupError {
 
 /// A backup that is to be written.
 pub struct Backup {
-    /// Its head.
+    /// Its header.
     pub head: Head,
     lines: Bytes,
     view: StateView,
@@ -134,8 +134,11 @@ impl Backup {
 
 impl Backup {
     /// A backup of this node's current state. `None` before the first entry is applied.
+    ///
+    /// # Errors
+    /// Returns an error if the header cannot be serialized.
     pub fn of(raft: &Raft) -> io::Result<Option<Self>> {
-        // In this order: the state is at least as new as its age says.
+        // Read the staleness first, so that it is an upper bound for the view.
         let (status, staleness) = (raft.status(), raft.staleness());
         let ((view, meta), context) = (raft.cut(), raft.context());
         let Some(Position { term, index }) = view.applied() else { return Ok(None) };
@@ -173,7 +176,7 @@ fn is_current(
 
 /// A backup that was read and verified.
 pub struct Contents {
-    /// Its head.
+    /// Its header.
     pub head: Head,
     /// Its state.
     pub(crate) state: State,
@@ -195,6 +198,10 @@ impl Contents {
 }
 
 /// Reads and verifies a whole backup.
+///
+/// # Errors
+/// Returns an error if reading fails, or if the input is not a backup, is corrupt, or has an
+/// unsupported format.
 pub fn read(mut reader: impl BufRead) -> Result<Contents, BackupError> {
     let line = read_line(&mut reader)?;
     if !line.starts_with(format!("{{\"format\":\"{FORMAT}\"").as_bytes()) {
@@ -203,10 +210,10 @@ pub fn read(mut reader: impl BufRead) -> Result<Contents, BackupError> {
     let check = read_line(&mut reader)?;
     let length = (line.len() as u64).saturating_add(check.len() as u64).saturating_add(2);
     if check != format!("{:08x}", crc32c::crc32c(&line)).into_bytes() {
-        return Err(BackupError::Head("the checksum of its head does not match".to_owned()));
+        return Err(BackupError::Head("the checksum of its header does not match".to_owned()));
     }
     let damaged = |error: serde_json::Error| BackupError::Head(error.to_string());
-    // The head of a newer version may have unknown fields.
+    // The header of a newer version may have unknown fields.
     let begin: VersionHeader = serde_json::from_slice(&line).map_err(damaged)?;
     if begin.format != FORMAT {
         return Err(BackupError::NotABackup);
@@ -239,7 +246,7 @@ fn read_line(reader: &mut impl BufRead) -> Result<Vec<u8>, BackupError> {
     match line.pop() {
         Some(b'\n') => Ok(line),
         _ if line.starts_with(b"{") => {
-            Err(BackupError::Head("it ends in the middle of its head".to_owned()))
+            Err(BackupError::Head("its header is truncated".to_owned()))
         }
         _ => Err(BackupError::NotABackup),
     }

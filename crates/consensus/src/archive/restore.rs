@@ -35,7 +35,10 @@ pub struct Target<'a> {
     pub url: NodeUrl,
 }
 
-/// Fills an empty data directory durably.
+/// Durably restores a backup into an empty data directory.
+///
+/// # Errors
+/// Returns an error if the log, the snapshot or the identity cannot be written.
 pub fn restore(os: &Os, contents: &Contents, target: &Target<'_>) -> Result<Identity, StartError> {
     let identity = Identity {
         cluster: ClusterId::from_bytes(os.random.next_bytes16()),

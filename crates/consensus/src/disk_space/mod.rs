@@ -2,11 +2,10 @@
 //! are purged.
 //!
 //! A node checks its own disk five times a second. A leader asks the other voters once a second.
-//! What a node does because it is short of space ends by itself when there is enough again.
+//! Low-space restrictions are lifted automatically once there is enough space.
 //!
 //! # Invariants
-//! - DS4 A leader does not count on a voter that is short of space. A follower that is short of
-//!   space refuses writes that do not fit into its existing log files. If these files were full, it
+//! - A leader does not count on a voter that is low on space. A follower that is low on space refuses writes that do not fit into its existing log files. If these files were full, it
 //!   could not even store a vote.
 
 mod space;
@@ -34,11 +33,11 @@ use super::status::Role;
 
 /// Interval between two checks of this node's disk.
 const LOOK: Duration = Duration::from_millis(200);
-/// How often a node that is short of space makes a snapshot, so that its log can be deleted.
+/// How often a node that is low on space creates a snapshot, so that its log can be deleted.
 const SNAPSHOT_EVERY: Duration = Duration::from_secs(10);
 /// How often a leader asks the other voters for their disk space.
 const ASK_EVERY: Duration = Duration::from_secs(1);
-/// Recent changes are a part of each snapshot. They take at most this part of the free space.
+/// Recent changes are part of each snapshot. They may use the free space divided by this.
 const CHANGES_PART: u64 = 8;
 /// Bytes of its last log file that a follower keeps for votes.
 const KEPT_FOR_VOTES: u64 = 256 << 10;
@@ -67,7 +66,7 @@ impl Disks {
         self.space.intake()
     }
 
-    /// The space on a member's disk. `None`: the member has not told this leader yet.
+    /// The space on a member's disk. `None`: not reported to this leader yet.
     pub(super) fn of(&self, node: RaftId) -> Option<DiskSpace> {
         let is_me = node == self.raft.context().me.node;
         if is_me { Some(self.own()) } else { self.raft.followers().disk_of(node) }
@@ -147,7 +146,7 @@ impl Disks {
         looked.unwrap_or_else(|_| (self.own(), self.own()))
     }
 
-    /// Makes a snapshot of what was applied since the last one, so that its entries can be purged.
+    /// Creates a snapshot of what was applied since the last one, so that its entries can be purged.
     /// `last`: when the previous one was made.
     async fn make_room(&self, last: &mut Option<Instant>) {
         let bytes = self.raft.bytes_since_snapshot();
@@ -159,7 +158,7 @@ impl Disks {
         }
     }
 
-    /// Purges log entries that a snapshot covers. On a disk that is short of space: all of them.
+    /// Purges log entries that a snapshot covers. On a disk that is low on space: all of them.
     /// Otherwise the newest ones stay, for followers that are behind, and those that a follower
     /// needs after a snapshot.
     ///
@@ -186,7 +185,7 @@ impl Disks {
         }
     }
 
-    /// Starts to ask the other voters, whenever this node leads.
+    /// Spawns the task that polls the other voters while this node leads.
     fn ask_others(&self) {
         let this = self.clone();
         let stop = self.raft.context().tasks.stop();
@@ -200,8 +199,8 @@ impl Disks {
         self.raft.context().tasks.spawn("disk-space-others", OnError::StopNode, ask);
     }
 
-    /// If a member does not answer, what it said about its disk still counts: the disk of a node
-    /// that hangs has not grown. But it may come back with an older program.
+    /// If a member does not respond, its last reported disk space still counts: a hung node's disk
+    /// has not grown. But it may restart with an older binary.
     async fn ask_each(&self) {
         let status = self.raft.status();
         if status.role != Role::Leader {
@@ -227,7 +226,7 @@ impl Disks {
         }
     }
 
-    /// Combines what is known about all disks.
+    /// Recomputes the write capacity from the space on all disks.
     fn weigh(&self) {
         let (status, me) = (self.raft.status(), self.raft.context().me.node);
         let own = self.own();
@@ -241,7 +240,7 @@ impl Disks {
         }
         let room_of = |node: RaftId| {
             let answers = self.raft.last_answer(node).is_some_and(|it| it < self.raft.lease());
-            // A voter that was not asked yet is not known to be short of space.
+            // A voter that was not asked yet is not known to be low on space.
             answers.then(|| self.of(node).map_or(SpaceLevel::Enough, |space| space.room))
         };
         // During a change of the voters: for each of the two sets.
@@ -291,7 +290,7 @@ fn narrate(before: DiskSpace, now: DiskSpace) {
             free_bytes,
             reserve_bytes,
             missing_bytes = now.missing(),
-            "the disk is short of space: only deletes are accepted until there is enough space \
+            "the disk is low on space: only deletes are accepted until there is enough space \
              again"
         ),
         (_, SpaceLevel::Reserve) => tracing::error!(

@@ -5,11 +5,11 @@
 //! can free the space of its own log.
 //!
 //! # Invariants
-//! - DS1 Writes are refused while less than the reserve is free. They are accepted again when one
+//! - Writes are refused while less than the reserve is free. They are accepted again when one
 //!   log file more than the reserve is free, so that the node does not switch back and forth.
-//! - DS2 Entries that no client asks for (votes, a new leader's first entry, memberships, writes
+//! - Internal entries (votes, a new leader's first entry, memberships, writes
 //!   that were accepted before) are never refused: the reserve is for them.
-//! - DS3 Deletes may use the upper half of the reserve: with them a client frees space.
+//! - Deletes may use the upper half of the reserve: with them a client frees space.
 
 use std::io;
 use std::path::PathBuf;
@@ -31,7 +31,7 @@ const SEGMENTS: u64 = 2;
 /// Log files that must be free beyond the reserve before the log may keep many spare files.
 const SEGMENTS_FOR_SPARES: u64 = 16;
 
-/// What a leader accepts, and which voters are short of space.
+/// What a leader accepts, and which voters are low on space.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WriteCapacity {
     /// What may be proposed.
@@ -87,7 +87,7 @@ impl Space {
         lock(&self.intake).clone()
     }
 
-    /// Returns what was known before.
+    /// Returns the previous value.
     pub(super) fn set_intake(&self, intake: WriteCapacity) -> WriteCapacity {
         let mut known = lock(&self.intake);
         std::mem::replace(&mut *known, intake)
@@ -165,14 +165,14 @@ fn judge(before: SpaceLevel, free: u64, reserve: u64, segment: u64) -> DiskSpace
 }
 
 /// What a leader may accept: what fits on its own disk, and on the disks of enough other voters for
-/// a majority. `None` is a voter that does not answer: it accepts nothing. If too few voters
-/// answer, that does not count as a lack of space.
+/// a majority. `None` is a voter that does not respond: it accepts nothing. If too few voters
+/// respond, that does not count as a lack of space.
 pub(super) fn intake(own: SpaceLevel, mut others: Vec<Option<SpaceLevel>>) -> SpaceLevel {
     let needed = others.len().div_ceil(2);
     if own == SpaceLevel::Reserve || others.iter().flatten().count() < needed {
         return own;
     }
-    // Voters that do not answer come last.
+    // Voters that do not respond come last.
     others.sort_unstable_by(|a, b| b.cmp(a));
     let last = needed.checked_sub(1).and_then(|last| others.get(last).copied().flatten());
     last.unwrap_or(own).min(own)

@@ -1,11 +1,11 @@
 //! When this node's log got its newest entries, and how large they were.
 //!
-//! Together with the acknowledgements (`record`), this shows how long each phase of a write took,
+//! Together with the acknowledgements (`progress`), this shows how long each phase of a write took,
 //! and how far a follower is behind. All times are on the node's monotonic clock.
 //!
 //! # Invariants
 //! - AP1 Memory is bounded: [`KEPT`] batches. At this limit, batches of the older half are merged,
-//!   and an age may then be too short by a [`GRAIN`]th of it. The lag of a follower is the age of
+//!   and an age may then be underestimated by 1/[`GRAIN`]. The lag of a follower is the age of
 //!   the oldest entry that the follower lacks. This age stays known while the leader appends more.
 
 use std::collections::VecDeque;

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SpaceLevel {
-    /// Only for entries that no client asks for: votes, a new leader's first entry, memberships.
+    /// Only for internal entries: votes, a new leader's first entry, memberships.
     Reserve,
     /// For deletes too.
     Deletes,

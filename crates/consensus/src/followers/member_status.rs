@@ -1,10 +1,10 @@
-//! The members as their leader sees them: which ones can be counted on, and how many may fail.
+//! Member health as the leader sees it, and the cluster's failure tolerance.
 //!
 //! Plans of changes, the doctor, `bitacora status`, `GET /v1/cluster` and the metrics for alerts
 //! and dashboards all use this one rule.
 //!
 //! # Invariants
-//! - SE1 A voter counts only if it answers, has space on its disk, and is nearly up to date.
+//! - SE1 A voter counts only if it responds, has space on its disk, and is nearly up to date.
 
 use std::time::Duration;
 
@@ -15,15 +15,15 @@ use super::disk::SpaceLevel;
 /// A voter that lacks more entries than this cannot acknowledge a new one soon.
 pub const VOTER_LAG_MAX_ENTRIES: u64 = 10_000;
 /// The same holds for a voter that has lacked an entry for longer than this: its disk may hang
-/// although the node answers.
+/// although the node responds.
 const VOTER_LAG_MAX: Duration = Duration::from_secs(10);
 
-/// Whether a member answers.
+/// Whether a member responds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Liveness {
-    /// It has answered recently.
+    /// It has responded recently.
     Alive,
-    /// It has not answered recently, but has not been silent for long.
+    /// It has not responded recently, but has not been silent for long.
     Suspect,
     /// It has been silent for so long that it counts as gone.
     Dead,
@@ -40,10 +40,10 @@ pub struct MemberStatus {
     pub is_voter: bool,
     /// Whether it leads.
     pub is_leader: bool,
-    /// Whether it answers.
+    /// Whether it responds.
     pub heard: Liveness,
-    /// Time since this leader sent the newest message that it has answered. `None`: it has not
-    /// answered this leader yet.
+    /// Time since this leader sent the newest message that it has acknowledged. `None`: it has not
+    /// responded to this leader yet.
     pub silence: Option<Duration>,
     /// What its disk has space for.
     pub room: SpaceLevel,
@@ -57,12 +57,12 @@ pub struct MemberStatus {
 }
 
 impl MemberStatus {
-    /// Whether it has answered recently.
+    /// Whether it has responded recently.
     pub fn answers(&self) -> bool {
         self.heard == Liveness::Alive
     }
 
-    /// How many entries this member lacks. `None` until the member has answered this leader: the
+    /// How many entries this member lacks. `None` until the member has responded to this leader: the
     /// leader does not know which entries the member got from earlier leaders.
     pub fn lacks(&self) -> Option<u64> {
         self.silence.is_some().then_some(self.lag_entries)
@@ -104,7 +104,7 @@ pub struct ClusterHealth {
     pub learners: Vec<NodeName>,
     /// Number of voters that are a majority.
     pub quorum: usize,
-    /// Number of voters that answer, accept entries and lack at most [`VOTER_LAG_MAX_ENTRIES`].
+    /// Number of voters that respond, accept entries and lack at most [`VOTER_LAG_MAX_ENTRIES`].
     pub answering: usize,
     /// How many of these also have space for writes.
     pub well: usize,
@@ -130,7 +130,7 @@ impl ClusterHealth {
         }
     }
 
-    /// How many more voters may fail before writes stop.
+    /// How many more voter failures the cluster can tolerate.
     pub fn may_fail(&self) -> usize {
         self.well.saturating_sub(self.quorum)
     }
@@ -143,7 +143,7 @@ impl ClusterHealth {
 
 #[cfg(test)]
 impl MemberStatus {
-    /// Members in short form: `n1*` leads, `n2!` has been silent for long, `n2?` has not answered
+    /// Members in short form: `n1*` leads, `n2!` has been silent for long, `n2?` has not responded
     /// yet, `+n4` is a learner.
     pub(crate) fn all(text: &str) -> Vec<Self> {
         let member = |(id, word): (u64, &str)| Self {

@@ -1,6 +1,5 @@
 //! What a leader knows about each follower: one record for each, and conclusions from all of them.
-//!
-//! `raft` reports answers, acknowledgements and snapshots. `disk_space`, `leadership` and `members`
+//! `raft` reports responses, acknowledgements and snapshots. `disk_space`, `leadership` and `members`
 //! decide with these records. No I/O, no openraft.
 
 mod appended;

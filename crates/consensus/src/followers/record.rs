@@ -1,11 +1,11 @@
-//! One record for each member: its acknowledgements, its answers, its disk, and the snapshot that
-//! is being sent to it.
+//! Per-member replication progress: acknowledgements, last contact, disk space and snapshot
+//! transfer.
 //!
 //! The log's thread reports this node's own fdatasync, and `raft::network` reports each follower's
-//! answer. All times are on this node's monotonic clock: clocks of two nodes are never compared.
+//! response. All times are on this node's monotonic clock: clocks of two nodes are never compared.
 //!
 //! # Invariants
-//! - RC1 Acknowledgement times and answers count for one term only: a follower may have lost an
+//! - RC1 Acknowledgement times and responses count for one term only: a follower may have lost an
 //!   entry that it acknowledged to an earlier leader. The times of the term before are kept for
 //!   receipts of its committed entries, which cannot be lost.
 //! - RC2 Memory is bounded: [`REPORTS_KEPT`] acknowledgements and [`PACES_KEPT`] durations for each
@@ -31,13 +31,13 @@ use super::votes::VoteHistory;
 const REPORTS_KEPT: usize = 8192;
 /// Acknowledgements that are searched first: a receipt is almost always about one of the newest.
 const REPORTS_RECENT: usize = 8;
-/// Durations kept for each member.
+/// Sync latency samples kept per member.
 const PACES_KEPT: usize = 256;
-/// Age up to which a duration counts.
+/// Maximum age of a latency sample.
 const PACE_WINDOW: Duration = Duration::from_secs(5);
 /// No entries are kept for a follower that has stored nothing for this long.
 const STUCK_AFTER: Duration = Duration::from_secs(10);
-/// With fewer durations than this, a member's usual pace is unknown.
+/// With fewer samples, a member's sync latency is unknown.
 const PACES_MIN: usize = 3;
 /// Syncs that [`Followers::syncs`] returns.
 const SYNCS_SHOWN: usize = 8;
@@ -57,7 +57,7 @@ pub struct LogSync {
 pub struct Followers {
     /// When this node's log got its entries: the measure of a follower's lag.
     pub(crate) appended: Appended,
-    /// What the members have answered when this node asked for their votes.
+    /// This node's vote requests and their responses.
     pub(crate) ballots: VoteHistory,
     board: Mutex<ProgressTable>,
     /// Counts acknowledgements, so that waiting writes are checked again.
@@ -66,7 +66,7 @@ pub struct Followers {
 
 #[derive(Default)]
 struct ProgressTable {
-    /// The term for which times and answers count (RC1).
+    /// The term for which times and responses count (RC1).
     term: Term,
     /// When this node was first seen to lead, and in which term.
     led_since: Option<(Term, Duration)>,
@@ -82,7 +82,7 @@ struct ProgressTable {
 struct Follower {
     /// When its disk had which entries.
     reached: IndexTimeline,
-    /// When this leader sent the newest message that it has answered.
+    /// When this leader sent the newest message that it has acknowledged.
     last_answer: Option<Duration>,
     /// How long it took to sync entries: pairs of the time and the duration.
     paces: VecDeque<(Duration, Duration)>,
@@ -147,7 +147,7 @@ impl Followers {
     }
 
     /// `node` has all entries up to `upto.index` on disk. `upto.term` is the term of the leader
-    /// that received the acknowledgement. `asked` is when the entries were sent, `at` when the
+    /// that received the acknowledgement. `sent_at` is when the entries were sent, `at` when the
     /// acknowledgement came.
     pub(crate) fn durable(&self, node: RaftId, upto: Position, asked: Duration, at: Duration) {
         let mut board = self.board();
@@ -162,7 +162,7 @@ impl Followers {
         self.announce(is_news);
     }
 
-    /// The same for a snapshot. Its duration says nothing about the pace of the disk.
+    /// Like [`Self::durable`], for a snapshot. Records no latency sample.
     pub(crate) fn installed(&self, node: RaftId, upto: Position, asked: Duration, at: Duration) {
         let mut board = self.board();
         let Some(follower) = board.in_term(node, upto.term) else { return };
@@ -173,13 +173,13 @@ impl Followers {
     }
 
     fn announce(&self, is_news: bool) {
-        // Usually no write waits here. A write that begins to wait later reads the board first.
+        // Usually there are no waiters. A later waiter reads the table first.
         if is_news && !self.changed.is_closed() {
             self.changed.send_modify(|count| *count = count.wrapping_add(1));
         }
     }
 
-    /// `node` answered a heartbeat or entries that the leader of `term` sent at `asked`.
+    /// `node` responded to a heartbeat or entries that the leader of `term` sent at `sent_at`.
     pub(crate) fn alive(&self, node: RaftId, term: Term, asked: Duration) {
         if let Some(follower) = self.board().in_term(node, term) {
             follower.last_answer = follower.last_answer.max(Some(asked));
@@ -191,7 +191,7 @@ impl Followers {
         self.board().reached(node, position)
     }
 
-    /// The same for each member. Nothing else is recorded while the result is kept.
+    /// Like [`Self::reached`], for any member. The closure holds the table's lock.
     pub(crate) fn all_reached(&self, position: Position) -> impl Fn(RaftId) -> Option<Duration> {
         let board = self.board();
         move |node| board.reached(node, position)
@@ -241,7 +241,7 @@ impl Followers {
         self.changed.subscribe()
     }
 
-    /// When this leader sent the newest message that `node` has answered in `term`.
+    /// When this leader sent the newest message that `node` has acknowledged in `term`.
     pub(crate) fn last_answer(&self, node: RaftId, term: Term) -> Option<Duration> {
         let board = self.board();
         board.members.get(&node).filter(|_| board.term == term)?.last_answer
@@ -261,7 +261,7 @@ impl Followers {
         });
     }
 
-    /// Time since a majority had answered the leader of `term`; `None` if it never did.
+    /// Time since a majority had responded to the leader of `term`; `None` if it never did.
     pub fn quorum_age(&self, term: Term, now: Duration) -> Option<Duration> {
         let board = self.board();
         let others = board.other_voters.as_ref()?;
@@ -330,23 +330,23 @@ impl Followers {
         self.board().members.get(&node)?.disk
     }
 
-    /// The newest format that `node` knows. `None`: it has not answered this leader yet.
+    /// The newest format that `node` knows. `None`: it has not responded to this leader yet.
     pub(crate) fn format_of(&self, node: RaftId) -> Option<Format> {
         self.board().members.get(&node)?.format
     }
 
-    /// When the monotonic clock of this leader was 0, on the wall clock of `node`: in milliseconds
-    /// since 1970. `None`: it has not told its clock.
+    /// The wall-clock time of `node` at which this leader's monotonic clock was 0, in Unix
+    /// milliseconds. `None`: not reported.
     pub fn clock_of(&self, node: RaftId) -> Option<u64> {
         self.board().members.get(&node)?.clock
     }
 
-    /// `node` has told its wall clock. `None`: no answer.
+    /// Records the clock origin of `node`. `None`: no response.
     pub(crate) fn told_clock(&self, node: RaftId, clock: Option<u64>) {
         self.board().members.entry(node).or_default().clock = clock;
     }
 
-    /// `node` was asked how full its disk is and which format it knows. `None`: no answer.
+    /// Records the disk space and format that `node` reported. `None`: no response.
     pub(crate) fn asked(&self, node: RaftId, disk: Option<DiskSpace>, format: Option<Format>) {
         let mut board = self.board();
         let follower = board.members.entry(node).or_default();
@@ -354,14 +354,14 @@ impl Followers {
         follower.format = format;
     }
 
-    /// Forgets these answers: this node does not lead, so it does not ask.
+    /// Clears the polled values: only a leader polls.
     pub(crate) fn forget_answers(&self) {
         for follower in self.board().members.values_mut() {
             (follower.disk, follower.format, follower.clock) = (None, None, None);
         }
     }
 
-    /// Records that this leader begins to send a snapshot to `to`.
+    /// Records that this leader starts to send a snapshot to `to`.
     pub(crate) fn send(&self, to: RaftId, snapshot: Transfer) -> TransferGuard<'_> {
         let mut board = self.board();
         let follower = board.members.entry(to).or_default();
@@ -398,7 +398,7 @@ impl Followers {
     }
 }
 
-/// A snapshot under way, until this is dropped.
+/// A snapshot in progress, until this is dropped.
 pub(crate) struct TransferGuard<'a>(&'a Followers, RaftId);
 
 impl TransferGuard<'_> {
@@ -432,7 +432,7 @@ impl ProgressTable {
     }
 
     /// The record of `node` for reports of `term`; `None` if that term is over. A new term starts
-    /// without times and answers (RC1).
+    /// without times and responses (RC1).
     fn in_term(&mut self, node: RaftId, term: Term) -> Option<&mut Follower> {
         if term < self.term {
             return None;

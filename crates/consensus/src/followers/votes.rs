@@ -1,4 +1,4 @@
-//! The newest votes that this node has asked for, with their answers.
+//! This node's most recent vote requests and their responses.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -21,16 +21,16 @@ pub struct VoteRecord {
     pub voter: NodeName,
     /// When it was asked, on this node's monotonic clock.
     pub asked_at: Duration,
-    /// Whether it has granted the vote, and how long its answer took. `None`: no answer.
+    /// Whether it has granted the vote, and how long its response took. `None`: no response.
     pub answer: Option<(bool, Duration)>,
 }
 
-/// The newest ballots, the oldest first.
+/// The most recent vote requests, oldest first.
 #[derive(Default)]
 pub(crate) struct VoteHistory(Mutex<VecDeque<VoteRecord>>);
 
 impl VoteHistory {
-    /// Records a request before it is sent: its answer may never come.
+    /// Records a request before it is sent: its response may never come.
     pub(crate) fn asked(&self, ballot: VoteRecord) {
         let mut ballots = lock(&self.0);
         // A node may repeat a pre-vote many times. The repetitions must not push its votes out.
@@ -44,7 +44,7 @@ impl VoteHistory {
         ballots.push_back(ballot);
     }
 
-    /// Records the answer to a request.
+    /// Records the response to a request.
     pub(crate) fn answered(&self, ballot: &VoteRecord, is_granted: bool, now: Duration) {
         if let Some(kept) = lock(&self.0).iter_mut().find(|kept| *kept == ballot) {
             kept.answer = Some((is_granted, now.saturating_sub(ballot.asked_at)));

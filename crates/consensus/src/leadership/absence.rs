@@ -3,13 +3,13 @@
 //!
 //! When a connection closes over which another node sent messages, a follower tries to connect to
 //! its leader's URL. Only a refused connection counts: the leader's machine reports that no process
-//! uses the port. Then the follower takes back its promise to vote for no other node for a while,
-//! and stands for election. The followers do this one after the other, so that they do not split
+//! uses the port. Then the follower expires the leader lease, during which it votes for no other node,
+//! and campaigns. The followers do this one after the other, so that they do not split
 //! the votes. Silence, a timeout, an unknown name or an open port prove nothing. Then there is an
 //! election after the election timeout, as always.
 //!
 //! This is safe: a candidate still needs the votes of a majority, and its log is still compared.
-//! The promise only protects a living leader from needless elections, and no read relies on it
+//! The lease only protects a live leader from needless elections, and no read relies on it
 //! (docs/adr/0011-a-dead-process-is-missed-at-once.md).
 
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use crate::transcript::Event;
 
 /// Timeout of an attempt to connect.
 const KNOCK: Duration = Duration::from_millis(100);
-/// Number of attempts. A process that ends closes its sockets one after the other. On a busy
+/// Number of attempts. An exiting process closes its sockets one after the other. On a busy
 /// machine, this takes longer.
 const KNOCKS: u32 = 8;
 /// The first pause between two attempts. Each pause is twice as long as the one before.
@@ -35,13 +35,13 @@ const PAUSE: Duration = Duration::from_micros(2500);
 /// Pause before the first election. The other followers must have noticed too, or they refuse their
 /// votes.
 const NOTICE: Duration = Duration::from_millis(5);
-/// How long a follower has its first turn. That is usually enough for two fsyncs, so that the next
+/// Length of each follower's slot in the first round. That is usually enough for two fsyncs, so that the next
 /// follower finds a leader. Each round takes twice as long: with a slow network or on a busy
 /// machine, each election would otherwise end the one before.
 const TURN: Duration = Duration::from_millis(30);
 
 impl Leadership {
-    /// Starts to watch the leader's process. `lost` changes when another node has closed a
+    /// Starts to watch the leader's process. `disconnects` changes when another node has closed a
     /// connection.
     pub fn watch_leader(&self, mut lost: watch::Receiver<u64>) {
         let this = self.clone();
@@ -49,7 +49,7 @@ impl Leadership {
         let watch = async move {
             while !stop.is_requested() {
                 // Both branches are cancel-safe. The loop's condition checks for a stop. The sender
-                // of `lost` lives as long as the server, which is until the node stops.
+                // of `disconnects` lives as long as the server, which is until the node stops.
                 tokio::select! {
                     Ok(()) = lost.changed() => this.look_for_leader().await,
                     () = stop.requested() => {}
@@ -99,7 +99,7 @@ impl Leadership {
         let lease = self.raft.lease();
         let is_led = |status: &Status| {
             let is_new = |now| now != leader.node || status.term != before.term;
-            // Until a majority has answered this node, another follower may still replace it.
+            // Until a majority has responded to this node, another follower may still replace it.
             let is_sure = status.role != Role::Leader || status.leads_majority(lease);
             status.leader.is_some_and(is_new) && is_sure
         };
@@ -114,7 +114,7 @@ impl Leadership {
             if is_led(&status) || self.raft.last_sign() > Some(since) {
                 return;
             }
-            // Another node asks for votes, and may still be elected.
+            // Another node requests votes, and may still be elected.
             let is_asked = status.term != term;
             if !is_asked && self.raft.elect(true).await.is_err() {
                 return;

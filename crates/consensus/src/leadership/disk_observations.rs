@@ -12,8 +12,7 @@ pub(super) struct DiskObservations {
     pub(super) term: Term,
     /// How long entries take to reach this leader's disk.
     pub(super) took: Duration,
-    /// How long each other voter takes to acknowledge entries. Without voters that are short of
-    /// space: they would hand leadership over again at once.
+    /// How long each other voter takes to acknowledge entries. Without voters that are low on space: they would transfer leadership again at once.
     pub(super) others_took: Vec<(RaftId, Duration)>,
     /// What this leader's disk has space for.
     pub(super) room: SpaceLevel,
@@ -24,8 +23,8 @@ pub(super) struct DiskObservations {
 /// What a leader does because of its disk.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Action {
-    /// Hands leadership to a voter with a faster disk. Entries take `took` on this leader's disk.
+    /// Transfers leadership to a voter with a faster disk. The latency is this leader's.
     LeaveSlowDisk { to: RaftId, took: Duration },
-    /// Hands leadership to the first of these voters that takes it. Their disks have more space.
+    /// Transfers leadership to the first of these voters that accepts. They have more space.
     LeaveShortDisk { to: Vec<RaftId> },
 }

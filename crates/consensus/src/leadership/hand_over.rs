@@ -1,15 +1,14 @@
-//! Hands leadership over to a given voter, or to the best one.
-//!
-//! First the gate shuts: this node accepts no new proposals, and those in flight get their
-//! outcomes. Then openraft asks the successor to stand for election, and all others to vote for it
+//! Transfers leadership to a given voter, or to the best one.
+//! First the gate closes: this node accepts no new proposals, and those in flight get their
+//! outcomes. Then openraft asks the successor to campaign, and all others to vote for it
 //! although the leader is alive. New requests go to the successor, which refuses them until it
 //! leads. They are sent again, so no request fails.
 //!
 //! # Invariants
-//! - HO1 A proposal that was accepted before the gate shut still gets its outcome. A proposal that
+//! - A proposal that was accepted before the gate closed still gets its outcome. A proposal that
 //!   was refused is not in the log.
-//! - HO2 The gate stays shut as long as openraft refuses proposals: until another node leads.
-//! - HO3 A hand-over ends with an answer, at the latest at its deadline.
+//! - The gate stays closed as long as openraft refuses proposals: until another node leads.
+//! - A transfer ends with a response, at the latest at its deadline.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -26,31 +25,31 @@ use crate::followers::{MemberStatus, SpaceLevel, VOTER_LAG_MAX_ENTRIES};
 use crate::status::{Role, Status};
 use crate::transcript::Event;
 
-/// How long proposals in flight may take before leadership is handed over anyway. A write that
+/// How long proposals in flight may take before leadership is transferred anyway. A write that
 /// takes longer gets its outcome from the successor.
 const SETTLE: Duration = Duration::from_millis(100);
-/// How long a voter may take to say that it runs, if another one can lead instead.
+/// Timeout of the liveness probe, if another voter can lead instead.
 const HELLO: Duration = Duration::from_millis(500);
 /// If a voter has missed this many more heartbeats than another one, it is asked last. It may have
-/// just stopped, and the hand-over would wait for it.
+/// just stopped, and the transfer would wait for it.
 const UNANSWERED_MAX: u32 = 3;
 
-/// Why leadership was not handed over.
+/// Why leadership was not transferred.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum HandOverError {
-    /// This node does not lead: there is nothing to hand over.
+    /// This node is not the leader.
     #[error("this node does not lead")]
     NotLeader,
     /// No other voter has this id.
     #[error("node {0} is not another voter of this cluster")]
     NotAVoter(RaftId),
-    /// No suitable voter answers and is nearly up to date.
+    /// No suitable voter responds and is nearly up to date.
     #[error(
-        "no other voter answers and is up to date; GET /v1/cluster shows how far each one is behind"
+        "no other voter responds and is up to date; GET /v1/cluster shows how far each one is behind"
     )]
     NobodyFit,
-    /// Another hand-over is under way.
-    #[error("leadership is already being handed over")]
+    /// Another transfer is in progress.
+    #[error("leadership is already being transferred")]
     UnderWay,
     /// The successor did not become the leader in time.
     #[error("the successor did not take over in time")]
@@ -60,11 +59,11 @@ pub enum HandOverError {
     ElectedAgain,
 }
 
-/// The voters that can lead next, the best one first. They answer and are nearly up to date.
-/// `usual`: how much longer than another one a voter may be silent.
+/// The voters that can lead next, the best one first. They respond and are nearly up to date.
+/// `tolerance`: how much longer than another one a voter may be silent.
 fn best_first(mut voters: Vec<MemberStatus>, usual: Duration) -> Vec<RaftId> {
     voters.retain(|it| it.answers() && it.lag_entries <= VOTER_LAG_MAX_ENTRIES);
-    // Compared with the newest answer, not with the clock: if this node was suspended, all answers
+    // Compared with the newest response, not with the clock: if this node was suspended, all responses
     // seem to be late.
     let freshest = voters.iter().filter_map(|it| it.silence).min();
     let latest = freshest.unwrap_or_default().saturating_add(usual);
@@ -75,7 +74,7 @@ fn best_first(mut voters: Vec<MemberStatus>, usual: Duration) -> Vec<RaftId> {
 }
 
 impl Leadership {
-    /// Hands leadership to `to`, or to the best voter. Waits until it leads, at most until
+    /// Transfers leadership to `to`, or to the best voter. Waits until it leads, at most until
     /// `deadline`, and returns the new leader.
     ///
     /// # Errors
@@ -91,7 +90,7 @@ impl Leadership {
             return Err(HandOverError::NotLeader);
         }
         let fit = self.successors(&status, to)?;
-        // This leader goes on while it waits for the answers.
+        // This leader keeps serving while it waits for the responses.
         let half = deadline.saturating_duration_since(Instant::now()) / 2;
         let patience = if to.is_some() { half } else { HELLO.min(half) };
         let mut running = self.those_that_run(&status, fit, patience).await;
@@ -133,8 +132,8 @@ impl Leadership {
         fit.first().copied().ok_or(HandOverError::NobodyFit)
     }
 
-    /// The voters that can lead next, the best one first: they answer and are nearly up to date.
-    /// Voters that have not answered just now come later, and voters that are short of space come
+    /// The voters that can lead next, the best one first: they respond and are nearly up to date.
+    /// Voters that have not responded just now come later, and voters that are low on space come
     /// last.
     pub(super) fn successors(
         &self,
@@ -150,8 +149,8 @@ impl Leadership {
         Ok(best_first(voters, usual))
     }
 
-    /// Asks each voter in `fit` whether its process runs. Returns the voters that run, and for each
-    /// one whether its answer was late. A slow voter can still lead.
+    /// Probes each eligible voter. Returns the voters that run, and for each
+    /// one whether its response was late. A slow voter can still lead.
     async fn those_that_run(
         &self,
         status: &Status,
@@ -176,7 +175,7 @@ impl Leadership {
     ) -> Result<RaftId, HandOverError> {
         self.raft.gate().settled(deadline.min(Instant::now() + SETTLE)).await;
         let me = self.raft.context().me.node;
-        // Any leader in a later term ends the hand-over, also this node: the gate was shut for this
+        // Any leader in a later term ends the transfer, also this node: the gate was closed for this
         // term only.
         let is_over = |status: &Status| status.term > before.term && status.leader.is_some();
         for to in successors {
@@ -187,7 +186,7 @@ impl Leadership {
             if self.raft.transfer_leadership(*to).await.is_err() {
                 break;
             }
-            // The successor first gets the entries that it lacks. If it has not begun an election
+            // The successor first gets the entries that it lacks. If it has not started an election
             // after this time, the next one is asked.
             let patience = self.raft.context().timing.election_timeout_min.saturating_mul(2);
             let status = self.raft.wait_for(deadline.min(Instant::now() + patience), is_over).await;
@@ -204,7 +203,7 @@ impl Leadership {
     }
 
     /// Opens the gate as soon as openraft accepts proposals again. It never does in a term in which
-    /// it was asked to hand over.
+    /// it was asked to transfer leadership.
     async fn reopen(&self, before: &Status) {
         let stop = self.raft.context().tasks.stop();
         let still = |status: &Status| status.role == Role::Leader && status.term == before.term;

@@ -1,11 +1,10 @@
-//! When a leader hands leadership over, and when a follower stands for election at once.
-//!
-//! A leader hands leadership over when it stops, when an operator asks for it, when its disk is
-//! slow or short of space, and when the preferred leader returns. A follower stands for election at
+//! When a leader transfers leadership, and when a follower campaigns at once.
+//! A leader transfers leadership when it stops, when an operator asks for it, when its disk is
+//! slow or low on space, and when the preferred leader returns. A follower campaigns at
 //! once when its leader's process is gone.
 //!
-//! `slow_disk` and `short_disk` only decide. One loop below gathers the facts for both, and does
-//! what they say.
+//! `slow_disk` and `low_space` are pure policies. One loop below collects observations for both and
+//! executes their decisions.
 
 mod absence;
 mod disk_observations;
@@ -31,9 +30,9 @@ use super::status::{Member, Role, Status};
 
 /// How often a leader checks whether its disk is a reason to let another node lead.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// How long a leader with a slow disk tries to hand leadership over.
+/// How long a leader with a slow disk tries to transfer leadership.
 const SLOW_HAND_OVER: Duration = Duration::from_secs(2);
-/// How long a leader that is short of disk space tries this with each voter.
+/// How long a leader that is low on disk space tries this with each voter.
 const SHORT_HAND_OVER: Duration = Duration::from_secs(1);
 
 /// The leadership of this node. Clones share state.
@@ -83,7 +82,7 @@ impl Leadership {
         let room_of = |node| self.disks.of(node).map(|space| space.room);
         let others = others.filter(|it| room_of(it.node).is_none_or(|it| it == SpaceLevel::Enough));
         let took = |it: &Arc<Member>| Some((it.node, followers.pace(it.node, now)?));
-        // A voter that was not asked yet may be short of space too.
+        // A voter that was not asked yet may be low on space too.
         let room = |node| Some((node, room_of(node)?));
         let successors = self.successors(&status, None).unwrap_or_default();
         Some(DiskObservations {
@@ -125,7 +124,7 @@ impl Leadership {
                         Err(error) => tracing::warn!(
                             event = "hand_over_failed",
                             %error,
-                            "still leading with a disk that is short of space"
+                            "still leading with a disk that is low on space"
                         ),
                     }
                 }
@@ -138,8 +137,8 @@ impl Leadership {
         self.raft.lease().saturating_mul(2).max(Duration::from_secs(1))
     }
 
-    /// The members as this leader sees them. Members that answered a message sent less than
-    /// `recent` ago count as answering now.
+    /// The members as this leader sees them. Members that responded to a message sent less than
+    /// `recent` ago count as responsive now.
     pub fn seen(&self, status: &Status, recent: Duration) -> Vec<MemberStatus> {
         let (followers, me) = (self.raft.followers(), self.raft.context().me.node);
         let (matched, now) = (self.raft.matched(), self.raft.now());

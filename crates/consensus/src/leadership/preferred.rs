@@ -3,7 +3,7 @@
 //!
 //! # Invariants
 //! - PL1 It gets leadership once for each return. So it does not undo a transfer by an operator, or
-//!   a hand-over because of its disk.
+//!   a transfer because of its disk.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ impl Leadership {
         let (this, tasks) = (self.clone(), &self.raft.context().tasks);
         let stop = tasks.stop();
         tasks.spawn("preferred-leader", OnError::StopNode, async move {
-            // Cancel-safe: the leader finishes a hand-over by itself.
+            // Cancel-safe: the leader finishes a transfer by itself.
             tokio::select! {
                 () = this.reclaim_after_each_return() => {}
                 () = stop.requested() => {}
@@ -72,7 +72,7 @@ impl Leadership {
         self.raft.leader_now(status).filter(|_| is_ready)
     }
 
-    /// Whether the leader has tried to hand over.
+    /// Whether the leader has tried to transfer leadership.
     async fn request_leadership(&self, leader: &Member) -> bool {
         let context = self.raft.context();
         let (cluster_id, raft_id) = (context.me.cluster.to_string(), context.me.node.get());

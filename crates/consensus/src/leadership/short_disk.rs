@@ -1,14 +1,14 @@
-//! Decides when a leader that is short of disk space lets a voter with more space lead.
+//! Decides when a leader that is low on disk space lets a voter with more space lead.
 
 use std::time::Duration;
 
 use super::disk_observations::{Action, DiskObservations};
 use crate::followers::SpaceLevel;
 
-/// How often a leader that is short of space tries to let another node lead.
+/// How often a leader that is low on space tries to let another node lead.
 const HAND_OVER_EVERY: Duration = Duration::from_secs(10);
 
-/// When a leader that is short of space last tried to let another node lead.
+/// When a leader that is low on space last tried to let another node lead.
 #[derive(Default)]
 pub(super) struct ShortDisk(Option<Duration>);
 

@@ -5,7 +5,7 @@
 //! for entries, and how long each follower takes to acknowledge them, network included.
 //!
 //! # Invariants
-//! - SD1 Leadership does not go back and forth. The successor must be [`CLEARLY`] times faster for
+//! - Leadership does not go back and forth. The successor must be [`CLEARLY`] times faster for
 //!   [`SUSTAINED`], and a new leader keeps leadership for [`TENURE`].
 
 use std::time::Duration;
@@ -18,7 +18,7 @@ use super::disk_observations::{Action, DiskObservations};
 const CLEARLY: u32 = 4;
 /// How long the difference must last.
 const SUSTAINED: Duration = Duration::from_secs(3);
-/// How long a leader leads at least, before it hands over because of its disk.
+/// How long a leader leads at least, before it transfers leadership because of its disk.
 const TENURE: Duration = Duration::from_secs(10);
 
 /// Since when this node leads, and since when its disk is slow.
@@ -30,7 +30,7 @@ pub(super) struct SlowDisk {
 }
 
 impl SlowDisk {
-    /// `bound`: a disk that takes this long is slow. Zero turns this off.
+    /// `threshold`: a disk that takes this long is slow. Zero turns this off.
     pub(super) fn decide(
         &mut self,
         facts: &DiskObservations,
@@ -50,13 +50,13 @@ impl SlowDisk {
         if !is_time {
             return None;
         }
-        // If the hand-over fails, the next one comes after another `TENURE`.
+        // If the transfer fails, the next one comes after another minimum tenure.
         *self = Self::default();
         Some(Action::LeaveSlowDisk { to, took: facts.took })
     }
 }
 
-/// The fastest of `others`, if this node's disk takes `bound` or longer and that one is clearly
+/// The fastest of `others`, if this node's disk takes `threshold` or longer and that one is clearly
 /// faster.
 fn clearly_faster(own: Duration, others: &[(RaftId, Duration)], bound: Duration) -> Option<RaftId> {
     let (node, took) = others.iter().min_by_key(|(_, took)| *took)?;

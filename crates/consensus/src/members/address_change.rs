@@ -1,15 +1,15 @@
 //! How members find each other after their addresses have changed.
 //!
 //! A member asks all other members that it can find whether it is still a member, and tells them
-//! its address. It does so when it starts, when it hears no leader, and when its address is not the
+//! its address. It does so when it starts, when it has no contact with a leader, and when its address is not the
 //! one in the membership. Each member that is asked checks the address: it is right if the same
-//! process answers there. From then on, messages go to the new address. So a leader can be elected
-//! even if all members have moved. When every member that answers agrees, the leader writes the
+//! process responds there. From then on, messages go to the new address. So a leader can be elected
+//! even if all members have moved. When every member that responds agrees, the leader writes the
 //! address into the membership.
 //!
 //! # Invariants
-//! - MO1 An address counts only if the member with that id answers there.
-//! - MO2 If two processes have the same id, the known one continues and the other one ends.
+//! - An address counts only if the member with that id responds there.
+//! - If two processes have the same id, the known one continues and the other one exits.
 //!   Otherwise a copy of a data directory could vote a second time.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -156,12 +156,12 @@ impl Cluster {
             tending.rumours.extend(rumours.take(RUMOURS_MAX));
         }
         drop(asked);
-        // The members answer in any order, and the same doubts are logged once.
+        // The members respond in any order, and the same objections are logged once.
         doubts.sort();
         let doubts = (!doubts.is_empty()).then(|| doubts.join("; "));
         self.note_missing(status, |node| found.contains_key(&node), &silent, doubts.as_deref());
         for (node, urls) in &found {
-            // A member that answers at its known address has not moved.
+            // A member that responds at its known address has not moved.
             let known = self.inner.raft.addresses().of(*node);
             let is_there = known.is_some_and(|known| urls.contains(&&known));
             // At an address of `join` there may be a load balancer, and another member each time.
@@ -174,7 +174,7 @@ impl Cluster {
         self.settle(place, believers > 0 || is_alone, doubts, tending);
     }
 
-    /// Records which members do not answer: without a leader, this node is waiting for them.
+    /// Records which members do not respond: without a leader, this node is waiting for them.
     fn note_missing(
         &self,
         status: &Status,
@@ -188,7 +188,7 @@ impl Cluster {
         let has_begun = !voters.is_empty();
         if !has_begun {
             if identity.founder {
-                // The founder reports more exactly what is missing.
+                // The bootstrap node reports more exactly what is missing.
                 return;
             }
             voters.extend(identity.members.iter().map(|one| (one.node, &one.name, &one.url)));
@@ -207,15 +207,14 @@ impl Cluster {
         }
         self.wait_for_others(&match missing.as_slice() {
             [] if has_begun => format!(
-                "all {all} voters answer. An election takes a few seconds; if there is still no \
+                "all {all} voters respond. An election takes a few seconds; if there is still no \
                  leader then, run bitacora doctor"
             ),
-            [] => "this node has no entry of the cluster yet. If this lasts, either the founder \
-                   still waits for other members, or the leader cannot reach this node at the URL \
+            [] => "this node has no entry of the cluster yet. If this lasts, either the bootstrap node still waits for other members, or the leader cannot reach this node at the URL \
                    in its option advertise"
                 .to_owned(),
             missing => format!(
-                "{answer} of {all} voters answer, and {majority} are a majority; missing: {}. \
+                "{answer} of {all} voters respond, and {majority} are a majority; missing: {}. \
                  Check that they run, and the network. A node with a new address finds the others \
                  by its peers or its join",
                 missing.join(", ")
@@ -235,7 +234,7 @@ impl Cluster {
         }
     }
 
-    /// What this node waits for while it has no leader, as a text.
+    /// What this node waits for while it has no leader, as text.
     pub fn waits_for(&self) -> String {
         self.inner.waits_for.borrow().clone()
     }
@@ -302,7 +301,7 @@ impl Cluster {
                 event = "member_found",
                 raft_id = node.get(),
                 %url,
-                "a member answers at a new address"
+                "a member responds at a new address"
             );
         }
     }
@@ -376,7 +375,7 @@ impl Cluster {
                 Ok(())
             }
             Ok(there) => {
-                Err(AddressRejection::NotThere(format!("{} answers at {url}", there.node)))
+                Err(AddressRejection::NotThere(format!("{} responds at {url}", there.node)))
             }
             Err(error) => Err(AddressRejection::NotThere(format!("{url}: {error}"))),
         }

@@ -1,5 +1,4 @@
-//! Where this node is reached, where the other members may be according to its options, and why it
-//! may have to leave.
+//! This node's advertised addresses, its configured peers, and the reasons for its removal.
 
 use bitacora_config::{Bootstrap, JoinAs, NodeConfig};
 use bitacora_types::{Instance, NodeUrl};
@@ -69,13 +68,13 @@ pub enum RemovalReason {
         /// The address of that process, and the node that said so.
         at: String,
     },
-    /// Its data must be set aside, and it joins again.
+    /// Its data must be quarantined, and it joins again.
     Anew(RejoinPlan),
     /// It was elected although its disk has lost entries, so it must restart.
     Elected,
 }
 
-/// How a node joins again after its data was set aside.
+/// How a node joins again after its data was quarantined.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RejoinPlan {
     /// What is wrong with its data.

@@ -1,12 +1,12 @@
-//! Changes of the members, on the leader: admits nodes, lets them vote, removes them.
+//! Membership changes on the leader: admission, promotion and removal.
 //!
 //! There is one change at a time. A change of the voters goes through a joint membership, and the
 //! leader takes the second step. If the leader fails before that, the next leader finishes the
-//! change (`tending`).
+//! change (`reconcile`).
 //!
 //! # Invariants
-//! - CH1 A change is proposed only if its `plan` allows it.
-//! - CH2 A node is told that it was admitted only after the admission is committed. It is told that
+//! - A change is proposed only if its `plan` allows it.
+//! - A node is told that it was admitted only after the admission is committed. It is told that
 //!   it was removed only by a node with a committed membership from after it joined.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +26,7 @@ use crate::raft::{
 };
 use crate::status::Role;
 
-/// How long a change may take if no operator has asked for it. It is tried again.
+/// Timeout of a change that no operator requested. Such a change is retried.
 pub(super) const RETRIED_WITHIN: Duration = Duration::from_secs(4);
 
 /// Why a change was not made.
@@ -47,7 +47,7 @@ pub enum ChangeError {
     )]
     OldRelease,
     /// There is one change at a time.
-    #[error("another change of the members is under way; try again when it has ended")]
+    #[error("another membership change is in progress; retry when it has finished")]
     InProgress,
     /// There is no member with that name.
     #[error(transparent)]
@@ -56,12 +56,11 @@ pub enum ChangeError {
     #[error("{}", .0.why_not())]
     Refused(Box<Plan>),
     /// This node leads and is to be removed, but no other node took over.
-    #[error("this node leads and could not hand leadership over: {0}")]
+    #[error("this node leads and could not transfer leadership: {0}")]
     CannotHandOver(HandOverError),
     /// It was proposed, but is not committed yet.
     #[error(
-        "the change was proposed, but is not committed yet: {0}. It completes by itself when a \
-         majority answers; GET /v1/cluster/members shows whether it was made"
+        "the change was proposed, but is not committed yet: {0}. It completes by itself when a majority responds; GET /v1/cluster/members shows whether it was made"
     )]
     Unknown(String),
 }
@@ -76,7 +75,7 @@ pub struct Changed {
 }
 
 impl Cluster {
-    /// What a change would do. Waits for answers of the members if necessary, at most until
+    /// What a change would do. Waits for responses of the members if necessary, at most until
     /// `deadline`.
     ///
     /// # Errors
@@ -84,7 +83,7 @@ impl Cluster {
     pub async fn plan(&self, change: &Change, deadline: Instant) -> Result<Plan, ChangeError> {
         let began = Instant::now();
         let deadline = deadline.min(began + self.inner.leadership.patience());
-        // A live member answers one of the next heartbeats. A dead one must not delay a change that
+        // A live member responds to one of the next heartbeats. A dead one must not delay a change that
         // is allowed without it.
         let heard_all =
             began + self.inner.raft.context().timing.heartbeat_interval.saturating_mul(3);
@@ -96,7 +95,7 @@ impl Cluster {
             if status.role != Role::Leader || !is_member {
                 return Err(ChangeError::NotLeader);
             }
-            // A member that answered a moment ago may be dead by now. So only answers to messages
+            // A member that responded a moment ago may be dead by now. So only responses to messages
             // that were sent since then count.
             let seen = self.inner.leadership.seen(&status, began.elapsed());
             let plan = plan::plan(change, &seen)?;
@@ -154,7 +153,7 @@ impl Cluster {
     }
 
     /// Plans a change and proposes it. While an earlier change is not committed, does both again:
-    /// the plan may be different after that change. The caller must be [`Self::alone`].
+    /// the plan may be different after that change. The caller must hold the guard of [`Self::alone`].
     async fn carry_out(
         &self,
         change: &Change,
@@ -212,7 +211,7 @@ impl Cluster {
         members: &StoredMembership,
         deadline: Instant,
     ) -> Result<Index, ChangeError> {
-        tracing::info!(event = "change_resumed", "finishing an earlier change of the members");
+        tracing::info!(event = "change_resumed", "finishing an earlier membership change");
         let nothing = ChangeMembers::AddVoterIds(BTreeSet::new());
         self.apply_change(nothing, members, deadline).await.map_err(|error| match error {
             ChangeError::Deposed => ChangeError::NotLeader,
@@ -220,7 +219,7 @@ impl Cluster {
         })
     }
 
-    /// Waits until no other change is under way. Until the guard is dropped, none begins.
+    /// Waits until no other change is in progress. Until the guard is dropped, none starts.
     pub(crate) async fn alone(&self, deadline: Instant) -> Result<MutexGuard<'_, ()>, ChangeError> {
         let waited = tokio::time::timeout_at(deadline, self.inner.changing.lock()).await;
         waited.map_err(|_| ChangeError::InProgress)

@@ -1,5 +1,5 @@
-//! Answers questions from other nodes: who this node is, whether a node may join or vote, and
-//! whether it was removed.
+//! Handles control requests from other nodes: identification, admission, promotion and membership
+//! checks.
 
 use std::sync::Arc;
 
@@ -33,7 +33,7 @@ impl Cluster {
         }
     }
 
-    /// Answers a question. Questions have no envelope.
+    /// Handles a control request. These have no envelope.
     pub(crate) async fn answer(&self, body: Bytes) -> Result<Bytes, Refusal> {
         let (identity, known) = (&self.inner.identity, self.own_response());
         let cluster = identity.cluster.to_string();
@@ -154,8 +154,7 @@ impl Cluster {
         ControlResponse { joined_at, members: self.written_members(), ..known }
     }
 
-    /// Why a node at `url` would not find all members: one has an address that leads to the machine
-    /// that uses it.
+    /// Why a node at `url` could not reach all members: one advertises a loopback address.
     pub(super) fn hidden_from(&self, url: &NodeUrl) -> Option<String> {
         let members = self.inner.raft.members();
         let hidden = members.iter().find(|member| member.url.is_loopback());
@@ -167,7 +166,7 @@ impl Cluster {
     }
 
     /// Asks the node that wants to join at the address that it gives. Returns the newest format
-    /// that it knows, or why it cannot be admitted: another node answers there, or none.
+    /// that it knows, or why it cannot be admitted: another node responds there, or none.
     async fn visit(&self, name: &NodeName, url: &NodeUrl) -> Result<Format, String> {
         let next = format!(
             "start {name} with --advertise and a URL at which the other nodes reach it, not {url}"
@@ -176,8 +175,8 @@ impl Cluster {
             Ok(there) if there.node == name.as_str() && there.cluster_id.is_none() => {
                 Ok(there.format())
             }
-            Ok(there) => Err(format!("{} answers at {url}, not {name}; {next}", there.node)),
-            Err(error) => Err(format!("no answer from {url}: {error}; {next}")),
+            Ok(there) => Err(format!("{} responds at {url}, not {name}; {next}", there.node)),
+            Err(error) => Err(format!("no response from {url}: {error}; {next}")),
         }
     }
 

@@ -25,8 +25,8 @@ pub struct UnjoinedNode {
 /// Why a node cannot be invited.
 #[derive(Debug, thiserror::Error)]
 pub enum InviteError {
-    /// It does not answer.
-    #[error("{url} does not answer: {error}; start the node with --join wait, then try again")]
+    /// It does not respond.
+    #[error("{url} does not respond: {error}; start the node with --join wait, then try again")]
     Silent {
         /// Its URL.
         url: NodeUrl,
@@ -52,7 +52,7 @@ pub enum InviteError {
     Declined {
         /// Its URL.
         url: NodeUrl,
-        /// Its answer.
+        /// Its response.
         error: PeerError,
     },
     /// A member advertises a loopback URL, at which the node could not reach it.
@@ -65,6 +65,9 @@ pub enum InviteError {
 
 impl Cluster {
     /// Asks a node that is not a member for its name.
+    ///
+    /// # Errors
+    /// Returns an error if the node is unreachable, or already belongs to this or another cluster.
     pub async fn visitor(&self, url: &NodeUrl) -> Result<UnjoinedNode, InviteError> {
         let answer = ask(&*self.inner.raft.context().transport, url, &ControlRequest::Hello).await;
         let silent = |error| InviteError::Silent { url: url.clone(), error };
@@ -82,6 +85,10 @@ impl Cluster {
 
     /// Invites a node that waits for an invitation, and waits until it is a member. Returns the
     /// index of a membership that contains it.
+    ///
+    /// # Errors
+    /// Returns an error if the node could not reach a member's loopback URL, or declines. After
+    /// [`InviteError::Late`] it may still join.
     pub async fn invite(
         &self,
         visitor: &UnjoinedNode,
@@ -141,7 +148,7 @@ impl Cluster {
                     )
                 }
             };
-            // Cancel-safe: the questions change nothing on any node.
+            // Cancel-safe: the requests change nothing on any node.
             let answers = tokio::select! {
                 answers = join_all(urls.iter().map(hello)) => answers,
                 () = stop.requested() => return Ok::<(), StartError>(()),

@@ -1,4 +1,4 @@
-//! The members of the cluster: how it begins, and how nodes join, move, vote and leave.
+//! Cluster membership: bootstrap, joining, address changes, promotion and removal.
 
 mod address_change;
 pub mod addresses;
@@ -41,9 +41,9 @@ struct Inner {
     may_vote_alone: AtomicBool,
     /// Held while the members change: one change at a time.
     changing: tokio::sync::Mutex<()>,
-    /// What this node waits for while it has no leader, as a text.
+    /// What this node waits for while it has no leader, as text.
     waits_for: watch::Sender<String>,
-    /// Set when this node learns that it must end.
+    /// Set when this node learns that it must exit.
     dismissed: watch::Sender<Option<RemovalReason>>,
 }
 
@@ -70,7 +70,7 @@ impl Cluster {
         Self { inner: Arc::new(inner) }
     }
 
-    /// Starts the tasks that look after this node's membership.
+    /// Starts the tasks that maintain this node's membership.
     pub(super) fn watch(&self) {
         self.watch_own_disk();
         self.tend();

@@ -1,10 +1,10 @@
-//! What a change of the members would do, and the objections to it. No I/O, no openraft.
+//! What a membership change would do, and the objections to it. No I/O, no openraft.
 //!
-//! `change` carries a plan out; `--dry-run` only shows it.
+//! `change` executes a plan; `--dry-run` only shows it.
 //!
 //! # Invariants
 //! - PL1 A change that a majority of the present voters cannot commit is never tried.
-//! - PL2 A change after which no majority would answer must be forced.
+//! - PL2 A change after which no majority would respond must be forced.
 //! - PL3 No change leaves a cluster without a voter.
 
 use std::collections::BTreeSet;
@@ -17,7 +17,7 @@ use crate::followers::{ClusterHealth, Liveness, MemberStatus, SpaceLevel};
 /// A learner that lacks more entries than this has not caught up.
 pub const LAG_MAX_ENTRIES: u64 = 1_000;
 
-/// A change of the members, which are given by their names.
+/// A membership change, which are given by their names.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
     /// Admits a node as a learner.
@@ -57,7 +57,7 @@ pub enum Change {
 /// An objection to a change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Objection {
-    /// The reason, as a text.
+    /// The reason, as text.
     pub why: String,
     /// Whether the change can be forced.
     pub may_be_forced: bool,
@@ -66,7 +66,7 @@ pub struct Objection {
 /// What a change would do.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// The change, as a text.
+    /// The change, as text.
     pub change: String,
     /// The cluster before the change.
     pub before: ClusterHealth,
@@ -170,7 +170,7 @@ impl Plan {
                 self.object(
                     false,
                     format!(
-                        "a member called {name} answers; give the new node another name, or stop \
+                        "a member called {name} responds; give the new node another name, or stop \
                          the old one first"
                     ),
                 );
@@ -210,7 +210,7 @@ impl Plan {
         for old in found.iter().filter(|member| member.is_voter) {
             if !old.is_silent() {
                 let why = format!(
-                    "another voter called {name} answers, and only a lost voter can be replaced \
+                    "another voter called {name} responds, and only a lost voter can be replaced \
                      like this; stop one of the two"
                 );
                 self.object(false, why);
@@ -246,7 +246,7 @@ impl Plan {
             self.removes_leader |= member.is_leader;
         }
         if self.removes_leader {
-            self.notes.push(format!("{name} leads: it hands leadership over first"));
+            self.notes.push(format!("{name} leads: it transfers leadership first"));
         }
         Ok(members.iter().filter(|member| member.name != *name).cloned().collect())
     }
@@ -274,7 +274,7 @@ impl Plan {
         };
         if voter.is_leader {
             self.removes_leader = true;
-            self.notes.push(format!("{old} leads: it hands leadership over first"));
+            self.notes.push(format!("{old} leads: it transfers leadership first"));
         }
         self.removed_voters.insert(voter.node);
         self.check_caught_up(learner);
@@ -294,7 +294,7 @@ impl Plan {
     fn check_caught_up(&mut self, learner: &MemberStatus) {
         let name = &learner.name;
         if !learner.answers() {
-            self.object(true, format!("{name} does not answer"));
+            self.object(true, format!("{name} does not respond"));
         } else if !learner.has_room() {
             self.object(true, format!("the disk of {name} is full"));
         } else if learner.lag_entries > LAG_MAX_ENTRIES {
@@ -312,7 +312,7 @@ impl Plan {
             self.object(
                 false,
                 format!(
-                    "{} of {} voters answer, are up to date and have disk space, and {} are a \
+                    "{} of {} voters respond, are up to date and have disk space, and {} are a \
                      majority: no change is possible until more of them are back",
                     before.answering,
                     before.voters.len(),
@@ -328,7 +328,7 @@ impl Plan {
             self.object(
                 true,
                 format!(
-                    "afterwards {} of {} voters would answer, be up to date and have disk space, \
+                    "afterwards {} of {} voters would respond, be up to date and have disk space, \
                      and {} are a majority: writes would stop",
                     after.answering,
                     after.voters.len(),
@@ -339,7 +339,7 @@ impl Plan {
         if after.may_fail() < before.may_fail() {
             let (less, more) = (after.may_fail(), before.may_fail());
             self.notes.push(format!(
-                "afterwards {less} more voters may fail before writes stop, now {more}"
+                "afterwards {less} more voter failures can be tolerated, now {more}"
             ));
         }
         if after.voters.len() != before.voters.len() && after.voters.len().is_multiple_of(2) {
@@ -353,7 +353,7 @@ impl Plan {
     }
 }
 
-/// A node that joins counts as answering, because it has asked to be admitted.
+/// A node that joins counts as responsive, because it has asked to be admitted.
 fn newcomer(name: &NodeName, node: RaftId, is_voter: bool) -> MemberStatus {
     MemberStatus {
         node,
@@ -395,7 +395,7 @@ mod tests {
         assert!(
             risky
                 .why_not()
-                .contains("1 of 2 voters would answer, be up to date and have disk space, and 2")
+                .contains("1 of 2 voters would respond, be up to date and have disk space, and 2")
         );
     }
 
@@ -403,7 +403,7 @@ mod tests {
     fn nothing_is_tried_that_a_majority_cannot_commit_pl1() {
         let stuck = remove("n3", "n1* n2! n3!");
         assert!(!stuck.is_allowed(true), "force does not make a majority");
-        assert!(stuck.why_not().contains("1 of 3 voters answer"), "{}", stuck.why_not());
+        assert!(stuck.why_not().contains("1 of 3 voters respond"), "{}", stuck.why_not());
     }
 
     #[test]

@@ -1,5 +1,5 @@
 //! What a member does for its own membership while it runs: a leader finishes changes, a learner
-//! asks to vote, and every member notices if it was removed.
+//! requests promotion, and every member notices if it was removed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::status::{Role, Status};
 const TEND_INTERVAL: Duration = Duration::from_millis(200);
 /// How often a learner logs its progress.
 const TELL_INTERVAL: Duration = Duration::from_secs(2);
-/// A learner that lacks at most this many entries asks to vote. The leader decides.
+/// A learner that lacks at most this many entries requests promotion. The leader decides.
 const NEARLY_ENTRIES: u64 = 1_000;
 /// How often a node without a leader asks whether it is still a member.
 const ASK_STANDING: Duration = Duration::from_secs(1);
@@ -33,7 +33,7 @@ pub(super) struct Reconciler {
     refused: Option<String>,
     /// Another address than this node's own guess that also leads to this node.
     pub(super) leads_here: Option<NodeUrl>,
-    /// The address at which all members that answer have found this node.
+    /// The address at which all members that respond have found this node.
     pub(super) agreed: Option<MemberAddress>,
     /// Why some of them did not find it.
     pub(super) doubts: Option<String>,
@@ -57,7 +57,7 @@ impl Reconciler {
 }
 
 impl Cluster {
-    /// Starts to look after this node's membership.
+    /// Spawns the membership reconciliation task.
     pub(super) fn tend(&self) {
         let (this, stop) = (self.clone(), self.inner.raft.context().tasks.stop());
         let mut tending = Reconciler::new(self.inner.raft.now());
@@ -104,7 +104,7 @@ impl Cluster {
         }
     }
 
-    /// A learner logs its progress, and asks to vote when it has nearly caught up.
+    /// A learner logs its progress, and requests promotion when it has nearly caught up.
     async fn ask_to_vote(&self, status: &Status, tending: &mut Reconciler) {
         let identity = &self.inner.identity;
         let Some(leader) = status.leader() else { return };

@@ -29,7 +29,7 @@ impl Raft {
     /// The voters that have the entry of `committed` on disk by now, ordered by name, and how many
     /// voters are a majority.
     pub fn acks(&self, committed: &Committed) -> (Vec<Ack>, usize) {
-        // Kept, so that no newer membership is recorded before this one.
+        // Held, so that no newer membership is recorded before this one.
         let metrics = self.metrics();
         let reached = self.inner.followers.all_reached(committed.position);
         let has = |node| reached(node).is_some();

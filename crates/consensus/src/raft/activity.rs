@@ -1,5 +1,5 @@
-//! What has just happened on this node: its newest writes as a leader, and the votes that it has
-//! asked for. Only people look at this; no decision depends on it.
+//! This node's recent writes as a leader and its vote requests. For display only: no decision
+//! depends on it.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -30,7 +30,7 @@ impl RecentWrites {
     }
 }
 
-/// What has just happened on a node, the oldest first. Times are on its monotonic clock.
+/// A node's recent activity, oldest first. Times are on its monotonic clock.
 #[derive(Debug, Clone)]
 pub struct Activity {
     /// The newest writes that it has proposed in its current term.
@@ -43,10 +43,10 @@ pub struct Activity {
     pub heartbeats: u64,
 }
 
-/// The way of an applied write to each voter.
+/// The replication timeline of an applied write.
 #[derive(Debug, Clone)]
 pub struct WriteTimeline {
-    /// Its place in the log.
+    /// Its log position.
     pub position: Position,
     /// When it reached each step on the leader.
     pub phases: Phases,
@@ -58,14 +58,14 @@ pub struct WriteTimeline {
 }
 
 impl Raft {
-    /// What has just happened on this node.
+    /// This node's recent activity.
     pub fn activity(&self) -> Activity {
         let (followers, term) = (&self.inner.followers, self.status().term);
         let writes = lock(&self.inner.recent_writes.0).clone();
         // The acknowledgements of earlier terms are soon forgotten.
         let writes = writes.into_iter().filter(|(position, _)| position.term == term);
         let writes = writes.map(|(position, phases)| self.journey(position, phases));
-        // After changes of the members, the voters of today may not be those that committed it.
+        // After membership changes, the current voters may not be those that committed it.
         let has_majority = |write: &WriteTimeline| {
             write.acks.iter().filter(|(ack, _)| ack.after.is_some()).count() >= write.quorum
         };

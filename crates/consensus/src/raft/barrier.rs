@@ -1,8 +1,8 @@
-//! Read barriers: one question to a majority for all reads that come at the same time.
+//! Read barriers: concurrent reads share one quorum round trip.
 //!
-//! A read is linearizable if a majority confirms the leader after the read has come (Raft's
-//! `ReadIndex`, Ongaro's thesis §6.4). All reads that come before the question is asked share its
-//! answer. While one question is asked, the reads for the next one gather.
+//! A read is linearizable if a majority confirms the leader after the read arrived (Raft's
+//! `ReadIndex`, Ongaro's thesis §6.4). All reads that arrive before a round starts share its
+//! result. While one round is in flight, reads accumulate for the next.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -13,25 +13,24 @@ use tokio::time::timeout;
 
 use super::error::BarrierError;
 
-/// How long a question waits for the answer to the previous one.
+/// How long a round waits for the previous one to finish.
 const GATHER_MAX: Duration = Duration::from_millis(5);
 
 type BarrierAnswer = Result<(), BarrierError>;
-/// The reads that share an answer. One read asks the question. If this read is cancelled, another
-/// read asks again.
+/// The reads that share a result. One read runs the round; if it is cancelled, another retries.
 type Round = Arc<OnceCell<BarrierAnswer>>;
 
-/// See the documentation of the module.
+/// Batches concurrent reads into `ReadIndex` rounds.
 #[derive(Default)]
 pub(super) struct Barriers {
-    /// New reads join this round. `None` until a read comes after the last question.
+    /// New reads join this round. `None` until a read arrives after the last round started.
     next: Mutex<Option<Round>>,
-    /// Held while a question is asked.
+    /// Held while a round is in flight.
     turn: tokio::sync::Mutex<()>,
 }
 
 impl Barriers {
-    /// Joins the round whose question was not asked yet, or creates one.
+    /// Joins the round that has not started yet, or creates one.
     pub(super) fn join<F>(&self, ask: impl FnOnce() -> F) -> impl Future<Output = BarrierAnswer>
     where
         F: Future<Output = BarrierAnswer>,
@@ -44,7 +43,7 @@ impl Barriers {
                     // First, other requests that have already come can join.
                     tokio::task::yield_now().await;
                     let _turn = timeout(GATHER_MAX, self.turn.lock()).await;
-                    // A read that comes from now on needs another question.
+                    // A read that arrives from now on needs another round.
                     lock(&self.next).take_if(|next| Arc::ptr_eq(next, &round));
                     ask().await
                 })
@@ -78,12 +77,12 @@ mod tests {
         let third = join();
         let mut fourth = Box::pin(join());
         assert!(futures_util::poll!(&mut fourth).is_pending(), "others can join");
-        assert!(futures_util::poll!(&mut fourth).is_pending(), "the question was asked");
+        assert!(futures_util::poll!(&mut fourth).is_pending(), "the round has started");
         let fifth = join();
         assert_eq!(asked.load(Ordering::Relaxed), 2);
         let sixth = join();
         let answers = tokio::join!(third, fourth, fifth, sixth);
         assert_eq!(answers, (Ok(()), Ok(()), Ok(()), Ok(())));
-        assert_eq!(asked.load(Ordering::Relaxed), 3, "the last two came while it was asked");
+        assert_eq!(asked.load(Ordering::Relaxed), 3, "the last two arrived while it was in flight");
     }
 }

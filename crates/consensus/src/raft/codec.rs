@@ -1,7 +1,6 @@
 //! The binary format of entries, votes and memberships, for the log, the network and snapshots.
 //! `docs/formats.md` describes it. `messages` has the format of messages between nodes.
-//!
-//! Every message begins with a version byte. Numbers are little endian. Decoding checks every
+//! Every message starts with a version byte. Numbers are little endian. Decoding checks every
 //! length before it reads, refuses bytes that are left over, and never panics.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,8 +26,8 @@ pub enum CodecError {
     /// There are more bytes after the end.
     #[error("{0} bytes are left over")]
     Trailing(usize),
-    /// A newer program has written them.
-    #[error("version {found} is unknown; this program knows version {VERSION} and may be too old")]
+    /// A newer release has written them.
+    #[error("version {found} is unknown; this release knows version {VERSION} and may be too old")]
     Version {
         /// The version byte.
         found: u8,
@@ -293,7 +292,7 @@ pub(super) fn decode_log_id(mut bytes: Bytes) -> Result<LogId> {
     finish(&bytes, id)
 }
 
-/// What a snapshot covers. It is stored in the snapshot's file, and sent with each part.
+/// What a snapshot covers. It is stored in the snapshot's file, and sent with each chunk.
 pub(crate) fn encode_snapshot_meta(meta: &SnapshotMeta) -> Bytes {
     let mut out = versioned(256);
     put_optional_log_id(&mut out, meta.last_log_id);
@@ -460,7 +459,7 @@ mod tests {
                     "snapshot_answer" | "snapshot_decoding" => decode_arrival(cut).is_err(),
                     "log_id" => decode_log_id(cut).is_err(),
                     "vote" => decode_vote(cut).is_err(),
-                    // The bytes of a part have no length of their own: they end with the message.
+                    // The bytes of a chunk have no length of their own: they end with the message.
                     "snapshot_chunk" => decode_chunk(cut).is_err() || length >= bytes.len() - 4,
                     _ => decode_append_response(cut).is_err(),
                 };

@@ -1,7 +1,7 @@
 //! The errors of consensus, and what they prove.
 //!
 //! openraft returns `ForwardToLeader` only if it has not put a proposal into the log: this node
-//! does not lead, hands leadership over, or has lost its majority. Nothing happened, and nothing
+//! does not lead, transfers leadership, or has lost its majority. Nothing happened, and nothing
 //! will. Any other error of `client_write` proves nothing, not even that the entry was removed from
 //! this node's log: another node may have it and commit it. That is [`ProposeError::Unknown`].
 
@@ -19,17 +19,17 @@ pub use bitacora_wal::WalError;
 /// Why consensus could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The log is damaged or belongs to another node, or the disk failed.
+    /// The log is corrupt or belongs to another node, or the disk failed.
     #[error(transparent)]
     Wal(#[from] WalError),
-    /// The identity is damaged, or the disk failed.
+    /// The identity is corrupt, or the disk failed.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The disk failed in another place.
+    /// Any other disk error.
     #[error("the disk failed: {0}")]
     Io(#[from] io::Error),
-    /// A snapshot is damaged.
-    #[error("the snapshot {file} is damaged: {why}")]
+    /// A snapshot is corrupt.
+    #[error("the snapshot {file} is corrupt: {why}")]
     Snapshot {
         /// The file.
         file: String,
@@ -47,8 +47,8 @@ pub enum StartError {
         /// What this release does not know.
         why: String,
     },
-    /// The timing options do not fit together.
-    #[error("the timing options do not fit together: {0}")]
+    /// The timing options are inconsistent.
+    #[error("the timing options are inconsistent: {0}")]
     Config(String),
     /// openraft would not start.
     #[error("consensus could not start: {0}")]
@@ -57,7 +57,7 @@ pub enum StartError {
 
 impl StartError {
     /// The error for a snapshot that cannot be read: either the disk failed, or the file is
-    /// damaged.
+    /// corrupt.
     pub(super) fn of_snapshot(file: String, error: &io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => {
@@ -75,7 +75,7 @@ pub enum ProposeError {
     /// It may be in the log and may be applied later.
     #[error("the outcome of the proposal is unknown: {0}")]
     Unknown(String),
-    /// This node does not lead, or hands leadership over. The proposal is not in the log, and
+    /// This node does not lead, or transfers leadership. The proposal is not in the log, and
     /// nothing happened.
     #[error("not proposed: {0}")]
     NotProposed(String),
@@ -88,23 +88,23 @@ pub enum ProposeError {
     NotUpgraded {
         /// They run an older release.
         old: Vec<NodeName>,
-        /// They have not answered the leader yet.
+        /// They have not responded to the leader yet.
         silent: Vec<NodeName>,
     },
-    /// Consensus has stopped; the node is about to end.
+    /// Consensus has stopped; the node is about to exit.
     #[error("consensus has stopped: {0}")]
     Stopped(String),
 }
 
 impl ProposeError {
-    /// While leadership is handed over, no proposal is accepted.
+    /// While leadership is transferred, no proposal is accepted.
     pub(super) fn handing_over() -> Self {
-        Self::NotProposed("this node is handing leadership over".to_owned())
+        Self::NotProposed("this node is transferring leadership".to_owned())
     }
 
-    /// There was no answer before the deadline.
+    /// There was no response before the deadline.
     pub fn late() -> Self {
-        Self::Unknown("a majority did not answer within the timeout".to_owned())
+        Self::Unknown("a majority did not respond within the timeout".to_owned())
     }
 }
 
@@ -143,7 +143,7 @@ pub enum BarrierError {
     /// A majority did not confirm this node's leadership.
     #[error("no majority confirmed the leadership: {0}")]
     NoQuorum(String),
-    /// Consensus has stopped; the node is about to end.
+    /// Consensus has stopped; the node is about to exit.
     #[error("consensus has stopped: {0}")]
     Stopped(String),
 }
@@ -163,13 +163,13 @@ impl From<RaftError<TypeConfig, LinearizableReadError<TypeConfig>>> for BarrierE
 /// Why entries cannot be read from the log.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadLogError {
-    /// They were purged: the log begins later.
+    /// They were purged: the log starts later.
     #[error("the log begins at index {first}")]
     Trimmed {
         /// The first index that can be read.
         first: Index,
     },
-    /// The log is damaged or the disk failed.
+    /// The log is corrupt or the disk failed.
     #[error(transparent)]
     Wal(#[from] WalError),
     /// An entry is not valid.

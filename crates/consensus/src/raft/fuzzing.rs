@@ -67,7 +67,7 @@ pub(crate) fn newest_snapshot(bytes: &[u8]) -> Option<State> {
     found.map(|(_, state)| state)
 }
 
-/// Takes parts of snapshots, one after the other, as a follower does.
+/// Takes chunks of snapshots, one after the other, as a follower does.
 pub(crate) fn incoming(mut input: &[u8]) {
     let disk = MemDisk::new();
     let Ok((snapshots, _)) = Snapshots::open(Arc::new(disk.clone()), Path::new("data"), u64::MAX)

@@ -1,4 +1,4 @@
-//! The gate for proposals: shut while this leader hands leadership over.
+//! The gate for proposals: closed while this leader transfers leadership.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -8,13 +8,13 @@ use bitacora_os::{LockGuard, lock};
 use bitacora_types::RaftId;
 use tokio::time::Instant;
 
-/// How often [`Gate::settled`] looks again.
+/// How often [`Gate::settled`] polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// Admits proposals unless it is shut, and counts those in flight.
+/// Admits proposals unless it is closed, and counts those in flight.
 #[derive(Default)]
 pub(crate) struct Gate {
-    /// While the gate is shut: the node that is to lead.
+    /// While the gate is closed: the node that is to lead.
     successor: Mutex<Option<RaftId>>,
     in_flight: AtomicUsize,
 }
@@ -29,19 +29,19 @@ impl Drop for InFlight<'_> {
 }
 
 impl Gate {
-    /// Admits a proposal; `None` while the gate is shut.
+    /// Admits a proposal; `None` while the gate is closed.
     pub(super) fn enter(&self) -> Option<InFlight<'_>> {
         let in_flight = self.stay();
         self.successor().is_none().then_some(in_flight)
     }
 
-    /// Counts what belongs to a proposal, also while the gate is shut.
+    /// Counts work as in flight, even while the gate is closed.
     pub(crate) fn stay(&self) -> InFlight<'_> {
         self.in_flight.fetch_add(1, Ordering::SeqCst);
         InFlight(self)
     }
 
-    /// The node that is to lead, while the gate is shut.
+    /// The node that is to lead, while the gate is closed.
     pub(crate) fn successor(&self) -> Option<RaftId> {
         *self.lock()
     }
@@ -50,7 +50,7 @@ impl Gate {
         lock(&self.successor)
     }
 
-    /// Shuts the gate. False if it is shut already.
+    /// Closes the gate. False if it is closed already.
     pub(crate) fn shut(&self, successor: RaftId) -> bool {
         let mut shut = self.lock();
         let was_open = shut.is_none();
@@ -58,7 +58,7 @@ impl Gate {
         was_open
     }
 
-    /// Names another successor while the gate is shut.
+    /// Names another successor while the gate is closed.
     pub(crate) fn turn_to(&self, successor: RaftId) {
         *self.lock() = Some(successor);
     }

@@ -1,4 +1,4 @@
-//! Raft: openraft over this project's log, state and network. Only this folder uses openraft.
+//! Raft: openraft over this project's log, state and network. Only this directory uses openraft.
 //! `node` has the entry points for proposals and reads.
 
 mod acks;

@@ -1,9 +1,9 @@
 //! Raft on this node: proposals, read barriers and status.
 //!
 //! # Invariants
-//! - C1 A proposal is acknowledged only after a majority has it on disk and it is applied on this
+//! - A proposal is acknowledged only after a majority has it on disk and it is applied on this
 //!   node.
-//! - C2 An error of a proposal says that nothing happened only if the proposal never was in the log
+//! - An error of a proposal says that nothing happened only if the proposal never was in the log
 //!   (`error`).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,7 +46,7 @@ use crate::status::{Member, Members, Role, Status};
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How often it checks for a change that is announced, in case it has missed the announcement.
 const LOOK_SELDOM: Duration = Duration::from_millis(500);
-/// The first pause of a waiting task. A new leader often lacks only one answer of a follower.
+/// The first pause of a waiting task. A new leader often lacks only one response of a follower.
 const LOOK_SOON: Duration = Duration::from_millis(1);
 
 pub(super) type Openraft = openraft::Raft<TypeConfig, StateMachine>;
@@ -77,7 +77,7 @@ pub(super) struct Inner {
 pub(crate) struct Changes(WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>);
 
 impl Changes {
-    /// Waits for the next change. False if consensus has ended and none will come.
+    /// Waits for the next change. False if consensus has stopped and none will come.
     pub(crate) async fn next(&mut self) -> bool {
         self.0.changed().await.is_ok()
     }
@@ -86,7 +86,7 @@ impl Changes {
 /// A proposal that was applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Committed {
-    /// Its place in the log.
+    /// Its log position.
     pub position: Position,
     /// Its result.
     pub outcome: Outcome,
@@ -123,7 +123,7 @@ impl Raft {
         let (responder, decided) = ProgressResponder::complete_only();
         // Boxed: keeps the future of a waiting request small.
         Box::pin(self.inner.openraft.client_write_ff(payload, Some(responder))).await?;
-        let gone = |_| ProposeError::Stopped("no answer came".to_owned());
+        let gone = |_| ProposeError::Stopped("no response arrived".to_owned());
         let written = decided.await.map_err(gone)??;
         let position = position(written.log_id);
         let phases = self.phases(position, proposed_at);
@@ -160,14 +160,14 @@ impl Raft {
                     error => results.push(Err(error)),
                 },
                 Ok(Some(Err(fatal))) => break ProposeError::from(fatal),
-                Ok(None) => break ProposeError::Stopped("no more answers came".to_owned()),
+                Ok(None) => break ProposeError::Stopped("no more responses arrived".to_owned()),
                 Err(_) => break ProposeError::late(),
             }
             if results.len() == count {
                 break ProposeError::late();
             }
         };
-        // The stream must not be read again: a late answer would count for the wrong proposal.
+        // The stream must not be read again: a late response would count for the wrong proposal.
         results.resize(count, Err(ended));
         // The last one is measured for all: they were replicated together.
         if let Some(Ok((last, _))) = results.last() {
@@ -190,6 +190,10 @@ impl Raft {
 
     /// Waits until everything that was acknowledged anywhere before this call is applied on this
     /// node.
+    ///
+    /// # Errors
+    /// Returns an error if this node is not the leader, no majority confirms it, or consensus has
+    /// stopped.
     pub async fn read_barrier(&self) -> Result<(), BarrierError> {
         let raft = &self.inner.openraft;
         let ask = async move || {
@@ -210,7 +214,7 @@ impl Raft {
         self.inner.machine.view()
     }
 
-    /// Looks at the state of this node for a short time. Writes wait meanwhile.
+    /// Runs a short closure on this node's state. Blocks writes meanwhile.
     pub fn with_state<T>(&self, look: impl FnOnce(&StateView) -> T) -> T {
         self.inner.machine.look(look)
     }
@@ -220,7 +224,7 @@ impl Raft {
         self.inner.machine.applied()
     }
 
-    /// What openraft says about itself. It waits with its next report while this is kept.
+    /// openraft's metrics. Holding the result blocks its next update.
     pub(super) fn metrics(&self) -> impl Deref<Target = RaftMetrics<TypeConfig>> {
         self.inner.metrics.borrow_watched()
     }
@@ -240,7 +244,7 @@ impl Raft {
     /// Entries that are not yet on this node's disk, or not yet committed. The leader limits their
     /// number. Otherwise, a leader with a slow disk would accept more and more writes, because the
     /// followers can commit them. A leader with slow followers would do the same, because a
-    /// follower with a slow disk still answers heartbeats.
+    /// follower with a slow disk still responds to heartbeats.
     pub fn disk_backlog(&self) -> Backlog {
         let (last, synced) = self.wal().last_and_synced();
         let synced = synced.min(self.committed().map(|at| at.index));
@@ -280,16 +284,16 @@ impl Raft {
         self.inner.leader.freshness.staleness(status.applied, led, now)
     }
 
-    /// Time since this leader sent the newest message that `member` has answered.
+    /// Time since this leader sent the newest message that `member` has acknowledged.
     pub(crate) fn last_answer(&self, member: RaftId) -> Option<Duration> {
         let at = self.inner.followers.last_answer(member, self.status().term)?;
         Some(self.now().saturating_sub(at))
     }
 
-    /// Waits until `wanted` is true of the status, at most until `deadline`. Returns the last
+    /// Waits until `predicate` is true of the status, at most until `deadline`. Returns the last
     /// status.
     pub async fn wait_for(&self, deadline: Instant, wanted: impl Fn(&Status) -> bool) -> Status {
-        // Some changes are not announced, for example the answers of a majority.
+        // Some changes are not announced, for example the responses of a majority.
         let pauses = [LOOK_SOON, LOOK_SOON * 2, LOOK_SOON * 4, POLL_INTERVAL];
         self.look_after(&pauses, deadline, wanted).await
     }
@@ -304,7 +308,7 @@ impl Raft {
         self.look_after(&[POLL_INTERVAL, LOOK_SELDOM], deadline, wanted).await
     }
 
-    /// Looks after each of these pauses, and repeats the last one.
+    /// Polls after each of these pauses, and repeats the last one.
     async fn look_after(
         &self,
         pauses: &[Duration],
@@ -328,7 +332,7 @@ impl Raft {
                 // openraft announces a change a moment before the status has it.
                 left = pauses.iter();
             } else if change == Ok(false) {
-                // Consensus has ended: there are no more changes.
+                // Consensus has stopped: there are no more changes.
                 tokio::time::sleep_until(soon).await;
             }
         }
@@ -338,7 +342,7 @@ impl Raft {
     /// and has a majority. openraft reports the last leader until another node becomes a candidate.
     pub fn leader_now<'a>(&self, status: &'a Status) -> Option<&'a Arc<Member>> {
         let leads_on = if status.role == Role::Leader {
-            // A new leader has the votes of a majority, even if it has no answers yet.
+            // A new leader has the votes of a majority, even if it has no responses yet.
             let tenure = || self.inner.followers.tenure(status.term, self.now());
             status.voters() == 1 || status.quorum_age.unwrap_or_else(tenure) <= self.lease()
         } else {
@@ -353,7 +357,7 @@ impl Raft {
         self.inner.leader.pulse.last_sign()
     }
 
-    /// This node leads, and a majority last answered at `sign`: no heartbeat is due.
+    /// This node leads, and a majority last responded at `last_contact`: no heartbeat is due.
     pub(crate) fn leads(&self, now: Duration, sign: Option<Duration>) {
         self.inner.leader.pulse.leads(now, sign);
     }
@@ -374,7 +378,7 @@ impl Raft {
         Changes(self.inner.openraft.server_metrics())
     }
 
-    /// How long a leader accepts proposals without an answer of a majority.
+    /// How long a leader accepts proposals without a response of a majority.
     pub fn lease(&self) -> Duration {
         self.inner.context.timing.election_timeout_max
     }
@@ -475,15 +479,15 @@ impl Raft {
         self.inner.machine.is_snapshot_due(log, space)
     }
 
-    /// Begins a snapshot.
+    /// Starts a snapshot.
     pub(crate) async fn make_snapshot(&self) {
-        // An error means that consensus has ended, which `failed` reports.
+        // An error means that consensus has stopped, which `wait_for_failure` reports.
         let _ = self.inner.openraft.trigger().snapshot().await;
     }
 
     /// Deletes log entries up to `upto`, which a snapshot covers.
     pub(crate) async fn purge(&self, upto: Index) {
-        // See `make_snapshot`.
+        // See `trigger_snapshot`.
         let _ = self.inner.openraft.trigger().purge_log(upto.get()).await;
     }
 
@@ -516,7 +520,7 @@ impl Raft {
         let check = |state: &openraft::RaftState<TypeConfig>| {
             state.validate().map_err(|wrong| wrong.to_string())
         };
-        // If there is no answer, consensus has ended, which `failed` reports.
+        // If there is no response, consensus has stopped, which `wait_for_failure` reports.
         self.inner.openraft.with_raft_state(check).await.unwrap_or(Ok(()))
     }
 

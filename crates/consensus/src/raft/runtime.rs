@@ -10,7 +10,7 @@ use openraft::impls::TokioRuntime;
 
 use super::watch;
 
-/// See the documentation of the module.
+/// tokio, with tasks and random numbers that a simulation can control.
 #[derive(Debug)]
 pub struct Runtime(TokioRuntime);
 

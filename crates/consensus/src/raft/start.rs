@@ -33,8 +33,8 @@ use crate::followers::Followers;
 const APPEND_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 impl Raft {
-    /// Reads the newest snapshot and the log, and starts openraft. `may_stand`: whether this node
-    /// may stand for election at once.
+    /// Reads the newest snapshot and the log, and starts openraft. `can_campaign`: whether this node
+    /// may campaign at once.
     pub(crate) async fn start(
         context: Arc<Context>,
         wal: bitacora_wal::Handle,
@@ -98,7 +98,7 @@ async fn open_snapshots(
     opened.map_err(io::Error::other)?
 }
 
-/// How long openraft waits for the answer to a heartbeat: less than any election timeout.
+/// How long openraft waits for the response to a heartbeat: less than any election timeout.
 fn heartbeat_deadline_ms(timing: &TimingConfig) -> u64 {
     ms(timing.election_timeout_min).saturating_sub(1).max(1)
 }
@@ -112,8 +112,8 @@ fn openraft_config(context: &Context, may_stand: bool) -> Result<openraft::Confi
     let election_max = ms(timing.election_timeout_max);
     let config = openraft::Config {
         cluster_name: context.me.cluster.to_string(),
-        // openraft uses this also as the deadline for a heartbeat's answer, and ignores later
-        // answers. So the deadline is long, and `heartbeat` sends heartbeats more often.
+        // openraft uses this also as the deadline for a heartbeat's response, and ignores later
+        // responses. So the deadline is long, and `heartbeat` sends heartbeats more often.
         heartbeat_interval: heartbeat_deadline_ms(timing),
         enable_elect: may_stand,
         election_timeout_min: ms(timing.election_timeout_min),
@@ -121,7 +121,7 @@ fn openraft_config(context: &Context, may_stand: bool) -> Result<openraft::Confi
         max_payload_entries: 1024,
         // A follower that is behind gets entries as long as the log has them, not a snapshot.
         replication_lag_threshold: u64::MAX,
-        // This node decides itself when to make a snapshot, and which entries to delete.
+        // This node decides itself when to create a snapshot, and which entries to delete.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
         broadcast_submitted_on_append: Some(true),

@@ -29,7 +29,7 @@ pub(crate) type CommittedLeaderId = openraft::alias::CommittedLeaderIdOf<TypeCon
 pub(crate) type Membership = openraft::Membership<u64, MemberNode>;
 pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
 pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
-/// One step of a change of the members.
+/// One step of a membership change.
 pub(crate) type ChangeMembers = openraft::ChangeMembers<u64, MemberNode>;
 
 pub(crate) fn log_id(term: u64, index: u64) -> LogId {

@@ -1,4 +1,4 @@
-//! The channel with which the tasks of openraft tell each other their newest values.
+//! The watch channel between openraft's tasks.
 //!
 //! It works like `tokio::sync::watch`. That channel is made for many receivers on many threads, so
 //! each new value visits eight lists of waiting tasks. openraft sends many values for each entry,
@@ -15,7 +15,7 @@ use openraft::async_runtime::watch::{RecvError, SendError, Watch, WatchReceiver,
 use tokio::sync::Notify;
 use tokio::task::coop::cooperative;
 
-/// See the documentation of the module.
+/// openraft's `Watch`, with a single wait list.
 pub struct Channel;
 
 struct Shared<T> {

@@ -270,11 +270,11 @@ impl Event<'_> {
                 format!("{peer} has not responded for {}: {error}", seconds(since)),
             Self::PeerBack { peer, after } =>
                 format!("{peer} responds again after {}", seconds(after)),
-            Self::HandOver(peer) => format!("handing leadership over to {peer}"),
+            Self::HandOver(peer) => format!("transferring leadership to {peer}"),
         }
     }
 
-    /// `Respuesta de` and `Error al replicar a` are the lines of the original program.
+    /// `Respuesta de` and `Error al replicar a` are the lines of the legacy program.
     #[rustfmt::skip]
     pub(super) fn spanish(&self) -> String {
         let vote = |is_pre_vote| if is_pre_vote { "Prevoto" } else { "Voto" };

@@ -1,4 +1,4 @@
-//! Logs the messages between nodes for people: writes, responses, votes, heartbeats, lost peers.
+//! A human-readable log of peer traffic: writes, responses, votes, heartbeats, lost peers.
 //!
 //! With `ES_LIDER` the lines are in Spanish, at `info`. Otherwise they are in English, and most are
 //! at `debug`. `event` has the texts.
@@ -134,7 +134,7 @@ impl Transcript {
 #[derive(Default)]
 struct HeartbeatCounts {
     since: Duration,
-    /// The counts begin again when it changes.
+    /// The counts start again when it changes.
     leader: Option<RaftId>,
     sent: BTreeMap<NodeName, Heartbeats>,
     /// The node's count of received heartbeats at `since`.
@@ -190,7 +190,7 @@ impl Throttle {
         is_logged
     }
 
-    /// If the interval is over, begins the next one, and returns what was omitted.
+    /// If the interval is over, starts the next one, and returns what was omitted.
     fn end_interval(&mut self, now: Duration) -> Option<Totals> {
         if now.saturating_sub(self.since) < SUMMARY_INTERVAL {
             return None;

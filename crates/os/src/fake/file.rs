@@ -26,7 +26,7 @@ pub enum Tear {
     /// A random choice of sectors remains. In the others, the changed bytes are garbage.
     Garbage,
     /// Everything remains, as after `kill -9`. The writes stay pending, so that a later power loss
-    /// can still take them.
+    /// can still lose them.
     Everything,
 }
 

@@ -51,7 +51,7 @@ impl Command {
 }
 
 impl Txn {
-    /// The operations from which [`Command::write`] or [`Command::batch`] made this transaction.
+    /// The operations from which [`Command::write`] or [`Command::batch`] built this transaction.
     pub fn batch_operations(&self) -> impl Iterator<Item = Operation> {
         let mut conditions = self.conditions.iter().peekable();
         self.then.iter().filter_map(move |step| {

@@ -4,10 +4,10 @@
 //! `docs/formats.md` specifies the bytes.
 //!
 //! # Invariants
-//! - CC1 All numbers are little endian. `decode(encode(p)) == p`. Equal proposals have equal bytes.
-//! - CC2 No input causes a panic. No memory is allocated for a length before that many bytes are
+//! - All numbers are little endian. `decode(encode(p)) == p`. Equal proposals have equal bytes.
+//! - No input causes a panic. No memory is allocated for a length before that many bytes are
 //!   available.
-//! - CC3 The numbers of kinds and preconditions never change their meaning. A new kind or field
+//! - The numbers of kinds and preconditions never change their meaning. A new kind or field
 //!   requires a new [`Format`].
 
 mod outcome;
@@ -92,7 +92,7 @@ pub fn encode_proposal(proposal: &Proposal) -> Bytes {
     out.freeze()
 }
 
-/// A hash of what a client asks for.
+/// A hash of the encoded command.
 pub fn command_hash(command: &Command) -> u128 {
     let mut out = BytesMut::with_capacity(1 + room_for(command));
     out.put_u8(kind_of(command));

@@ -38,7 +38,7 @@ pub struct Proposal {
     pub command: Command,
 }
 
-/// A change that a client asks for. New commands may be added; existing ones never change their
+/// A change that a client requests. New commands may be added; existing ones never change their
 /// meaning.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
@@ -50,7 +50,7 @@ pub enum Command {
         value: Value,
         /// The command changes nothing if this does not hold.
         precondition: Precondition,
-        /// When the key is removed by itself.
+        /// When the key expires.
         ends: Expiry,
     },
     /// Removes one key.
@@ -62,24 +62,24 @@ pub enum Command {
     },
     /// Changes several keys atomically.
     Txn(Txn),
-    /// A write that is done only once, also if its client sends it several times.
+    /// A write that is applied only once, even if its client retries it.
     Once {
         /// Chosen by the client.
         id: WriteId,
         /// See [`Command::once`].
         command: Box<Command>,
     },
-    /// Makes sure that a write which was not done yet never is.
+    /// Ensures that a write that has not been applied yet never will be.
     Cancel {
         /// The id of the write.
         id: WriteId,
     },
     /// From now on, the log may have commands of this format.
     Upgrade {
-        /// All members know it.
+        /// All members support it.
         format: Format,
     },
-    /// Creates or ends a token.
+    /// Creates or removes a token.
     Token(TokenChange),
 }
 
@@ -95,11 +95,11 @@ pub enum Growth {
     Lasting,
 }
 
-/// Maximum size of the value that others see of a client in line for a lock.
+/// Maximum size of the value that a client publishes while it is in the queue of a lock.
 pub const LOCK_VALUE_MAX_BYTES: usize = 4 << 10;
 
 impl Growth {
-    /// That of a key with a lease.
+    /// The growth of a key with a lease.
     fn leased(value: &Value) -> Self {
         let is_small = value.as_bytes().len() <= LOCK_VALUE_MAX_BYTES;
         if is_small { Self::Leased } else { Self::Lasting }
@@ -132,8 +132,7 @@ impl Command {
         }
     }
 
-    /// Whether the command sets or removes one of these keys, if its conditions hold. Keys that go
-    /// with their lease do not count.
+    /// Whether the command sets or removes one of these keys, if its conditions hold. Keys that are removed with their lease do not count.
     pub fn writes(&self, keys: &KeyRange) -> bool {
         match self.inner() {
             Self::Put { key, .. } | Self::Delete { key, .. } => keys.contains(key),
@@ -168,7 +167,7 @@ impl Command {
     }
 }
 
-/// When a key is removed by itself.
+/// When a key expires.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Expiry {
     /// Only a client removes it.
@@ -212,9 +211,9 @@ pub enum Outcome {
     },
     /// A write or a batch was applied.
     Applied,
-    /// `Txn` was done.
+    /// `Txn` was applied.
     Txn(TxnResult),
-    /// `Txn` could not be done. Nothing changed.
+    /// `Txn` failed. Nothing changed.
     TxnFailed(TxnError),
     /// A precondition did not hold. Nothing changed.
     Rejected {
@@ -224,16 +223,16 @@ pub enum Outcome {
         /// The index of the key's last change; `None` if the key does not exist.
         actual: Option<Index>,
     },
-    /// `Once` was done before.
+    /// A write with this id was already applied.
     Repeated {
-        /// The entry that did it.
+        /// The entry that applied it.
         position: Position,
         /// Its outcome.
         outcome: Box<Outcome>,
     },
-    /// The id of `Once` belongs to another write. Nothing changed.
+    /// The write id belongs to another write. Nothing changed.
     OtherWrite,
-    /// The write was not done, and will not be.
+    /// The write was not applied, and never will be.
     Cancelled,
     /// `Token` was applied.
     Token(TokenOutcome),

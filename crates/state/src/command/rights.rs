@@ -1,7 +1,7 @@
 //! Which rights a command needs.
 //!
 //! The token of a request is checked when the request arrives, and again when its entry is applied:
-//! the token may have ended meanwhile.
+//! the token may have expired or been revoked meanwhile.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use super::{Command, Precondition};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Denied {
     /// There is no such token any more.
-    #[error("the token has expired, or an administrator has ended it; ask for a new one")]
+    #[error("the token has expired, or an administrator has revoked it; request a new one")]
     Ended,
     /// Only an administrator may do this.
     #[error("this needs a token with the right admin")]
@@ -30,7 +30,7 @@ pub enum Denied {
         /// For these keys.
         keys: KeyRange,
     },
-    /// The end of the lease removes other keys too. Their names are not for this client.
+    /// Revoking the lease would remove other keys, whose names this client must not see.
     #[error("lease {0} has keys that the token may not write; use a token that may write all")]
     KeysOfLease(LeaseId),
 }
@@ -56,7 +56,7 @@ impl Command {
         if rights.admin { None } else { Authorizer(rights).check_command(self).err() }
     }
 
-    /// The leases that the command may end.
+    /// The leases that the command may revoke.
     pub fn revoked(&self) -> BTreeSet<LeaseId> {
         let mut leases = BTreeSet::new();
         if let Self::Txn(txn) = self.inner() {
@@ -117,7 +117,7 @@ impl Authorizer<'_> {
 
     fn check_change(&self, key: &Key, precondition: Precondition) -> Result<(), Denied> {
         let keys = KeyRange::from(key);
-        // Whether the condition holds says something about the key.
+        // Whether the condition holds reveals something about the key.
         match precondition {
             Precondition::None => self.check(Right::Write, &keys),
             _ => self.check_both(&keys),
@@ -143,7 +143,7 @@ impl Authorizer<'_> {
         match step {
             TxnOp::Get { key } => self.check(Right::Read, &key.into()),
             TxnOp::List { keys, .. } => self.check(Right::Read, keys),
-            // The results say whether the keys existed.
+            // The results reveal whether the keys existed.
             TxnOp::Put { key, .. } | TxnOp::Update { key, .. } | TxnOp::Add { key, .. } => {
                 self.check_both(&key.into())
             }

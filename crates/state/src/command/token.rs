@@ -1,4 +1,4 @@
-//! Commands that create and end tokens, and the token of a request.
+//! Commands that create and remove tokens, and the token of a request.
 
 use bitacora_types::{Rights, TokenId, TokenName, names};
 
@@ -7,7 +7,7 @@ use bitacora_types::{Rights, TokenId, TokenName, names};
 pub struct Principal {
     /// Its id.
     pub token: TokenId,
-    /// Its name, for readers of the log. The token itself may have ended.
+    /// Its name, for readers of the log. The token itself may no longer exist.
     pub name: TokenName,
 }
 
@@ -16,11 +16,11 @@ pub struct Principal {
 pub enum TokenChange {
     /// Creates a token.
     Create(NewToken),
-    /// Ends a token. It is named by its id, because a newer token may have the same name.
+    /// Removes a token. It is named by its id, because a newer token may have the same name.
     End {
         /// The token.
         id: TokenId,
-        /// Why it ends.
+        /// Why it is removed.
         why: EndReason,
     },
 }
@@ -36,14 +36,14 @@ pub struct NewToken {
     pub hash: [u8; 32],
     /// What it may do.
     pub rights: Rights,
-    /// When the leader proposes its end, in milliseconds since 1970.
+    /// When the leader proposes its removal, in milliseconds since 1970.
     pub expires_unix_ms: u64,
 }
 
 names! {
-    /// Why a token ends.
+    /// Why a token is removed.
     EndReason {
-        /// An administrator has ended it.
+        /// An administrator has revoked it.
         Revoked = "revoked",
         /// Its time has passed.
         Expired = "expired",
@@ -53,11 +53,11 @@ names! {
 /// What a [`TokenChange`] did.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TokenOutcome {
-    /// The token was created or ended.
+    /// The token was created or removed.
     Done,
     /// Another token has this name or this id. Nothing changed.
     Exists,
-    /// There are as many tokens as there can be. Nothing changed.
+    /// The token limit is reached. Nothing changed.
     TooMany,
     /// There is no such token. Nothing changed.
     NotFound,

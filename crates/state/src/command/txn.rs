@@ -1,4 +1,4 @@
-//! A transaction: conditions, the operations to do if all of them hold, and those to do if not.
+//! A transaction: conditions, the operations to run if all of them hold, and those to run if not.
 //!
 //! Conditions treat missing keys and empty ranges as etcd does, so that etcd's clients can use the
 //! same transactions.
@@ -9,7 +9,7 @@ use bitacora_types::{Index, Invalid, KEY_MAX_BYTES, Key, KeyEntry, LeaseId, Valu
 
 use super::Growth;
 
-/// Maximum depth of transactions inside each other.
+/// Maximum nesting depth of transactions.
 pub const NESTING_MAX: u32 = 8;
 
 /// The request that a transaction was made for. A write and a batch return no results, so they need
@@ -30,7 +30,7 @@ pub enum TxnKind {
 pub struct Txn {
     /// Decides the form of the outcome.
     pub kind: TxnKind,
-    /// What must hold for `then`; otherwise `otherwise` is done. Nothing: `then` is done.
+    /// `then` runs if all of these hold, or if there are none. If not, `otherwise` runs.
     pub conditions: Vec<Condition>,
     /// The operations if all conditions hold. Each one sees what the ones before it have done.
     pub then: Vec<TxnOp>,
@@ -75,7 +75,7 @@ impl Txn {
     }
 }
 
-/// These steps, without a condition.
+/// These operations, without a condition.
 impl From<Vec<TxnOp>> for Txn {
     fn from(then: Vec<TxnOp>) -> Self {
         Self { then, ..Self::default() }
@@ -114,13 +114,13 @@ pub enum Operand {
     Value(Value),
     /// A number. For a missing key, each number is 0.
     Number(Field, u64),
-    /// The value as a whole number, as [`TxnOp::Add`] reads it: 0 for a missing key. For any other
+    /// The value as an integer, as [`TxnOp::Add`] reads it: 0 for a missing key. For any other
     /// value, no relation holds.
     Integer(i64),
 }
 
 names! {
-    /// A number of a key.
+    /// A metadata field of a key.
     Field {
         /// How often the key was set since it was created.
         Version = "version",
@@ -154,7 +154,7 @@ pub enum TxnOp {
         /// The new lease, as in `Put`; `None`: the key keeps its lease.
         lease: Option<Option<LeaseId>>,
     },
-    /// Adds a number to the value of a key. The value must be a whole number, written as text. If
+    /// Adds a number to the value of a key. The value must be an integer, written as text. If
     /// the key does not exist, its value counts as 0.
     Add {
         /// The key.
@@ -186,19 +186,19 @@ pub enum TxnOp {
         /// How long the lease lasts without a keep-alive, in milliseconds.
         ttl_ms: u64,
     },
-    /// Ends a lease and removes its keys. Changes nothing if there is no such lease.
+    /// Revokes a lease and removes its keys. Changes nothing if there is no such lease.
     Revoke {
         /// The lease.
         lease: LeaseId,
         /// Only if it was granted by this entry. Another lease may have the same id by now.
         granted: Option<Index>,
     },
-    /// Forgets the changes before an entry. Then nobody can read the state before it any more.
+    /// Discards the history before an entry. Earlier states can no longer be read.
     Compact {
         /// The index of the entry, which must be later than the last one.
         before: Index,
     },
-    /// Does another transaction. Its conditions see what was done before it.
+    /// A nested transaction. Its conditions see the effects of the preceding operations.
     Txn(Txn),
     /// Like `Txn`, but its conditions see the state before the whole entry, as in etcd.
     Branch(Txn),
@@ -345,21 +345,21 @@ pub enum TxnOpResult {
     Compacted,
     /// A transaction inside this one.
     Txn(TxnResult),
-    /// Stands for all results of a transaction that was done long ago.
+    /// Placeholder for the results of an old transaction, which were evicted.
     Forgotten,
 }
 
 /// Why a transaction changed nothing, although it was committed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TxnError {
-    /// An `Add` to something else.
+    /// An `Add` to a value that is not an integer.
     #[error("the value of {:?} is not a whole number from -2^63 to 2^63-1", .0.text())]
     NotANumber(Key),
     /// The sum does not fit into 64 bits.
     #[error("the sum for {:?} is not a whole number from -2^63 to 2^63-1", .0.text())]
     Overflow(Key),
     /// A key can only get a lease that exists.
-    #[error("there is no lease {0}; it may have ended. Grant a new one with POST /v1/leases")]
+    #[error("there is no lease {0}; it may have expired or been revoked. Grant a new one with POST /v1/leases")]
     NoSuchLease(LeaseId),
     /// An id belongs to one lease at a time.
     #[error("lease {0} exists already; leave out the id to get a new one")]
@@ -373,13 +373,13 @@ pub enum TxnError {
     /// An `Update` changes only keys that exist.
     #[error("there is no key {:?}, so no part of it can change; use put", .0.text())]
     NoSuchKey(Key),
-    /// Changes are forgotten once, and only those that have happened.
-    #[error("the changes before {0} are forgotten already, or they have not happened yet")]
+    /// The index is already compacted, or in the future.
+    #[error("the changes before {0} are already compacted, or the index is in the future")]
     NotCompacted(Index),
     /// It would hold up all other requests.
     #[error("the ranges of the transaction have more than {0} keys; use smaller ranges")]
     TooManyKeys(usize),
-    /// The answer would be too large.
+    /// The response would be too large.
     #[error("the transaction reads or compares more than {0} bytes; read fewer or smaller values")]
     TooManyBytes(usize),
 }

@@ -22,7 +22,7 @@ const NODE_ENTRIES: usize = 16;
 /// Keys go from the reader to the map in groups of this size.
 const GROUP_ENTRIES: usize = 1024;
 
-/// Runs two closures to their ends: at the same time, or the first one first.
+/// Runs two closures to completion, either concurrently or in order.
 pub type Join = fn(&mut dyn FnMut(), &mut (dyn FnMut() + Send));
 
 /// Decodes and verifies a snapshot. Returns the state and the caller's `extra` bytes. Makes many
@@ -45,7 +45,7 @@ pub fn decode_with(
     join: Join,
 ) -> Result<(State, Vec<u8>), SnapshotError> {
     let mut input = Input { reader, crc: 0, part: Vec::new() };
-    if &input.array::<8>("head")? != MAGIC {
+    if &input.array::<8>("header")? != MAGIC {
         return Err(SnapshotError::NotASnapshot);
     }
     let format = match Format::supported(u8::from_le_bytes(input.array("format")?)) {
@@ -53,7 +53,7 @@ pub fn decode_with(
         Err(error) => return Err(input.unless_damaged(SnapshotError::Format(error))),
     };
     let applied = input.applied()?;
-    let extra_len = input.u64("head")?;
+    let extra_len = input.u64("header")?;
     let extra = input.bytes(extra_len, "extra bytes")?.to_vec();
     let mut view = input.entries(applied, join)?;
     view.upgrade(format);
@@ -113,8 +113,7 @@ impl<R: Read> Input<R> {
         Ok(&self.part)
     }
 
-    /// The error for a snapshot in an unsupported format. The checksum tells whether a
-    /// damaged byte only looks like that: every version ends with one.
+    /// The error for a snapshot in an unsupported format. The checksum tells whether a corrupt byte only looks like that: every version ends with one.
     fn unless_damaged(mut self, unsupported: SnapshotError) -> SnapshotError {
         let mut end = Vec::new();
         loop {
@@ -132,9 +131,9 @@ impl<R: Read> Input<R> {
     }
 
     fn applied(&mut self) -> Result<Option<Position>, SnapshotError> {
-        let [flag] = self.array("head")?;
-        let term = Term::new(self.u64("head")?);
-        let index = Index::new(self.u64("head")?);
+        let [flag] = self.array("header")?;
+        let term = Term::new(self.u64("header")?);
+        let index = Index::new(self.u64("header")?);
         match (flag, term.get(), index.get()) {
             (1, _, _) => Ok(Some(Position { term, index })),
             (0, 0, 0) => Ok(None),
@@ -179,7 +178,7 @@ impl<R: Read> Input<R> {
                     && applied.is_some_and(|applied| modify_index <= applied.index)
             };
             let Some(entry) = entry.filter(is_valid) else {
-                return Err(SnapshotError::Damaged("the numbers of a key are not valid"));
+                return Err(SnapshotError::Damaged("the metadata of a key is not valid"));
             };
             if last.as_slice() >= key.as_bytes() {
                 return Err(SnapshotError::Damaged("its keys are not in ascending order"));
@@ -336,7 +335,7 @@ impl<R: Read> Input<R> {
         let numbers = KeyMetadata { create_index, modify_index, version, lease };
         match version {
             0 if numbers == KeyMetadata::default() && value == Value::default() => Ok((key, None)),
-            0 => Err(SnapshotError::Damaged("the numbers of a key are not valid")),
+            0 => Err(SnapshotError::Damaged("the metadata of a key is not valid")),
             _ => Ok((key, Some(KeyEntry::new(value, numbers)))),
         }
     }

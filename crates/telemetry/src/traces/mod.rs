@@ -7,7 +7,7 @@
 //!
 //! # Invariants
 //! - R1 A span that is not recorded allocates nothing.
-//! - R2 Recording never waits: finished spans go into a bounded queue. Spans that do not fit are
+//! - Recording never waits: finished spans go into a bounded queue. Spans that do not fit are
 //!   dropped and counted.
 //! - R3 A span is recorded when it is dropped, so the span of a cancelled request is recorded too.
 
@@ -45,7 +45,7 @@ use super::handles::Metrics;
 /// If the wall clock differs this much from its expected time, it was changed.
 const WALL_STEP: Duration = Duration::from_micros(100);
 
-/// Creates spans. Clones are the same. [`Traces::off`] creates none.
+/// Creates spans. Clones share the tracer. [`Traces::off`] creates none.
 #[derive(Clone)]
 pub struct Traces(Option<Arc<Tracer>>);
 
@@ -115,8 +115,8 @@ impl Traces {
         })
     }
 
-    /// Opens a span with a parent on another node, or one that was remembered. Returns an empty
-    /// span if the trace is not recorded. `began` is on this node's monotonic clock; `None` is now.
+    /// Opens a child of a remote or saved span. Returns an empty span if the trace is not recorded.
+    /// The start time is on this node's monotonic clock; `None` is now.
     pub fn follow(
         &self,
         parent: Option<TraceContext>,

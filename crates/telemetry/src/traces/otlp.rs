@@ -33,7 +33,7 @@ pub struct Exporter {
     queue: Arc<Queue>,
 }
 
-/// What waits for the collector.
+/// Tracks the spans that are queued for the collector.
 #[derive(Debug)]
 struct Queue {
     waiting: AtomicUsize,
@@ -67,7 +67,7 @@ impl Exporter {
         let exporter = Counted { inner, queue: queue.clone() };
         let inner = BatchSpanProcessor::new(exporter, config.build());
         let provider = SdkTracerProvider::builder()
-            // What is not recorded has no span.
+            // Sampling happens earlier: an unsampled request has no span.
             .with_sampler(Sampler::AlwaysOn)
             .with_resource(resource(node))
             .with_span_processor(Counted { inner, queue: queue.clone() });
@@ -95,8 +95,7 @@ impl Exporter {
     }
 }
 
-/// The HTTP client for a machine without CA certificates, such as a container that has only this
-/// program: the library's own client does not start there. It reaches collectors without TLS.
+/// The HTTP client for a machine without CA certificates, such as a container that has only this binary: the library's own client does not start there. It reaches collectors without TLS.
 fn client_without_roots() -> Option<Client> {
     let build = || Client::builder().tls_certs_only([]).timeout(SEND_TIMEOUT).build();
     // This client must not be created on a thread that runs tasks.

@@ -2,7 +2,7 @@
 //! tracing-opentelemetry sends.
 //!
 //! A function with `#[tracing::instrument(skip_all)]` has its own span if a recorded request calls
-//! it. Otherwise there is no span, and the attribute costs only a look at the current span.
+//! it. Otherwise there is no span, and the attribute costs only a check of the current span.
 
 use opentelemetry::trace::TraceContextExt;
 use opentelemetry::{Context, TraceId};

@@ -88,8 +88,7 @@ impl Settings {
         let mut is_on = endpoint.is_some() && !is_disabled && !is_off;
         if let Some(protocol) = protocol.filter(|protocol| is_on && protocol != PROTOCOL) {
             complaints.push(format!(
-                "traces are off: OTEL_EXPORTER_OTLP_PROTOCOL is {protocol}, but this program only \
-                 supports {PROTOCOL}. Set it to that, and the endpoint to the collector's HTTP \
+                "traces are off: OTEL_EXPORTER_OTLP_PROTOCOL is {protocol}, but bitacora only supports {PROTOCOL}. Set it to that, and the endpoint to the collector's HTTP \
                  port (4318 by default)"
             ));
             is_on = false;

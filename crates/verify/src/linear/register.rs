@@ -18,7 +18,7 @@ pub(super) enum State {
     Unseen,
 }
 
-/// What the register must hold, so that the answer of a step is right.
+/// What the register must hold, so that the response of a step is right.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Constraint {
     Anything,
@@ -39,7 +39,7 @@ impl Constraint {
     }
 }
 
-/// An operation that must have a place in the order. Ordered by the time of the call.
+/// An operation that must appear in the order. Ordered by the time of the call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Step {
     pub call: u64,
@@ -55,7 +55,7 @@ pub(super) struct Step {
 /// Unknown writes that no operation saw, and that differ only in the time of their call.
 #[derive(Debug)]
 pub(super) struct Spare {
-    /// Tells the spares of a register apart.
+    /// Identifies this group within its register.
     pub sort: usize,
     pub demand: Constraint,
     pub effect: State,
@@ -84,7 +84,7 @@ impl<'a> Register<'a> {
         for spare in &mut register.spares {
             spare.calls.sort_unstable();
         }
-        // Removes unknown writes that cannot explain any answer.
+        // Removes unknown writes that cannot explain any response.
         let demands = register.steps.iter().map(|step| step.demand);
         let demands = demands.chain(register.spares.iter().map(|spare| spare.demand));
         let demands: Vec<Constraint> =
@@ -112,7 +112,7 @@ impl<'a> Register<'a> {
         seen
     }
 
-    /// Adds an operation. `seen_ns` is the time by which another operation had seen it.
+    /// Adds an operation. `observed_ns` is the time by which another operation had seen it.
     fn take(&mut self, number: usize, seen_ns: Option<u64>) {
         let Some(operation) = self.facts.operations.get(number) else { return };
         let Some(demand) = self.demand(operation) else { return };

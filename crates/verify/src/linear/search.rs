@@ -1,4 +1,4 @@
-//! The search: takes what fits, tries what may come next, and goes back if nothing does.
+//! The backtracking search for a linearization of one register.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
@@ -7,7 +7,7 @@ use super::register::{Constraint, Register, Spare, State, Step};
 use crate::history::{Change, Operation};
 use crate::violation::{Rule, Violation, shown};
 
-/// To explain one answer, the search tries at most this many unknown writes in a row: a delete, a
+/// To explain one response, the search tries at most this many unknown writes in a row: a delete, a
 /// put after it, and a write that depends on this put. More writes lead to no other state.
 const SPARES_IN_A_ROW: usize = 3;
 /// How many steps before the contradiction are shown.
@@ -160,7 +160,7 @@ impl<'a> Search<'a> {
             || self.wanted.get(&self.state).is_none_or(|wanted| *wanted <= sees_it)
     }
 
-    /// Finds the rows of unknown writes that begin with `row` and lead to what the step demands.
+    /// Finds the chains of unknown writes that extend the given one and satisfy the step.
     fn detours(
         &self,
         deadline: u64,
@@ -253,7 +253,7 @@ impl<'a> Search<'a> {
         left.find(|step| step.demand == Constraint::Exactly(self.state)).map(|step| step.number)
     }
 
-    /// Explains why the search cannot go on at the furthest point.
+    /// Explains why the search is stuck at the furthest point.
     fn contradiction(&self) -> Violation {
         let Furthest { done, before, state, waits, next } = &self.furthest;
         let mut involved = before.clone();

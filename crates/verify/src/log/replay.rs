@@ -103,7 +103,7 @@ fn looks(history: &History) -> Vec<(u64, Checkpoint<'_>)> {
     looks
 }
 
-/// Explains how an answer contradicts the replay of its entry.
+/// Explains how a response contradicts the replay of its entry.
 fn told_wrong(operation: &Operation, changed: bool, before: Option<u64>) -> Option<String> {
     match &operation.outcome {
         Outcome::Changed { .. } if !changed => {
@@ -111,13 +111,13 @@ fn told_wrong(operation: &Operation, changed: bool, before: Option<u64>) -> Opti
         }
         Outcome::Changed { existed: Some(existed), .. } if *existed != before.is_some() => {
             let was = if *existed { "existed" } else { "did not exist" };
-            Some(format!("the answer says that the key {was}, but the log says otherwise"))
+            Some(format!("the response says that the key {was}, but the log says otherwise"))
         }
         Outcome::PreconditionFailed { .. } if changed => {
-            Some("the answer says that the precondition failed, but it held".to_owned())
+            Some("the response says that the precondition failed, but it held".to_owned())
         }
         Outcome::PreconditionFailed { actual } if *actual != before => Some(format!(
-            "the answer says that the key's last change was {}, but the log says {}",
+            "the response says that the key's last change was {}, but the log says {}",
             index_text(*actual),
             index_text(before)
         )),

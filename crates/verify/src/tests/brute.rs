@@ -114,7 +114,7 @@ impl<'a> Brute<'a> {
     }
 }
 
-/// Replaces an answer by another one that a store could give.
+/// Replaces a response by another one that a store could give.
 fn lie(history: &mut History, number: usize, what: usize) {
     let puts: Vec<(String, u64)> = history
         .operations

@@ -152,7 +152,7 @@ fn a_verdict_tells_what_was_asked_and_what_contradicts_what() {
     for part in [
         "3 operations, 3 clients, 1 keys",
         "2 puts, 1 linearizable gets",
-        "VIOLATION: no order of the operations explains their answers (1 found)",
+        "VIOLATION: no order of the operations explains their responses (1 found)",
         "k: 1 of 3 operations fit into an order; after them the key had the value old",
         "can come next: #1 would change this, but #2 saw it later",
         "#2 client 2 on node3, 0.000000 to 0.000000 s: get k -> old, changed at 1, read at index 2",

@@ -1,4 +1,4 @@
-//! Each test plants one fault, and also checks a similar history that is correct.
+//! Each test plants one anomaly, and also checks a similar history that is correct.
 
 use super::*;
 
@@ -113,7 +113,7 @@ fn an_unknown_write_that_nobody_saw_can_explain_an_answer() {
     let never = in_turn(&[(put("u"), Outcome::NotApplied), (put("b"), existed(true))]);
     assert!(!ordered(&never));
     breaks(&never, Rule::Precondition);
-    // An index that no other answer names belongs to the unknown write.
+    // An index that no other response names belongs to the unknown write.
     let failed = Outcome::PreconditionFailed { actual: Some(7) };
     let guess = put_if("c", Condition::ModifiedAt(1));
     let history = in_turn(&[
@@ -218,7 +218,7 @@ fn a_search_that_is_given_up_is_no_pass() {
         let value = client.to_string();
         history.operations.push(operation(client, (0, 1_000), put(&value), done(client)));
     }
-    // Thirty writes at the same time, and then an answer that none of them explains.
+    // Thirty writes at the same time, and then a response that none of them explains.
     history.operations.push(operation(99, (2_000, 2_001), get(), saw_nothing(40)));
     let verdict = judge_within(&history, 1_000);
     assert_eq!(verdict.keys_given_up, ["k"]);

@@ -161,8 +161,7 @@ proptest! {
     }
 }
 
-/// A history of `clients` clients on one key. `unknown` is the percentage of changes without an
-/// answer.
+/// A history of `clients` clients on one key. `unknown` is the percentage of changes without a response.
 fn busy_key(clients: u8, operations: usize, unknown: u64, seed: u64) -> History {
     let mut state = seed;
     let mut draw = |below: u64| {

@@ -88,7 +88,7 @@ impl World {
         }
     }
 
-    /// Performs the action and returns the answer to its client.
+    /// Performs the action and returns the response to its client.
     fn happen(&mut self, action: &Action, step: Step) -> Outcome {
         let change = match action {
             Action::Change(change) => change,

@@ -1,4 +1,4 @@
-//! Damage to a log at rest: every byte flipped, every file cut to every length, and files that are
+//! Corruption of a log at rest: every byte flipped, every file cut to every length, and files that are
 //! missing, swapped or from another log.
 //!
 //! Either opening fails, or the log returns exactly the right data. There is one exception, which
@@ -112,7 +112,7 @@ fn any_shortened_file_is_refused() {
     }
 }
 
-/// If the last durable batch is damaged before a marker is written after it, the damage looks like
+/// If the last durable batch is corrupted before a marker is written after it, this looks like
 /// a torn write. Recovery removes the batch, and inspection reports this. Nothing else is ever
 /// lost.
 #[test]
@@ -162,7 +162,7 @@ fn damage_names_its_place() {
 fn damage_of(result: Result<State, WalError>) -> (u64, Damage) {
     match result {
         Err(WalError::Corrupt { segment, damage, .. }) => (segment, damage),
-        other => panic!("expected damage, found {other:?}"),
+        other => panic!("expected corruption, found {other:?}"),
     }
 }
 

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use crate::support;
 use support::{Rig, Run, State, Workload, check_allowed, ignore, run};
 
-/// How many workloads `cargo test` runs. The bug museum runs [`ALL_WORKLOADS`], optimised.
+/// How many workloads `cargo test` runs. The planted-bug check runs [`ALL_WORKLOADS`], optimised.
 const WORKLOADS: u64 = 6;
 const ALL_WORKLOADS: u64 = 24;
 const OPS: usize = 150;
@@ -76,9 +76,9 @@ fn check_it_goes_on(disk: &MemDisk, workload: &Workload, state: State) -> Result
         wanted.entries.push(payload);
         wanted.first.get_or_insert(next.get());
         let image = disk.after_crash(Tear::Nothing, 0);
-        let rig = Rig::open(&image, &workload.options).map_err(|e| format!("going on: {e}"))?;
+        let rig = Rig::open(&image, &workload.options).map_err(|e| format!("resuming: {e}"))?;
         if rig.state().map_err(|e| e.to_string())? != wanted {
-            return Err(format!("after going on for {step}: {:?}", rig.state()));
+            return Err(format!("after resuming for {step}: {:?}", rig.state()));
         }
     }
     Ok(())
@@ -141,7 +141,7 @@ fn enumerate(seeds: std::ops::Range<u64>, prepare: impl Fn(&MemDisk)) -> Count {
         prepare(&disk);
         let whole = run(&disk, &workload);
         assert!(whole.is_complete, "workload {seed} does not run without a crash");
-        assert_eq!(whole.unanswered, 0, "w4 every request is answered once");
+        assert_eq!(whole.unanswered, 0, "w4 every request is completed once");
         for call in 0..disk.calls() {
             let run_with = |harm: fn(&MemDisk, u64)| {
                 let disk = MemDisk::new();
@@ -149,7 +149,7 @@ fn enumerate(seeds: std::ops::Range<u64>, prepare: impl Fn(&MemDisk)) -> Count {
                 harm(&disk, call);
                 let run = run(&disk, &workload);
                 assert!(!run.is_complete);
-                assert_eq!(run.unanswered, 0, "w4 every request is answered once");
+                assert_eq!(run.unanswered, 0, "w4 every request is completed once");
                 (disk, run)
             };
             let (failed, run) = run_with(MemDisk::fail_at);

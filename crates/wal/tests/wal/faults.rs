@@ -39,7 +39,7 @@ fn after_one_failed_call_everyone_gets_its_cause_and_nothing_is_written_w3() {
             rig.process();
         }
         let heard = heard.lock().unwrap();
-        assert_eq!(heard.len(), asked, "w4 each is answered once");
+        assert_eq!(heard.len(), asked, "w4 each is completed once");
         if disk.calls() <= limit {
             assert!(heard.iter().all(Result::is_ok));
             assert!(call > 20, "the workload is too small: {call} calls");
@@ -193,7 +193,7 @@ fn a_batch_behind_a_cut_does_not_come_back_when_the_cut_bytes_are_written_again(
     let cut_at = used(&disk);
     rig.handle.save(Slot::Committed, Bytes::from_static(b"hint"), ignore()).unwrap();
     rig.process();
-    // The hint is not synced. A crash may damage the hint and still keep the batch after it.
+    // The hint is not synced. A crash may corrupt the hint and still keep the batch after it.
     rig.handle.append(Index::new(1), entry("never acknowledged"), ignore()).unwrap();
     rig.process();
     let image = disk.after_crash(Tear::Everything, 0);
@@ -220,7 +220,7 @@ fn a_gap_and_a_giant_are_refused_before_anything_is_queued() {
     let giant = vec![Bytes::from(vec![0; most + 1])];
     let giant = rig.handle.append(Index::new(5), giant, note(&heard)).unwrap_err();
     assert!(matches!(giant, WalError::TooLarge { .. }));
-    assert_eq!(heard.lock().unwrap().len(), 2, "w4 refused requests are answered too");
+    assert_eq!(heard.lock().unwrap().len(), 2, "w4 refused requests are completed too");
     assert_eq!(rig.handle.bounds().last, Some(Index::new(4)));
 }
 
@@ -436,10 +436,10 @@ fn a_log_without_room_for_its_next_segment_waits_and_goes_on_when_there_is_room(
     wait_until("it waits", || observer.0.load(std::sync::atomic::Ordering::SeqCst));
     assert!(heard.lock().unwrap().iter().all(Result::is_ok), "nothing has failed");
     assert!(heard.lock().unwrap().len() < 8, "and not all is durable");
-    assert_eq!(disk.used(), 8192, "no half of a segment takes the room that is left");
-    assert!(handle.room() < 2000, "{} bytes of room", handle.room());
+    assert_eq!(disk.used(), 8192, "no half of a segment takes the space that is left");
+    assert!(handle.room() < 2000, "{} bytes are preallocated", handle.room());
     disk.set_size(1 << 20);
-    wait_until("it goes on", || heard.lock().unwrap().len() == 8);
+    wait_until("it resumes", || heard.lock().unwrap().len() == 8);
     assert!(heard.lock().unwrap().iter().all(Result::is_ok));
     wait_until("there is a spare", || handle.room() > 8192);
     let room = handle.room();
@@ -457,7 +457,7 @@ fn a_log_that_waits_for_room_ends_when_it_is_told_to_and_has_lost_nothing() {
     let heard = fill_a_segment(&handle);
     wait_until("it waits", || observer.0.load(std::sync::atomic::Ordering::SeqCst));
     thread.stop_waiting();
-    wait_until("all are answered", || heard.lock().unwrap().len() == 8);
+    wait_until("all are completed", || heard.lock().unwrap().len() == 8);
     assert!(thread.close().unwrap_err().is_full());
     let acknowledged = heard.lock().unwrap().iter().filter(|answer| answer.is_ok()).count();
     let rig = Rig::open(&disk, &options(8192)).unwrap();

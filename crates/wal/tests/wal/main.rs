@@ -1,4 +1,4 @@
-//! The production log on a disk in memory: power losses at every call, damage, failing calls, and a
+//! The production log on a disk in memory: power losses at every call, corruption, failing calls, and a
 //! comparison with a model.
 
 #![cfg(test)]

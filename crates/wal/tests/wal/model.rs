@@ -1,4 +1,4 @@
-//! Compares the log with a simple model: what is visible at once, what is read in pieces, and what
+//! Compares the log with a simple model: what is visible at once, what is read in chunks, and what
 //! remains after a reopen.
 
 use bitacora_os::fake::MemDisk;

@@ -251,7 +251,7 @@ pub struct Run {
     pub submitted: usize,
     /// Whether the workload ran to its end.
     pub is_complete: bool,
-    /// Number of requests that did not get exactly one answer.
+    /// Number of requests that did not get exactly one result.
     pub unanswered: usize,
 }
 

@@ -1,9 +1,10 @@
-//! What a request may do. `admit` finds that out, and handlers ask it about keys.
+//! Authorization: `authenticate` determines the [`Access`] of a request, and handlers check keys
+//! against it.
 //!
 //! # Invariants
 //! - AC1 A handler gets the keys of a request only as [`RequestedKeys`], so it cannot forget to
 //!   check them.
-//! - AC2 An error says which right is missing, never whether a key exists.
+//! - An error says which right is missing, never whether a key exists.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,15 +19,15 @@ use crate::api::App;
 use crate::api::common::error::ApiError;
 use crate::store::{ErrorCode, StoreError, Token};
 
-/// If the data of a node is older than this, the node may have missed the end of a token.
+/// If the data of a node is older than this, the node may have missed a token revocation.
 pub(crate) const DATA_MAX_AGE: Duration = Duration::from_secs(10);
 /// How often a request without a deadline checks its token.
 const LOOK: Duration = Duration::from_millis(500);
 
-/// What an endpoint needs.
+/// The permission that an endpoint requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Permission {
-    /// Nothing.
+    /// No token is required.
     Nothing,
     /// The right to read metrics.
     Metrics,
@@ -41,20 +42,20 @@ pub(crate) enum Permission {
 /// What a request may do.
 #[derive(Debug, Clone)]
 pub(crate) enum Access {
-    /// This node demands no token.
+    /// This node requires no token.
     Free,
-    /// The client has shown no token.
+    /// The client has presented no token.
     None,
-    /// The token of the cluster secret, which follows from this key.
+    /// The admin token, derived from this key of the cluster secret.
     Admin(KeyId),
     /// Another node, which lets this client in without a token.
     Node(KeyId),
-    /// Another token.
+    /// A stored token.
     Of(TokenId, Arc<Token>),
 }
 
 impl Access {
-    /// That of a request. On a node that demands tokens, a request that was not admitted may do
+    /// The access of a request. On a node that requires tokens, an unauthenticated request may do
     /// nothing.
     pub(crate) fn of(app: &App, extensions: &Extensions) -> Self {
         let otherwise = || if app.guard.is_closed() { Self::None } else { Self::Free };
@@ -90,8 +91,8 @@ impl Access {
         }
     }
 
-    /// Whether the token is still valid. To be asked again before an answer that was made later
-    /// than the first check. A node that is cut off cannot know it.
+    /// Checks that the token is still valid. Call it before sending a response that was built after
+    /// the first check. A partitioned node cannot know, and fails.
     pub(crate) fn check_again(&self, app: &App) -> Result<(), StoreError> {
         let is_valid = match self {
             Self::Free | Self::None => true,
@@ -114,7 +115,7 @@ impl Access {
         }
     }
 
-    /// Whether the client may keep or end a lease: it must have the right to write all its keys.
+    /// Whether the client may renew or revoke a lease: it must have the right to write all its keys.
     pub(crate) fn check_lease(&self, app: &App, lease: LeaseId) -> Result<(), StoreError> {
         match self {
             Self::Of(_, token) if !app.store.may_end(&token.rights, lease) => {
@@ -124,7 +125,7 @@ impl Access {
         }
     }
 
-    /// The token for the log.
+    /// The principal to record in the log.
     pub(crate) fn by(&self) -> Option<Principal> {
         match self {
             Self::Free | Self::None | Self::Node(_) => None,
@@ -138,7 +139,7 @@ impl Access {
 pub(crate) fn token_needed(why: &str) -> ApiError {
     let detail = format!(
         "{why}. Send the header Authorization: Bearer TOKEN; `bitacora login` does that for the \
-         command line. An administrator makes tokens with `bitacora token create`"
+         command line. An administrator creates tokens with `bitacora token create`"
     );
     let scheme = axum::http::header::WWW_AUTHENTICATE;
     ApiError::new(ErrorCode::TokenNeeded, detail).header(scheme, "Bearer")

@@ -1,5 +1,5 @@
-//! Diagnostic lines about refused requests, and about what administrators ask for. They have the
-//! name of the token, never the token itself.
+//! Audit logging of refused requests and admin requests. Events contain the token's name, never the
+//! token itself.
 
 use std::sync::Mutex;
 
@@ -7,7 +7,7 @@ use axum::http::Method;
 use bitacora_os::lock;
 use tokio::time::Instant;
 
-/// Maximum lines about refused requests in a second. Otherwise a stranger could fill the disk.
+/// Rate limit for refusal events. Otherwise an unauthenticated client could fill the disk.
 const REFUSALS_MAX: u32 = 10;
 
 /// Counts the lines about refused requests in the current second.
@@ -15,7 +15,7 @@ const REFUSALS_MAX: u32 = 10;
 pub(crate) struct Audit(Mutex<Option<(Instant, u32)>>);
 
 impl Audit {
-    /// A request was refused because of its token.
+    /// Logs a request that was refused because of its token.
     pub(crate) fn refused(&self, method: &Method, route: &str, why: &str) {
         let now = Instant::now();
         let mut counted = lock(&self.0);
@@ -29,7 +29,7 @@ impl Audit {
     }
 }
 
-/// An administrator changes something.
+/// Logs a change requested by an administrator.
 pub(crate) fn administration(method: &Method, route: &str, token: &str) {
     tracing::info!(event = "administration", %method, route, token, "an administrator's request");
 }

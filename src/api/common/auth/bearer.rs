@@ -1,4 +1,4 @@
-//! The token that a request shows, and what it allows.
+//! Parses the bearer token of a request and resolves its access.
 
 use std::time::Duration;
 
@@ -21,12 +21,12 @@ use crate::store::{Consistency, ErrorCode};
 
 /// How long a node that does not know a token waits for newer data.
 const KNOWN_WITHIN: Duration = Duration::from_secs(2);
-/// Pause before the node looks again.
+/// Interval between checks of the node's staleness.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// A short answer of the leader, with the index of its newest entry.
+/// A cheap query whose response has the index of the leader's newest entry.
 const NEWEST: &str = "/v1/kv?limit=1&prefix=%00";
 
-/// The token that a request shows.
+/// Parses the token in the `Authorization` header, if there is one.
 pub(crate) fn presented(headers: &HeaderMap) -> Result<Option<TokenText>, ApiError> {
     let mut all = headers.get_all(header::AUTHORIZATION).iter();
     let Some(shown) = all.next() else { return Ok(None) };
@@ -42,7 +42,7 @@ pub(crate) fn presented(headers: &HeaderMap) -> Result<Option<TokenText>, ApiErr
     }
 }
 
-/// Finds the key of the cluster secret from which this admin token follows.
+/// Finds the key of the cluster secret from which this admin token is derived.
 pub(crate) fn admin_key(guard: &AuthPolicy, text: &TokenText) -> Option<KeyId> {
     let keys = guard.keyring().map(Keyring::current);
     let keys = keys.as_ref().map_or(&[][..], |tls| tls.secret().keys());
@@ -58,7 +58,7 @@ pub(crate) async fn find(
     let Some(text) = shown? else { return Ok(Access::None) };
     let (id, may_wait) = (TokenId::new(text.id()), need != Permission::Nothing);
     let deadline = Instant::now() + if may_wait { KNOWN_WITHIN } else { Duration::ZERO };
-    let unknown = || token_needed("this token is not valid: it has ended, or never was one");
+    let unknown = || token_needed("this token is not valid: it has expired, was revoked or never existed");
     if id == TokenId::ADMIN {
         return admin_key(&app.guard, &text).map(Access::Admin).ok_or_else(unknown);
     }
@@ -89,11 +89,11 @@ fn cut_off() -> ApiError {
     ApiError::new(ErrorCode::NotReady, why).retry_after(Duration::from_secs(1))
 }
 
-/// Waits until this node knows all tokens that clients have. The leader says how far its log is,
-/// because the age of this node's data does not count the time that a message was on its way.
+/// Waits until this node knows all issued tokens. It gets the index from the leader, because local
+/// staleness excludes the time that a message spent in transit.
 async fn catch_up(app: &App, deadline: Instant) -> Option<()> {
     // Every client can send wrong tokens. They must keep neither the leader busy nor others
-    // waiting, so all requests that came before a question share its answer.
+    // waiting, so all requests that arrived before a query share its response.
     let arrived = Instant::now();
     let _turn = timeout_at(deadline, app.limits.strangers.acquire()).await.ok()?;
     if *lock(&app.limits.caught_up) > Some(arrived) {

@@ -1,4 +1,4 @@
-//! How a request has reached this node, and what the node demands of clients and of other nodes.
+//! The trust level of a connection, and the authentication required of clients and peers.
 
 use std::io;
 
@@ -12,11 +12,11 @@ use tokio::net::TcpStream;
 /// How the sender of a request has connected to a node with a cluster secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ConnectionTrust {
-    /// Others on the way can read the request.
+    /// The request can be read in transit.
     Open,
     /// With TLS, or from this machine: a client, or a proxy.
     Private,
-    /// From another node, which has shown that it knows this key.
+    /// From another node, which has proved that it knows this key.
     Node(KeyId),
 }
 
@@ -37,7 +37,7 @@ impl ConnectionTrust {
     }
 }
 
-/// What this node demands of clients and of other nodes.
+/// The authentication required of clients and peers.
 #[derive(Clone)]
 pub struct AuthPolicy {
     keyring: Option<Keyring>,
@@ -47,13 +47,13 @@ pub struct AuthPolicy {
 }
 
 impl AuthPolicy {
-    /// Without keys, a node demands nothing.
+    /// Without a keyring, no authentication is required.
     pub fn new(config: &Config, keyring: Option<Keyring>) -> Self {
         let hosts = config.node.hosts().collect();
         Self { keyring, insecure: config.security.insecure, hosts }
     }
 
-    /// Demands nothing, and has no name.
+    /// A policy without authentication or host names.
     #[cfg(test)]
     pub(crate) fn open() -> Self {
         Self { keyring: None, insecure: Insecure::Nobody, hosts: Vec::new() }
@@ -86,7 +86,7 @@ impl AuthPolicy {
             || matches!(extensions.get(), Some(ConnectionTrust::Node(_)))
     }
 
-    /// Whether nobody on the way could read a request.
+    /// Whether the request was safe from eavesdropping.
     pub(crate) fn is_private(extensions: &Extensions) -> bool {
         extensions.get().is_some_and(|via: &ConnectionTrust| *via != ConnectionTrust::Open)
     }

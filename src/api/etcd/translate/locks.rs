@@ -19,7 +19,7 @@ impl CampaignRequest {
 }
 
 impl KeyValue {
-    /// Takes this key out of its queue, unless it was set again: the client may have asked another
+    /// Takes this key out of its queue, unless it was set again: the client may have called another
     /// node, and have the lock now. With `ahead`, only while that key is still queued.
     pub(crate) fn dequeue(&self, ahead: Option<&Self>) -> TxnRequest {
         let (target, key, mod_revision) =

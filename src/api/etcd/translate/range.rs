@@ -1,4 +1,4 @@
-//! Ranges of keys, and what a request wants to know of them.
+//! Key ranges, and the filtering, sorting and limiting of range requests.
 
 use std::cmp::Ordering;
 
@@ -37,7 +37,7 @@ pub(crate) fn at(revision: i64) -> Option<Index> {
     u64::try_from(revision).ok().filter(|revision| *revision > 0).map(Index::new)
 }
 
-/// A key with its numbers.
+/// A key with its metadata.
 pub(crate) fn key_value(key: &Key, entry: &KeyEntry, keys_only: bool) -> KeyValue {
     let numbers = entry.numbers();
     let value = if keys_only { Vec::new() } else { entry.value().as_bytes().to_vec() };
@@ -51,7 +51,7 @@ pub(crate) fn key_value(key: &Key, entry: &KeyEntry, keys_only: bool) -> KeyValu
     }
 }
 
-/// What a request wants of a range. Nothing is copied yet.
+/// The keys that a request selects from a range. Nothing is copied yet.
 pub(crate) struct Selection<'a> {
     items: Vec<(&'a Key, &'a KeyEntry)>,
     keys_only: bool,
@@ -88,7 +88,7 @@ impl RangeRequest {
         keys(&self.key, &self.range_end)
     }
 
-    /// The index after which the client wants to know the keys; `None`: now.
+    /// The index at which to read; `None` for the current state.
     pub(crate) fn at(&self) -> Option<Index> {
         at(self.revision)
     }

@@ -26,10 +26,10 @@ use crate::api::etcd::proto::{
     RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
 
-/// Maximum length of each list of a transaction. A transaction inside another one has only what the
-/// other one leaves of it.
+/// Maximum length of each list of a transaction. A nested transaction gets only what its parent
+/// leaves of this limit.
 const OPERATIONS_MAX: usize = 128;
-/// Maximum number of comparisons and operations, those inside others included.
+/// Maximum number of comparisons and operations, nested ones included.
 const PARTS_MAX: usize = 4096;
 
 /// Why a request cannot become a command.
@@ -47,14 +47,14 @@ pub(crate) enum InvalidRequest {
 }
 
 impl PutRequest {
-    /// With `prev_kv`, the first step reads the key.
+    /// With `prev_kv`, the first op reads the key.
     fn steps(&self) -> Result<Vec<TxnOp>, InvalidRequest> {
         let put = self.step()?;
         let key = self.prev_kv.then(|| Key::new(&self.key)).transpose()?;
         Ok(key.map(|key| TxnOp::Get { key }).into_iter().chain([put]).collect())
     }
 
-    /// The step that sets the key.
+    /// The op that sets the key.
     fn step(&self) -> Result<TxnOp, InvalidRequest> {
         if self.key.is_empty() {
             return Err(NO_KEY.into());
@@ -95,7 +95,7 @@ impl PutRequest {
         })
     }
 
-    /// Takes the results of the steps.
+    /// Takes the results of the ops.
     pub(crate) fn response(&self, results: &mut Iter<'_, TxnOpResult>) -> PutResponse {
         let read = if self.prev_kv { results.next() } else { None };
         results.next();
@@ -121,14 +121,14 @@ impl DeleteRangeRequest {
         Ok(Command::Txn(self.steps()?.into()))
     }
 
-    /// With `prev_kv`, the first step reads the keys.
+    /// With `prev_kv`, the first op reads the keys.
     fn steps(&self) -> Result<Vec<TxnOp>, InvalidRequest> {
         let keys = range::keys(&self.key, &self.range_end)?.checked()?;
         let read = self.prev_kv.then(|| TxnOp::List { keys: keys.clone(), limit: u32::MAX });
         Ok(read.into_iter().chain([TxnOp::Delete { keys }]).collect())
     }
 
-    /// Takes the results of the steps.
+    /// Takes the results of the ops.
     pub(crate) fn response(&self, results: &mut Iter<'_, TxnOpResult>) -> DeleteRangeResponse {
         let read = if self.prev_kv { results.next() } else { None };
         let deleted = match results.next() {
@@ -194,7 +194,7 @@ impl TxnRequest {
         self.success.iter().chain(&self.failure).all(RequestOp::only_reads)
     }
 
-    /// All ranges that the transaction may read. One at a revision is no step of the translated
+    /// All ranges that the transaction may read. One at a revision is not an op of the translated
     /// transaction: what was there then does not depend on the transaction.
     pub(crate) fn ranges(&mut self) -> Vec<&mut RangeRequest> {
         let mut ranges = Vec::new();
@@ -382,7 +382,7 @@ fn condition(compare: &Compare) -> Result<Condition, InvalidRequest> {
 }
 
 /// The keys that operations set and delete. A key may be set once, and not be deleted too. Like
-/// etcd, this overlooks a transaction inside that deletes a key which an earlier one has set.
+/// etcd, this overlooks a nested transaction that deletes a key which an earlier one has set.
 fn changes(operations: &[RequestOp]) -> Result<(BTreeSet<&[u8]>, Vec<KeyRange>), EtcdError> {
     let deleted = |operation: &RequestOp| {
         let Some(RequestDeleteRange(delete)) = &operation.request else { return None };
@@ -399,7 +399,7 @@ fn changes(operations: &[RequestOp]) -> Result<(BTreeSet<&[u8]>, Vec<KeyRange>),
     for txn in operations.iter().filter_map(RequestOp::nested) {
         let (then, then_deletes) = changes(&txn.success)?;
         let (otherwise, other_deletes) = changes(&txn.failure)?;
-        // Only one of its branches is done.
+        // Only one of its branches runs.
         let its_puts: BTreeSet<_> = then.into_iter().chain(otherwise).collect();
         if its_puts.iter().any(|key| puts.contains(key) || !is_free(key, &deletes)) {
             return Err(DUPLICATE_KEY);

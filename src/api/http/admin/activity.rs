@@ -1,5 +1,4 @@
-//! `GET /v1/node/activity` and `GET /v1/cluster/activity`: what the nodes have just done. The page
-//! draws it.
+//! `GET /v1/node/activity` and `GET /v1/cluster/activity`: what the nodes have just done. The web UI draws it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,11 +26,11 @@ use crate::api::common::receipt::{self, AckJson, rounded_ms};
 use crate::store::doctor::Report;
 use crate::store::{Ack, LogSync, Member, StoreError, VoteRecord, WriteTimeline};
 
-/// The path at which each member says what it has done.
+/// The path at which each member reports its activity.
 pub(crate) const OF_NODE: &str = "/v1/node/activity";
-/// All clients get the same answer for this long. So the members are not asked for each open page.
+/// How long the response is cached, so that the members are not queried for each open web UI.
 const SHARED_FOR: Duration = Duration::from_millis(250);
-/// How long a client waits for the shared answer.
+/// How long a client waits for the cached response.
 const PATIENCE: Duration = Duration::from_secs(3);
 
 /// What a node has done recently. `now_ms` and `at_ms` are on the node's monotonic clock.
@@ -140,7 +139,7 @@ struct MemberActivity<'a> {
     why_not: Option<String>,
 }
 
-/// `GET /v1/cluster/activity`: this node asks all members. It needs no leader.
+/// `GET /v1/cluster/activity`: this node queries all members. It needs no leader.
 pub(crate) async fn cluster(State(app): State<App>) -> Result<Response, ApiError> {
     let shared = tokio::time::timeout(PATIENCE, app.limits.activity.clone().lock_owned()).await;
     let what = "too many clients wait for the activity of the members";
@@ -148,7 +147,7 @@ pub(crate) async fn cluster(State(app): State<App>) -> Result<Response, ApiError
     if let Some((_, text)) = shared.as_ref().filter(|(made, _)| made.elapsed() < SHARED_FOR) {
         return Ok(receipt::json(text.clone()));
     }
-    // In a task: if the client disconnects, the next one must not ask all members again.
+    // In a task: if the client disconnects, the next one must not query all members again.
     let (tasks, (tell, told)) = (app.tasks.clone(), oneshot::channel());
     tasks.spawn("activity", OnError::Log, async move {
         let members = app.store.status().members;

@@ -2,11 +2,11 @@
 //!
 //! Unless the client asks for `consistency=stale`, the backup has everything that was acknowledged
 //! before the request: a follower sends a cheap read to the leader and waits until it has applied
-//! the index of the answer.
+//! the index of the response.
 //!
 //! A separate thread encodes the backup, one or two chunks ahead of the client. If the client reads
 //! nothing, `serve` closes the connection (SV4), which ends the thread too. If the client reads too
-//! slowly, the backup is cut off (`allowed`), so that the client does not block other backups.
+//! slowly, the backup is aborted (`send_timeout`), so that the client does not block other backups.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -30,9 +30,9 @@ use crate::api::common::params::{self, Param, Params};
 use crate::api::common::traced::trace_of;
 use crate::store::{Consistency, ErrorCode, StoreError};
 
-/// A cheap read. Only the index of its answer is needed.
+/// A cheap read. Only the index of its response is needed.
 const READ_OF_NOTHING: &str = "/v1/kv?prefix=%00&limit=1&keys_only=true";
-/// Pause before a retry when the leader has answered 503.
+/// Pause before a retry when the leader has returned 503.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 /// Time to send a backup, in addition to the time for its length.
 const SENDING: Duration = Duration::from_mins(1);
@@ -63,7 +63,7 @@ pub(crate) async fn backup(State(app): State<App>, head: Parts) -> Result<Respon
     let (length, head) = (backup.length(), backup.head.clone());
     let (sender, receiver) = mpsc::channel::<Bytes>(AHEAD);
     let deadline = Instant::now() + allowed(length);
-    // Nothing awaits the thread: its result is the body of the answer.
+    // Nothing awaits the thread: its result is the body of the response.
     drop(app.tasks.spawn_blocking("backup", move || {
         let _place = place;
         let runtime = Handle::current();
@@ -102,7 +102,7 @@ fn allowed(length: u64) -> Duration {
 }
 
 /// Waits until this node has applied everything that was acknowledged before the call. Returns the
-/// leader's answer if the leader refused the read.
+/// leader's response if the leader refused the read.
 async fn catch_up(
     app: &App,
     client: &Parts,
@@ -127,7 +127,7 @@ async fn catch_up(
         }
         let index = answer.headers().get(INDEX).and_then(|index| index.to_str().ok()?.parse().ok());
         let Some(index) = index.map(Index::new) else {
-            let why = format!("the leader's answer has no index, status {}", answer.status());
+            let why = format!("the leader's response has no index, status {}", answer.status());
             return Err(StoreError::ReadTimeout { why }.into());
         };
         let mut applied = app.store.applied();

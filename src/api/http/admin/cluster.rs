@@ -18,12 +18,12 @@ use crate::api::common::params::{self, Param, Params};
 use crate::api::{App, FaultInjector};
 use crate::store::{ClusterHealth, Member, MemberStatus, Role, SpaceLevel, Status, Transfer};
 
-/// Default time that a follower waits for the leader's view before it answers with its own.
+/// Default time that a follower waits for the leader's view before it responds with its own.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Parameters of `GET /v1/cluster`.
 pub(crate) const VIEW: &[Param] = &[params::timeout("500ms"), params::FORWARD];
 
-/// The name of the program, and the paths of the API.
+/// The name of the server, and the paths of the API.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Root {
     name: &'static str,
@@ -184,7 +184,7 @@ pub(crate) async fn heartbeat(State(app): State<App>) -> axum::Json<Heartbeat> {
 }
 
 /// `GET /v1/cluster` and `GET /v1/cluster/members`: all members as the leader sees them, or as this
-/// node sees them if no leader answers.
+/// node sees them if no leader responds.
 pub(crate) async fn cluster(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
     let mut params = Params::parse(&head.uri)?;
     let timeout = params.timeout(LEADER_TIMEOUT)?;

@@ -1,4 +1,4 @@
-//! `GET /v1/node` and `GET /v1/cluster/doctor`: asks all members for reports and returns the
+//! `GET /v1/node` and `GET /v1/cluster/doctor`: queries all members for reports and returns the
 //! findings.
 
 use std::sync::Arc;
@@ -29,13 +29,13 @@ use crate::store::{Member, MemberStatus, SpaceLevel};
 
 /// Maximum time for the report of one member.
 pub(super) const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Default `timeout=` for the whole examination.
+/// Default `timeout=` for the whole diagnosis.
 const DOCTOR_TIMEOUT: Duration = Duration::from_secs(3);
 /// Parameters of `GET /v1/cluster/doctor`.
 pub(crate) const EXAMINATION: &[Param] = &[params::timeout("3s"), params::FORWARD];
 /// The reports describe this much of the past.
 const RECENT: Duration = Duration::from_secs(10);
-/// How long a leader waits for acknowledgements after the examination has begun. With the time for
+/// How long a leader waits for acknowledgements after the diagnosis has begun. With the time for
 /// the reports, a follower that forwarded the request still has some of [`DOCTOR_TIMEOUT`] left.
 const HEARD_WITHIN: Duration = Duration::from_millis(1_500);
 /// How often the leader checks for these acknowledgements.
@@ -130,14 +130,14 @@ fn security(app: &App) -> Security {
     }
 }
 
-/// `GET /v1/cluster/doctor`: findings about all members. The leader answers, because it knows more.
-/// Without a leader, this node answers with what it can find out.
+/// `GET /v1/cluster/doctor`: findings about all members. The leader responds, because it knows more.
+/// Without a leader, this node responds with what it can find out.
 pub(crate) async fn doctor(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
     let mut params = Params::parse(&head.uri)?;
     let deadline = Instant::now() + params.timeout(DOCTOR_TIMEOUT)?;
     let may_forward = params.flag("forward", true)?;
     params.finish(EXAMINATION)?;
-    // The time that is left must be enough to ask the members from this node.
+    // The time that is left must be enough to query the members from this node.
     let left = deadline.saturating_duration_since(Instant::now());
     let ask_until = deadline.checked_sub(MEMBER_TIMEOUT.min(left / 2)).unwrap_or(deadline);
     if let Some(view) = forward::leaders_view(&app, &head, ask_until, may_forward).await {
@@ -147,7 +147,7 @@ pub(crate) async fn doctor(State(app): State<App>, head: Parts) -> Result<Respon
     Ok(axum::Json(examine(&app, left).await).into_response())
 }
 
-/// Asks all members. A silent one takes at most three quarters of the time, so that the answer
+/// Queries all members. An unresponsive one takes at most three quarters of the time, so that the response
 /// still arrives.
 async fn examine(app: &App, left: Duration) -> Diagnosis {
     let (began, patience) = (Instant::now(), left / 4 * 3);
@@ -203,7 +203,7 @@ async fn hear(
     }
 }
 
-/// Asks a member for its report. This node gets its own report without the network.
+/// Fetches a member's report. This node gets its own report without the network.
 async fn ask_member(app: &App, member: &Arc<Member>, within: Duration) -> MemberReport {
     let asked = Instant::now();
     let report = if member.node == app.store.identity().node {
@@ -250,7 +250,7 @@ async fn ask(
     app.proxy.send(url, request, within).await.map_err(|error| error.to_string())
 }
 
-/// The document in the answer of a member, or why there is none.
+/// The document in the response of a member, or why there is none.
 pub(crate) fn read<T: DeserializeOwned>(answer: &HttpResponse) -> Result<T, String> {
     if answer.status == 200 {
         return serde_json::from_slice(&answer.body).map_err(|why| why.to_string());
@@ -264,7 +264,7 @@ pub(crate) fn read<T: DeserializeOwned>(answer: &HttpResponse) -> Result<T, Stri
 fn patient_document(patient: &MemberReport, cluster: &str) -> DiagnosedMember {
     let (member, seen) = (&patient.member, patient.seen.as_ref());
     let is_present = patient.said(cluster).is_some();
-    // If another node, or a node that lost its disk, answers at this address, the leader's data is
+    // If another node, or a node that lost its disk, responds at this address, the leader's data is
     // not about that node.
     let lag = seen.filter(|_| is_present || patient.report.is_err()).and_then(MemberStatus::lacks);
     DiagnosedMember {

@@ -1,4 +1,4 @@
-//! The routes of the fault lab: list, start and end faults.
+//! Fault injection endpoints: list, inject and heal faults.
 
 use std::convert::Infallible;
 use std::ops::RangeInclusive;
@@ -49,17 +49,17 @@ const DELAY: RangeInclusive<Duration> = Duration::from_millis(1)..=Duration::fro
 const DELAY_DEFAULT: Duration = Duration::from_millis(200);
 /// Default percentage of messages that are lost.
 const PERCENT_DEFAULT: u8 = 30;
-/// A process that is going to pause or crash sends its answer within this time.
+/// A process that is going to pause or crash sends its response within this time.
 const ANSWER_FIRST: Duration = Duration::from_millis(100);
 /// How often a task checks whether its fault was ended early.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How long the sender of a lost request gets no answer. The sender gives up earlier.
+/// How long the sender of a lost request gets no response. The sender gives up earlier.
 const LOST: Duration = Duration::from_mins(1);
-/// The allowed members of a request.
+/// The allowed fields of a request.
 const MEMBERS: [&str; 7] = ["kind", "for", "delay", "percent", "peer", "direction", "in"];
 
 impl FaultInjector {
-    /// Creates a lab for these faults.
+    /// Creates an injector for these faults.
     pub fn new(faults: Faults, metrics: FaultMetrics, clock: Arc<dyn Clock>) -> Self {
         Self { wire: LinkFaults::new(Some(faults.clone())), faults, metrics, clock }
     }
@@ -114,14 +114,14 @@ pub(crate) struct FaultList {
 
 fn lab(app: &App) -> Result<&FaultInjector, ApiError> {
     app.lab.as_ref().ok_or_else(|| {
-        let detail = "the fault lab of this node is off; to use it, start the node with \
+        let detail = "fault injection is disabled on this node; to use it, start the node with \
                       --enable-faults or BITACORA_ENABLE_FAULTS=true, but only if its data does \
                       not matter";
         ApiError::new(ErrorCode::FaultsDisabled, detail)
     })
 }
 
-/// Reads a request. If it names another member, that member answers. Otherwise returns the body.
+/// Reads a request. If it names another member, that member serves it. Otherwise returns the body.
 async fn route(app: &App, request: Request) -> Result<Served<Bytes>, ApiError> {
     let (head, incoming) = request.into_parts();
     forward::check_addressee(app, &head.headers)?;
@@ -143,7 +143,7 @@ async fn route(app: &App, request: Request) -> Result<Served<Bytes>, ApiError> {
     let answer = answer.map_err(|error| {
         let is_unsent = matches!(error, PeerError::Unreachable(_));
         let outcome = if is_unsent { WriteOutcome::NotApplied } else { WriteOutcome::Unknown };
-        let detail = format!("{name} does not answer: {error}; look whether it runs");
+        let detail = format!("{name} does not respond: {error}; check that it is running");
         ApiError::new(ErrorCode::Timeout, detail).outcome(outcome)
     })?;
     Ok(Served::Elsewhere(forward::respond(answer)))
@@ -217,7 +217,7 @@ fn play(app: &App, lab: &FaultInjector, effect: Effect, lasts: Duration) {
         }
         if !stop.is_requested() && faults.active().iter().all(|one| one.effect.kind() != kind) {
             let kind = kind.as_str();
-            tracing::info!(event = "fault_over", kind, "a fault of the fault lab has ended");
+            tracing::info!(event = "fault_over", kind, "an injected fault has ended");
         }
         Ok::<(), Infallible>(())
     });
@@ -230,7 +230,7 @@ async fn wait_for_end(faults: &Faults, number: u64, stop: &Stop) {
     {}
 }
 
-/// Serves a request. The fault lab may delay or lose one that another node has forwarded.
+/// Serves a request. An injected fault may delay or drop one that another node has forwarded.
 pub(crate) async fn over_the_wire<F: Future<Output = Response>>(
     lab: &FaultInjector,
     request: Request,
@@ -238,7 +238,7 @@ pub(crate) async fn over_the_wire<F: Future<Output = Response>>(
 ) -> Response {
     let Some(from) = request.headers().get(HOP) else { return answer(request).await };
     let from = from.to_str().unwrap_or_default().to_owned();
-    let lost = || ApiError::new(ErrorCode::NotReady, "the fault lab lost this request");
+    let lost = || ApiError::new(ErrorCode::NotReady, "an injected fault dropped this request");
     let exchange = lab
         .wire
         .exchange(MessageDirection::In, PeerRef::Name(&from), async { answer(request).await });
@@ -283,7 +283,7 @@ impl FaultParser<'_> {
         for name in self.body.keys() {
             let is_used = |kind: FaultKind| members(kind).contains(&name.as_str());
             if !MEMBERS.contains(&name.as_str()) {
-                told(format!("{name}: unknown member; allowed are {}", MEMBERS.join(", ")));
+                told(format!("{name}: unknown field; allowed are {}", MEMBERS.join(", ")));
             } else if let Some(kind) = kind.filter(|kind| !is_used(*kind)) {
                 told(format!("{name}: not possible for {}", kind.as_str()));
             }
@@ -306,7 +306,7 @@ impl FaultParser<'_> {
         Ok((effect, lasts.unwrap_or(LASTS_DEFAULT)))
     }
 
-    /// Parses a member of the request. Only `kind` is required.
+    /// Parses a field of the request. Only `kind` is required.
     fn read<T>(
         &self,
         name: &str,
@@ -332,7 +332,7 @@ impl FaultParser<'_> {
     }
 }
 
-/// The members of a request that are possible for a kind of fault.
+/// The fields of a request that are possible for a kind of fault.
 const fn members(kind: FaultKind) -> &'static [&'static str] {
     match kind {
         FaultKind::Disconnect => &["kind", "for", "peer", "direction"],

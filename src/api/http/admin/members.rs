@@ -1,4 +1,4 @@
-//! Changes of the members and of the leader. With `dry_run` the answer only says what would change.
+//! Membership changes and leadership transfer. With `dry_run`, the response only reports the plan.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Parameters of all changes.
 pub(crate) const CHANGE: &[Param] = &[
     params::timeout("10s"),
-    Param::new("dry_run", Kind::Flag(false), "Only says what would change."),
+    Param::new("dry_run", Kind::Flag(false), "Only reports what would change."),
     Param::new("force", Kind::Flag(false), "Allows a change that stops writes."),
     params::FORWARD,
 ];
@@ -221,7 +221,7 @@ async fn change(
             Ok(Served::Elsewhere(response)) if response.status().is_success() => {
                 return Ok(response);
             }
-            // This node has already proposed the change. Another node's answer, such as "no leader"
+            // This node has already proposed the change. Another node's response, such as "no leader"
             // or "no such member", does not show whether the change was made.
             _ if may_be_done => return Err(ChangeError::Deposed.into()),
             Ok(Served::Elsewhere(response)) => return Ok(response),
@@ -237,7 +237,7 @@ async fn change(
         };
         let is_in_time = Instant::now() + forward::RETRY < asked.deadline;
         match done {
-            // This node may have handed over because the change removes it. The next leader
+            // This node may have transferred leadership because the change removes it. The next leader
             // decides.
             Err(error @ (ChangeError::NotLeader | ChangeError::Deposed)) if is_in_time => {
                 may_be_done |= matches!(error, ChangeError::Deposed);
@@ -252,7 +252,7 @@ async fn change(
 /// Parses the query of a change and reads its body.
 async fn take(app: &App, request: Request) -> Result<(Parts, ChangeParams, Bytes), ApiError> {
     let (head, incoming) = request.into_parts();
-    let why = "not possible for a change of the members or the leader. If an answer is lost, GET \
+    let why = "not possible for a change of the members or the leader. If a response is lost, GET \
                /v1/cluster/members shows whether the change was made";
     params::no_write_id(&head.headers, why)?;
     let mut params = Params::parse(&head.uri)?;

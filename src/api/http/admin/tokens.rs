@@ -27,7 +27,7 @@ use crate::api::http::data::leases;
 use crate::api::http::data::put::{self, WriteKind};
 use crate::store::{Consistency, ErrorCode, Token, WriteOutcome};
 
-/// How long a token is valid if its creator does not say it.
+/// The default lifetime of a token.
 const TTL_DEFAULT: Duration = Duration::from_hours(90 * 24);
 /// Path prefix of the tokens.
 const TOKENS: &str = "/v1/tokens/";
@@ -48,7 +48,7 @@ struct CreateTokenRequest {
     ttl: Option<String>,
 }
 
-/// A prefix of keys. Only text can be written as text.
+/// A key prefix: text if it is UTF-8, otherwise base64.
 #[derive(Deserialize, Serialize, JsonSchema)]
 #[serde(untagged)]
 enum TokenPrefix {
@@ -116,7 +116,7 @@ pub(crate) async fn create(State(app): State<App>, request: Request) -> Result<R
     let mut created = None;
     let build = |head: &Parts, body: Bytes, _: &mut Params| {
         params::no_precondition(&head.headers)?;
-        let why = "not possible here: a token is shown only once. If the answer is lost, revoke \
+        let why = "not possible here: a token is shown only once. If the response is lost, revoke \
                    the token and create it again";
         params::no_write_id(&head.headers, why)?;
         let (new, text) = build(&app, &body)?;
@@ -220,7 +220,7 @@ pub(crate) async fn own(State(app): State<App>, head: Parts) -> Response {
 /// `DELETE /v1/tokens/{name}`.
 pub(crate) async fn revoke(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
     let name: TokenName = params::rest(&head.uri, TOKENS).parse()?;
-    let why = "not possible here: if the answer is lost, GET /v1/tokens shows whether the token is \
+    let why = "not possible here: if the response is lost, GET /v1/tokens shows whether the token is \
                still there";
     params::no_write_id(&head.headers, why)?;
     let mut params = Params::parse(&head.uri)?;

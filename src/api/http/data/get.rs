@@ -67,7 +67,7 @@ pub(crate) const READ: &[Param] = &[
 pub(crate) const KNOWN: &[Param] = &[Param::new(
     "If-None-Match",
     Kind::Text("Text", None),
-    "The `ETag` of the version that the client has. If it is the current one, the answer is 304.",
+    "The `ETag` of the version that the client has. If it is the current one, the status is 304.",
 )];
 /// Parameters of `GET /v1/kv`.
 pub(crate) const LIST: &[Param] = &[
@@ -75,7 +75,7 @@ pub(crate) const LIST: &[Param] = &[
     params::PREFIX,
     params::START,
     params::END,
-    Param::new("cursor", Kind::Text("Text", None), "The `next_cursor` of the page before."),
+    Param::new("cursor", Kind::Text("Text", None), "The `next_cursor` of the previous page."),
     params::LIMIT,
     Param::new("keys_only", Kind::Flag(false), "Leaves the values out."),
     CONSISTENCY,
@@ -91,7 +91,7 @@ const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resour
 /// A page with more bytes of values than this is encoded on another thread.
 const ENCODE_HERE_MAX_BYTES: usize = 64 << 10;
 
-/// How fresh the answer must be.
+/// How fresh the response must be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ReadOptions {
     pub consistency: Consistency,
@@ -100,7 +100,7 @@ pub(crate) struct ReadOptions {
     /// The node must have applied at least this index.
     min_index: Option<Index>,
     /// Read the state after this entry, not the current one. Each node that has applied the entry
-    /// gives the same answer.
+    /// gives the same response.
     pub at: Option<Index>,
     /// The deadline of the client.
     pub deadline: Instant,
@@ -153,7 +153,7 @@ async fn value(app: &App, head: &Parts) -> Result<Response, ApiError> {
     let waited = wait(app, head, &key).await?;
     let started = started + waited;
     let (mut params, wanted) = ReadOptions::of(app, head)?;
-    // `wait` has read this parameter.
+    // `long_poll` has read this parameter.
     params.duration("wait")?;
     params.finish(READ)?;
     let wanted = match prepare(app, head, wanted).await? {
@@ -196,7 +196,7 @@ fn content_type(value: &Value) -> HeaderValue {
 
 /// Waits until this node sees another version of the key than the one that `If-None-Match` names;
 /// without this header, until the key exists. At most for `wait=`. Returns how long that took. Then
-/// the key is read as always, so the answer is as fresh as the client asks for.
+/// the key is read as always, so the response is as fresh as the client asks for.
 async fn wait(app: &App, head: &Parts, key: &Key) -> Result<Duration, ApiError> {
     let wait = Params::parse(&head.uri)?.duration("wait")?.unwrap_or_default();
     // The node that has forwarded the request has waited.
@@ -204,7 +204,7 @@ async fn wait(app: &App, head: &Parts, key: &Key) -> Result<Duration, ApiError> 
         return Ok(Duration::ZERO);
     }
     if wait > TIMEOUT_MAX {
-        return Err(params::bad("wait", "must be at most 60s; then ask again"));
+        return Err(params::bad("wait", "must be at most 60s; repeat the request to wait longer"));
     }
     let (_place, began) = (feed::acquire_permit(app)?, Instant::now());
     let known = params::etag(&head.headers);
@@ -229,7 +229,7 @@ async fn wait(app: &App, head: &Parts, key: &Key) -> Result<Duration, ApiError> 
 }
 
 /// Waits until `is_new` accepts the last applied index. Unlike `wait_for`, this does not block the
-/// thread that applies entries while `is_new` looks.
+/// thread that applies entries while `is_new` runs.
 async fn until_new(
     applied: &mut watch::Receiver<Option<Index>>,
     is_new: impl Fn(Option<Index>) -> bool,
@@ -271,7 +271,7 @@ pub(crate) async fn list(State(app): State<App>, head: Parts) -> Result<Response
     } else {
         encoded(&app, read.clone(), &head.headers, keys_only).await?
     };
-    // Weak, because the answer also has the last applied index.
+    // Weak, because the response also has the last applied index.
     let tag = revision.and_then(|revision| HeaderValue::try_from(format!("W/\"{revision}\"")).ok());
     response.headers_mut().extend(tag.map(|tag| (header::ETAG, tag)));
     // One URL has two forms, and caches must not mix them.
@@ -327,7 +327,7 @@ fn lines(read: &Read<ListPage>, keys_only: bool) -> String {
     lines
 }
 
-/// Waits until this node may answer a read, or forwards it.
+/// Waits until this node may serve a read, or forwards it.
 pub(crate) async fn prepare(
     app: &App,
     head: &Parts,
@@ -337,10 +337,10 @@ pub(crate) async fn prepare(
         app.metrics.api.reads.increment(read::metric_label(wanted.consistency), ReadResult::Error);
     });
     let routed = forward::Request::new(head, Bytes::new(), wanted.deadline, wanted.may_forward);
-    // Also for `HEAD`: axum drops the body of the answer.
+    // Also for `HEAD`: axum drops the body of the response.
     let routed = forward::Request { method: &Method::GET, ..routed };
     let prepared = bring(app, &routed, wanted).await;
-    // The token may have ended before this node was up to date.
+    // The token may have become invalid before this node was up to date.
     let check = |_: &Served<ReadOptions>| Access::of(app, &head.extensions).check_again(app);
     let prepared = prepared.and_then(|prepared| Ok(check(&prepared).map(|()| prepared)?));
     abandoned.disarm();
@@ -350,7 +350,7 @@ pub(crate) async fn prepare(
     prepared
 }
 
-/// Lets this node answer if its state is fresh enough, otherwise the leader.
+/// Serves the read locally if the state is fresh enough, otherwise on the leader.
 async fn bring(
     app: &App,
     request: &forward::Request<'_>,

@@ -1,4 +1,4 @@
-//! Reads of the past: the keys at an old index, and `GET /v1/history/{key}`, the changes of a key.
+//! `GET /v1/history/{key}`: the recent changes of a key.
 
 use axum::extract::State;
 use axum::http::request::Parts;
@@ -22,7 +22,7 @@ use crate::store::{KeyChange, Store};
 /// Parameters of `GET /v1/history/{key}`.
 pub(crate) const CHANGES: &[Param] = &[
     params::LIMIT,
-    Param::new("before", Kind::Number(0, u64::MAX, None), "The `next_before` of the page before."),
+    Param::new("before", Kind::Number(0, u64::MAX, None), "The `next_before` of the previous page."),
     params::CONSISTENCY,
     get::MAX_STALENESS,
     get::MIN_INDEX,

@@ -27,12 +27,12 @@ use crate::store::{LeaseReport, StoreError};
 const KEYS_SHOWN: usize = 1000;
 /// Parameters of `GET /v1/leases`.
 pub(crate) const LIST: &[Param] = &[
-    Param::new("cursor", Kind::Text("LeaseId", None), "The `next_cursor` of the page before."),
+    Param::new("cursor", Kind::Text("LeaseId", None), "The `next_cursor` of the previous page."),
     params::LIMIT,
     params::TIMEOUT,
     params::FORWARD,
 ];
-/// Parameters of requests that only the leader can answer.
+/// Parameters of requests that only the leader can serve.
 pub(crate) const ONE: &[Param] = &[params::TIMEOUT, params::FORWARD];
 
 #[derive(Deserialize)]
@@ -81,7 +81,7 @@ pub(crate) async fn revoke(State(app): State<App>, request: Request) -> Response
     write(&app, request, build).await
 }
 
-/// Does a write with one step. Its result becomes a part of the receipt.
+/// Performs a write with one op. Its result becomes a part of the receipt.
 async fn write(
     app: &App,
     request: Request,
@@ -95,7 +95,7 @@ async fn write(
     };
     let result = if let Outcome::Txn(txn) = &done.outcome { txn.results.first() } else { None };
     let gone = match (result, id) {
-        // The first answer was lost, and the lease may have ended since then.
+        // The first response was lost, and the lease may have expired since then.
         (Some(TxnOpResult::Granted { lease }), _)
             if done.is_repeated
                 && matches!(app.store.keep_alive(*lease), Err(StoreError::NoSuchLease(_))) =>
@@ -155,7 +155,7 @@ pub(crate) async fn list(State(app): State<App>, head: Parts) -> Result<Response
     lead(&app, &head, LIST, take, find).await
 }
 
-/// Answers on the leader, after a majority has confirmed that it still leads.
+/// Serves a request on the leader, after a majority has confirmed that it still leads.
 pub(crate) async fn lead<T: Clone, R: Serialize>(
     app: &App,
     head: &Parts,

@@ -1,4 +1,4 @@
-//! Locks: `POST /v1/locks/{name}` waits in line, and `GET` shows the line.
+//! Locks: `POST /v1/locks/{name}` waits in the queue, and `GET` lists the queue.
 
 use std::convert::Infallible;
 
@@ -34,7 +34,7 @@ use crate::store::{ErrorCode, LockRequest, StoreError, WriteOptions, below};
 
 const SLOTS_MAX: u64 = 1000;
 const TTL_DEFAULT_MS: u64 = 10_000;
-/// The shown part of a line ends after this many bytes of values.
+/// The listing of a queue ends after this many bytes of values.
 const SHOWN_MAX_BYTES: usize = 1 << 20;
 /// `/` and the id of a lease, which follow the name.
 const SUFFIX_BYTES: usize = 17;
@@ -44,12 +44,12 @@ pub(crate) const LOCK: &[Param] = &[
     Param::new(
         "lease",
         Kind::Text("LeaseId", None),
-        "The client's lease. A request with the same lease keeps the place in the line.",
+        "The client's lease. A request with the same lease keeps its position in the queue.",
     ),
     Param::new(
         "ttl",
         Kind::Text("Duration", Some("10s")),
-        "Without `lease`: the time of a new one. It ends if the client does not get the lock.",
+        "Without `lease`: the TTL of a new one. It is revoked if the client does not get the lock.",
     ),
     Param::new(
         "slots",
@@ -79,7 +79,7 @@ pub(crate) struct LockQueue {
 pub(crate) async fn take(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
     let (head, incoming) = request.into_parts();
     let (name, access) = (name_of(&head.uri)?, Access::of(&app, &head.extensions));
-    // The answers tell about the other clients in the line.
+    // The responses reveal the other clients in the queue.
     [Right::Write, Right::Read].iter().try_for_each(|right| access.check_keys(*right, &name.1))?;
     let name = name.0;
     params::no_precondition(&head.headers)?;
@@ -87,7 +87,7 @@ pub(crate) async fn take(State(app): State<App>, request: Request) -> Result<Res
     let lease = params.text("lease")?.map(|lease| lease.parse()).transpose()?;
     if lease.is_none() {
         let why = "possible only with lease=, a lease of your own from POST /v1/leases: then the \
-                   same request keeps its place in the line";
+                   same request keeps its position in the queue";
         params::no_write_id(&head.headers, why)?;
     }
     let ttl_ms = params.duration("ttl")?.map(params::check_ttl).transpose()?;
@@ -113,14 +113,14 @@ pub(crate) async fn take(State(app): State<App>, request: Request) -> Result<Res
     };
     let place = acquire_waiter_permit(&app)?;
     let how = WriteOptions { by: access.by(), acks: None, trace: trace_of(&head), deadline };
-    // With the same lease, the next leader finds the client in the line.
+    // With the same lease, the next leader finds the client in the queue.
     let with_lease = lease.is_none() && may_forward;
     let uri = if with_lease { uri_of(&wish) } else { head.uri.clone() };
     let routed = forward::Request::new(&head, body, deadline, may_forward);
     let routed = forward::Request { uri: &uri, is_repeatable: true, ..routed };
-    // A client that disconnects or does not get the lock leaves the line, unless it has a lease of
+    // A client that disconnects or does not get the lock leaves the queue, unless it has a lease of
     // its own. The leader leaves this to the node that has chosen the lease: a late copy of the
-    // request must not end a lock that the client has got since.
+    // request must not release a lock that the client has acquired since.
     let leave = OnDrop::new(|| {
         if lease.is_none() {
             let leave = leave_line(app.clone(), wish.lease, head.clone(), place);
@@ -131,7 +131,7 @@ pub(crate) async fn take(State(app): State<App>, request: Request) -> Result<Res
         stand_in_line(&app, wish.clone(), how.clone()).await?;
         app.store.wait_in_line(&wish, deadline).await
     };
-    // Cancel-safe: the client leaves the line.
+    // Cancel-safe: the client leaves the queue.
     let response = tokio::select! {
         served = forward::on_leader(&app, &routed, stand_and_wait) => match served? {
             Served::Elsewhere(response) => response,
@@ -146,13 +146,13 @@ pub(crate) async fn take(State(app): State<App>, request: Request) -> Result<Res
 }
 
 /// Waits until a request for a lock must end because this node stops. If the node led, it has
-/// handed leadership over by then, and the new leader has the request.
+/// transferred leadership by then, and the new leader has the request.
 async fn must_end(stop: Stop) {
     stop.requested().await;
     tokio::time::sleep(SHUTDOWN_GRACE).await;
 }
 
-/// Puts the client in line, even if its request is cancelled meanwhile.
+/// Enqueues the client, even if its request is cancelled meanwhile.
 async fn stand_in_line(app: &App, wish: LockRequest, how: WriteOptions) -> Result<(), StoreError> {
     let (store, stop, (tell, told)) = (app.store.clone(), app.tasks.stop(), oneshot::channel());
     let stand = async move {
@@ -167,8 +167,8 @@ async fn stand_in_line(app: &App, wish: LockRequest, how: WriteOptions) -> Resul
     told.await.unwrap_or(Err(StoreError::ShuttingDown))
 }
 
-/// Ends a lease that this node has chosen. If this fails, the lease ends by itself. Keeps the
-/// client's place until then, so that there are never too many of these tasks.
+/// Revokes a lease that this node has chosen. If this fails, the lease expires. Holds the client's
+/// permit meanwhile, which bounds the number of these tasks.
 async fn leave_line(
     app: App,
     lease: LeaseId,
@@ -213,7 +213,7 @@ pub(crate) async fn line(State(app): State<App>, head: Parts) -> Result<Response
     leases::lead(&app, &head, leases::ONE, |_| Ok(()), find).await
 }
 
-/// The name of a lock, and the keys of the clients in its line.
+/// The name of a lock, and the keys of the clients in its queue.
 fn name_of(uri: &Uri) -> Result<(Key, KeyRange), ApiError> {
     let name = params::key(uri, LOCKS)?.for_command();
     // Each client adds its lease.

@@ -1,4 +1,4 @@
-//! `GET /v1/log`: a page of committed entries, or a stream without end, as NDJSON or server-sent
+//! `GET /v1/log`: a page of committed entries, or an unbounded stream, as NDJSON or server-sent
 //! events.
 
 use std::fmt::Write;
@@ -79,7 +79,7 @@ struct LogFeed {
 }
 
 impl LogFeed {
-    /// A text with at most `limit` entries, and the index to continue at.
+    /// Encodes at most `limit` entries. Also returns the index to continue at.
     async fn page(
         &self,
         mut from: Option<Index>,
@@ -112,7 +112,7 @@ impl LogFeed {
                 return Ok((text, next));
             }
             from = Some(next);
-            // The entries may all be in memory, and other requests must go on.
+            // The entries may all be in memory, and other requests must not be starved.
             tokio::task::yield_now().await;
         }
     }

@@ -1,4 +1,4 @@
-//! Parses keys and values that are members of a JSON object. Bytes that are not UTF-8 are in base64
+//! Parses keys and values that are fields of a JSON object. Bytes that are not UTF-8 are in base64
 //! in `name_base64`.
 
 use std::borrow::Cow;
@@ -38,7 +38,7 @@ pub(super) fn key(
     Ok(bytes("key", text, base64)?.map(Key::new).transpose()?)
 }
 
-/// The bytes of the member `name` or `name_base64`; `None` if both are missing.
+/// The bytes of the field `name` or `name_base64`; `None` if both are missing.
 pub(super) fn bytes(
     name: &str,
     text: Option<Cow<'_, str>>,
@@ -77,7 +77,7 @@ pub(super) fn first_key(cursor: Vec<u8>) -> Result<Vec<u8>, ApiError> {
     }
 }
 
-/// Decodes the member `name_base64`.
+/// Decodes the field `name_base64`.
 fn decode(name: &str, text: &str) -> Result<Vec<u8>, ApiError> {
     BASE64.decode(text).map_err(|error| bad(format!("{name}_base64: {error}")))
 }

@@ -29,7 +29,7 @@ use crate::api::common::write::{ServedWrite, counter, submit};
 use crate::api::common::{body, receipt};
 use crate::store::{Acks, ErrorCode};
 
-/// `POST /write`: each member of a JSON object becomes a key, all in one log entry.
+/// `POST /write`: each field of a JSON object becomes a key, all in one log entry.
 pub(crate) fn write(State(app): State<App>, request: Request) -> impl Future<Output = Response> {
     let build = |head: &Parts, body: Bytes, _: &mut Params| {
         params::no_precondition(&head.headers)?;
@@ -147,7 +147,7 @@ async fn write_inner(
     submit(app, &routed, &Access::of(app, &head.extensions), &command, acks).await
 }
 
-/// Parses the members of a JSON object: a string becomes its text, any other value compact JSON.
+/// Parses the fields of a JSON object: a string becomes its text, any other value compact JSON.
 pub(crate) fn pairs(body: &Bytes) -> Result<Vec<(Key, Value)>, ApiError> {
     let not_json = |error: serde_json::Error| {
         let detail =
@@ -158,17 +158,17 @@ pub(crate) fn pairs(body: &Bytes) -> Result<Vec<(Key, Value)>, ApiError> {
         Ok(Object(members)) => members,
         Err(error) if error.is_data() => {
             let detail = "the body is JSON, but not an object; send an object like \
-                          {\"key\":\"value\"}, in which each member becomes a key";
+                          {\"key\":\"value\"}, in which each field becomes a key";
             return Err(ApiError::new(ErrorCode::NotAnObject, detail));
         }
         Err(error) => return Err(not_json(error)),
     };
     if members.is_empty() {
         let detail =
-            "the JSON object is empty, so there is nothing to write; send at least one member";
+            "the JSON object is empty, so there is nothing to write; send at least one field";
         return Err(ApiError::new(ErrorCode::NotAnObject, detail));
     }
-    parse::check_count(members.len(), "an object", "members")?;
+    parse::check_count(members.len(), "an object", "fields")?;
     let pair = |(name, value): (String, &RawValue)| {
         // Checks numbers and nesting, which a raw value does not.
         serde_json::from_str::<Json>(value.get()).map_err(not_json)?;
@@ -178,7 +178,7 @@ pub(crate) fn pairs(body: &Bytes) -> Result<Vec<(Key, Value)>, ApiError> {
     members.into_iter().map(pair).collect()
 }
 
-/// A JSON object: its members in their order, with their values as the client wrote them. If a name
+/// A JSON object: its fields in their order, with their values as the client wrote them. If a name
 /// appears again, its last value takes the place of the first one.
 struct Object<'a>(Vec<(String, &'a RawValue)>);
 

@@ -25,7 +25,7 @@ use crate::api::common::names::KEYS;
 use crate::api::common::params::{self, Kind, Param, Params};
 use crate::store::ErrorCode;
 
-/// Maximum conditions and operations in a transaction, those inside others included.
+/// Maximum conditions and operations in a transaction, nested ones included.
 const PARTS_MAX: usize = 4096;
 /// Default and maximum of `limit`.
 const LIMIT_MAX: u32 = 1000;
@@ -172,7 +172,7 @@ struct StepDocument<'a> {
     txn: Option<&'a RawValue>,
 }
 
-/// An `update` changes only the members that the client sends. `null` is an error.
+/// An `update` changes only the fields that the client sends. `null` is an error.
 fn not_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     input: D,
 ) -> Result<Option<T>, D::Error> {
@@ -317,7 +317,7 @@ fn condition(document: ConditionDocument<'_>) -> Result<Condition, ApiError> {
     Ok(Condition { keys, relation, operand })
 }
 
-/// Refuses members that the kind of the operation does not have.
+/// Refuses fields that the kind of the operation does not have.
 fn check_members(document: &StepDocument<'_>) -> Result<(), ApiError> {
     let with_keys = [Op::Put, Op::Update, Op::Add, Op::Delete, Op::Get, Op::List];
     let given = [

@@ -50,7 +50,7 @@ pub(crate) const WATCH: &[Param] = &[
 #[serde(untagged)]
 pub(crate) enum WatchLine {
     /// All changes of one entry.
-    #[expect(dead_code, reason = "`Lines` writes this variant in pieces, because it can be large")]
+    #[expect(dead_code, reason = "`Lines` writes this variant in chunks, because it can be large")]
     Changes { index: u64, time_ms: u64, changes: Vec<Change> },
     /// The server-sent event `bookmark`.
     Bookmark { index: u64, staleness_ms: Option<u64> },
@@ -101,7 +101,7 @@ pub(crate) async fn watch(State(app): State<App>, request: Request) -> Result<Re
     if with_state && from.is_some() {
         return Err(params::bad("state", "gives the current keys, so it needs no from="));
     }
-    // A browser connects again with the same URL, and says where it was.
+    // A browser reconnects with the same URL, and sends its last event id.
     let from = feed::resume_after(request.headers())?.or(from);
     let framing = Framing::of(request.headers());
     let (place, staleness) = (feed::acquire_permit(&app)?, app.store.staleness());

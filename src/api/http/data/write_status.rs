@@ -1,4 +1,4 @@
-//! `GET /v1/writes/{id}` and `POST /v1/writes/{id}/cancel`: what became of a write that has an
+//! `GET /v1/writes/{id}` and `POST /v1/writes/{id}/cancel`: the outcome of a write that has an
 //! `Idempotency-Key`.
 
 use axum::extract::{Request, State};
@@ -77,12 +77,12 @@ pub(crate) async fn find(State(app): State<App>, head: Parts) -> Result<Response
     }
     let is_under_way = app.store.is_under_way(&id).await;
     match app.store.find_write(&id) {
-        // The write was done while this node looked for it in the log.
+        // The write was applied while this node looked for it in the log.
         Some((position, outcome)) => Ok(respond(&app, &access, position, outcome)),
         None if is_under_way => Ok(receipt::json(to_json(&WriteStatus::default()))),
         None => {
             let detail = format!(
-                "no write with this Idempotency-Key was done; it may still reach the leader. POST \
+                "no write with this Idempotency-Key was applied; it may still reach the leader. POST \
                  {WRITES}{id}/cancel makes sure that it never happens"
             );
             Err(ApiError::new(ErrorCode::WriteNotFound, detail))

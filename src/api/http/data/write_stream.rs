@@ -1,4 +1,4 @@
-//! `POST /v1/stream`: each line of the request is an operation and gets one line of the answer, in
+//! `POST /v1/stream`: each line of the request is an operation and gets one line of the response, in
 //! the same order, while more lines arrive.
 //!
 //! All lines that have arrived are processed together, as a group. Each line becomes its own log
@@ -6,9 +6,9 @@
 //! are proposed only when the group is decided, so that the order is kept when leadership changes.
 //!
 //! # Invariants
-//! - LN1 Each accepted line gets one answer, in order. If the answer ends normally, a line without
-//!   an answer was not accepted and had no effect.
-//! - LN2 A stream buffers at most two times 256 KiB, or two lines if these are longer. Then it
+//! - Each accepted line gets one response, in order. If the response ends normally, a line without
+//!   a response was not accepted and had no effect.
+//! - A stream buffers at most two times 256 KiB, or two lines if these are longer. Then it
 //!   stops reading, and the client has to wait.
 
 use std::convert::Infallible;
@@ -50,7 +50,7 @@ use crate::store::{AdmissionPermit, ErrorCode, StoreError, WriteOutcome};
 const TOGETHER_MAX: usize = 1024;
 /// Maximum bytes that are read while earlier lines are not decided.
 const AHEAD_MAX_BYTES: usize = 256 << 10;
-/// Header of the leader's answer to a forwarded group: the stream ends after this answer.
+/// Header of the leader's response to a forwarded group: the stream ends after this response.
 const LAST: HeaderName = HeaderName::from_static("bitacora-stream-ends");
 
 /// Parameters of `POST /v1/stream`.
@@ -83,8 +83,7 @@ pub(crate) async fn stream(State(app): State<App>, request: Request) -> Result<R
 
 async fn begin(app: App, request: Request) -> Result<Response, ApiError> {
     if request.version() < Version::HTTP_11 {
-        let detail = "a stream needs HTTP/1.1: with HTTP/1.0, a client cannot tell whether the \
-                      answer is complete. In nginx, set proxy_http_version 1.1";
+        let detail = "a stream needs HTTP/1.1: with HTTP/1.0, a client cannot tell whether the response is complete. In nginx, set proxy_http_version 1.1";
         return Err(ApiError::new(ErrorCode::BadRequest, detail));
     }
     let mut params = Params::parse(request.uri())?;
@@ -203,7 +202,7 @@ impl LineReader {
     }
 }
 
-/// The state of a stream between two answers.
+/// The state of a stream between two responses.
 struct WriteStream {
     app: App,
     /// The token of the client.
@@ -217,7 +216,7 @@ struct WriteStream {
 }
 
 impl WriteStream {
-    /// Processes the next group and returns its answers; `None` at the end.
+    /// Processes the next group and returns its responses; `None` at the end.
     async fn go_on(mut self) -> Option<(Bytes, Option<Self>)> {
         let lines = match self.lines().await {
             Ok(lines) => lines,
@@ -271,7 +270,7 @@ impl WriteStream {
         let group = Group { app: &self.app, head: &head, lines, first, deadline };
         let mut answered = pin!(group.answered());
         loop {
-            // Both branches are cancel-safe: `answered` is polled again, and input stays in the
+            // Both branches are cancel-safe: the group's future is polled again, and input stays in the
             // buffer.
             tokio::select! {
                 answers = answered.as_mut() => return answers,
@@ -334,8 +333,7 @@ impl Group<'_> {
     }
 
     /// Waits for permission to write: a stream is slowed down, not refused. Only the node that
-    /// writes does this. If forwarding nodes held permits too, two nodes could wait for each other
-    /// without end.
+    /// writes does this. If forwarding nodes held permits too, two nodes could wait for each other forever.
     async fn admitted(&self) -> Result<AdmissionPermit<'_>, StoreError> {
         let count = usize::try_from(count(&self.lines)).unwrap_or(usize::MAX);
         self.app.store.admit_in_turn(count, self.lines.len(), self.deadline).await
@@ -437,7 +435,7 @@ impl GroupError {
         }
     }
 
-    /// The error of the answer to each line.
+    /// The error of the response to each line.
     async fn inline(self) -> InlineError {
         let response = match self {
             Self::Here(error) => return error.of_write().inline(),
@@ -453,17 +451,17 @@ impl GroupError {
         InlineError {
             error: of("code", ErrorCode::Internal.as_str()),
             outcome: Some(*outcome.unwrap_or(&WriteOutcome::Unknown)),
-            detail: of("detail", "the leader's answer has no explanation"),
+            detail: of("detail", "the leader's response has no explanation"),
             more: Extensions::default(),
         }
     }
 }
 
-/// The answers to a group, one per line.
+/// The responses to a group, one per line.
 #[derive(Default)]
 struct ResponseLines {
     text: String,
-    /// The stream ends after these answers.
+    /// The stream ends after these responses.
     is_last: bool,
 }
 
@@ -485,7 +483,7 @@ impl ResponseLines {
         let _ = writeln!(self.text, "{}", to_json(&StreamLine::Failed { line, error: why }));
     }
 
-    /// Takes the leader's answers to the same lines.
+    /// Takes the leader's responses to the same lines.
     async fn of_leader(response: Response) -> Result<Self, GroupError> {
         if response.status() != StatusCode::OK {
             return Err(GroupError::There(response));
@@ -494,7 +492,7 @@ impl ResponseLines {
         let body = response.into_body().collect().await.map(|body| body.to_bytes().to_vec());
         let text = body.ok().and_then(|body| String::from_utf8(body).ok());
         let unreadable =
-            || StoreError::Unknown { why: "the leader's answer is not text".to_owned() };
+            || StoreError::Unknown { why: "the leader's response is not text".to_owned() };
         Ok(Self { text: text.ok_or_else(unreadable)?, is_last })
     }
 

@@ -1,7 +1,6 @@
-//! Evaluates what the nodes of a new cluster have answered: which ones are missing, and which
-//! options do not fit together. No I/O.
-//!
-//! Used by `founding`. A node is identified by its name and by the [`Instance`] that answers, never
+//! Evaluates the responses of a new cluster's nodes: which ones are missing, and which
+//! options conflict. No I/O.
+//! Used by `new_cluster`. A node is identified by its name and by the [`Instance`] that responds, never
 //! by its address: `localhost`, `127.0.0.1` and the name of the machine may all lead to the same
 //! node.
 
@@ -38,8 +37,8 @@ impl BootstrapMode {
         }
     }
 
-    /// Why a node with this aim and a node with the aim `other` cannot found a cluster together,
-    /// and what to change. `None` if they can.
+    /// Why nodes in this mode and in mode `other` cannot bootstrap together, and what to change.
+    /// `None` if they can.
     fn against(&self, other: &Self) -> Option<String> {
         Some(match (self, other) {
             (Self::Peers(here), Self::Peers(there)) if here != there => format!(
@@ -87,7 +86,7 @@ pub(crate) struct LocalNode {
     pub(crate) url: NodeUrl,
     pub(crate) instance: Instance,
     pub(super) aim: BootstrapMode,
-    /// Whether this node founds the cluster.
+    /// Whether this node bootstraps the cluster.
     pub(super) founds: bool,
 }
 
@@ -110,7 +109,7 @@ impl From<&NodeUrl> for ExpectedPeer {
     }
 }
 
-/// A node without a cluster that is ready for the founder.
+/// A node without a cluster that is ready for the bootstrap node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ReadyPeer {
     pub(crate) name: NodeName,
@@ -118,21 +117,21 @@ pub(super) struct ReadyPeer {
     instance: Option<u64>,
 }
 
-/// The answers of one round of questions.
+/// The responses of one round of requests.
 #[derive(Default)]
 pub(super) struct Round {
     pub(super) free: Vec<ReadyPeer>,
     /// Nodes that are missing, each with the reason.
     pub(super) absent: Vec<String>,
-    /// Nodes that answer but cannot take part, each with the reason and what to change.
+    /// Nodes that respond but cannot take part, each with the reason and what to change.
     pub(super) unfit: Vec<String>,
     /// Addresses that lead to this node itself.
     pub(crate) own: Vec<NodeUrl>,
-    /// A node of a cluster whose founding was never completed, and that cluster.
+    /// A node of a cluster whose bootstrap was never completed, and that cluster.
     pub(super) orphan: Option<(NodeUrl, String)>,
     /// Nodes of existing clusters, and these clusters.
     begun: Vec<(NodeUrl, String)>,
-    /// What is wrong with an existing cluster that knows none of the founders.
+    /// What is wrong with an existing cluster that knows none of the initial members.
     strange: Option<String>,
 }
 
@@ -176,7 +175,7 @@ impl Round {
             if let Some(why) = me.aim.against(aim) {
                 return self.unfit.push(format!("{name} at {url} {why}"));
             }
-            // The node would refuse this founder, because it does not find it at the address that
+            // The node would refuse this bootstrap node, because it does not find it at the address that
             // it knows.
             if me.founds && answer.founder != Some(me.instance.get()) {
                 let at = match aim {
@@ -194,8 +193,8 @@ impl Round {
         }
     }
 
-    /// Takes the answer of a node that need not take part. An existing cluster counts only if it
-    /// knows one of the founders by name or address. Otherwise a wrong address could make this node
+    /// Takes the response of a node that need not take part. An existing cluster counts only if it
+    /// knows one of the initial members by name or address. Otherwise a wrong address could make this node
     /// join a foreign cluster and give its data to it. This does not help if the foreign cluster
     /// uses the same names.
     pub(super) fn note_begun(
@@ -232,7 +231,7 @@ impl Round {
     }
 
     /// The existing cluster, if there is one. An error says what is wrong: there are two, or it
-    /// knows none of the founders.
+    /// knows none of the initial members.
     pub(crate) fn cluster(&self) -> Result<Option<String>, String> {
         let Some((at, cluster)) = self.begun.first() else {
             return self.strange.clone().map_or(Ok(None), Err);
@@ -246,7 +245,7 @@ impl Round {
         }
     }
 
-    /// Why the cluster cannot be founded yet, and which option to correct. `None` if it can.
+    /// Why the cluster cannot be bootstrapped yet, and which option to correct. `None` if it can.
     pub(crate) fn lacks(&self, aim: &BootstrapMode) -> Option<String> {
         let absent = match self.absent.as_slice() {
             [] => None,
@@ -304,7 +303,7 @@ mod tests {
         assert!(round.cluster().is_err(), "there are two clusters");
     }
 
-    /// An answer from an address in `join`, of a cluster with these members.
+    /// A response from an address in `join`, of a cluster with these members.
     fn note_begun(round: &mut Round, cluster: &str, members: &[&str]) {
         let member = |name: &&str| MemberRecord {
             raft_id: 9,
@@ -325,7 +324,7 @@ mod tests {
             let why = round.cluster().unwrap_err();
             assert!(why.contains("http://localhost:5005 belongs to cluster c"), "{why}");
             round.note(&me(), &other(1), Ok(answer(Some("b"), true)));
-            assert_eq!(round.cluster().unwrap().as_deref(), Some("b"), "a founder belongs to it");
+            assert_eq!(round.cluster().unwrap().as_deref(), Some("b"), "an initial member belongs to it");
         }
     }
 

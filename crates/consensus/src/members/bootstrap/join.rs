@@ -1,8 +1,7 @@
 //! How a node with an empty disk joins an existing cluster.
-//!
-//! The node draws an id that no node has had before, and asks a member to admit it under this id.
+//! The node generates an id that no node has had before, and asks a member to admit it under this id.
 //! It writes its identity only after the admission is committed. It then receives the log as a
-//! learner, and asks to vote when it has caught up (`tending`). Every step is idempotent: the id
+//! learner, and requests promotion when it has caught up (`reconcile`). Every step is idempotent: the id
 //! belongs to one disk, so a repeated request admits the node only once. If the disk is lost in the
 //! middle, the node comes back under another id and replaces the member of the same name.
 //!
@@ -148,7 +147,7 @@ impl Bootstrapper {
         join_all(urls.iter().map(|url| ask(&*self.transport, url, &ControlRequest::Hello))).await
     }
 
-    /// Those of `urls` at which another node answers. If there are none: those without an answer.
+    /// Those of `urls` at which another node responds. If there are none: those without a response.
     pub(crate) async fn others_at(&self, urls: &[NodeUrl]) -> Vec<NodeUrl> {
         self.others_among(urls, &self.hello(urls).await)
     }
@@ -221,7 +220,7 @@ impl Bootstrapper {
     }
 }
 
-/// Whether all nodes have answered, and none of them belongs to the cluster any more.
+/// Whether all nodes have responded, and none of them belongs to the cluster any more.
 fn is_gone(cluster: &str, answers: &[Result<ControlResponse, PeerError>]) -> bool {
     let has_left = |answer: &ControlResponse| answer.cluster_id.as_deref() != Some(cluster);
     answers.iter().all(|answer| answer.as_ref().is_ok_and(has_left))

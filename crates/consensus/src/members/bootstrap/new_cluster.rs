@@ -1,18 +1,17 @@
-//! How a cluster begins: once, with all its founding members present.
-//!
-//! The founder asks every other member who it is, draws the cluster's id, writes its own identity,
-//! and gives every member an identity (`beginning`). Consensus begins only after all of them have
-//! it on disk. So a node with an empty disk either takes part in a founding or joins under a new id
-//! (`joining`). It can never vote under an old id. If a founding is interrupted, the founder
+//! Bootstraps a new cluster: once, with all its initial members present.
+//! The bootstrap node asks every other member who it is, generates the cluster's id, writes its own identity,
+//! and gives every member an identity (`startup`). Consensus starts only after all of them have
+//! it on disk. So a node with an empty disk either takes part in a bootstrap or joins under a new id
+//! (`join`). It can never vote under an old id. If a bootstrap is interrupted, the bootstrap node
 //! completes it at its next start. Every step is idempotent.
 //!
 //! Nothing is written before all nodes agree: they have the same peers, and each of them finds the
-//! founder at the expected address. Until then, every node reports what is missing (`gathering`).
+//! bootstrap node at the expected address. Until then, every node reports what is missing (`discovery`).
 //!
 //! # Invariants
 //! - FO1 A node does not vote before its identity is durable.
 //! - FO2 A node with an identity never accepts another one.
-//! - FO3 A node with an empty disk never founds a cluster with a node that already belongs to one.
+//! - FO3 A node with an empty disk never bootstraps a cluster with a node that already belongs to one.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -34,21 +33,21 @@ pub(super) const RETRY: Duration = Duration::from_millis(100);
 /// Why this node cannot get into a cluster. Waiting does not help.
 #[derive(Debug, thiserror::Error)]
 pub enum BootstrapError {
-    /// A founding was interrupted, and the founder has lost its disk.
+    /// A bootstrap was interrupted, and the bootstrap node has lost its disk.
     #[error(
-        "{url} belongs to cluster {cluster}, whose founding was interrupted and whose founder has \
+        "{url} belongs to cluster {cluster}, whose bootstrap was interrupted and whose bootstrap node has \
          lost its disk. No data was written yet: stop {url}, remove its data directory, and start \
          it again"
     )]
     Orphaned {
         /// The node that belongs to it.
         url: NodeUrl,
-        /// The cluster that never began.
+        /// The cluster that never started.
         cluster: String,
     },
-    /// A member of an existing cluster admitted this node, but its answer is not valid.
+    /// A member of an existing cluster admitted this node, but its response is not valid.
     #[error(
-        "the answer of cluster {cluster} cannot be decoded; check that all its nodes run this \
+        "the response of cluster {cluster} cannot be decoded; check that all its nodes run this \
          version"
     )]
     BadAnswer {
@@ -64,14 +63,14 @@ pub enum BootstrapError {
         option: &'static str,
     },
     /// Two members have the same name.
-    #[error("two founding members are called {0}; give each node its own name")]
+    #[error("two initial members are named {0}; give each node its own name")]
     SameName(NodeName),
     /// The identity cannot be written.
     #[error(transparent)]
     Identity(#[from] IdentityError),
 }
 
-/// What a node without an identity is waiting for, as a text.
+/// What a node without an identity is waiting for, as text.
 pub type Progress = watch::Receiver<String>;
 
 /// A leader's invitation to join its cluster.
@@ -90,19 +89,19 @@ pub struct Bootstrapper {
     progress: watch::Sender<String>,
     joined: watch::Sender<Option<Identity>>,
     pub(crate) invitation: watch::Sender<Option<Invitation>>,
-    /// The id of this disk if it joins a cluster. Drawn once, so that a repeated request has the
+    /// The id of this disk if it joins a cluster. Generated once, so that a repeated request has the
     /// same id.
     pub(super) drawn: RaftId,
     pub(crate) me: LocalNode,
-    /// The process that answered at the founder's address.
+    /// The process that responded at the bootstrap node's address.
     sought: Mutex<Option<u64>>,
-    /// The cluster that this node was a member of before its data was set aside.
+    /// The cluster that this node was a member of before its data was quarantined.
     pub(super) back_to: Option<ClusterId>,
-    /// Held while an identity is written, so that two foundings cannot both write one.
+    /// Held while an identity is written, so that two bootstraps cannot both write one.
     writing: Mutex<()>,
 }
 
-/// Waits for the identity that a founder gives to this node. A function of its own, so that the
+/// Waits for the identity that a bootstrap node gives to this node. A function of its own, so that the
 /// guard from `wait_for` is dropped here.
 async fn given(joined: &mut watch::Receiver<Option<Identity>>) -> Identity {
     match joined.wait_for(Option::is_some).await.map(|given| given.clone()) {
@@ -113,7 +112,7 @@ async fn given(joined: &mut watch::Receiver<Option<Identity>>) -> Identity {
 }
 
 impl Bootstrapper {
-    /// For a node whose data directory has no identity. If `back_to` is set, the node joins no
+    /// For a node whose data directory has no identity. If `previous_cluster` is set, the node joins no
     /// other cluster.
     pub fn new(
         config: NodeConfig,
@@ -147,13 +146,16 @@ impl Bootstrapper {
         })
     }
 
-    /// What this node is waiting for, as a text.
+    /// What this node is waiting for, as text.
     pub fn progress(&self) -> Progress {
         self.progress.subscribe()
     }
 
-    /// Waits until this node has an identity: from its own founding, from a founder, or from
+    /// Waits until this node has an identity: from its own bootstrap, from a bootstrap node, or from
     /// joining.
+    ///
+    /// # Errors
+    /// Returns an error if waiting cannot help: see [`BootstrapError`].
     pub async fn identity(&self) -> Result<Identity, BootstrapError> {
         let mut joined = self.joined.subscribe();
         // All branches are cancel-safe: what `find_cluster` has done is on disk or can be repeated,
@@ -244,18 +246,18 @@ impl Bootstrapper {
         identity::save(&*self.os.disk, &self.config.data_dir, identity)
     }
 
-    /// Waits for the founder. If the cluster has begun without this node's disk, joins it.
+    /// Waits for the bootstrap node. If the cluster is initialized without this node's disk, joins it.
     async fn wait_for_founder(
         &self,
         others: &[ExpectedPeer],
         ask_too: &[NodeUrl],
     ) -> Result<Option<Identity>, BootstrapError> {
         let names: Vec<_> = others.iter().map(|other| other.url.as_str()).collect();
-        let waiting = format!("waiting for the founding of a cluster with {}", names.join(", "));
+        let waiting = format!("waiting for the bootstrap of a cluster with {}", names.join(", "));
         loop {
             let round = self.ask_round(others, ask_too).await;
             match round.cluster() {
-                // The founder may have begun the cluster right after it gave this node its
+                // The bootstrap node may have initialized the cluster right after it gave this node its
                 // identity.
                 Ok(Some(cluster)) if self.joined.borrow().is_none() => {
                     return self.join(&cluster, &all_of(others, ask_too)).await;
@@ -277,7 +279,7 @@ impl Bootstrapper {
         BootstrapError::Itself { url, option: self.me.aim.option() }
     }
 
-    /// Where this node expects its founder.
+    /// Where this node expects its bootstrap node.
     fn founder_url(&self) -> Option<&NodeUrl> {
         match &self.config.founding {
             Bootstrap::Static { members, .. } => {
@@ -309,9 +311,9 @@ impl Bootstrapper {
         round
     }
 
-    /// Asks the other nodes until every one of `others` has answered and belongs to no cluster. The
-    /// nodes at `ask_too` need not answer. But if one of them belongs to an existing cluster, no
-    /// new one may be founded.
+    /// Asks the other nodes until every one of `others` has responded and belongs to no cluster. The
+    /// nodes at `optional_peers` need not respond. But if one of them belongs to an existing cluster, no
+    /// new one may be bootstrapped.
     async fn gather(
         &self,
         others: &[ExpectedPeer],
@@ -331,14 +333,14 @@ impl Bootstrapper {
                 }
             }
             let Some(lacks) = round.lacks(&self.me.aim) else {
-                // Only after all nodes have answered is it known that none of them belongs to an
+                // Only after all nodes have responded is it known that none of them belongs to an
                 // existing cluster.
                 return match round.orphan {
                     Some((url, cluster)) => Err(BootstrapError::Orphaned { url, cluster }),
                     None => Ok(DiscoveryResult::Free(round.free)),
                 };
             };
-            self.say(&format!("a new cluster begins when all its members are present: {lacks}"));
+            self.say(&format!("a new cluster starts when all its members are present: {lacks}"));
             tokio::time::sleep(RETRY).await;
         }
     }
@@ -390,7 +392,7 @@ impl Bootstrapper {
         Ok(ControlResponse { cluster_id: Some(cluster_id), ..answer })
     }
 
-    /// Checks the identity that a founder offers against this node's options.
+    /// Checks the identity that a bootstrap node offers against this node's options.
     async fn accept(
         &self,
         cluster: &str,
@@ -410,28 +412,28 @@ impl Bootstrapper {
             )));
         }
         let Some(founder) = self.founder_url().filter(|_| !self.me.founds) else {
-            return Err(not_ours("this node does not wait for a founder".to_owned()));
+            return Err(not_ours("this node does not wait for a bootstrap node".to_owned()));
         };
         if let BootstrapMode::Peers(expected) = &self.me.aim {
             let mut offered: Vec<_> = members.iter().map(|one| one.name.to_string()).collect();
             offered.sort();
             if *expected != offered {
-                let why = "this node has another list of peers than the founder; give every node \
+                let why = "this node has another list of peers than the bootstrap node; give every node \
                            the same list";
                 return Err(not_ours(why.to_owned()));
             }
         }
-        // The founder's address may be written in several ways. What counts is that its cluster
-        // answers at the address that this node knows.
+        // The bootstrap node's address may be written in several ways. What counts is that its cluster
+        // responds at the address that this node knows.
         let answer = ask(&*self.transport, founder, &ControlRequest::Hello).await;
         let answer = answer.map_err(|error| {
-            let why = format!("this node expects its founder at {founder}: {error}");
+            let why = format!("this node expects its bootstrap node at {founder}: {error}");
             Refusal::new(RefusalReason::NotReady, why)
         })?;
         if answer.cluster_id.as_deref() != Some(cluster) {
             let there = answer.cluster_id.as_deref().unwrap_or("none");
             return Err(not_ours(format!(
-                "this node expects its founder at {founder}, but the cluster there is {there}"
+                "this node expects its bootstrap node at {founder}, but the cluster there is {there}"
             )));
         }
         Ok(Identity {
@@ -474,7 +476,7 @@ impl Handler for BootstrapHandler {
     }
 }
 
-/// What a node with an identity answers to a founder.
+/// The response of a node that already has an identity to the bootstrap node.
 pub(crate) fn rejoin(identity: &Identity, offered: &str) -> Result<ControlResponse, Refusal> {
     let cluster = identity.cluster.to_string();
     if cluster != offered {
@@ -526,8 +528,8 @@ mod tests {
             founder
         }
 
-        /// Starts one node for each entry of `ways`, waits for their identities, and completes the
-        /// founding as a node does after it has opened its log.
+        /// Starts one node for each mode, waits for their identities, and completes the
+        /// bootstrap as a node does after it has opened its log.
         async fn found(&self, ways: Vec<Bootstrap>) -> Vec<Identity> {
             let nodes: Vec<_> =
                 (1..).zip(ways).map(|(at, way)| (at, self.empty(at, way))).collect();
@@ -566,7 +568,7 @@ mod tests {
         }
     }
 
-    /// A node with an identity whose cluster has not begun.
+    /// A node with an identity whose cluster is not initialized.
     struct Founded(Identity, Instance);
 
     async fn send(node: &Arc<Bootstrapper>, body: Bytes) -> Result<Bytes, Refusal> {
@@ -711,7 +713,7 @@ mod tests {
         }
     }
 
-    /// A node that waits for its founder. The founder has drawn the cluster with this id.
+    /// A node that waits for its bootstrap node. The bootstrap node has generated the cluster with this id.
     fn waiting(cluster: u8) -> Arc<Bootstrapper> {
         let town = Town::default();
         let members = [1, 2].map(|n| Peer { name: name(n), url: url(n) }).to_vec();
@@ -755,7 +757,7 @@ mod tests {
     async fn a_node_accepts_the_identity_from_its_founder_and_keeps_it_fo1_fo2() {
         let node = waiting(7);
         let stranger = send(&node, join(8, NAMES, 2)).await.unwrap_err();
-        assert!(stranger.detail.contains("expects its founder at"), "{}", stranger.detail);
+        assert!(stranger.detail.contains("expects its bootstrap node at"), "{}", stranger.detail);
         send(&node, join(7, NAMES, 2)).await.unwrap();
         let kept = on_disk(&node).unwrap();
         assert_eq!((kept.cluster, kept.node), (ClusterId::from_bytes([7; 16]), RaftId::new(2)));

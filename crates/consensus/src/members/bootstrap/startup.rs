@@ -1,4 +1,4 @@
-//! What a node does first: a founder begins its cluster, a former leader stands for election at
+//! What a node does first: a bootstrap node initializes its cluster, a former leader campaigns at
 //! once.
 
 use std::collections::BTreeMap;
@@ -17,12 +17,12 @@ use crate::raft::error::StartError;
 use crate::raft::{MemberNode, POLL_INTERVAL, would_elect};
 use crate::status::Status;
 
-/// How long a founder waits until the other members can vote.
+/// How long a bootstrap node waits until the other members can vote.
 const VOTERS_WAIT: Duration = Duration::from_secs(2);
 
 impl Cluster {
-    /// Completes a founding: gives every member its identity, then begins the cluster. Does neither
-    /// if the cluster has begun, or if another node founds it.
+    /// Completes a bootstrap: gives every member its identity, then initializes the cluster. Does neither
+    /// if the cluster is initialized, or if another node bootstraps it.
     pub(crate) async fn begin(&self) -> Result<(), StartError> {
         let (raft, identity) = (&self.inner.raft, &self.inner.identity);
         let has_begun = raft.has_begun().await.map_err(StartError::Raft)?;
@@ -42,7 +42,7 @@ impl Cluster {
         raft.begin(members.collect::<BTreeMap<_, _>>()).await.map_err(StartError::Raft)
     }
 
-    /// A node that led when it stopped stands for election at once. So if all nodes were stopped,
+    /// A node that led when it stopped campaigns at once. So if all nodes were stopped,
     /// there is a leader before the first election timeout. If the other members hear another
     /// leader, they refuse this node, and nothing changes.
     fn lead_again(&self) {
@@ -62,7 +62,7 @@ impl Cluster {
                 return Ok(());
             }
             if is_alone {
-                // An error means that consensus has ended, which `failed` reports.
+                // An error means that consensus has stopped, which `wait_for_failure` reports.
                 let _ = this.inner.raft.elect(false).await;
             } else if let Some(term) = term {
                 this.stand_until_led(term, deadline).await;
@@ -71,16 +71,16 @@ impl Cluster {
         });
     }
 
-    /// Asks for votes repeatedly, because the other members may still be starting.
+    /// Requests votes repeatedly, because the other members may still be starting.
     async fn stand_until_led(&self, term: Term, deadline: Instant) {
         let raft = &self.inner.raft;
         let timing = &raft.context().timing;
-        // Long enough for the answers.
+        // Long enough for the responses.
         let pause = timing.election_timeout_min / 8;
         let stop = raft.context().tasks.stop();
         let is_led = |status: &Status| status.leader.is_some() || status.term != term;
         while Instant::now() < deadline && !stop.is_requested() {
-            // A newer term means that an election is under way, which must not start again.
+            // A newer term means that an election is in progress, which must not start again.
             if raft.term_now().await.is_some_and(|now| now != term)
                 || raft.elect(true).await.is_err()
                 || is_led(&raft.wait_for(Instant::now() + pause, is_led).await)
@@ -90,8 +90,8 @@ impl Cluster {
         }
     }
 
-    /// Waits until every member can answer a question about votes. The first election begins at
-    /// once, and would lose the vote of a member that is still opening its log.
+    /// Waits until every member responds to a pre-vote. The first election starts immediately, and
+    /// would miss the vote of a member that is still opening its log.
     async fn wait_for_voters(&self) {
         let (context, identity) = (self.inner.raft.context(), &self.inner.identity);
         let question = would_elect(identity.node);
@@ -110,7 +110,7 @@ impl Cluster {
     }
 }
 
-/// Gives every other founding member its identity. Returns when all of them have it on disk. That
+/// Gives every other initial member its identity. Returns when all of them have it on disk. That
 /// needs one round without any error, because a member may lose its disk while this node waits for
 /// another one.
 pub(super) async fn hand_out(identity: &Identity, transport: &dyn Transport, say: impl Fn(&str)) {
@@ -131,7 +131,7 @@ pub(super) async fn hand_out(identity: &Identity, transport: &dyn Transport, say
         }
         let Some((member, error)) = failed else { return };
         let (name, url) = (&member.name, &member.url);
-        say(&format!("the cluster has not begun: {name} at {url} has no identity yet ({error})"));
+        say(&format!("the cluster is not initialized: {name} at {url} has no identity yet ({error})"));
         tokio::time::sleep(RETRY).await;
     }
 }

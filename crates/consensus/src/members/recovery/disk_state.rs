@@ -8,8 +8,8 @@ use bitacora_types::{Index, RaftId};
 
 use crate::identity::Identity;
 
-/// The beginning of what a member with damaged data says while it waits for its return.
-pub const DATA_DAMAGED: &str = "the data of this node is damaged";
+/// Prefix of the status that a member with corrupt data reports while it waits to rejoin.
+pub const DATA_DAMAGED: &str = "the data of this node is corrupt";
 
 /// One set of voters, or two while the membership changes.
 pub(super) type Voters = Vec<BTreeSet<RaftId>>;
@@ -32,8 +32,8 @@ impl OwnDisk {
         if identity.has_log { Self::Unconfirmed(BTreeMap::new()) } else { Self::Whole }
     }
 
-    /// Whether the node may answer a message now. Before its disk is confirmed it votes for no
-    /// node, and takes entries only from a leader that has told what it knows.
+    /// Whether the node may handle an RPC now. Until its disk is confirmed it grants no votes, and
+    /// accepts entries only from a leader that has sent its durability report.
     pub(super) fn may_answer(&self, from: RaftId, rpc: Rpc) -> bool {
         match self {
             Self::Whole => true,

@@ -1,19 +1,17 @@
 //! Finds out whether this node's disk has lost entries, and brings the node back if it has.
 //!
-//! A disk loses entries when an older copy of it is restored, or when the end of the log is
-//! damaged: the log cannot tell such damage from a write that a crash cut off. The node would then
+//! A disk loses entries when an older copy of it is restored, or when the end of the log is corrupt: the log cannot distinguish such corruption from a torn write. The node would then
 //! vote as if it had never had the lost entries, and committed entries might be lost. The other
 //! members know what this node had acknowledged, so a node that starts asks them:
-//!
-//! - Until enough members have answered, it votes for no node, and takes entries only from a leader
-//!   that has answered. Enough means: with this node they are a majority.
+//! - Until enough members have responded, it votes for no node, and takes entries only from a leader
+//!   that has responded. Enough means: with this node they are a majority.
 //! - If its disk lacks what it had acknowledged, it no longer takes part. It asks whether the
-//!   cluster works without it, and joins again (`returning`).
+//!   cluster works without it, and joins again (`rejoin`).
 //!
 //! # Invariants
-//! - LE1 A node may lose entries that it had not acknowledged, or that a later leader replaced.
+//! - A node may lose entries that it had not acknowledged, or that a later leader replaced.
 //!   Only committed entries count, and those are never replaced.
-//! - LE2 There is a pause between two rounds of questions, and it grows.
+//! - There is a pause between two rounds of requests, and it grows.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -36,14 +34,14 @@ use crate::raft::checked_position;
 use crate::raft::error::StartError;
 use crate::status::Role;
 
-/// How often a leader tells the others what it knows about all disks.
+/// Interval between a leader's durability reports.
 const TELL_EVERY: Duration = Duration::from_millis(500);
-/// The first pause between two rounds, the first time that a round waits for a silent member, and
-/// the longest of both. They double with each round.
+/// The initial backoff between rounds, the initial timeout of a round, and the maximum of both.
+/// They double with each round.
 const FIRST: Duration = Duration::from_millis(20);
 const SILENCE: Duration = Duration::from_millis(250);
 const LONGEST: Duration = Duration::from_secs(1);
-/// How long a message waits until this node knows its own disk.
+/// How long an RPC waits for this node's disk to be confirmed.
 const HOLD: Duration = Duration::from_millis(500);
 
 impl Cluster {
@@ -55,7 +53,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until this node knows its own disk, at most until `deadline`. True if nothing is lost.
+    /// Waits until the disk's integrity is known, or `deadline`. True if nothing is lost.
     pub(crate) async fn turns_out_whole(&self, deadline: Instant) -> bool {
         let mut disk = self.inner.own_disk.subscribe();
         let is_known = |disk: &OwnDisk| !matches!(disk, OwnDisk::Unconfirmed(_));
@@ -63,7 +61,7 @@ impl Cluster {
         matches!(known, Ok(Ok(disk)) if *disk == OwnDisk::Whole)
     }
 
-    /// Waits until this node may answer a message. Refuses the message if it may not.
+    /// Waits until this node may respond to a message. Refuses the message if it may not.
     pub(crate) async fn may_answer(&self, from: RaftId, rpc: Rpc) -> Result<(), Refusal> {
         if self.inner.may_vote_alone.load(Ordering::Relaxed) {
             if self.inner.raft.votes_alone().await {
@@ -91,7 +89,7 @@ impl Cluster {
         Err(Refusal::new(RefusalReason::NotReady, why))
     }
 
-    /// Begins to ask the other members, and to tell them what this node knows.
+    /// Spawns the task that exchanges durability reports with the other members.
     pub(crate) fn watch_own_disk(&self) {
         let context = self.inner.raft.context();
         let (this, stop) = (self.clone(), context.tasks.stop());
@@ -142,7 +140,7 @@ impl Cluster {
     }
 
     /// Tells the other members what this node knows about all disks, and learns what they know.
-    /// Waits at most `silence` for the answers.
+    /// Waits at most `round_timeout` for the responses.
     async fn exchange(&self, silence: Duration) {
         let (cluster_id, known) = (self.inner.identity.cluster.to_string(), self.told());
         let question = &ControlRequest::Acknowledged { cluster_id, known };
@@ -218,7 +216,7 @@ impl Cluster {
         self.has_heard(RaftId::new(told.raft_id), voters);
     }
 
-    /// Lets this node vote if enough members have answered: with this node they must be a majority,
+    /// Lets this node vote if enough members have responded: with this node they must be a majority,
     /// and during a change a majority of both sets of voters. The voters in this node's log may be
     /// outdated, so a majority of the voters that another member knows is enough too.
     async fn confirm(&self) {

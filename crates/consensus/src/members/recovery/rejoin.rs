@@ -1,11 +1,11 @@
-//! Brings a member back after its disk has lost or damaged acknowledged entries.
+//! Lets a member rejoin after its disk has lost or corrupted acknowledged entries.
 //!
 //! Such a member takes part in nothing. It asks whether the cluster works without it. If so, its
-//! data is set aside (`node`), and it joins again under a new id, as with an empty disk.
+//! data is quarantined (`node`), and it joins again under a new id, as with an empty disk.
 //!
 //! # Invariants
-//! - RE1 Data is set aside only while a majority without this member has all committed entries.
-//! - RE2 The data of a member that was removed is not set aside, and the member ends.
+//! - Data is quarantined only while a majority without this member has all committed entries.
+//! - The data of a member that was removed is not quarantined, and the member exits.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,13 +25,13 @@ use crate::members::bootstrap::new_cluster::Bootstrapper;
 use crate::raft::checked_position;
 use crate::status::Role;
 
-/// The first and the longest pause between two rounds of questions. The pause doubles each time.
+/// The first and the longest pause between two rounds of requests. The pause doubles each time.
 const FIRST: Duration = Duration::from_millis(100);
 const LONGEST: Duration = Duration::from_secs(2);
 
 impl Bootstrapper {
-    /// For a member that cannot start because its data is damaged. Waits until the cluster works
-    /// without it, and returns how it goes on. `None` if it knows no other member.
+    /// For a member that cannot start because its data is corrupt. Waits until the cluster works
+    /// without it, and returns whether it rejoins or was removed. `None` if it knows no other member.
     pub async fn way_back(&self, identity: &Identity, damage: &str) -> Option<RemovalReason> {
         let met = identity.members.iter().filter(|member| member.node != identity.node);
         let urls = met.map(|member| member.url.clone()).chain(others_of(&self.config));
@@ -40,7 +40,7 @@ impl Bootstrapper {
             return None;
         }
         tracing::error!(event = "damaged", "{damage}");
-        // Nobody can tell from a damaged log what the member had acknowledged.
+        // Nobody can tell from a corrupt log what the member had acknowledged.
         let question = go_on_without(identity, None);
         let mut pause = FIRST;
         loop {
@@ -100,7 +100,7 @@ impl Cluster {
             let Ok(ControlResponse { wait: None, standing, members, .. }) = answer else {
                 continue;
             };
-            // A node that was removed learns this from `moving`.
+            // A node that was removed learns this from `address_change`.
             if standing != Some(MembershipStatus::Removed) {
                 let anew = self.anew(lost.to_string(), &members);
                 self.inner.dismissed.send_replace(Some(anew));
@@ -116,8 +116,8 @@ impl Cluster {
         anew(identity, why, members, votes)
     }
 
-    /// On the leader: whether a majority without `asker` follows this leader and has all committed
-    /// entries, among them the one at `(term, index)`, which `asker` has lost.
+    /// On the leader: whether a majority without `requester` follows this leader and has all committed
+    /// entries, among them the one at `(term, index)`, which `requester` has lost.
     pub(crate) async fn goes_on_without(
         &self,
         asker: RaftId,
@@ -130,7 +130,7 @@ impl Cluster {
         }
         let answers = raft.last_answer(asker).is_some_and(|silence| silence < raft.lease());
         if asker == me || answers {
-            return Err("a process with the id of this node answered the leader a moment ago. If \
+            return Err("a process with the id of this node responded to the leader a moment ago. If \
                         this lasts, the data is a copy: stop one of the two processes"
                 .to_owned());
         }
@@ -147,7 +147,7 @@ impl Cluster {
         };
         let is_kept = raft.voter_sets().iter().all(is_kept);
         is_kept.then_some(()).ok_or_else(|| {
-            "without the node that asks, no majority has all committed entries".to_owned()
+            "without the requesting node, no majority has all committed entries".to_owned()
         })
     }
 }
@@ -163,7 +163,7 @@ fn go_on_without(identity: &Identity, upto: Option<Position>) -> ControlRequest 
     }
 }
 
-/// How a member joins again through `members`, and why: its data is set aside.
+/// How a member joins again through `members`, and why: its data is quarantined.
 fn anew(identity: &Identity, why: String, members: &[MemberRecord], votes: bool) -> RemovalReason {
     let others = members.iter().filter(|member| member.raft_id != identity.node.get());
     let urls = others.filter_map(|member| member.url.parse::<NodeUrl>().ok()).collect();

@@ -12,34 +12,33 @@ use crate::raft::network::messages;
 use crate::raft::node::Raft;
 use crate::raft::types::{LogId, MemberNode, TypeConfig, Vote, log_id};
 
-/// openraft has ended, which [`Raft::failed`] reports.
+/// openraft has stopped, which [`Raft::failed`] reports.
 pub(crate) struct RaftStopped;
 
 impl Raft {
-    /// Begins an election. With `ask_first` this node first asks whether it would be elected, which
-    /// raises no term.
+    /// Starts an election, optionally with a pre-vote first, which does not raise the term.
     pub(crate) async fn elect(&self, ask_first: bool) -> Result<(), RaftStopped> {
         self.inner.openraft.trigger().elect(ask_first).await.map_err(|_| RaftStopped)
     }
 
-    /// Sets whether this node may stand for election.
+    /// Sets whether this node may campaign.
     pub(crate) fn allow_elections(&self, is_allowed: bool) {
         self.inner.leader.may_stand.store(is_allowed, Ordering::Relaxed);
         self.inner.openraft.runtime_config().elect(is_allowed);
     }
 
-    /// Whether this node may stand for election.
+    /// Whether this node may campaign.
     pub(crate) fn may_stand(&self) -> bool {
         self.inner.leader.may_stand.load(Ordering::Relaxed)
     }
 
-    /// Asks `to` to stand for election, and all others to vote for it although this leader is
+    /// Asks `to` to campaign, and all others to vote for it although this leader is
     /// alive.
     pub(crate) async fn transfer_leadership(&self, to: RaftId) -> Result<(), RaftStopped> {
         self.inner.openraft.trigger().transfer_leader(to.get()).await.map_err(|_| RaftStopped)
     }
 
-    /// Takes back the vote for `leader` in `term`, so that this node can vote for another node at
+    /// Expires the lease of `leader` in `term`, so that this node can vote for another node at
     /// once. False if this node follows another leader by now.
     ///
     /// openraft does this when a leader transfers its leadership: its message tells all nodes but
@@ -60,7 +59,7 @@ impl Raft {
         is_free
     }
 
-    /// The term in which this node asks for votes. A pre-vote does not count: it changes no vote.
+    /// The term in which this node requests votes. A pre-vote does not count: it changes no vote.
     pub(crate) fn stands_in(&self) -> Option<Term> {
         let vote = self.metrics().vote;
         let is_mine = vote.leader_id.voted_for == self.inner.context.me.node.get();
@@ -84,7 +83,7 @@ impl Raft {
         // The highest possible position: the leader's log was compared when it was elected.
         let last_log_id = Some(LogId { index: u64::MAX, ..log_id(term.get(), 0) });
         let vote = Vote::new(term.get(), leader.get());
-        // An error means that consensus has ended, which `failed` reports.
+        // An error means that consensus has stopped, which `wait_for_failure` reports.
         let _ = self.inner.openraft.vote(VoteRequest::new(vote, last_log_id)).await;
     }
 
@@ -119,12 +118,12 @@ impl Raft {
         !sets.is_empty() && sets.iter().flatten().all(|voter| *voter == me)
     }
 
-    /// Whether this node's cluster has begun.
+    /// Whether this node's cluster is initialized.
     pub(crate) async fn has_begun(&self) -> Result<bool, String> {
         self.inner.openraft.is_initialized().await.map_err(|error| error.to_string())
     }
 
-    /// Begins the cluster with these voters.
+    /// Initializes the cluster with these voters.
     pub(crate) async fn begin(&self, members: BTreeMap<u64, MemberNode>) -> Result<(), String> {
         self.inner.openraft.initialize(members).await.map_err(|error| error.to_string())
     }

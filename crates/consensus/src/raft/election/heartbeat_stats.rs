@@ -47,7 +47,7 @@ impl HeartbeatStats {
     }
 
     /// Records that this node leads at `now`: heartbeats are due again when it no longer leads.
-    /// `sign` is when a majority last answered this node. That counts as the last message of a
+    /// `last_contact` is when a majority last responded to this node. That counts as the last message of a
     /// leader.
     pub(crate) fn leads(&self, now: Duration, sign: Option<Duration>) {
         let mut heard = self.lock();

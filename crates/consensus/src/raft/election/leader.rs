@@ -1,5 +1,5 @@
-//! What this node knows about its leader: when it last heard from it, how new this node's own state
-//! is, and a vote that was taken back.
+//! What this node knows about its leader: the last contact, the staleness of the local state, and a
+//! leader lease that was expired early.
 
 use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
@@ -17,7 +17,7 @@ const LAST_WORDS: Duration = Duration::from_millis(100);
 /// What this node knows about the leader that it follows.
 #[derive(Default)]
 pub(crate) struct Leader {
-    /// Whether this node may stand for election itself.
+    /// Whether this node may campaign itself.
     pub(crate) may_stand: AtomicBool,
     pub(crate) pulse: HeartbeatStats,
     pub(crate) freshness: Freshness,
@@ -25,8 +25,7 @@ pub(crate) struct Leader {
 }
 
 /// How new this follower's state is, from the leader's messages.
-///
-/// A message has the leader's commit index, and the time since a majority answered that leader.
+/// A message has the leader's commit index, and the time since a majority responded to that leader.
 /// Once this node has applied that index, its state was the newest one at that time. The figure
 /// does not contain the time that the message travelled: clocks of two nodes are never compared.
 #[derive(Default)]
@@ -72,10 +71,10 @@ impl CommitReports {
     }
 }
 
-/// The vote for a leader that this node took back because it took the leader for dead, and when.
+/// The vote whose lease this node expired because it presumed the leader dead, and when.
 ///
-/// openraft does not respect such a vote for the rest of the term. If the leader is heard again,
-/// this node respects it in openraft's place.
+/// openraft ignores that lease for the rest of the term. If the leader makes contact again, this
+/// node enforces it instead.
 #[derive(Default)]
 pub(crate) struct TakenBack(Mutex<Option<(Vote, Duration)>>);
 
@@ -84,8 +83,7 @@ impl TakenBack {
         *lock(&self.0) = vote;
     }
 
-    /// Whether the leader of `vote` was heard again, less than a `lease` ago. Then the vote counts
-    /// again.
+    /// Whether the leader of `vote` made contact again, less than a `lease` ago.
     pub(crate) fn was_wrong(
         &self,
         vote: &Vote,

@@ -1,8 +1,8 @@
 //! The current addresses of the members, which may be newer than those in the log.
 //!
 //! The membership in the log has an address for each member. Only a leader can change it, and a
-//! leader can be elected only if the members reach each other. So when a member answers at a new
-//! address, the other nodes use this address at once, and the log follows later (`moving`). New
+//! leader can be elected only if the members reach each other. So when a member responds at a new
+//! address, the other nodes use this address at once, and the log follows later (`address_change`). New
 //! addresses are only in memory: after a start, a node learns them again.
 //!
 //! # Invariants
@@ -33,9 +33,9 @@ pub(crate) struct Addresses(Mutex<Known>);
 struct Known {
     /// The members of the newest membership, with the addresses there.
     recorded: BTreeMap<u64, MemberNode>,
-    /// The addresses at which members have answered since then.
+    /// The addresses at which members have responded since then.
     seen: BTreeMap<u64, NodeUrl>,
-    /// The addresses that members have reported since then, and that were found to be true.
+    /// The addresses that members have reported since then, and that were verified.
     told: BTreeMap<u64, MemberAddress>,
 }
 
@@ -51,7 +51,7 @@ impl Addresses {
         known.seen.get(&member.get()).or_else(recorded).cloned()
     }
 
-    /// Updates the addresses after a change of the membership.
+    /// Updates the addresses after a membership change.
     pub(crate) fn record(&self, membership: &StoredMembership) {
         let mut known = self.known();
         let newest: BTreeMap<_, _> =
@@ -69,7 +69,7 @@ impl Addresses {
         self.known().seen.values().cloned().collect()
     }
 
-    /// Records that a member has answered at `url`. True if that is a new address.
+    /// Records that a member has responded at `url`. True if that is a new address.
     pub(crate) fn see(&self, member: RaftId, url: &NodeUrl) -> bool {
         let is_news = self.of(member).as_ref() != Some(url);
         if is_news {
@@ -78,7 +78,7 @@ impl Addresses {
         is_news
     }
 
-    /// Records the addresses that a member has reported, after they were found to be true.
+    /// Records the addresses that a member has reported, after they were verified.
     pub(crate) fn tell(&self, member: RaftId, place: MemberAddress) {
         self.known().told.insert(member.get(), place);
     }

@@ -1,4 +1,4 @@
-//! Carries out changes of the membership with openraft.
+//! Carries out membership changes with openraft.
 
 use bitacora_types::Index;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, PreconditionFailed};
@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use crate::raft::node::Raft;
 use crate::raft::types::{ChangeMembers, StoredMembership};
 
-/// Why a change of the membership has not completed.
+/// Why a membership change has not completed.
 #[derive(Debug)]
 pub(crate) enum NotChanged {
     /// An earlier change is in the log and not committed yet. Nothing was proposed.
@@ -36,7 +36,7 @@ impl Raft {
             Ok(Ok(done)) => return Ok(Index::new(done.log_id.index)),
             Ok(Err(error)) => error,
             Err(_) => {
-                return Err(NotChanged::Unknown("no majority answered in time".to_owned()));
+                return Err(NotChanged::Unknown("no majority responded in time".to_owned()));
             }
         };
         Err(match error.api_error() {

@@ -1,4 +1,4 @@
-//! The members as openraft knows them, as types of this program: names, addresses, who votes.
+//! Converts openraft's membership to this crate's types: names, addresses and voters.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -106,7 +106,7 @@ impl Memberships {
     }
 
     /// The members that committed an entry: those of `membership`, or of the previous membership if
-    /// a majority has the entry only there. A change of the members takes effect when it is
+    /// a majority has the entry only there. A membership change takes effect when it is
     /// proposed, which may be between the commit of an entry and its receipt. `has` says whether a
     /// member has the entry.
     pub(crate) fn that_committed(

@@ -1,9 +1,8 @@
-//! Delays a notice of a commit so that it can travel with the next entries.
+//! Delays a commit notification so that it can be piggybacked on the next entries.
 //!
-//! A follower learns what is committed from the next message with entries, or from a notice: a
-//! message without entries. openraft sends a notice as soon as something is committed. At that
-//! moment the clients do not know of the commit yet, and their next writes would carry the same
-//! news. Without this module, each commit would cost a round trip to every follower, and the next
+//! A follower learns what is committed from the next message with entries, or from a notification: a
+//! message without entries. openraft sends a notification as soon as something is committed. At that
+//! moment the clients do not know of the commit yet, and their next writes would carry the same commit index. Without this module, each commit would cost a round trip to every follower, and the next
 //! writes would wait for it.
 //!
 //! # Invariants
@@ -20,14 +19,14 @@ use openraft::raft::AppendEntriesRequest;
 
 use crate::raft::types::TypeConfig;
 
-/// How long a notice waits for the next message: the shortest time that the runtime's clock can
+/// How long a notification waits for the next message: the shortest time that the runtime's clock can
 /// measure.
 const MOMENT: Duration = Duration::from_millis(1);
 
 type Request = AppendEntriesRequest<TypeConfig>;
 
-/// The same messages, without the notices that the next message replaces. The first message is
-/// always sent: it finds out whether the follower can be reached, and openraft waits for its answer
+/// The same messages, without the notifications that the next message replaces. The first message is
+/// always sent: it finds out whether the follower can be reached, and openraft waits for its response
 /// before it sends the next one.
 pub(super) fn in_company<S>(messages: S) -> impl Stream<Item = Request> + Send + Unpin + 'static
 where

@@ -1,9 +1,9 @@
 //! Sends a leader's heartbeats.
 //!
-//! openraft has one option for the interval of heartbeats and for the timeout of their answers.
+//! openraft has one option for the interval of heartbeats and for the timeout of their responses.
 //! Here that option is only the timeout, and this task triggers a heartbeat every
 //! `heartbeat_interval_ms`. The next heartbeat to a follower is sent only after the previous one
-//! was answered or timed out. So on a slow network there are fewer heartbeats, and they do not pile
+//! was acknowledged or timed out. So on a slow network there are fewer heartbeats, and they do not pile
 //! up.
 
 use bitacora_tasks::OnError;
@@ -27,7 +27,7 @@ impl Raft {
             let mut role = this.inner.openraft.server_metrics();
             let leads = |now: &RaftServerMetrics<TypeConfig>| now.state == ServerState::Leader;
             let beats = async {
-                // An error means that consensus has ended, which `failed` reports.
+                // An error means that consensus has stopped, which `wait_for_failure` reports.
                 while role.wait_until(leads).await.is_ok() {
                     due.tick().await;
                     let _ = this.inner.openraft.trigger().heartbeat().await;

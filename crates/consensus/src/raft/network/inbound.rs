@@ -1,4 +1,4 @@
-//! Answers raft messages from other nodes: entries, heartbeats, votes, and transfers of leadership.
+//! Handles raft messages from other nodes: entries, heartbeats, votes, and transfers of leadership.
 //! For snapshots see `install`.
 
 use std::pin::pin;
@@ -17,7 +17,7 @@ use crate::raft::node::Raft;
 use crate::raft::types::{Entry, TypeConfig, Vote};
 use crate::transcript::Event;
 
-/// How long the answer to a heartbeat waits for the disk. An idle disk is faster.
+/// How long the response to a heartbeat waits for the disk. An idle disk is faster.
 const DISK_PATIENCE: Duration = Duration::from_millis(5);
 
 pub(crate) fn malformed(why: impl std::fmt::Display) -> Refusal {
@@ -49,7 +49,7 @@ pub(crate) fn check_sender(from: RaftId, vote: &Vote, role: Sender) -> Result<()
 }
 
 impl Raft {
-    /// Answers a message with entries. `has_room` gets the entries and the length of the message,
+    /// Handles a message with entries. `check_space` gets the entries and the length of the message,
     /// and refuses them if this node's disk has too little space.
     pub(crate) async fn entries(
         &self,
@@ -99,7 +99,7 @@ impl Raft {
         Ok(messages::encode_append_response(&answer?))
     }
 
-    /// Answers a heartbeat.
+    /// Handles a heartbeat.
     pub(crate) async fn heartbeat(&self, from: RaftId, body: Bytes) -> Result<Bytes, Refusal> {
         let context = &self.inner.context;
         let (received, metrics) = (self.now(), &context.metrics.follower);
@@ -119,10 +119,9 @@ impl Raft {
         Ok(messages::encode_append_response(&answer))
     }
 
-    /// Answers a heartbeat even if this node's disk is busy with earlier entries.
-    ///
-    /// openraft answers only after everything that it has accepted is on disk. So a node with a
-    /// slow disk would look dead. But the answer to a message without entries only says that this
+    /// Handles a heartbeat even if this node's disk is busy with earlier entries.
+    /// openraft responds only after everything that it has accepted is on disk. So a node with a
+    /// slow disk would look dead. But the response to a message without entries only says that this
     /// node followed that leader when the message came. It acknowledges no entry. If openraft
     /// refuses the message, this node refuses it at once too.
     async fn heard(
@@ -133,14 +132,14 @@ impl Raft {
         let (vote, is_empty) = (append.request.vote, append.request.entries.is_empty());
         let news = self.news(&append);
         let mut answer = pin!(self.append(from, append));
-        // Cancel-safe: `answer` is polled again below.
+        // Cancel-safe: `response` is polled again below.
         tokio::select! {
             biased;
             answer = answer.as_mut() => return answer,
             () = tokio::time::sleep(DISK_PATIENCE) => {}
         }
-        // Asked twice: if openraft refuses the message, it does so before it handles the second
-        // question.
+        // Query twice: if openraft refuses the message, it does so before it handles the second
+        // query.
         for _ in 0..2 {
             let follows =
                 self.inner.openraft.with_raft_state(move |state| *state.vote_ref() == vote);
@@ -220,7 +219,7 @@ impl Raft {
         leader.taken_back.was_wrong(&vote, sign, self.now(), self.lease()).then_some(vote)
     }
 
-    /// Answers a candidate.
+    /// Handles a vote or pre-vote request.
     pub(crate) async fn vote(&self, from: RaftId, rpc: Rpc, body: Bytes) -> Result<Bytes, Refusal> {
         let request = messages::decode_vote_request(body).map_err(malformed)?;
         check_sender(from, &request.vote, Sender::Candidate)?;
@@ -242,7 +241,7 @@ impl Raft {
         Ok(messages::encode_vote_response(&answer))
     }
 
-    /// Stands for election because the leader asks for it.
+    /// Campaigns because the leader asks for it.
     pub(crate) async fn take_over(&self, from: RaftId, body: Bytes) -> Result<Bytes, Refusal> {
         let request = messages::decode_transfer(body).map_err(malformed)?;
         check_sender(from, request.from_leader(), Sender::Leader)?;

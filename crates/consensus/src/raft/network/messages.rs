@@ -1,4 +1,4 @@
-//! The binary format of messages between nodes: entries, votes, transfers of leadership, and parts
+//! The binary format of messages between nodes: entries, votes, transfers of leadership, and chunks
 //! of snapshots. `docs/formats.md` describes it.
 //!
 //! The tests of `codec` cover this file too.
@@ -17,10 +17,10 @@ use crate::raft::codec::{
 };
 use crate::raft::types::{Entry, LogId, SnapshotMeta, TypeConfig, Vote};
 
-/// The age if no majority has answered the sender yet.
+/// The age if no majority has responded to the sender yet.
 pub(crate) const NO_QUORUM_YET: u32 = u32::MAX;
 
-/// Entries or a heartbeat. `quorum_age`: time since a majority answered the sender.
+/// Entries or a heartbeat. `quorum_age`: time since a majority responded to the sender.
 pub(crate) fn encode_append(
     request: &AppendEntriesRequest<TypeConfig>,
     quorum_age: Option<Duration>,
@@ -50,7 +50,7 @@ pub(crate) fn encode_append(
 /// Entries or a heartbeat, as a follower receives it.
 pub(crate) struct Append {
     pub(crate) request: AppendEntriesRequest<TypeConfig>,
-    /// Time since a majority answered the leader, if one has answered in its term.
+    /// Time since a majority responded to the leader, if one has responded in its term.
     pub(crate) quorum_age: Option<Duration>,
 }
 
@@ -120,7 +120,7 @@ pub(crate) fn decode_append_response(
         APPEND_HIGHER_VOTE => AppendEntriesResponse::HigherVote(get_vote(&mut bytes)?),
         found => {
             let found = u64::from(found);
-            return Err(CodecError::Unknown { what: "an append's answer", found });
+            return Err(CodecError::Unknown { what: "an append's response", found });
         }
     };
     finish(&bytes, response)
@@ -154,7 +154,7 @@ pub(crate) fn decode_vote_response(mut bytes: Bytes) -> Result<VoteResponse<Type
     check_version(&mut bytes)?;
     let vote = get_vote(&mut bytes)?;
     let last_log_id = get_optional_log_id(&mut bytes)?;
-    let vote_granted = flag(&mut bytes, "a vote's answer")?;
+    let vote_granted = flag(&mut bytes, "a vote's response")?;
     finish(&bytes, VoteResponse { vote, vote_granted, last_log_id })
 }
 
@@ -174,18 +174,18 @@ pub(crate) fn decode_transfer(mut bytes: Bytes) -> Result<TransferLeaderRequest<
     finish(&bytes, TransferLeaderRequest::new(from, to, last_log_id))
 }
 
-/// A part of a snapshot on its way to a follower.
+/// A chunk of a snapshot on its way to a follower.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SnapshotChunk {
     /// The sender's vote: a snapshot from a deposed leader is not installed.
     pub(crate) vote: Vote,
     /// What the whole snapshot covers.
     pub(crate) meta: SnapshotMeta,
-    /// Where this part begins.
+    /// Where this chunk starts.
     pub(crate) offset: u64,
     /// Bytes of the whole snapshot.
     pub(crate) total: u64,
-    /// This part.
+    /// This chunk.
     pub(crate) bytes: Bytes,
 }
 
@@ -213,13 +213,13 @@ pub(crate) fn decode_chunk(mut bytes: Bytes) -> Result<SnapshotChunk> {
 /// How much of a snapshot has arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SnapshotProgress {
-    /// The next part should begin at this offset. If that is the end, the snapshot is installed.
+    /// The next chunk should start at this offset. If that is the end, the snapshot is installed.
     Next(u64),
-    /// All parts have arrived, and this many bytes are decoded. The sender must ask again.
+    /// All chunks have arrived, and this many bytes are decoded. The sender must ask again.
     Decoding(u64),
 }
 
-/// The answer to a part of a snapshot, with the receiver's vote.
+/// The response to a chunk of a snapshot, with the receiver's vote.
 pub(crate) fn encode_arrival(vote: &Vote, arrival: SnapshotProgress) -> Bytes {
     let (is_decoding, number) = match arrival {
         SnapshotProgress::Next(offset) => (false, offset),

@@ -1,4 +1,4 @@
-//! openraft's network over `bitacora_peer::Transport`: encodes messages, decodes answers, and
+//! openraft's network over `bitacora_peer::Transport`: encodes messages, decodes responses, and
 //! reports them to `followers`.
 //!
 //! openraft creates several clients for each follower. They share the metrics.
@@ -43,14 +43,14 @@ type TransferResponse = openraft::raft::TransferLeaderResponse<TypeConfig>;
 #[derive(Clone)]
 pub(crate) struct Shared {
     pub(crate) context: Arc<Context>,
-    /// Where answers are reported.
+    /// Where responses are reported.
     pub(crate) followers: Arc<Followers>,
     /// The current addresses of the members. openraft keeps a client after its member's address has
     /// changed.
     pub(crate) addresses: Arc<Addresses>,
     /// Checks whether heartbeats are sent in time.
     pub(crate) own_beat: Arc<SentHeartbeats>,
-    /// How long a follower may take to answer entries or a part of a snapshot, with its fdatasync.
+    /// How long a follower may take to respond to entries or a chunk of a snapshot, with its fdatasync.
     pub(crate) append_timeout: Duration,
 }
 
@@ -164,7 +164,7 @@ impl PeerClient {
         }
         let read = read(answer, messages::decode_append_response);
         let result = read.as_ref().map_or_else(ack_result, ack_of);
-        // An append without entries only tells the commit index, and is answered without the disk.
+        // An append without entries only tells the commit index, and is acknowledged without the disk.
         if !request.entries.is_empty() {
             self.metrics.acks.increment(result);
         }
@@ -213,10 +213,10 @@ impl PeerClient {
         }
     }
 
-    /// Checks the answer for two things that openraft relies on. First, a follower has the entries
+    /// Checks the response for two things that openraft relies on. First, a follower has the entries
     /// that it has acknowledged. If it reported such an entry as missing, openraft would send the
     /// same message again at once, without end. Second, a follower acknowledges only entries that
-    /// it was sent. Any other answer becomes an error, after which openraft pauses before it tries
+    /// it was sent. Any other response becomes an error, after which openraft pauses before it tries
     /// again, each time longer.
     fn check(
         &self,
@@ -256,7 +256,7 @@ impl PeerClient {
         self.shared.context.spans.sending(first, last, &self.name, now)
     }
 
-    /// Reports which entries the follower has on disk, and returns how long it took. An answer to
+    /// Reports which entries the follower has on disk, and returns how long it took. A response to
     /// an append without entries says nothing about the disk.
     fn report_durable(
         &self,
@@ -310,7 +310,7 @@ impl PeerClient {
         Ok(response)
     }
 
-    /// openraft counts each of these answers as a sign that this node still leads.
+    /// openraft counts each of these responses as a sign that this node still leads.
     fn note_alive(
         &self,
         request: &AppendEntriesRequest<TypeConfig>,
@@ -365,7 +365,7 @@ pub(crate) fn read<T>(
     decode: impl FnOnce(Bytes) -> Result<T, CodecError>,
 ) -> Result<T, PeerError> {
     let bytes = answer?;
-    decode(bytes).map_err(|error| broken(format_args!("its answer cannot be decoded: {error}")))
+    decode(bytes).map_err(|error| broken(format_args!("its response cannot be decoded: {error}")))
 }
 
 /// After `Unreachable` openraft pauses before it tries again. After any other error it tries again
@@ -488,10 +488,10 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let metrics = &shared.context.metrics.state;
         metrics.snapshots.increment(SnapshotOp::Send, result);
         metrics.snapshot_duration.observe(SnapshotOp::Send, took);
-        // With status 400, the receiver reports a damaged snapshot. Other refusals say nothing
+        // With status 400, the receiver reports a corrupt snapshot. Other refusals say nothing
         // about it.
         if matches!(sent, Err(PeerError::Refused { status: 400, .. })) {
-            // If the file on this node is damaged, the next attempt would send the same bytes.
+            // If the file on this node is corrupt, the next attempt would send the same bytes.
             let now = self.now();
             let look = move || process::in_background(|| file.look_again(now));
             let _ = shared.context.tasks.spawn_blocking("snapshot-look", look).await;

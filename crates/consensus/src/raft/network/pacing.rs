@@ -35,7 +35,7 @@ pub(super) struct Pacing {
 }
 
 impl Pacing {
-    /// How long to pause after a message with `count` entries up to index `last` that took `took`.
+    /// How long to pause after a message with `count` entries up to index `last` that took `elapsed`.
     /// `committed` is the commit index.
     pub(super) fn after_entries(
         &mut self,
@@ -57,13 +57,13 @@ impl Pacing {
 /// Slows down the sending of one snapshot.
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotPacing {
-    /// The last entry of the leader's log when the last part was sent.
+    /// The last entry of the leader's log when the last chunk was sent.
     last: Option<Index>,
     paused: Duration,
 }
 
 impl SnapshotPacing {
-    /// How long to pause after a part that took `took`, if `last` is the last entry of the log.
+    /// How long to pause after a chunk that took `elapsed`, if `last` is the last entry of the log.
     pub(crate) fn after_chunk(&mut self, last: Option<Index>, took: Duration) -> Duration {
         let is_idle = std::mem::replace(&mut self.last, last) == last;
         let left = SNAPSHOT_PAUSES_MAX.saturating_sub(self.paused);

@@ -1,16 +1,16 @@
-//! Snapshot files: written beside the log under a temporary name, then put in place.
+//! Snapshot files: written beside the log under a temporary name, then renamed.
 //!
 //! # Invariants
-//! - SF1 A file with its final name is complete, synced and verified.
-//! - SF2 An older snapshot is removed only after the newer one is durable under its final name.
-//! - SF3 A received snapshot gets its final name only after it was decoded without an error.
+//! - A file with its final name is complete, synced and verified.
+//! - An older snapshot is removed only after the newer one is durable under its final name.
+//! - A received snapshot gets its final name only after it was decoded without an error.
 //! - SF4 Before [`Snapshots::open`] returns, the name of the snapshot that it found is durable. The
-//!   process that renamed the file may have ended before it synced the directory, and from now on
+//!   process that renamed the file may have exited before it synced the directory, and from now on
 //!   the log that the snapshot covers may be purged.
 //!
 //! # Not here
 //! The format (`state::snapshot`), the time for a snapshot (`state_machine`), receiving
-//! (`incoming`) and sending (`outgoing`).
+//! (`receive`) and sending (`send`).
 
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
@@ -31,7 +31,7 @@ use crate::raft::types::SnapshotMeta;
 
 const BUILDING: &str = "building.tmp";
 const INCOMING: &str = "incoming";
-/// Minimum time between two verifications of a file that a receiver has found damaged.
+/// Minimum time between two verifications of a file that a receiver has found corrupt.
 const LOOK_EVERY: Duration = Duration::from_mins(1);
 /// Size of the buffer for reading.
 const READ_BYTES: usize = 1 << 20;
@@ -48,7 +48,7 @@ pub(crate) struct SnapshotFile {
     temporary: Option<Arc<Temporary>>,
     /// Its decoded state, if it was decoded. Installing the snapshot takes it.
     state: Arc<Mutex<Option<State>>>,
-    /// Whether the disk has damaged the file after it was complete.
+    /// Whether the disk has corrupted the file after it was complete.
     is_rotten: Arc<AtomicBool>,
     /// When it was last verified again, on the node's monotonic clock.
     looked: Arc<Mutex<Option<Duration>>>,
@@ -80,7 +80,7 @@ impl SnapshotFile {
         Ok(self)
     }
 
-    /// Verifies the whole file again, because a receiver has reported that it is damaged. If that
+    /// Verifies the whole file again, because a receiver has reported that it is corrupt. If that
     /// is true, a new snapshot soon replaces it ([`Snapshots::is_rotten`]). Does nothing if the
     /// last call was less than [`LOOK_EVERY`] ago: the receiver may be at fault, and decoding needs
     /// as much memory as the state. Blocks.
@@ -100,7 +100,7 @@ impl SnapshotFile {
             event = "snapshot_rotten",
             file = %self.path.display(),
             %error,
-            "the disk has damaged a snapshot; a new one will be created"
+            "the disk has corrupted a snapshot; a new one will be created"
         );
     }
 
@@ -121,7 +121,7 @@ impl SnapshotFile {
 /// A callback that gets the number of bytes read so far.
 pub(super) type Progress<'a> = &'a dyn Fn(u64) -> io::Result<()>;
 
-/// A snapshot that is received in parts.
+/// A snapshot that is received in chunks.
 pub(super) struct PartialSnapshot {
     path: PathBuf,
     file: Arc<dyn DiskFile>,
@@ -136,13 +136,13 @@ impl PartialSnapshot {
         self.length
     }
 
-    /// Appends the next part. After an error the file cannot be used any more. Blocks.
+    /// Appends the next chunk. After an error the file cannot be used any more. Blocks.
     pub(crate) fn add(&mut self, part: &[u8]) -> io::Result<()> {
         self.length = disk::write_in_steps(&*self.file, part, self.length)?;
         Ok(())
     }
 
-    /// Ends the file after the last part: syncs it, so that it can be decoded and installed.
+    /// Ends the file after the last chunk: syncs it, so that it can be decoded and installed.
     /// Blocks.
     pub(super) fn whole(self) -> io::Result<SnapshotFile> {
         self.file.sync_data()?;
@@ -180,7 +180,7 @@ pub(crate) struct Snapshots {
 }
 
 impl Snapshots {
-    /// Opens the folder, removes incomplete files, and decodes the newest snapshot.
+    /// Opens the directory, removes incomplete files, and decodes the newest snapshot.
     pub(crate) fn open(
         disk: Arc<dyn Disk>,
         data_dir: &Path,
@@ -230,13 +230,13 @@ impl Snapshots {
         lock(&self.current).clone()
     }
 
-    /// Whether the newest snapshot was found damaged.
+    /// Whether the newest snapshot was found corrupt.
     pub(crate) fn is_rotten(&self) -> bool {
         let current = lock(&self.current);
         current.as_ref().is_some_and(|(_, file)| file.is_rotten.load(Ordering::Relaxed))
     }
 
-    /// Writes a snapshot of `view` and puts it in place. Blocks.
+    /// Writes a snapshot of `view` and publishes it. Blocks.
     pub(crate) fn build(&self, view: &StateView, meta: &SnapshotMeta) -> io::Result<SnapshotFile> {
         let path = self.dir.join(BUILDING);
         let extra = codec::encode_snapshot_meta(meta);
@@ -247,7 +247,7 @@ impl Snapshots {
         self.put_in_place(meta, &written)
     }
 
-    /// Creates a file for a snapshot of `total` bytes that is received in parts. `number` must be
+    /// Creates a file for a snapshot of `total` bytes that is received in chunks. `number` must be
     /// new for each file, because the previous file may still be decoded or installed. Blocks.
     pub(super) fn grow(&self, number: u64, total: u64) -> io::Result<PartialSnapshot> {
         disk::look_for_room(&*self.disk, &self.dir, total)?;
@@ -259,7 +259,7 @@ impl Snapshots {
         Ok(PartialSnapshot { path, file, length: 0, changes_max_bytes, temporary })
     }
 
-    /// Puts a received snapshot in place. Decodes it first if that was not done before. Blocks.
+    /// Publishes a received snapshot. Decodes it first if that was not done before. Blocks.
     pub(crate) fn install(
         &self,
         meta: &SnapshotMeta,

@@ -22,6 +22,9 @@ pub struct SnapshotReport {
 }
 
 /// Verifies the newest snapshot in a data directory. `None` if there is none.
+///
+/// # Errors
+/// Returns an error if the snapshot is unreadable, corrupt or in an unsupported format.
 pub fn newest_snapshot(
     disk: &dyn Disk,
     data_dir: &Path,

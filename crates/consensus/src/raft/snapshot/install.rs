@@ -4,8 +4,8 @@
 //! again until the snapshot is installed.
 //!
 //! # Invariants
-//! - IN4 openraft gets a snapshot only after it was decoded. If the installation failed in
-//!   openraft, that would count as a failed disk and end the node.
+//! - openraft gets a snapshot only after it was decoded. If the installation failed in
+//!   openraft, that would count as a failed disk and stop the node.
 
 use std::convert::Infallible;
 use std::io;
@@ -33,14 +33,14 @@ impl Raft {
         self.inner.incoming.progress()
     }
 
-    /// Answers a part of a snapshot, or the question whether the snapshot is installed.
+    /// Handles a snapshot chunk, or a poll for the installation's progress.
     pub(crate) async fn snapshot(&self, from: RaftId, body: Bytes) -> Result<Bytes, Refusal> {
         let chunk = messages::decode_chunk(body).map_err(malformed)?;
         check_sender(from, &chunk.vote, Sender::Leader)?;
         let (vote, total) = (chunk.vote, chunk.total);
         let known = self.metrics().vote;
         if vote < known {
-            // The sender was deposed. It learns that from this answer and stops.
+            // The sender was deposed. It learns that from this response and stops.
             return Ok(messages::encode_arrival(&known, SnapshotProgress::Next(total)));
         }
         let last = chunk.meta.last_log_id;
@@ -70,14 +70,14 @@ impl Raft {
         self.metrics().local_committed
     }
 
-    /// Writes a part to disk on another thread. The lock is held only there, and never across an
-    /// `await`. So if the sender disconnects, nothing stays locked and no part is lost.
+    /// Writes a chunk to disk on another thread. The lock is held only there, and never across an
+    /// `await`. So if the sender disconnects, nothing stays locked and no chunk is lost.
     async fn take_part(&self, chunk: SnapshotChunk) -> Result<Received, Refusal> {
         let this = self.clone();
         let take = move || {
             let taken = this.inner.incoming.take(&chunk)?;
             let Received::Complete(file, installation) = taken else { return Ok(taken) };
-            // Started here, because the sender of the last part may be gone by now.
+            // Started here, because the sender of the last chunk may be gone by now.
             this.begin_to_install(file, installation.clone());
             Ok::<_, io::Error>(Received::Known(installation))
         };
@@ -173,7 +173,7 @@ impl Raft {
         Ok(())
     }
 
-    /// Removes received parts of a snapshot that this node no longer needs.
+    /// Removes received chunks of a snapshot that this node no longer needs.
     pub(crate) async fn forget_parts(&self, applied: Option<Index>) {
         if self.incoming_snapshot().is_none_or(|comes| Some(Index::new(comes.upto)) > applied) {
             return;
@@ -188,8 +188,7 @@ impl Raft {
 
 /// Whether everything in a snapshot that ends at `last` is committed on this node.
 ///
-/// openraft panics on a snapshot that no correct leader can send. Another node must not be able to
-/// end this node with one.
+/// openraft panics on a snapshot that no correct leader can send. Another node must not be able to crash this node with one.
 fn is_covered(vote: Vote, last: Option<LogId>, committed: Option<LogId>) -> Result<bool, Refusal> {
     let Some(last) = last else {
         return Err(malformed("the snapshot covers no entries"));

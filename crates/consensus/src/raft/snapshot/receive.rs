@@ -1,13 +1,13 @@
-//! A snapshot that a leader is sending to this node: the received parts, and the progress of its
+//! A snapshot that a leader is sending to this node: the received chunks, and the progress of its
 //! installation.
 //!
 //! # Invariants
-//! - IN1 Received parts are not sent again while the leader sends the same snapshot. The answer
+//! - IN1 Received chunks are not sent again while the leader sends the same snapshot. The response
 //!   says where to continue. This is so for a new leader too, if its snapshot has the same
 //!   bytes. If not, the checksum is wrong, and the snapshot is sent again.
-//! - IN2 There is one incoming snapshot at a time. When another one begins, the decoding of the
+//! - IN2 There is one incoming snapshot at a time. When another one starts, the decoding of the
 //!   previous one soon ends, and its file is removed.
-//! - IN3 Every message is answered within [`PATIENCE`] plus the time that the disk needs.
+//! - IN3 Every message gets a response within [`PATIENCE`] plus the time that the disk needs.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -24,7 +24,7 @@ use crate::followers::Transfer;
 use crate::raft::network::messages::{SnapshotChunk, SnapshotProgress};
 use crate::raft::types::{SnapshotMeta, Vote};
 
-/// How long an answer waits for the end of an installation. Most installations end sooner, and
+/// How long a response waits for the end of an installation. Most installations end sooner, and
 /// every sender waits longer than this.
 const PATIENCE: Duration = Duration::from_millis(250);
 
@@ -43,7 +43,7 @@ impl SnapshotId {
 
 /// The snapshot that this node is receiving, if any.
 pub(crate) struct Incoming {
-    /// Held while a part is written to disk.
+    /// Held while a chunk is written to disk.
     receiving: Mutex<Receiving>,
     progress: Arc<watch::Sender<Option<Transfer>>>,
 }
@@ -51,30 +51,30 @@ pub(crate) struct Incoming {
 struct Receiving {
     snapshots: Snapshots,
     stage: Stage,
-    /// Number of snapshots that were begun. Makes the names of their files unique.
+    /// Number of snapshots that were started. Makes the names of their files unique.
     begun: u64,
 }
 
 enum Stage {
     Nothing,
-    /// Its parts are arriving.
+    /// Its chunks are arriving.
     Parts(SnapshotId, PartialSnapshot),
-    /// All parts have arrived.
+    /// All chunks have arrived.
     Whole(Arc<Installation>),
 }
 
-/// The result of taking a part.
+/// The result of receiving a chunk.
 pub(crate) enum Received {
     /// There is more to come: the sender continues at this offset.
     GoOn(u64),
-    /// This was the last part. The caller must decode and install the snapshot.
+    /// This was the last chunk. The caller must decode and install the snapshot.
     Complete(SnapshotFile, Arc<Installation>),
-    /// All parts had arrived before.
+    /// All chunks had arrived before.
     Known(Arc<Installation>),
 }
 
 impl Incoming {
-    /// Stores incoming snapshots in the folder of `snapshots`.
+    /// Stores incoming snapshots in the directory of `snapshots`.
     pub(crate) fn new(snapshots: Snapshots) -> Self {
         let receiving = Mutex::new(Receiving { snapshots, stage: Stage::Nothing, begun: 0 });
         Self { receiving, progress: Arc::new(watch::Sender::new(None)) }
@@ -85,11 +85,10 @@ impl Incoming {
         *self.progress.borrow()
     }
 
-    /// Takes a part. A part that begins at the end of the snapshot has no bytes: with it, the
-    /// sender only asks for the progress. If a part does not fit, the result has the offset that
+    /// Stores a chunk. A chunk that starts at the end of the snapshot has no bytes: with it, the
+    /// sender only asks for the progress. If a chunk does not fit, the result has the offset that
     /// does. Blocks.
-    ///
-    /// After an error the received parts are removed: an incomplete snapshot must not use the space
+    /// After an error the received chunks are removed: an incomplete snapshot must not use the space
     /// of a full disk, and after a failed sync it is not known which bytes are on the disk.
     pub(crate) fn take(&self, chunk: &SnapshotChunk) -> io::Result<Received> {
         let mut receiving = lock(&self.receiving);
@@ -98,7 +97,7 @@ impl Incoming {
         })
     }
 
-    /// Removes the received parts if this node has applied everything that they cover. Blocks.
+    /// Removes the received chunks if this node has applied everything that they cover. Blocks.
     pub(super) fn forget(&self, applied: Option<Index>) {
         let mut receiving = lock(&self.receiving);
         let is_covered = |which: &SnapshotId| Some(Index::new(which.transfer().upto)) <= applied;
@@ -213,7 +212,7 @@ impl Installation {
         self.is_superseded.store(true, Ordering::Relaxed);
     }
 
-    /// The answer to the sender: the snapshot is installed, its installation has failed, or it is
+    /// The response to the sender: the snapshot is installed, its installation has failed, or it is
     /// still being decoded (IN3).
     pub(crate) async fn answer(&self) -> Result<SnapshotProgress, Refusal> {
         let mut ended = self.ended.subscribe();
@@ -244,7 +243,7 @@ mod tests {
         Incoming::new(Snapshots::open(Arc::new(disk.clone()), Path::new(DIR), u64::MAX).unwrap().0)
     }
 
-    /// A part of a snapshot of ten bytes that covers the entries up to `last`.
+    /// A chunk of a snapshot of ten bytes that covers the entries up to `last`.
     fn part(term: u64, last: u64, offset: u64, bytes: &'static [u8]) -> SnapshotChunk {
         let meta = SnapshotMeta { last_log_id: Some(log_id(1, last)), ..SnapshotMeta::default() };
         let (vote, bytes) = (Vote::new_committed(term, 1), Bytes::from_static(bytes));
@@ -281,7 +280,7 @@ mod tests {
             panic!("all parts have arrived")
         };
         assert_eq!(file.read(0, 100).unwrap(), b"0123456789"[..]);
-        // The last part again, then a question and a first part from the next leader.
+        // The last chunk again, then a poll and a first chunk from the next leader.
         for again in [last, part(3, 9, 10, b""), part(3, 9, 0, b"0123")] {
             assert!(matches!(incoming.take(&again), Ok(Received::Known(_))));
         }

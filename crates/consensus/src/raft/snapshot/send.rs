@@ -1,12 +1,12 @@
 //! Sends a snapshot to a follower that lacks entries which are no longer in the log.
 //!
 //! # Invariants
-//! - OU1 After the first answer, a message without an answer is sent again, but not the whole
-//!   snapshot. If the follower never answers, the attempt ends at once, so that nothing is kept for
+//! - OU1 After the first response, a message without a response is sent again, but not the whole
+//!   snapshot. If the follower never responds, the attempt ends at once, so that nothing is kept for
 //!   a follower that is down.
 //! - OU2 Without progress, the pauses between two messages grow. After [`STALLED`] without progress
-//!   the attempt ends, and openraft begins the next one with the newest snapshot.
-//! - OU3 While a snapshot is being sent, the log keeps the entries after it (`disk_space`).
+//!   the attempt ends, and openraft starts the next one with the newest snapshot.
+//! - While a snapshot is being sent, the log keeps the entries after it (`disk_space`).
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ use crate::raft::types::Vote;
 const PART_BYTES: u64 = 512 << 10;
 /// How long an attempt continues without progress.
 const STALLED: Duration = Duration::from_mins(1);
-/// How often the receiver may lose the parts that it had.
+/// How often the receiver may lose the chunks that it had.
 const RESTARTS_MAX: u32 = 8;
 /// Pause between two messages while the receiver decodes.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -96,7 +96,7 @@ impl PeerClient {
 }
 
 /// Whether the receiver would refuse the next attempt too: it is another node, or it has found the
-/// snapshot damaged.
+/// snapshot corrupt.
 fn is_final(error: &PeerError) -> bool {
     matches!(error, PeerError::Refused { status, .. } if *status != 503)
 }
@@ -146,7 +146,7 @@ mod tests {
         }
     }
 
-    /// A follower that answers each part with a function of the test.
+    /// A follower that responds to each chunk with a function of the test.
     struct Follower<F>(Mutex<F>);
 
     impl<F> Transport for Follower<F>
@@ -172,7 +172,7 @@ mod tests {
         }
     }
 
-    /// A snapshot of a little more than two parts.
+    /// A snapshot of a little more than two chunks.
     fn snapshot() -> Snapshot {
         let mut state = State::new();
         for (index, name) in ["a", "b"].into_iter().enumerate() {
@@ -193,7 +193,7 @@ mod tests {
         Snapshot { meta, snapshot }
     }
 
-    /// Sends a snapshot to a follower that answers with `answer`. Also returns how long that took.
+    /// Sends a snapshot to a follower that responds with the given function. Also returns how long that took.
     async fn send<F>(answer: F) -> (Result<Vote, PeerError>, Duration)
     where
         F: FnMut(SnapshotChunk) -> Result<SnapshotProgress, PeerError> + Send + 'static,
@@ -270,12 +270,12 @@ mod tests {
         let stuck: [Behaviour; 4] = [
             |_| Ok(SnapshotProgress::Next(0)),
             |_| Ok(SnapshotProgress::Decoding(7)),
-            // The follower is gone after the first part.
+            // The follower is gone after the first chunk.
             |chunk| match chunk.offset {
                 0 => Ok(SnapshotProgress::Next(PART_BYTES)),
                 _ => Err(PeerError::Unreachable("connection refused".to_owned())),
             },
-            // The follower takes the first part, and has lost it when the second one comes.
+            // The follower takes the first chunk, and has lost it when the second one comes.
             |chunk| Ok(SnapshotProgress::Next(if chunk.offset == 0 { PART_BYTES } else { 0 })),
         ];
         for (case, answer) in stuck.into_iter().enumerate() {

@@ -1,4 +1,4 @@
-//! Writes the log and the snapshot of a new cluster of one node, which begins with a given state.
+//! Writes the log and the snapshot of a new cluster of one node, which starts with a given state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

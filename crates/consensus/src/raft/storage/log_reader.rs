@@ -87,7 +87,7 @@ impl Raft {
         }
     }
 
-    /// Whether this node's log has a write with this id that is not applied yet. Looks at
+    /// Whether this node's log has a write with this id that is not applied yet. Scans up to
     /// `max_bytes` of the log.
     pub async fn is_under_way(&self, id: &WriteId, max_bytes: u64) -> bool {
         let next = self.view().applied().map_or(Index::default(), |at| at.index.next());

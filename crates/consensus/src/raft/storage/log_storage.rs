@@ -1,10 +1,10 @@
 //! openraft's log, stored in the write-ahead log.
 //!
 //! # Invariants
-//! - LS1 `append` returns when the entries can be read. Its callback runs after their fdatasync.
-//! - LS2 `save_vote`, `truncate_after` and `purge` return after their own fdatasync. They use the
+//! - `append` returns when the entries can be read. Its callback runs after their fdatasync.
+//! - `save_vote`, `truncate_after` and `purge` return after their own fdatasync. They use the
 //!   same queue as the entries, so nothing overtakes a vote.
-//! - LS3 A reader gets at most [`READ_MAX_BYTES`] at a time, where openraft allows it.
+//! - A reader gets at most [`READ_MAX_BYTES`] at a time, where openraft allows it.
 
 use std::fmt::Debug;
 use std::io;

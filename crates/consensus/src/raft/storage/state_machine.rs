@@ -4,10 +4,10 @@
 //! are applied on the runtime's thread: once an index is announced as applied, all readers see it.
 //!
 //! # Invariants
-//! - SM1 Every entry with a responder is answered. Otherwise its client would wait for ever.
-//! - SM2 A proposal that cannot be decoded stops the node. A newer program has written it, and a
+//! - Every entry with a responder gets a response. Otherwise its client would wait for ever.
+//! - A proposal that cannot be decoded stops the node. A newer release has written it, and a
 //!   node that skipped it would have other data than the others.
-//! - SM3 The content of a snapshot is fixed at once (`StateView` is an O(1) clone). It is encoded
+//! - The content of a snapshot is fixed at once (`StateView` is an O(1) clone). It is encoded
 //!   later, on another thread.
 //! - SM4 An entry that does not follow the last applied one stops the node: entries are missing.
 //! - SM5 After a long snapshot, the next one waits until so much was applied that it is worth its
@@ -138,7 +138,7 @@ impl Shared {
         lock(&self.since_snapshot)
     }
 
-    /// Records why the node will end: openraft stops at this error and reports only its own text.
+    /// Records why the node will exit: openraft stops at this error and reports only its own text.
     fn note(&self, error: &io::Error) {
         self.context.health.failed(&format_args!("a snapshot cannot be stored: {error}"));
     }
@@ -204,8 +204,8 @@ impl StateMachine {
         Locked::new(self.shared.state.read()).view()
     }
 
-    /// Looks at the current state. Unlike a view, this costs the next write nothing, but the write
-    /// waits for the end of `look`.
+    /// Runs a closure on the current state. Unlike a view, this costs the next write nothing, but
+    /// blocks it meanwhile.
     pub(crate) fn look<T>(&self, look: impl FnOnce(&StateView) -> T) -> T {
         look(Locked::new(self.shared.state.read()).current())
     }
@@ -254,7 +254,7 @@ impl StateMachine {
     }
 
     /// Whether a new snapshot is due: enough was applied since the last one, or the disk has
-    /// damaged it.
+    /// corrupted it.
     pub(crate) fn is_snapshot_due(&self, log: &LogConfig, space: DiskSpace) -> bool {
         let now = self.shared.context.os.clock.monotonic();
         self.shared.since_snapshot().is_over(log, space, now) || self.shared.snapshots.is_rotten()
@@ -285,7 +285,7 @@ impl StateMachine {
             return Err(io::Error::new(io::ErrorKind::InvalidData, why));
         }
         let outcome = state.apply(at, proposal);
-        // Locked before the state is unlocked, so that `cut` returns values that belong together.
+        // Locked before the state is unlocked, so that `view_with_meta` returns values that belong together.
         let mut last = self.last();
         drop(state);
         self.shared.since_snapshot().count(&entry);

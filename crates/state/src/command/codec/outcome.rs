@@ -1,13 +1,13 @@
-//! The encoding of an outcome, as it is remembered for a write that may come again.
+//! The encoding of an outcome, as it is stored to deduplicate retries.
 //!
 //! ```text
 //! u8 kind = 1 applied; 2 put, 3 deleted: u8 existed, u64 previous index
-//!         | 5 txn: done; 6 undone: u8 reason, key or u64 number or nothing
+//!         | 5 txn: result; 6 txn failed: u8 reason, key or u64 number or nothing
 //!         | 7 rejected: u32 operation, u8 exists, u64 actual index; 8 cancelled
-//! done:   u8 succeeded | u32 results, each: u8 kind = 1 put: u8 created; 2 added: i64;
+//! result: u8 succeeded | u32 results, each: u8 kind = 1 put: u8 created; 2 added: i64;
 //!         3 deleted: u64; 4 got: u8 found, item; 5 listed: u32 items, each an item, u8 more, key;
-//!         6 txn: done; 7 granted: u64 lease; 8 revoked: u8 existed, u64 keys;
-//!         9 forgotten; 10 compacted
+//!         6 txn: result; 7 granted: u64 lease; 8 revoked: u8 existed, u64 keys;
+//!         9 evicted; 10 compacted
 //! item:   key | value | u64 create index | u64 modify index | u64 version | u64 lease, or 0
 //! ```
 
@@ -50,8 +50,7 @@ pub fn encode_outcome(outcome: &Outcome) -> Vec<u8> {
             out.put_u32_le(*operation);
             put_index(&mut out, *actual);
         }
-        // The others are no outcomes of a write that is done for the first time, so none of them is
-        // remembered.
+        // The others never result from the first attempt of a write, so they are never stored.
         Outcome::Cancelled
         | Outcome::Repeated { .. }
         | Outcome::OtherWrite

@@ -4,7 +4,7 @@
 //! create token: u64 id | u8 length, name | 32 bytes hash | u64 expires_unix_ms
 //!               | u8 may read metrics | u8 may do everything
 //!               | two lists of prefixes, to read and to write: u8 count, each: u16 length, bytes
-//! end token:    u64 id | u8 reason = 1 revoked, 2 expired
+//! remove token: u64 id | u8 reason = 1 revoked, 2 expired
 //! ```
 
 use bitacora_types::{Prefix, Rights, TokenId};
@@ -66,7 +66,7 @@ impl Input<'_> {
         let id = TokenId::new(self.u64("token id")?);
         let name = self.text("token name")?;
         let hash = self.array("token hash")?;
-        let expires_unix_ms = self.u64("end of a token")?;
+        let expires_unix_ms = self.u64("token expiry")?;
         let (metrics, admin) = (self.flag("right metrics")?, self.flag("right admin")?);
         let (read, write) = (self.prefixes()?, self.prefixes()?);
         let rights = Rights { read, write, metrics, admin };

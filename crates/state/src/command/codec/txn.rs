@@ -3,7 +3,7 @@
 //! ```text
 //! txn:       u32 conditions, each as below | two lists of operations: u32 count, each as below
 //! condition: range | u8 relation = 1 equal, 2 not equal, 3 less, 4 greater | u8 field = 1 value:
-//!            value; 2 version, 3 create index, 4 modify index, 5 lease: u64; 6 whole number: i64
+//!            value; 2 version, 3 create index, 4 modify index, 5 lease: u64; 6 integer: i64
 //! operation: u8 kind = 1 put: key, value; 2 add: key, i64; 3 delete: range; 4 get: key;
 //!            5 list: range, u32 limit; 6 txn; 7 put with a lease: u64 lease, key, value;
 //!            8 grant: u64 lease, or 0, u64 ttl_ms; 9 revoke: u64 lease, u8 known, u64 index;
@@ -195,7 +195,7 @@ impl Input<'_> {
                 return Ok(Condition { keys, relation, operand });
             }
             INTEGER => {
-                let operand = Operand::Integer(i64::from_le_bytes(self.array("whole number")?));
+                let operand = Operand::Integer(i64::from_le_bytes(self.array("integer")?));
                 return Ok(Condition { keys, relation, operand });
             }
             2 => Field::Version,
