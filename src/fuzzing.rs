@@ -17,8 +17,8 @@ pub type Target = fn(&[u8]);
 pub const TARGETS: &[(&str, Target)] = &[
     ("wal_records", bitacora_wal::fuzzing::records),
     ("wal_recovery", bitacora_wal::fuzzing::recovery),
-    ("peer_messages", bitacora_consensus::fuzzing::messages),
-    ("commands", bitacora_consensus::fuzzing::commands),
-    ("snapshots", bitacora_consensus::fuzzing::snapshots),
+    ("peer_messages", bitacora_consensus::fuzzing::fuzz_messages),
+    ("commands", bitacora_consensus::fuzzing::fuzz_commands),
+    ("snapshots", bitacora_consensus::fuzzing::fuzz_snapshots),
     ("http_inputs", api::fuzzing::inputs),
 ];

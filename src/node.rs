@@ -4,8 +4,8 @@ mod data_dir;
 pub mod environment;
 mod error;
 mod observer;
+pub mod quarantine;
 mod sampler;
-pub mod set_aside;
 mod tls_keys;
 
 use std::net::SocketAddr;
@@ -15,26 +15,26 @@ use std::time::Duration;
 
 use bitacora_config::{Bootstrap, Config};
 use bitacora_consensus::identity::Identity;
-use bitacora_consensus::leadership::hand_over::HandOverError;
+use bitacora_consensus::leadership::transfer::TransferError;
 use bitacora_consensus::members::addresses::{AdvertisedAddresses, RejoinPlan, RemovalReason};
 use bitacora_consensus::members::bootstrap::new_cluster::{
     BootstrapError, BootstrapHandler, Bootstrapper,
 };
-use bitacora_consensus::spans::Spans;
+use bitacora_consensus::spans::ReplicationSpans;
 use bitacora_consensus::{Consensus, ConsensusParts, Role};
 use bitacora_faults::Faults;
 use bitacora_faults::disk::FaultyDisk;
 use bitacora_os::disk::{Disk, DiskHealth, Failure};
 use bitacora_os::{Os, process};
 use bitacora_peer::envelope::Address;
-use bitacora_peer::faulty::{FaultyTransport, LinkFaults};
+use bitacora_peer::fault_injection::{FaultyTransport, LinkFaults};
 use bitacora_peer::inbox::Inbox;
 use bitacora_peer::proxy::Proxy;
-use bitacora_peer::{Handler, NotReadyYet, Transport};
+use bitacora_peer::{Handler, NotReadyHandler, Transport};
 use bitacora_security::keyring::Keyring;
 use bitacora_tasks::{OnError, Tasks, Worker};
 use bitacora_telemetry::{Metrics, Telemetry, Traces};
-use bitacora_types::Instance;
+use bitacora_types::InstanceId;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -47,16 +47,16 @@ use crate::api::{self, App, AuthPolicy, FaultInjector, NodeInfo, Routes};
 use crate::store::Store;
 
 /// The log's directory inside the data directory.
-pub const LOG_FOLDER: &str = "log";
+pub const LOG_DIR: &str = "log";
 /// Lock file of the process that uses the data directory.
 pub const LOCK_FILE: &str = "lock";
 /// Default of `state_max_bytes` on a machine with much memory.
 const STATE_MAX_BYTES: u64 = 8 << 30;
 /// A disk that has lost or corrupted a node's data so often is not used any more. Otherwise the old
 /// data would fill it.
-const SET_ASIDE_MAX: usize = 3;
+const QUARANTINES_MAX: usize = 3;
 /// Maximum time for a leadership transfer. After it the node stops anyway.
-const HAND_OVER: Duration = Duration::from_secs(2);
+const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs a node until `stop` completes or the node fails. The node gets everything it needs through
 /// the arguments, so several nodes can run in one process.
@@ -66,12 +66,12 @@ pub async fn run(
     telemetry: Telemetry,
     stop: impl Future<Output = ()> + Send,
 ) -> Result<(), NodeError> {
-    run_in(config, os, Arc::new(SystemEnvironment), telemetry, stop).await
+    run_with_environment(config, os, Arc::new(SystemEnvironment), telemetry, stop).await
 }
 
 /// Adapts limits to the memory of this machine. With larger ones, the system would kill the node
 /// before clients get a 507.
-fn fit_into(memory: u64, config: &mut Config) {
+fn fit_limits_to_memory(memory: u64, config: &mut Config) {
     let (state, changes) = (&mut config.limits.state_max_bytes, &mut config.log.changes_max_bytes);
     if *state == 0 {
         // Equal machines differ by some pages, and must have equal limits.
@@ -81,21 +81,21 @@ fn fit_into(memory: u64, config: &mut Config) {
 }
 
 /// Like [`run`], with a custom network and log driver.
-pub async fn run_in(
+pub async fn run_with_environment(
     mut config: Config,
     os: Os,
-    outside: Arc<dyn Environment>,
+    environment: Arc<dyn Environment>,
     telemetry: Telemetry,
     stop: impl Future<Output = ()> + Send,
 ) -> Result<(), NodeError> {
     let mut stop = std::pin::pin!(stop);
-    fit_into(process::memory().unwrap_or(u64::MAX), &mut config);
+    fit_limits_to_memory(process::memory_limit_bytes().unwrap_or(u64::MAX), &mut config);
     telemetry.metrics.state.max.set(config.limits.state_max_bytes);
     loop {
-        let node = Node::new(config.clone(), os.clone(), outside.clone(), telemetry.clone());
-        match live(node, stop.as_mut()).await? {
-            ExitReason::Asked => return Ok(()),
-            ExitReason::ToBeginAnew => {}
+        let node = Node::new(config.clone(), os.clone(), environment.clone(), telemetry.clone());
+        match run_once(node, stop.as_mut()).await? {
+            ExitReason::ShutdownRequested => return Ok(()),
+            ExitReason::Restart => {}
         }
     }
 }
@@ -103,66 +103,67 @@ pub async fn run_in(
 /// Why a node exited without an error.
 enum ExitReason {
     /// A shutdown was requested.
-    Asked,
+    ShutdownRequested,
     /// The node must start again: its state in memory, or all of its data, must not be used any
     /// more.
-    ToBeginAnew,
+    Restart,
 }
 
 /// Completes when the node must stop.
 type ShutdownSignal<'a> = Pin<&'a mut (dyn Future<Output = ()> + Send)>;
 
-async fn live(node: Node, mut stop: ShutdownSignal<'_>) -> Result<ExitReason, NodeError> {
+async fn run_once(node: Node, mut stop: ShutdownSignal<'_>) -> Result<ExitReason, NodeError> {
     let tasks = node.tasks.clone();
     // `start` is safe to cancel: the node has not promised anything yet.
     let running = tokio::select! {
         started = node.start() => match started {
             Ok(Some(running)) => running,
             Ok(None) => {
-                tasks.shutdown(HAND_OVER).await;
-                return Ok(ExitReason::ToBeginAnew);
+                tasks.shutdown(LEADER_TRANSFER_TIMEOUT).await;
+                return Ok(ExitReason::Restart);
             }
             Err(error) => {
-                tasks.shutdown(HAND_OVER).await;
-                return Err(node.cause(error));
+                tasks.shutdown(LEADER_TRANSFER_TIMEOUT).await;
+                return Err(node.root_cause(error));
             }
         },
         () = &mut stop => {
-            tasks.shutdown(HAND_OVER).await;
-            return Ok(ExitReason::Asked);
+            tasks.shutdown(LEADER_TRANSFER_TIMEOUT).await;
+            return Ok(ExitReason::ShutdownRequested);
         }
     };
-    let ended = tokio::select! {
-        () = stop => Ok(ExitReason::Asked),
-        why = running.consensus.raft.failed() => Err(NodeError::Consensus(why)),
-        why = running.consensus.cluster.dismissed() => node.dismissed(why),
+    let exit = tokio::select! {
+        () = stop => Ok(ExitReason::ShutdownRequested),
+        reason = running.consensus.raft.wait_for_failure() => Err(NodeError::Consensus(reason)),
+        reason = running.consensus.cluster.wait_for_removal() => node.handle_removal(reason),
         failure = tasks.failed() => Err(NodeError::Task(failure)),
     };
-    // Decided before the stop. The stop may also fail because of the disk, but that did not stop the node.
-    let ended = ended.map_err(|error| match error {
-        NodeError::Consensus(_) | NodeError::Task(_) => node.cause(error),
+    // Decided before the stop. The stop may also fail because of the disk, but that did not stop
+    // the node.
+    let exit = exit.map_err(|error| match error {
+        NodeError::Consensus(_) | NodeError::Task(_) => node.root_cause(error),
         error => error,
     });
-    running.stop(&node, matches!(ended, Ok(ExitReason::Asked))).await;
-    ended
+    running.stop(&node, matches!(exit, Ok(ExitReason::ShutdownRequested))).await;
+    exit
 }
 
 struct Node {
     config: Config,
     os: Os,
-    outside: Arc<dyn Environment>,
+    environment: Arc<dyn Environment>,
     metrics: Arc<Metrics>,
     traces: Traces,
     tasks: Tasks,
     me: NodeInfo,
-    instance: Instance,
+    instance: InstanceId,
     health: DiskHealth,
     /// `None` if fault injection is disabled.
     faults: Option<Faults>,
 }
 
 /// What must be stopped, in order.
-struct Running {
+struct RunningNode {
     consensus: Consensus,
     store: Store,
     log: Box<dyn bitacora_wal::Driver>,
@@ -170,12 +171,17 @@ struct Running {
 }
 
 impl Node {
-    fn new(config: Config, os: Os, outside: Arc<dyn Environment>, telemetry: Telemetry) -> Self {
+    fn new(
+        config: Config,
+        os: Os,
+        environment: Arc<dyn Environment>,
+        telemetry: Telemetry,
+    ) -> Self {
         if config.enable_faults {
             tracing::warn!(
                 event = "fault_lab",
-                "fault injection is enabled: anyone who can reach this node can disturb it; start it \
-                 without enable_faults if its data matters"
+                "fault injection is enabled: anyone who can reach this node can disturb it; start \
+                 it without enable_faults if its data matters"
             );
         }
         let Telemetry { metrics, traces } = telemetry;
@@ -184,46 +190,50 @@ impl Node {
             faults: config.enable_faults.then(faults),
             tasks: Tasks::new(),
             me: NodeInfo::new(config.node.name.clone()),
-            instance: Instance::new(os.random.next_u64()),
+            instance: InstanceId::new(os.random.next_u64()),
             health: DiskHealth::default(),
             config,
             os,
-            outside,
+            environment,
             metrics,
             traces,
         }
     }
 
     /// If the disk has failed, its error is the cause and says more than `error`.
-    fn cause(&self, error: NodeError) -> NodeError {
+    fn root_cause(&self, error: NodeError) -> NodeError {
         match self.health.failure().cloned() {
             None => error,
-            Some(Failure::Io(why)) => NodeError::Disk(why),
-            Some(Failure::Damage(what)) => NodeError::Damaged(what),
+            Some(Failure::Io(reason)) => NodeError::Disk(reason),
+            Some(Failure::Corruption(what)) => NodeError::Corrupt(what),
         }
     }
 
-    fn dismissed(&self, why: RemovalReason) -> Result<ExitReason, NodeError> {
+    fn handle_removal(&self, reason: RemovalReason) -> Result<ExitReason, NodeError> {
         let dir = self.config.node.data_dir.display().to_string();
-        match why {
+        match reason {
             RemovalReason::Removed { cluster } => Err(NodeError::Removed { cluster, dir }),
-            RemovalReason::Copied { at } => Err(NodeError::Copied { at, dir }),
-            RemovalReason::Anew(how) => self.set_aside(&how).map(|()| ExitReason::ToBeginAnew),
-            RemovalReason::Elected => Ok(ExitReason::ToBeginAnew),
+            RemovalReason::DuplicateIdentity { at } => {
+                Err(NodeError::DuplicateIdentity { at, dir })
+            }
+            RemovalReason::Rejoin(plan) => {
+                self.schedule_quarantine(&plan).map(|()| ExitReason::Restart)
+            }
+            RemovalReason::ElectedWithLostEntries => Ok(ExitReason::Restart),
         }
     }
 
     fn transport(&self, thread: Worker, keyring: Option<&Keyring>) -> Arc<dyn Transport> {
-        let transport = self.outside.transport(thread, keyring);
+        let transport = self.environment.transport(thread, keyring);
         match &self.faults {
             None => transport,
             Some(faults) => Arc::new(FaultyTransport::new(transport, faults.clone())),
         }
     }
 
-    fn lab(&self) -> Option<FaultInjector> {
+    fn fault_injector(&self) -> Option<FaultInjector> {
         let faults = self.faults.clone()?;
-        Some(FaultInjector::new(faults, self.metrics.fault_lab(), self.os.clock.clone()))
+        Some(FaultInjector::new(faults, self.metrics.faults(), self.os.clock.clone()))
     }
 
     /// The disk for the log. Fault injection can make it slow.
@@ -236,47 +246,50 @@ impl Node {
     }
 
     /// `None` if the node's data is corrupt and must be quarantined.
-    async fn start(&self) -> Result<Option<Running>, NodeError> {
-        let lock = self.take_data_dir()?;
-        let (disk, mut place) = (&*self.os.disk, self.config.node.clone());
-        let cluster = set_aside::go_on(disk, &mut place).map_err(BootstrapError::from)?;
-        let guard = self.guard()?;
+    async fn start(&self) -> Result<Option<RunningNode>, NodeError> {
+        let lock = self.lock_data_dir()?;
+        let (disk, mut node_config) = (&*self.os.disk, self.config.node.clone());
+        let cluster = quarantine::resume(disk, &mut node_config).map_err(BootstrapError::from)?;
+        let auth_policy = self.auth_policy()?;
         let listen = self.config.node.listen;
-        let (listener, second) = self.listen().await?;
-        let (count, has_tls) = (self.config.http_threads, guard.keyring().is_some());
+        let (listener, etcd_listener) = self.listen().await?;
+        let (count, has_tls) = (self.config.http_threads, auth_policy.keyring().is_some());
         let threads = match listener {
             Listener::Socket(_) => Threads::start(count, has_tls),
             Listener::Simulated(_) => Ok(Threads::default()),
         };
         let threads = threads.map_err(NodeError::Thread)?;
-        let transport = self.transport(threads.for_peers(), guard.keyring());
+        let transport = self.transport(threads.for_peers(), auth_policy.keyring());
         // Read before the node serves any request: a node with an identity must not respond like
         // one without.
-        let known = self.known_identity()?;
+        let known = self.load_identity()?;
         let (os, instance) = (self.os.clone(), self.instance);
-        let founder = Bootstrapper::new(place, cluster, os, transport.clone(), instance);
-        let waiting = self.waiting(&founder, known.is_some(), guard.clone());
-        let (routes, serving) = watch::channel(waiting);
-        let lost = self.serve((listener, second), serving, threads, guard.keyring().cloned());
-        let is_known = known.is_some();
+        let bootstrapper = Bootstrapper::new(node_config, cluster, os, transport.clone(), instance);
+        let bootstrap_routes =
+            self.bootstrap_routes(&bootstrapper, known.is_some(), auth_policy.clone());
+        let (routes, serving) = watch::channel(bootstrap_routes);
+        let peer_disconnects =
+            self.serve((listener, etcd_listener), serving, threads, auth_policy.keyring().cloned());
+        let has_identity = known.is_some();
         let identity = match known {
             Some(known) => known,
-            None => founder.identity().await?,
+            None => bootstrapper.acquire_identity().await?,
         };
-        set_aside::has_joined(disk, &self.config.node.data_dir).map_err(BootstrapError::from)?;
-        let (consensus, driver) = match self.read_data(&identity, &founder, transport).await {
+        quarantine::remove_marker(disk, &self.config.node.data_dir)
+            .map_err(BootstrapError::from)?;
+        let (consensus, driver) = match self.recover(&identity, &bootstrapper, transport).await {
             Err(error) if error.has_lost_data() => {
-                return self.come_back(&founder, &identity, error).await;
+                return self.rejoin_after_data_loss(&bootstrapper, &identity, error).await;
             }
             read => read?,
         };
-        self.outside.show(&consensus);
-        consensus.leadership.watch_leader(lost);
+        self.environment.observe_consensus(&consensus);
+        consensus.leadership.spawn_crash_detector(peer_disconnects);
         let store = self.start_store(&consensus);
         let address = Address { cluster: identity.cluster, node: identity.node };
         let inbox = Inbox::new(Some(address), Arc::new(consensus.clone()));
-        let inbox = inbox.over(LinkFaults::new(self.faults.clone()));
-        drop(routes.send_replace(self.routes(store.clone(), inbox, guard)));
+        let inbox = inbox.with_faults(LinkFaults::new(self.faults.clone()));
+        drop(routes.send_replace(self.routes(store.clone(), inbox, auth_policy)));
         tracing::info!(
             event = "started",
             cluster_id = %identity.cluster,
@@ -284,29 +297,29 @@ impl Node {
             listen = %listen,
             "the node is ready"
         );
-        if let (true, Bootstrap::Join(urls) | Bootstrap::Static { ask: urls, .. }) =
-            (is_known, &self.config.node.founding)
+        if let (true, Bootstrap::Join(urls) | Bootstrap::Static { join_urls: urls, .. }) =
+            (has_identity, &self.config.node.bootstrap)
             && !urls.is_empty()
         {
-            consensus.cluster.look_at_join(urls);
+            consensus.cluster.warn_join_ignored(urls);
         }
         // Both branches are cancel-safe: each startup step may be repeated.
         tokio::select! {
-            begun = consensus.begin() => begun?,
-            why = consensus.raft.failed() => return Err(NodeError::Consensus(why)),
+            started = consensus.initialize() => started?,
+            reason = consensus.raft.wait_for_failure() => return Err(NodeError::Consensus(reason)),
         }
-        Ok(Some(Running { consensus, store, log: driver, _lock: lock }))
+        Ok(Some(RunningNode { consensus, store, log: driver, _lock: lock }))
     }
 
     /// Creates the store, and starts its background tasks.
     fn start_store(&self, consensus: &Consensus) -> Store {
         let (os, limits) = (self.os.clone(), &self.config.limits);
         let store = Store::new(consensus.clone(), os, limits, self.metrics.clone());
-        store.end_leases(&self.tasks);
-        store.end_tokens(&self.tasks);
-        store.write_backups(&self.config.backups, &self.tasks);
+        store.spawn_lease_expiry_task(&self.tasks);
+        store.spawn_token_expiry_task(&self.tasks);
+        store.spawn_backup_task(&self.config.backups, &self.tasks);
         if let Some(path) = &self.config.journal {
-            store.write_journal(path.clone(), &self.tasks);
+            store.spawn_journal_task(path.clone(), &self.tasks);
         }
         store
     }
@@ -314,83 +327,89 @@ impl Node {
     /// Listens on one address, and perhaps on a second one for clients of etcd.
     async fn listen(&self) -> Result<(Listener, Option<Listener>), NodeError> {
         let listen = async |at: SocketAddr| {
-            let listener = self.outside.listen(at).await;
+            let listener = self.environment.listen(at).await;
             listener.map_err(|source| NodeError::Listen { listen: at, source })
         };
         let first = listen(self.config.node.listen).await?;
-        let second = match self.config.etcd_listen {
+        let etcd_listener = match self.config.etcd_listen {
             Some(at) => Some(listen(at).await?),
             None => None,
         };
-        Ok((first, second))
+        Ok((first, etcd_listener))
     }
 
     /// Loads the TLS keys, and reloads them while the node runs.
-    fn guard(&self) -> Result<AuthPolicy, NodeError> {
+    fn auth_policy(&self) -> Result<AuthPolicy, NodeError> {
         let keyring = tls_keys::open(&self.config, &self.os, &self.metrics)?;
         if let Some(keyring) = &keyring {
-            tls_keys::follow(keyring.clone(), &self.tasks, self.metrics.clone());
+            tls_keys::spawn_reloader(keyring.clone(), &self.tasks, self.metrics.clone());
         }
         Ok(AuthPolicy::new(&self.config, keyring))
     }
 
-    async fn read_data(
+    async fn recover(
         &self,
         identity: &Identity,
-        founder: &Bootstrapper,
+        bootstrapper: &Bootstrapper,
         transport: Arc<dyn Transport>,
     ) -> Result<(Consensus, Box<dyn bitacora_wal::Driver>), NodeError> {
-        founder.say("starting: reading the log");
-        let spans = Spans::new(self.traces.clone());
+        bootstrapper.report_progress("starting: reading the log");
+        let spans = ReplicationSpans::new(self.traces.clone());
         let (log, driver) = self.open_log(identity, spans.clone()).await?;
-        founder.say("starting: reading the newest snapshot and applying the log");
-        Ok((self.consensus(identity.clone(), log, transport, spans).await?, driver))
+        bootstrapper.report_progress("starting: reading the newest snapshot and applying the log");
+        Ok((self.start_consensus(identity.clone(), log, transport, spans).await?, driver))
     }
 
     /// Waits until the cluster works without this node, and decides to quarantine its data.
-    async fn come_back(
+    async fn rejoin_after_data_loss(
         &self,
-        founder: &Bootstrapper,
+        bootstrapper: &Bootstrapper,
         identity: &Identity,
-        damage: NodeError,
-    ) -> Result<Option<Running>, NodeError> {
+        corruption: NodeError,
+    ) -> Result<Option<RunningNode>, NodeError> {
         self.metrics.wal.lost_entries.set(1);
-        match founder.way_back(identity, &damage.to_string()).await {
-            None => Err(damage),
-            Some(why) => self.dismissed(why).map(|_| None),
+        match bootstrapper.wait_for_rejoin(identity, &corruption.to_string()).await {
+            None => Err(corruption),
+            Some(reason) => self.handle_removal(reason).map(|_| None),
         }
     }
 
     /// Records that this node's data must be quarantined. The next start does that.
-    fn set_aside(&self, how: &RejoinPlan) -> Result<(), NodeError> {
+    fn schedule_quarantine(&self, plan: &RejoinPlan) -> Result<(), NodeError> {
         let (disk, dir) = (&*self.os.disk, &self.config.node.data_dir);
-        let Some(identity) = self.known_identity()? else { return Ok(()) };
-        let times = set_aside::names(disk, dir).len();
-        if times >= SET_ASIDE_MAX {
-            let dir = dir.join(set_aside::FOLDER).display().to_string();
-            return Err(NodeError::BadDisk { times, dir });
+        let Some(identity) = self.load_identity()? else { return Ok(()) };
+        let times = quarantine::names(disk, dir).len();
+        if times >= QUARANTINES_MAX {
+            let dir = dir.join(quarantine::DIRECTORY).display().to_string();
+            return Err(NodeError::RepeatedDataLoss { times, dir });
         }
-        set_aside::decide(disk, dir, &identity, how).map_err(BootstrapError::from)?;
+        quarantine::schedule(disk, dir, &identity, plan).map_err(BootstrapError::from)?;
         tracing::warn!(
             event = "set_aside",
-            folder = %dir.join(set_aside::FOLDER).display(),
-            "this node has lost data that the cluster still has; what is left is quarantined, and the node rejoins with an empty disk"
+            folder = %dir.join(quarantine::DIRECTORY).display(),
+            "this node has lost data that the cluster still has; what is left is quarantined, and \
+             the node rejoins with an empty disk"
         );
         Ok(())
     }
 
-    fn waiting(&self, founder: &Arc<Bootstrapper>, is_known: bool, guard: AuthPolicy) -> Routes {
-        let handler: Arc<dyn Handler> = if is_known {
-            Arc::new(NotReadyYet)
+    fn bootstrap_routes(
+        &self,
+        bootstrapper: &Arc<Bootstrapper>,
+        has_identity: bool,
+        auth_policy: AuthPolicy,
+    ) -> Routes {
+        let handler: Arc<dyn Handler> = if has_identity {
+            Arc::new(NotReadyHandler)
         } else {
-            Arc::new(BootstrapHandler(founder.clone()))
+            Arc::new(BootstrapHandler(bootstrapper.clone()))
         };
         Routes::from(api::server::bootstrap_routes::router(BootstrapState {
             inbox: Inbox::new(None, handler),
-            progress: founder.progress(),
-            me: self.me.clone(),
+            progress: bootstrapper.progress(),
+            node_info: self.me.clone(),
             metrics: self.metrics.clone(),
-            guard,
+            auth: auth_policy,
         }))
     }
 
@@ -398,7 +417,7 @@ impl Node {
     /// ends.
     fn serve(
         &self,
-        (listener, second): (Listener, Option<Listener>),
+        (listener, etcd_listener): (Listener, Option<Listener>),
         routes: watch::Receiver<Routes>,
         threads: Threads,
         keyring: Option<Keyring>,
@@ -407,8 +426,8 @@ impl Node {
             Listener::Socket(listener) => vec![listener],
             Listener::Simulated(serve) => return serve(routes),
         };
-        if let Some(Listener::Socket(second)) = second {
-            listeners.push(second);
+        if let Some(Listener::Socket(etcd_listener)) = etcd_listener {
+            listeners.push(etcd_listener);
         }
         let data_dir = &self.config.node.data_dir;
         sampler::start(&self.tasks, &self.os, data_dir, &self.metrics, threads.for_clients());
@@ -419,22 +438,22 @@ impl Node {
             self.metrics.clone(),
             self.tasks.for_requests(),
         );
-        let server = server.on(threads, keyring);
-        let (lost, stop) = (server.lost(), self.tasks.stop());
+        let server = server.with_threads_and_tls(threads, keyring);
+        let (peer_disconnects, stop) = (server.peer_disconnects(), self.tasks.stop_token());
         self.tasks.spawn("http-accept", OnError::StopNode, server.run(listeners, stop));
-        lost
+        peer_disconnects
     }
 
-    async fn consensus(
+    async fn start_consensus(
         &self,
         identity: Identity,
         wal: bitacora_wal::Handle,
         transport: Arc<dyn Transport>,
-        spans: Spans,
+        spans: ReplicationSpans,
     ) -> Result<Consensus, NodeError> {
         let parts = ConsensusParts {
             config: self.config.clone(),
-            home: AdvertisedAddresses::new(&self.config.node, self.instance),
+            advertised: AdvertisedAddresses::new(&self.config.node, self.instance),
             os: self.os.clone(),
             identity,
             wal,
@@ -447,32 +466,36 @@ impl Node {
         Ok(Consensus::start(parts).await?)
     }
 
-    fn routes(&self, store: Store, inbox: Inbox, guard: AuthPolicy) -> Routes {
-        let passage = self.outside.passage(guard.keyring());
+    fn routes(&self, store: Store, inbox: Inbox, auth_policy: AuthPolicy) -> Routes {
+        let forwarder = self.environment.forwarder(auth_policy.keyring());
         Routes::new(App::new(api::AppParts {
             store,
             inbox,
-            guard,
-            proxy: Proxy::new(passage, LinkFaults::new(self.faults.clone())),
+            auth: auth_policy,
+            proxy: Proxy::new(forwarder, LinkFaults::new(self.faults.clone())),
             config: self.config.clone(),
-            me: self.me.clone(),
+            node_info: self.me.clone(),
             metrics: self.metrics.clone(),
-            endpoints: self.metrics.endpoints(api::observed()),
+            endpoints: self.metrics.endpoints(api::observed_endpoints()),
             traces: self.traces.clone(),
             tasks: self.tasks.for_requests(),
-            lab: self.lab(),
+            fault_injector: self.fault_injector(),
         }))
     }
 }
 
-impl Running {
+impl RunningNode {
     /// Stops in order: transfers leadership, drains the connections, stops consensus, closes the
     /// log.
-    async fn stop(self, node: &Node, hand_over: bool) {
+    async fn stop(self, node: &Node, transfer_leadership: bool) {
         tracing::info!(event = "shutdown", "the node is stopping");
-        let unfinished = if hand_over {
+        let transfer_error = if transfer_leadership {
             // Meanwhile, requests wait for the new leader and are forwarded to it.
-            self.consensus.leadership.hand_over(None, Instant::now() + HAND_OVER).await.err()
+            self.consensus
+                .leadership
+                .transfer(None, Instant::now() + LEADER_TRANSFER_TIMEOUT)
+                .await
+                .err()
         } else {
             self.store.close();
             None
@@ -487,14 +510,14 @@ impl Running {
         }
         // A successor that was late may have taken over while this node served its last requests.
         let status = self.consensus.raft.status();
-        let leads = status.role == Role::Leader && status.voters() > 1;
+        let leads = status.role == Role::Leader && status.voter_count() > 1;
         let has_failed =
-            |error: &HandOverError| leads && !matches!(error, HandOverError::NotLeader);
-        if let Some(error) = unfinished.filter(has_failed) {
+            |error: &TransferError| leads && !matches!(error, TransferError::NotLeader);
+        if let Some(error) = transfer_error.filter(has_failed) {
             tracing::warn!(event = "hand_over_failed", %error, "the node stops while it leads");
         }
         // A write that waits for disk space would keep consensus from stopping.
-        self.log.stop_waiting();
+        self.log.stop_waiting_for_space();
         self.consensus.raft.shutdown().await;
         if let Err(error) = self.log.close() {
             tracing::error!(event = "log_close_failed", %error, "the log did not close cleanly");
@@ -519,11 +542,11 @@ mod tests {
                 is_advertised: false,
                 advertise_client: None,
                 data_dir: "/data".into(),
-                founding: Bootstrap::Alone,
+                bootstrap: Bootstrap::SingleNode,
                 join_as: JoinAs::Voter,
             });
             config.limits.state_max_bytes = state_max_bytes;
-            fit_into(memory, &mut config);
+            fit_limits_to_memory(memory, &mut config);
             (config.limits.state_max_bytes >> 20, config.log.changes_max_bytes >> 20)
         };
         assert_eq!(limits(512 << 20, 0), (128, 64));

@@ -121,7 +121,8 @@ const BANNED: &[(&str, &[&str])] = &[
 
 /// Marks of unfinished work, which are not allowed in comments either. Each mark is split in two,
 /// so that this file contains none.
-const MARKS: &[(&str, &str)] = &[("TO", "DO"), ("FIX", "ME"), ("XX", "X"), ("HA", "CK")];
+const UNFINISHED_MARKERS: &[(&str, &str)] =
+    &[("TO", "DO"), ("FIX", "ME"), ("XX", "X"), ("HA", "CK")];
 
 const FILE_LINES_MAX: usize = 500;
 const COLUMNS_MAX: usize = 100;
@@ -144,42 +145,42 @@ impl Source {
 fn sources() -> Vec<Source> {
     let mut paths = Vec::new();
     for dir in ["src", "crates", "clients/rust/src"] {
-        collect("", Path::new(dir), "rs", &mut paths);
+        collect_files("", Path::new(dir), "rs", &mut paths);
     }
     paths.retain(|path| !path.contains("/generated/") && path.contains("src/"));
     paths.sort();
     let read = |path: String| {
         let text = fs::read_to_string(&path).unwrap();
-        let code = without_inline_tests(&blanked(&text));
+        let code = without_inline_tests(&blank_comments_and_literals(&text));
         Source { path, text, code }
     };
     paths.into_iter().map(read).collect()
 }
 
 /// Collects the files with this extension in a directory, as paths relative to `root`.
-fn collect(root: &str, dir: &Path, ending: &str, paths: &mut Vec<String>) {
+fn collect_files(root: &str, dir: &Path, wanted_extension: &str, paths: &mut Vec<String>) {
     for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
-            collect(root, &path, ending, paths);
-        } else if path.extension().is_some_and(|extension| extension == ending) {
+            collect_files(root, &path, wanted_extension, paths);
+        } else if path.extension().is_some_and(|extension| extension == wanted_extension) {
             paths.push(path.strip_prefix(root).unwrap().to_str().unwrap().to_owned());
         }
     }
 }
 
-fn check(problems: &[String]) {
+fn assert_no_problems(problems: &[String]) {
     assert!(problems.is_empty(), "\n{}\n", problems.join("\n"));
 }
 
 /// The position after the string literal that begins at `start`.
-fn end_of_quoted(text: &[char], start: usize) -> usize {
-    let mut place = start + 1;
-    while let Some(letter) = text.get(place) {
-        match letter {
-            '\\' => place += 2,
-            '"' => return place + 1,
-            _ => place += 1,
+fn skip_string_literal(text: &[char], start: usize) -> usize {
+    let mut position = start + 1;
+    while let Some(character) = text.get(position) {
+        match character {
+            '\\' => position += 2,
+            '"' => return position + 1,
+            _ => position += 1,
         }
     }
     text.len()
@@ -187,54 +188,54 @@ fn end_of_quoted(text: &[char], start: usize) -> usize {
 
 /// The position after the raw string literal, such as `r#"…"#`, that begins at `start`, if there is
 /// one.
-fn end_of_raw(text: &[char], start: usize) -> Option<usize> {
+fn skip_raw_string_literal(text: &[char], start: usize) -> Option<usize> {
     let before = start.checked_sub(1).and_then(|before| text.get(before));
-    if before.is_some_and(|letter| letter.is_alphanumeric() && *letter != 'b') {
+    if before.is_some_and(|character| character.is_alphanumeric() && *character != 'b') {
         return None;
     }
-    let hashes = text.get(start + 1..)?.iter().take_while(|letter| **letter == '#').count();
+    let hashes = text.get(start + 1..)?.iter().take_while(|character| **character == '#').count();
     let open = start + 1 + hashes;
     if text.get(start) != Some(&'r') || text.get(open) != Some(&'"') {
         return None;
     }
-    let closing = |place: &usize| {
-        let tail = text.get(place + 1..place + 1 + hashes);
-        text.get(*place) == Some(&'"') && tail.is_some_and(|tail| tail.iter().all(|c| *c == '#'))
+    let closing = |position: &usize| {
+        let tail = text.get(position + 1..position + 1 + hashes);
+        text.get(*position) == Some(&'"') && tail.is_some_and(|tail| tail.iter().all(|c| *c == '#'))
     };
     let close = (open + 1..text.len()).find(closing)?;
     Some(close + 1 + hashes)
 }
 
 /// The position after the character literal that begins at `start`. `None` for a lifetime.
-fn end_of_letter(text: &[char], start: usize) -> Option<usize> {
+fn skip_char_literal(text: &[char], start: usize) -> Option<usize> {
     match (text.get(start + 1)?, text.get(start + 2)?) {
-        ('\\', _) => {
-            (start + 3..text.len()).find(|place| text.get(*place) == Some(&'\'')).map(|end| end + 1)
-        }
+        ('\\', _) => (start + 3..text.len())
+            .find(|position| text.get(*position) == Some(&'\''))
+            .map(|end| end + 1),
         (_, '\'') => Some(start + 3),
         _ => None,
     }
 }
 
 /// Replaces comments and string literals with spaces. Line numbers stay the same.
-fn blanked(text: &str) -> String {
+fn blank_comments_and_literals(text: &str) -> String {
     let text: Vec<char> = text.chars().collect();
     let mut out = String::new();
-    let mut place = 0;
-    while let Some(&letter) = text.get(place) {
-        let line_end = || (place..text.len()).find(|at| text.get(*at) == Some(&'\n'));
-        let end = match (letter, text.get(place + 1)) {
+    let mut position = 0;
+    while let Some(&character) = text.get(position) {
+        let line_end = || (position..text.len()).find(|at| text.get(*at) == Some(&'\n'));
+        let end = match (character, text.get(position + 1)) {
             ('/', Some('/')) => Some(line_end().unwrap_or(text.len())),
-            ('"', _) => Some(end_of_quoted(&text, place)),
-            ('r', Some('"' | '#')) => end_of_raw(&text, place),
-            ('\'', _) => end_of_letter(&text, place),
+            ('"', _) => Some(skip_string_literal(&text, position)),
+            ('r', Some('"' | '#')) => skip_raw_string_literal(&text, position),
+            ('\'', _) => skip_char_literal(&text, position),
             _ => None,
         };
-        let end = end.unwrap_or(place + 1).min(text.len());
-        let hidden = end > place + 1 || letter == '"';
-        let kept = text.iter().take(end).skip(place);
+        let end = end.unwrap_or(position + 1).min(text.len());
+        let hidden = end > position + 1 || character == '"';
+        let kept = text.iter().take(end).skip(position);
         out.extend(kept.map(|&c| if hidden && c != '\n' { ' ' } else { c }));
-        place = end;
+        position = end;
     }
     out
 }
@@ -252,22 +253,22 @@ fn without_inline_tests(code: &str) -> String {
     kept.join("\n")
 }
 
-fn is_word(letter: char) -> bool {
-    letter.is_alphanumeric() || letter == '_'
+fn is_word_char(character: char) -> bool {
+    character.is_alphanumeric() || character == '_'
 }
 
 /// Numbers of the lines (from 1) that contain `word` as a whole word or path.
 fn lines_with(code: &str, word: &str) -> Vec<usize> {
-    let stands_alone = |line: &str| {
+    let has_whole_word = |line: &str| {
         line.match_indices(word).any(|(start, _)| {
             let before = line.get(..start).and_then(|before| before.chars().next_back());
             let after = line.get(start + word.len()..).and_then(|after| after.chars().next());
-            let glued_before = word.starts_with(is_word) && before.is_some_and(is_word);
-            let glued_after = word.ends_with(is_word) && after.is_some_and(is_word);
+            let glued_before = word.starts_with(is_word_char) && before.is_some_and(is_word_char);
+            let glued_after = word.ends_with(is_word_char) && after.is_some_and(is_word_char);
             !glued_before && !glued_after
         })
     };
-    let lines = code.lines().enumerate().filter(|(_, line)| stands_alone(line));
+    let lines = code.lines().enumerate().filter(|(_, line)| has_whole_word(line));
     lines.map(|(number, _)| number + 1).collect()
 }
 
@@ -276,7 +277,7 @@ fn lines_with(code: &str, word: &str) -> Vec<usize> {
 fn imports(code: &str, from: &str) -> Vec<(usize, String)> {
     let mut found = Vec::new();
     for (start, mark) in code.match_indices(from) {
-        if code.get(..start).unwrap_or_default().ends_with(is_word) {
+        if code.get(..start).unwrap_or_default().ends_with(is_word_char) {
             continue;
         }
         let line = code.get(..start).unwrap_or_default().matches('\n').count() + 1;
@@ -290,7 +291,7 @@ fn imports(code: &str, from: &str) -> Vec<(usize, String)> {
 }
 
 fn leading_word(text: &str) -> String {
-    text.chars().take_while(|letter| is_word(*letter)).collect()
+    text.chars().take_while(|character| is_word_char(*character)).collect()
 }
 
 /// The first part of every path in `{a::b, c::{d, e}}`. `text` begins after the first brace.
@@ -298,14 +299,14 @@ fn names_in_braces(text: &str) -> Vec<String> {
     let mut names = Vec::new();
     let mut depth = 1_usize;
     let mut at_start = true;
-    for (place, letter) in text.char_indices() {
-        match letter {
+    for (offset, character) in text.char_indices() {
+        match character {
             '{' => depth += 1,
             '}' if depth == 1 => break,
             '}' => depth -= 1,
             ',' if depth == 1 => at_start = true,
-            letter if at_start && is_word(letter) => {
-                names.push(leading_word(text.get(place..).unwrap_or_default()));
+            character if at_start && is_word_char(character) => {
+                names.push(leading_word(text.get(offset..).unwrap_or_default()));
                 at_start = false;
             }
             _ => {}
@@ -336,32 +337,33 @@ fn libraries_and_system_apis_are_used_only_in_their_files() {
         }
     }
     problems.extend(unused.iter().map(|(name, prefix)| format!("{prefix} does not use {name}")));
-    check(&problems);
+    assert_no_problems(&problems);
 }
 
 #[test]
-fn banned_words_stay_out() {
+fn banned_words_are_not_used() {
     let mut problems = Vec::new();
     for source in sources().iter().filter(|source| !source.is_test()) {
-        let rules = BANNED.iter().filter(|(place, _)| source.path.starts_with(place));
-        for (place, word) in rules.flat_map(|(place, words)| words.iter().map(move |w| (place, w)))
+        let rules = BANNED.iter().filter(|(prefix, _)| source.path.starts_with(prefix));
+        for (prefix, word) in
+            rules.flat_map(|(prefix, words)| words.iter().map(move |w| (prefix, w)))
         {
             for line in lines_with(&source.code, word) {
-                problems.push(format!("{}:{line}: no {word} in {place}", source.path));
+                problems.push(format!("{}:{line}: no {word} in {prefix}", source.path));
             }
         }
-        for (one, other) in MARKS {
+        for (one, other) in UNFINISHED_MARKERS {
             let mark = format!("{one}{other}");
             for line in lines_with(&source.text, &mark) {
                 problems.push(format!("{}:{line}: {mark}: do it or drop it", source.path));
             }
         }
     }
-    check(&problems);
+    assert_no_problems(&problems);
 }
 
 #[test]
-fn a_file_begins_with_its_purpose_and_is_small_enough_to_read() {
+fn every_file_has_a_module_doc_and_is_within_the_size_limits() {
     let mut problems = Vec::new();
     for source in sources() {
         let path = &source.path;
@@ -380,7 +382,7 @@ fn a_file_begins_with_its_purpose_and_is_small_enough_to_read() {
             }
         }
     }
-    check(&problems);
+    assert_no_problems(&problems);
 }
 
 #[test]
@@ -399,27 +401,27 @@ fn modules_import_only_lower_layers() {
             }
         }
     }
-    check(&problems);
+    assert_no_problems(&problems);
 }
 
 #[test]
-fn the_files_of_api_import_each_other_in_no_circle() {
+fn api_has_no_import_cycles() {
     let sources = sources();
     let files = sources.iter().filter_map(|source| {
         let file = source.path.strip_prefix("src/api/")?.strip_suffix(".rs")?;
         Some((file, source.code.as_str()))
     });
     let files: BTreeMap<&str, &str> = files.collect();
-    let folder_of = |file: &str| file.rfind('/').map_or("", |end| &file[..=end]).to_owned();
-    let folders: BTreeSet<_> = files.keys().map(|file| folder_of(file)).collect();
+    let parent_dir = |file: &str| file.rfind('/').map_or("", |end| &file[..=end]).to_owned();
+    let dirs: BTreeSet<_> = files.keys().map(|file| parent_dir(file)).collect();
     let mut imported = BTreeMap::new();
     for (file, code) in &files {
-        let (own, mut names) = (folder_of(file), BTreeSet::new());
-        for folder in &folders {
-            let relative = folder.strip_prefix(&own).map(|below| format!("super/{below}"));
-            for path in relative.into_iter().chain([format!("crate/api/{folder}")]) {
+        let (own, mut names) = (parent_dir(file), BTreeSet::new());
+        for dir in &dirs {
+            let relative = dir.strip_prefix(&own).map(|below| format!("super/{below}"));
+            for path in relative.into_iter().chain([format!("crate/api/{dir}")]) {
                 let found = imports(code, &path.replace('/', "::")).into_iter();
-                names.extend(found.map(|(_, name)| format!("{folder}{name}")));
+                names.extend(found.map(|(_, name)| format!("{dir}{name}")));
             }
         }
         // `api/mod.rs` exports it.
@@ -435,14 +437,14 @@ fn the_files_of_api_import_each_other_in_no_circle() {
         }
     }
     let problem = |(file, names)| format!("src/api/{file}.rs: in a cycle with some of {names:?}");
-    check(&imported.into_iter().map(problem).collect::<Vec<_>>());
+    assert_no_problems(&imported.into_iter().map(problem).collect::<Vec<_>>());
 }
 
 #[test]
-fn the_pages_for_developers_name_files_that_exist() {
+fn developer_docs_reference_only_existing_files() {
     let mut paths = Vec::new();
     for root in ["src", "crates", "tests"] {
-        collect("", Path::new(root), "rs", &mut paths);
+        collect_files("", Path::new(root), "rs", &mut paths);
     }
     let mut problems = Vec::new();
     for page in ["ARCHITECTURE.md", "CONTRIBUTING.md"] {
@@ -455,13 +457,13 @@ fn the_pages_for_developers_name_files_that_exist() {
             }
         }
     }
-    check(&problems);
+    assert_no_problems(&problems);
 }
 
 #[test]
-fn every_link_between_pages_leads_to_a_file() {
+fn docs_have_no_broken_relative_links() {
     let mut pages = Vec::new();
-    collect("", Path::new("docs"), "md", &mut pages);
+    collect_files("", Path::new("docs"), "md", &mut pages);
     let top = ["README", "ARCHITECTURE", "CONTRIBUTING", "SECURITY", "CHANGELOG"];
     pages.extend(top.map(|name| format!("{name}.md")));
     let mut problems = Vec::new();
@@ -470,17 +472,18 @@ fn every_link_between_pages_leads_to_a_file() {
         let links = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
         let files =
             links.filter(|link| !link.contains(':')).filter_map(|link| link.split('#').next());
-        let is_gone = |file: &&str| !Path::new(page).with_file_name(file).exists();
-        let gone = files.filter(|file| !file.is_empty()).filter(is_gone);
-        problems.extend(gone.map(|file| format!("{page} links to {file}, which does not exist")));
+        let is_missing = |file: &&str| !Path::new(page).with_file_name(file).exists();
+        let missing = files.filter(|file| !file.is_empty()).filter(is_missing);
+        problems
+            .extend(missing.map(|file| format!("{page} links to {file}, which does not exist")));
     }
-    check(&problems);
+    assert_no_problems(&problems);
 }
 
 /// Cargo builds one binary for all tests. If the package's dev-dependencies enable a feature of
 /// bitacora, this binary gets the feature too.
 #[test]
-fn the_program_that_tests_start_has_the_features_that_people_get() {
+fn the_tested_binary_has_the_same_features_as_the_released_one() {
     let manifest = fs::read_to_string("Cargo.toml").unwrap();
     let is_ours = |line: &&str| line.starts_with("bitacora ") || line.starts_with("bitacora=");
     let itself = manifest.lines().find(is_ours);
@@ -515,18 +518,24 @@ fn every_required_package_is_a_dependency_and_is_used() {
 }
 
 #[test]
-fn this_test_sees_what_it_should_see() {
+fn the_source_scanner_finds_imports_and_skips_comments_and_literals() {
     let code = "use crate::{wal::{A, b::C}, state as s};\nlet x = crate::peer::y();\n// crate::no";
-    let names: Vec<_> =
-        imports(&blanked(code), "crate::").into_iter().map(|(_, name)| name).collect();
+    let names: Vec<_> = imports(&blank_comments_and_literals(code), "crate::")
+        .into_iter()
+        .map(|(_, name)| name)
+        .collect();
     assert_eq!(names, ["wal", "state", "peer"]);
     let hidden =
         "let s = \"tokio \\\" tokio\"; // tokio\nlet r = r#\"tokio\"#; let c = '\"'; tokio::x";
-    assert_eq!(lines_with(&blanked(hidden), "tokio"), [2]);
-    assert_eq!(blanked("let c: &'a str = 'x';").trim(), "let c: &'a str =    ;");
+    assert_eq!(lines_with(&blank_comments_and_literals(hidden), "tokio"), [2]);
+    assert_eq!(
+        blank_comments_and_literals("let c: &'a str = 'x';").trim(),
+        "let c: &'a str =    ;"
+    );
     assert_eq!(lines_with("operand\nrand::x\nuse rand;", "rand"), [2, 3]);
     let tested = "fn a() {}\n#[cfg(test)]\nmod tests {\n tokio\n}";
     assert_eq!(without_inline_tests(tested), "fn a() {}");
-    let problem = std::panic::catch_unwind(|| check(&["a: b".to_owned()])).unwrap_err();
+    let problem =
+        std::panic::catch_unwind(|| assert_no_problems(&["a: b".to_owned()])).unwrap_err();
     assert!(problem.downcast_ref::<String>().unwrap_or_else(|| panic!("a text")).contains("a: b"));
 }

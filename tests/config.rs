@@ -9,8 +9,8 @@ use std::time::Duration;
 use bitacora_config::load::{ServeArgs, load};
 use bitacora_config::options::OPTIONS;
 use bitacora_config::{
-    Bootstrap, Config, Insecure, LimitsConfig, LogConfig, LogFormat, TelemetryConfig, TimingConfig,
-    pages,
+    Bootstrap, Config, InsecureMode, LimitsConfig, LogConfig, LogFormat, TelemetryConfig,
+    TimingConfig, docgen,
 };
 use clap::{ArgMatches, Args, FromArgMatches};
 
@@ -25,7 +25,7 @@ fn matches(line: &str) -> ArgMatches {
     command.try_get_matches_from(["serve"].into_iter().chain(line.split(' '))).unwrap()
 }
 
-fn flags(line: &str) -> ServeArgs {
+fn parse_flags(line: &str) -> ServeArgs {
     ServeArgs::from_arg_matches(&matches(line)).unwrap()
 }
 
@@ -33,18 +33,18 @@ fn from_environment(variables: Variables<'_>) -> Config {
     load(&ServeArgs::default(), owned(variables)).unwrap_or_else(|error| panic!("{error}"))
 }
 
-fn refused(variables: Variables<'_>) -> String {
+fn load_error(variables: Variables<'_>) -> String {
     load(&ServeArgs::default(), owned(variables)).unwrap_err().to_string()
 }
 
-fn in_file(text: &str, check: impl Fn(&ServeArgs)) {
+fn with_config_file(text: &str, check: impl Fn(&ServeArgs)) {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("bitacora.toml");
     std::fs::write(&path, text).unwrap();
-    check(&flags(&format!("--config {}", path.display())));
+    check(&parse_flags(&format!("--config {}", path.display())));
 }
 
-fn generated(path: &str, content: &str) {
+fn assert_generated_file(path: &str, content: &str) {
     if std::env::var_os("UPDATE_GENERATED").is_some() {
         std::fs::write(path, content).unwrap();
     }
@@ -53,35 +53,38 @@ fn generated(path: &str, content: &str) {
     assert!(found == content, "{path} is out of date; run: {command}");
 }
 
-const PAGE: &str = "docs/configuration.md";
+const REFERENCE_PATH: &str = "docs/configuration.md";
 
 #[test]
-fn the_example_and_the_table_of_the_page_are_made_from_the_options() {
-    generated("bitacora.example.toml", &pages::example());
-    let page = std::fs::read_to_string(PAGE).unwrap();
+fn the_example_and_the_reference_table_are_generated_from_the_options() {
+    assert_generated_file("bitacora.example.toml", &docgen::example_toml());
+    let page = std::fs::read_to_string(REFERENCE_PATH).unwrap();
     let head = "| option | default | value | meaning |\n|---|---|---|---|\n";
     let (before, rest) = page.split_once(head).unwrap();
     let (_, after) = rest.split_once("\n\n").unwrap();
-    generated(PAGE, &format!("{before}{head}{}\n{after}", pages::table()));
+    assert_generated_file(
+        REFERENCE_PATH,
+        &format!("{before}{head}{}\n{after}", docgen::markdown_table()),
+    );
 }
 
 #[test]
-fn of_every_option_the_page_says_once_whether_it_may_differ_between_nodes() {
-    let page = std::fs::read_to_string(PAGE).unwrap();
+fn the_reference_states_once_per_option_whether_it_may_differ_between_nodes() {
+    let page = std::fs::read_to_string(REFERENCE_PATH).unwrap();
     let (_, table) = page.split_once("| option | on other nodes |").unwrap();
     let rows = table.lines().skip(2).map_while(|line| line.strip_prefix("| ")?.split_once(" | "));
-    let mut told: Vec<_> = rows.flat_map(|(names, _)| names.split(", ")).collect();
+    let mut documented: Vec<_> = rows.flat_map(|(names, _)| names.split(", ")).collect();
     let mut all: Vec<_> = OPTIONS.iter().map(|row| format!("`{}`", row.name)).collect();
     all.push("`MIN_CONFIRMACIONES_REQUERIDAS`".to_owned());
-    told.sort_unstable();
+    documented.sort_unstable();
     all.sort_unstable();
-    assert_eq!(told, all);
+    assert_eq!(documented, all);
 }
 
 #[test]
 fn the_example_uncommented_is_the_default_and_has_every_option() {
     let defaults = load(&ServeArgs::default(), []).unwrap();
-    assert_eq!(defaults.node.founding, Bootstrap::Alone);
+    assert_eq!(defaults.node.bootstrap, Bootstrap::SingleNode);
     assert_eq!(defaults.timing, TimingConfig::default());
     assert_eq!(defaults.log, LogConfig::default());
     assert_eq!(defaults.limits, LimitsConfig::default());
@@ -89,9 +92,9 @@ fn the_example_uncommented_is_the_default_and_has_every_option() {
     let option = |line: &str| {
         line.strip_prefix('#').filter(|rest| !rest.starts_with(' ')).map(str::to_owned)
     };
-    let uncommented: Vec<String> = pages::example().lines().filter_map(option).collect();
+    let uncommented: Vec<String> = docgen::example_toml().lines().filter_map(option).collect();
     assert_eq!(uncommented.len(), OPTIONS.len());
-    in_file(&uncommented.join("\n"), |args| {
+    with_config_file(&uncommented.join("\n"), |args| {
         let mut given = load(args, []).unwrap();
         // The file sets the address, so the address is no longer a guess.
         assert!(std::mem::take(&mut given.node.is_advertised));
@@ -100,16 +103,16 @@ fn the_example_uncommented_is_the_default_and_has_every_option() {
 }
 
 #[test]
-fn a_flag_and_a_variable_are_made_from_the_name() {
+fn flag_and_variable_names_derive_from_the_option_name() {
     for row in OPTIONS {
         assert_eq!(row.flag(), row.name.replace('_', "-"));
-        assert_eq!(row.variable(), format!("BITACORA_{}", row.name.to_uppercase()));
+        assert_eq!(row.env_var(), format!("BITACORA_{}", row.name.to_uppercase()));
     }
 }
 
 #[test]
-fn flags_win_over_the_environment_and_the_environment_over_the_file() {
-    in_file("log_level = \"error\"\nproposals_max = 7\nconnections_max = 9", |args| {
+fn flags_override_the_environment_which_overrides_the_file() {
+    with_config_file("log_level = \"error\"\nproposals_max = 7\nconnections_max = 9", |args| {
         let variables = owned(&[("BITACORA_LOG_LEVEL", "debug"), ("BITACORA_PROPOSALS_MAX", "8")]);
         let mut args = args.clone();
         args.update_from_arg_matches(&matches("--log-level trace")).unwrap();
@@ -118,21 +121,21 @@ fn flags_win_over_the_environment_and_the_environment_over_the_file() {
         assert_eq!(config.limits.proposals_max, 8);
         assert_eq!(config.limits.connections_max, 9);
     });
-    let config = load(&flags("--log-format text --request-timeout-ms 250"), []).unwrap();
+    let config = load(&parse_flags("--log-format text --request-timeout-ms 250"), []).unwrap();
     assert_eq!(config.telemetry.log_format, LogFormat::Text);
     assert_eq!(config.limits.request_timeout, Duration::from_millis(250));
 }
 
 #[test]
-fn a_switch_is_on_by_its_flag_alone_and_anything_but_true_or_false_is_an_error() {
-    let is_on = |line: &str| load(&flags(line), []).unwrap().enable_faults;
+fn a_boolean_option_accepts_only_a_bare_flag_true_or_false() {
+    let is_on = |line: &str| load(&parse_flags(line), []).unwrap().enable_faults;
     assert!(is_on("--enable-faults") && is_on("--enable-faults=true"));
     assert!(!is_on("--enable-faults=false") && !is_on("--log-format text"));
     assert!(from_environment(&[("BITACORA_ENABLE_FAULTS", "true")]).enable_faults);
-    in_file("enable_faults = true", |args| assert!(load(args, []).unwrap().enable_faults));
-    let error = refused(&[("BITACORA_ENABLE_FAULTS", "1")]);
+    with_config_file("enable_faults = true", |args| assert!(load(args, []).unwrap().enable_faults));
+    let error = load_error(&[("BITACORA_ENABLE_FAULTS", "1")]);
     assert!(error.contains("expected true|false, found \"1\""), "{error}");
-    in_file("enable_faults = \"true\"", |args| {
+    with_config_file("enable_faults = \"true\"", |args| {
         let error = load(args, []).unwrap_err().to_string();
         assert!(error.contains("enable_faults: expected true|false without quotes"), "{error}");
     });
@@ -140,7 +143,7 @@ fn a_switch_is_on_by_its_flag_alone_and_anything_but_true_or_false_is_an_error()
 
 #[test]
 fn unknown_names_are_errors_that_suggest_the_nearest() {
-    in_file("\nlog_levle = \"info\"\nbananas = 1\nconfig = \"x\"", |args| {
+    with_config_file("\nlog_levle = \"info\"\nbananas = 1\nconfig = \"x\"", |args| {
         let error = load(args, owned(&[("BITACORA_PEER", "")])).unwrap_err().to_string();
         assert!(
             error.contains("line 2, log_levle: unknown option; did you mean log_level?"),
@@ -169,12 +172,12 @@ fn variables_of_an_orchestrator_or_of_the_command_line_are_not_options() {
         ("BITACORA_PORT_5000_TCP", "tcp://10.0.0.1:5000"),
         ("BITACORA_PORT_5000_TCP_ADDR", "10.0.0.1"),
     ]);
-    assert!(refused(&[("BITACORA_PORT", "5001")]).contains("unknown option"));
+    assert!(load_error(&[("BITACORA_PORT", "5001")]).contains("unknown option"));
 }
 
 #[test]
-fn all_violations_are_reported_at_once_with_their_places() {
-    let error = refused(&[
+fn all_violations_are_reported_at_once_with_their_sources() {
+    let error = load_error(&[
         ("BITACORA_LISTEN", "127.0.0.1:0"),
         ("BITACORA_HEARTBEAT_INTERVAL_MS", "250"),
         ("BITACORA_ELECTION_TIMEOUT_MAX_MS", "100"),
@@ -203,16 +206,16 @@ fn all_violations_are_reported_at_once_with_their_places() {
 
 #[test]
 fn a_broken_file_is_reported_with_its_line() {
-    in_file("log_level = \"info\"\nlisten = = 3\n", |args| {
+    with_config_file("log_level = \"info\"\nlisten = = 3\n", |args| {
         let error = load(args, []).unwrap_err().to_string();
         assert!(error.contains("bitacora.toml line 2: "), "{error}");
     });
-    in_file("log_level = 3\nproposals_max = \"3\"\nlisten = \"[::1]:5003\"", |args| {
+    with_config_file("log_level = 3\nproposals_max = \"3\"\nlisten = \"[::1]:5003\"", |args| {
         let error = load(args, []).unwrap_err().to_string();
         assert!(error.contains("expected a quoted string (LEVEL), found integer"), "{error}");
         assert!(error.contains("expected a whole number of writes, found string"), "{error}");
     });
-    let missing = load(&flags("--config /nonexistent/x.toml"), []).unwrap_err().to_string();
+    let missing = load(&parse_flags("--config /nonexistent/x.toml"), []).unwrap_err().to_string();
     assert!(missing.contains("file /nonexistent/x.toml: expected a readable"), "{missing}");
 }
 
@@ -227,7 +230,7 @@ fn with_peers_a_node_finds_its_own_url_among_them() {
         ("BITACORA_INSECURE", "all"),
     ]);
     assert_eq!(config.node.advertise.as_str(), "http://a:5000");
-    let Bootstrap::Static { members, .. } = config.node.founding else {
+    let Bootstrap::Static { members, .. } = config.node.bootstrap else {
         panic!("peers make it static")
     };
     let names: Vec<_> = members.iter().map(|member| member.name.as_str()).collect();
@@ -235,13 +238,13 @@ fn with_peers_a_node_finds_its_own_url_among_them() {
 }
 
 #[test]
-fn peers_must_hold_this_node_once() {
-    let no_name = refused(&[("BITACORA_PEERS", PEERS)]);
+fn peers_must_list_this_node_exactly_once() {
+    let no_name = load_error(&[("BITACORA_PEERS", PEERS)]);
     assert!(no_name.contains("expected node_id, the name of this node in peers"), "{no_name}");
-    let stranger = refused(&[("BITACORA_PEERS", PEERS), ("BITACORA_NODE_ID", "node4")]);
+    let non_member = load_error(&[("BITACORA_PEERS", PEERS), ("BITACORA_NODE_ID", "node4")]);
     assert!(
-        stranger.contains("expected this node among the peers node1, node2, node3"),
-        "{stranger}"
+        non_member.contains("expected this node among the peers node1, node2, node3"),
+        "{non_member}"
     );
     // A member that has moved. Its `peers` option still has the addresses from the start of the
     // cluster.
@@ -251,16 +254,16 @@ fn peers_must_hold_this_node_once() {
         ("BITACORA_ADVERTISE", "http://z:5000"),
     ]);
     assert_eq!(elsewhere.node.advertise.as_str(), "http://z:5000");
-    let twice = refused(&[("BITACORA_PEERS", "a=http://x:1,b=http://x:1")]);
+    let twice = load_error(&[("BITACORA_PEERS", "a=http://x:1,b=http://x:1")]);
     assert!(twice.contains("expected every URL once"), "{twice}");
-    let same_name = refused(&[("BITACORA_PEERS", "a=http://x:1,a=http://x:2")]);
+    let same_name = load_error(&[("BITACORA_PEERS", "a=http://x:1,a=http://x:2")]);
     assert!(same_name.contains("expected every name once"), "{same_name}");
-    let no_sign = refused(&[("BITACORA_PEERS", "http://x:1")]);
+    let no_sign = load_error(&[("BITACORA_PEERS", "http://x:1")]);
     assert!(no_sign.contains("expected name=http://host:port"), "{no_sign}");
 }
 
 #[test]
-fn a_node_alone_on_every_interface_advertises_this_machine() {
+fn a_single_node_on_all_interfaces_advertises_loopback() {
     let listen = ("BITACORA_LISTEN", "0.0.0.0:5009");
     let config = from_environment(&[listen, ("BITACORA_CLUSTER_SECRET_FILE", "cluster.secret")]);
     assert_eq!(config.node.advertise.as_str(), "http://127.0.0.1:5009");
@@ -268,47 +271,47 @@ fn a_node_alone_on_every_interface_advertises_this_machine() {
 }
 
 /// A node on all interfaces, with these options.
-fn reachable<'a>(more: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
+fn on_all_interfaces<'a>(more: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
     [&[("BITACORA_LISTEN", "0.0.0.0:5000")], more].concat()
 }
 
 #[test]
-fn a_node_that_others_can_reach_needs_a_secret_or_says_that_it_stands_open() {
+fn a_reachable_node_requires_a_secret_or_insecure_all() {
     for more in [&[][..], &[("BITACORA_INSECURE", "clients")]] {
-        let error = refused(&reachable(more));
-        for way_out in
+        let error = load_error(&on_all_interfaces(more));
+        for remedy in
             ["bitacora secret new --file cluster.secret", "--cluster-secret-file", "--insecure all"]
         {
-            assert!(error.contains(way_out), "{way_out}\nis not in\n{error}");
+            assert!(error.contains(remedy), "{remedy}\nis not in\n{error}");
         }
     }
     let secret = ("BITACORA_CLUSTER_SECRET_FILE", "cluster.secret");
     for (insecure, expected) in
-        [("", Insecure::Nobody), ("clients", Insecure::Clients), ("all", Insecure::All)]
+        [("", InsecureMode::Off), ("clients", InsecureMode::Clients), ("all", InsecureMode::All)]
     {
-        let set = reachable(&[secret, ("BITACORA_INSECURE", insecure)]);
+        let set = on_all_interfaces(&[secret, ("BITACORA_INSECURE", insecure)]);
         let security = from_environment(&set).security;
         assert_eq!(security.insecure, expected);
         assert_eq!(security.secret_file, Some("cluster.secret".into()));
     }
-    from_environment(&reachable(&[("BITACORA_INSECURE", "all")]));
+    from_environment(&on_all_interfaces(&[("BITACORA_INSECURE", "all")]));
 }
 
 #[test]
-fn options_of_security_that_do_not_fit_together_are_refused() {
+fn inconsistent_security_options_are_refused() {
     let secret = ("BITACORA_CLUSTER_SECRET_FILE", "cluster.secret");
     let (certificate, key) = (("BITACORA_TLS_CERT", "a.pem"), ("BITACORA_TLS_KEY", "a.key"));
-    assert!(refused(&[("BITACORA_INSECURE", "clients")]).contains("expected a cluster secret"));
-    assert!(refused(&[("BITACORA_INSECURE", "yes")]).contains("expected clients or all"));
+    assert!(load_error(&[("BITACORA_INSECURE", "clients")]).contains("expected a cluster secret"));
+    assert!(load_error(&[("BITACORA_INSECURE", "yes")]).contains("expected clients or all"));
     for some in [[secret, certificate], [secret, key], [certificate, key]] {
-        assert!(refused(&some).contains("expected all three"), "{some:?}");
+        assert!(load_error(&some).contains("expected all three"), "{some:?}");
     }
-    let own = from_environment(&[secret, certificate, key]).security.own_certificate;
+    let own = from_environment(&[secret, certificate, key]).security.custom_certificate;
     assert_eq!(own, Some(("a.pem".into(), "a.key".into())));
 }
 
 #[test]
-fn the_seeds_three_commands_make_a_leader_and_two_followers() {
+fn legacy_variables_configure_a_leader_and_its_followers() {
     let leader = from_environment(&[
         ("NODE_ID", "node_1"),
         ("ES_LIDER", "1"),
@@ -317,12 +320,12 @@ fn the_seeds_three_commands_make_a_leader_and_two_followers() {
     ]);
     let followers =
         ["http://localhost:5001", "http://localhost:5002"].map(|url| url.parse().unwrap());
-    assert_eq!(leader.node.founding, Bootstrap::Leader(followers.to_vec()));
+    assert_eq!(leader.node.bootstrap, Bootstrap::LegacyLeader(followers.to_vec()));
     assert_eq!(leader.node.name.as_str(), "node_1");
     assert_eq!(leader.node.listen.to_string(), "127.0.0.1:5000");
     assert_eq!(leader.node.advertise.as_str(), "http://127.0.0.1:5000");
     assert_eq!(leader.node.data_dir, PathBuf::from("bitacora-data/node_1"));
-    assert_eq!(leader.seed_confirmations, None);
+    assert_eq!(leader.legacy_min_acks, None);
     assert_eq!(leader.journal, Some("registro_node_1.log".into()));
     let follower = from_environment(&[
         ("NODE_ID", "node_2"),
@@ -332,12 +335,12 @@ fn the_seeds_three_commands_make_a_leader_and_two_followers() {
         ("PUERTO", "5001"),
     ]);
     let url = "http://localhost:5000".parse().unwrap();
-    assert_eq!(follower.node.founding, Bootstrap::Follower(url));
+    assert_eq!(follower.node.bootstrap, Bootstrap::LegacyFollower(url));
     assert_eq!(follower.node.advertise.as_str(), "http://127.0.0.1:5001");
 }
 
 #[test]
-fn the_seeds_other_variables_set_confirmations_heartbeats_and_the_journal() {
+fn legacy_variables_set_confirmations_heartbeats_and_the_journal() {
     let config = from_environment(&[
         ("NODE_ID", "node_1"),
         ("ES_LIDER", "1"),
@@ -347,7 +350,7 @@ fn the_seeds_other_variables_set_confirmations_heartbeats_and_the_journal() {
         ("HEARTBEAT_TIMEOUT", "2"),
         ("ARCHIVO_LOG", "registro.log"),
     ]);
-    assert_eq!(config.seed_confirmations, Some(1));
+    assert_eq!(config.legacy_min_acks, Some(1));
     assert_eq!(config.timing.heartbeat_interval, Duration::from_millis(500));
     assert_eq!(config.timing.election_timeout_min, Duration::from_secs(2));
     assert_eq!(config.timing.election_timeout_max, Duration::from_secs(4));
@@ -366,7 +369,7 @@ fn the_seeds_other_variables_set_confirmations_heartbeats_and_the_journal() {
 }
 
 #[test]
-fn the_new_names_win_over_the_seeds_and_the_seeds_count_only_when_asked_for() {
+fn new_options_override_legacy_variables_which_apply_only_in_legacy_mode() {
     let config = from_environment(&[
         ("NODE_ID", "node_1"),
         ("PUERTO", "6000"),
@@ -375,16 +378,16 @@ fn the_new_names_win_over_the_seeds_and_the_seeds_count_only_when_asked_for() {
     ]);
     assert_eq!(config.node.listen.to_string(), "127.0.0.2:6000");
     assert_eq!(config.node.data_dir, PathBuf::from("/var/lib/bitacora"));
-    assert_eq!(config.node.founding, Bootstrap::Alone);
-    let two_ports = refused(&[("PUERTO", "5001"), ("BITACORA_LISTEN", "0.0.0.0:5000")]);
+    assert_eq!(config.node.bootstrap, Bootstrap::SingleNode);
+    let two_ports = load_error(&[("PUERTO", "5001"), ("BITACORA_LISTEN", "0.0.0.0:5000")]);
     assert!(two_ports.contains("expected the port of BITACORA_LISTEN"), "{two_ports}");
     let ignored = from_environment(&[("HEARTBEAT_INTERVAL", "many"), ("URL_LIDER", "?")]);
     assert_eq!(ignored, from_environment(&[]));
 }
 
 #[test]
-fn bad_values_of_the_seed_are_named() {
-    let error = refused(&[
+fn invalid_legacy_variables_are_reported_by_name() {
+    let error = load_error(&[
         ("NODE_ID", "node 1"),
         ("ES_LIDER", "si"),
         ("PUERTO", "70000"),
@@ -402,9 +405,9 @@ fn bad_values_of_the_seed_are_named() {
     ] {
         assert!(error.contains(&format!("environment {name}: ")), "{name}\n{error}");
     }
-    let nobody = refused(&[("ES_LIDER", "0")]);
-    assert!(nobody.contains("environment URL_LIDER: expected the leader's URL"), "{nobody}");
-    let too_many = refused(&[
+    let no_leader = load_error(&[("ES_LIDER", "0")]);
+    assert!(no_leader.contains("environment URL_LIDER: expected the leader's URL"), "{no_leader}");
+    let too_many = load_error(&[
         ("ES_LIDER", "1"),
         ("SEGUIDORES", "[\"http://localhost:5001\"]"),
         ("MIN_CONFIRMACIONES_REQUERIDAS", "2"),

@@ -1,21 +1,21 @@
-//! Property tests of the options: no text causes a panic, every way to write a value means the same, and a
-//! printed configuration is read back unchanged.
+//! Property tests of the options: no text causes a panic, every way to write a value means the
+//! same, and a printed configuration is read back unchanged.
 
 #![cfg(test)]
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
+use bitacora_config::docgen::example_toml;
 use bitacora_config::load::{ServeArgs, from_text, load};
-use bitacora_config::options::{Kind, OPTIONS};
-use bitacora_config::pages::example;
+use bitacora_config::options::{OPTIONS, OptionKind};
 use bitacora_config::{Bootstrap, Config, JoinAs, LogFormat};
 use clap::{Args as _, FromArgMatches as _};
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 
 /// Writes a configuration as a file with the same meaning.
-fn printed(config: &Config) -> String {
+fn config_toml(config: &Config) -> String {
     let mut file = String::new();
     let mut text = |name: &str, value: &str| {
         let value = serde_json::to_string(value).unwrap();
@@ -34,23 +34,23 @@ fn printed(config: &Config) -> String {
     let listed = |urls: &[bitacora_types::NodeUrl]| {
         urls.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
     };
-    match &node.founding {
-        Bootstrap::Alone => {}
-        Bootstrap::Static { members, ask } => {
+    match &node.bootstrap {
+        Bootstrap::SingleNode => {}
+        Bootstrap::Static { members, join_urls: ask } => {
             let member = |member: &bitacora_config::Peer| format!("{}={}", member.name, member.url);
             text("peers", &members.iter().map(member).collect::<Vec<_>>().join(","));
             text("join", &listed(ask));
         }
         Bootstrap::Join(urls) if urls.is_empty() => text("join", "wait"),
         Bootstrap::Join(urls) => text("join", &listed(urls)),
-        Bootstrap::Leader(_) | Bootstrap::Follower(_) => {
+        Bootstrap::LegacyLeader(_) | Bootstrap::LegacyFollower(_) => {
             panic!("a file cannot express a legacy bootstrap")
         }
     }
     let path = |path: Option<&PathBuf>| path.map_or("", |path| path.to_str().unwrap()).to_owned();
     let security = &config.security;
     text("cluster_secret_file", &path(security.secret_file.as_ref()));
-    let own = security.own_certificate.as_ref();
+    let own = security.custom_certificate.as_ref();
     text("tls_cert", &path(own.map(|(certificate, _)| certificate)));
     text("tls_key", &path(own.map(|(_, key)| key)));
     text("insecure", security.insecure.as_str());
@@ -62,20 +62,20 @@ fn printed(config: &Config) -> String {
         LogFormat::Text => "text",
     };
     text("log_format", format);
-    for (name, number) in numbers(config) {
+    for (name, number) in numeric_options(config) {
         writeln!(file, "{name} = {number}").unwrap();
     }
     writeln!(file, "enable_faults = {}", config.enable_faults).unwrap();
     file
 }
 
-fn numbers(config: &Config) -> [(&'static str, u128); 22] {
+fn numeric_options(config: &Config) -> [(&'static str, u128); 22] {
     let (timing, log, limits) = (&config.timing, &config.log, &config.limits);
     [
         ("heartbeat_interval_ms", timing.heartbeat_interval.as_millis()),
         ("election_timeout_min_ms", timing.election_timeout_min.as_millis()),
         ("election_timeout_max_ms", timing.election_timeout_max.as_millis()),
-        ("slow_disk_handover_ms", timing.slow_disk.as_millis()),
+        ("slow_disk_handover_ms", timing.slow_disk_threshold.as_millis()),
         ("segment_size_bytes", log.segment_size_bytes.into()),
         ("log_cache_bytes", log.cache_bytes.into()),
         ("snapshot_entries", log.snapshot_entries.into()),
@@ -102,7 +102,7 @@ fn any_value(name: &'static str) -> BoxedStrategy<String> {
     let row = OPTIONS.iter().find(|row| row.name == name).unwrap();
     let url = "http://(host[1-4]|10\\.0\\.0\\.[1-9]|\\[::1\\]):[1-9][0-9]{3}";
     match row.kind {
-        Kind::Number(min, max, _) => prop_oneof![
+        OptionKind::Number(min, max, _) => prop_oneof![
             8 => min..=max.min(min + 200_000),
             4 => min..=max,
             1 => any::<u64>(),
@@ -110,8 +110,10 @@ fn any_value(name: &'static str) -> BoxedStrategy<String> {
         ]
         .prop_map(|number| number.to_string())
         .boxed(),
-        Kind::Switch(_) => prop_oneof![Just("true".to_owned()), Just("false".to_owned())].boxed(),
-        Kind::Text(_) => match name {
+        OptionKind::Switch(_) => {
+            prop_oneof![Just("true".to_owned()), Just("false".to_owned())].boxed()
+        }
+        OptionKind::Text(_) => match name {
             "node_id" => "node[1-3]|[a-zA-Z0-9._-]{1,10}".boxed(),
             "listen" => "(127\\.0\\.0\\.1|0\\.0\\.0\\.0|\\[::\\]):[1-9][0-9]{3}".boxed(),
             "etcd_listen" => "|(127\\.0\\.0\\.1|0\\.0\\.0\\.0):2379".boxed(),
@@ -153,8 +155,8 @@ fn as_file(options: &[(&'static str, String)]) -> String {
     let line = |(name, value): &(&'static str, String)| {
         let row = OPTIONS.iter().find(|row| row.name == *name).unwrap();
         match row.kind {
-            Kind::Text(_) => format!("{name} = {}\n", serde_json::to_string(value).unwrap()),
-            Kind::Number(..) | Kind::Switch(_) => format!("{name} = {value}\n"),
+            OptionKind::Text(_) => format!("{name} = {}\n", serde_json::to_string(value).unwrap()),
+            OptionKind::Number(..) | OptionKind::Switch(_) => format!("{name} = {value}\n"),
         }
     };
     options.iter().map(line).collect()
@@ -181,7 +183,7 @@ proptest! {
     })]
 
     #[test]
-    fn a_file_the_environment_and_flags_mean_the_same_and_what_is_printed_is_read_again(
+    fn file_environment_and_flags_are_equivalent_and_a_config_round_trips(
         options in any_options(),
     ) {
         let file = from_text(&as_file(&options), []);
@@ -190,33 +192,33 @@ proptest! {
         prop_assert_eq!(file.clone().ok(), environment.clone().ok(), "{:?}", environment.err());
         prop_assert_eq!(file.clone().ok(), flags.ok());
         if let Ok(config) = file {
-            let printed = printed(&config);
-            prop_assert_eq!(from_text(&printed, []), Ok(config), "{}", printed);
+            let config_toml = config_toml(&config);
+            prop_assert_eq!(from_text(&config_toml, []), Ok(config), "{}", config_toml);
         }
     }
 
     #[test]
-    fn no_text_and_no_variable_makes_the_loading_of_options_panic(
+    fn loading_arbitrary_text_and_variables_never_panics(
         text in "\\PC{0,60}",
         variables in vec(("(BITACORA_)?\\PC{0,20}", "\\PC{0,20}"), 0..4),
-        seed in vec(("NODE_ID|PUERTO|ES_LIDER|SEGUIDORES|URL_LIDER|ARCHIVO_LOG|HEARTBEAT_TIMEOUT\
+        legacy in vec(("NODE_ID|PUERTO|ES_LIDER|SEGUIDORES|URL_LIDER|ARCHIVO_LOG|HEARTBEAT_TIMEOUT\
                      |HEARTBEAT_INTERVAL|MIN_CONFIRMACIONES_REQUERIDAS", "[\\PC0-9\\[\"]{0,12}"), 0..4),
     ) {
-        if let Err(error) = from_text(&text, variables.into_iter().chain(seed)) {
+        if let Err(error) = from_text(&text, variables.into_iter().chain(legacy)) {
             prop_assert!(!error.0.is_empty(), "refused without a reason");
         }
     }
 
     #[test]
-    fn the_example_with_any_piece_taken_out_or_put_in_never_panics(
+    fn loading_a_mutated_example_never_panics(
         at in any::<prop::sample::Index>(),
         length in 0_usize..30,
-        piece in "[#\"=\\[\\]{}.\n'0-9a-z_]{0,8}",
+        insertion in "[#\"=\\[\\]{}.\n'0-9a-z_]{0,8}",
     ) {
-        let mut text: Vec<char> = example().replace("\n#", "\n").chars().collect();
+        let mut text: Vec<char> = example_toml().replace("\n#", "\n").chars().collect();
         let from = at.index(text.len());
         let to = text.len().min(from + length);
-        text.splice(from..to, piece.chars());
+        text.splice(from..to, insertion.chars());
         let text: String = text.into_iter().collect();
         if let Err(error) = from_text(&text, []) {
             prop_assert!(!error.to_string().is_empty());

@@ -10,8 +10,8 @@ use std::path::PathBuf;
 
 use bitacora_state::command::txn::{Condition, Field, KeyRange, Operand, Relation, Txn, TxnOp};
 use bitacora_state::command::{
-    Command, DecodeError, EndReason, Expiry, Format, NewToken, Operation, Precondition, Principal,
-    Proposal, TokenChange, UnsupportedFormat, decode_proposal, encode_proposal,
+    Command, DecodeError, Expiry, Format, NewToken, Operation, Precondition, Principal, Proposal,
+    TokenChange, TokenRemovalReason, UnsupportedFormat, decode_proposal, encode_proposal,
 };
 use bitacora_state::{State, snapshot};
 use bitacora_types::{Index, Key, LeaseId, NodeName, Position, Rights, Term, TokenId, Value};
@@ -37,7 +37,7 @@ fn value(bytes: &'static [u8]) -> Value {
 
 fn proposal(command: Command) -> Proposal {
     let origin = "node_1".parse().unwrap();
-    Proposal { wall_unix_ms: 1_766_000_000_123, origin, by: None, command }
+    Proposal { wall_unix_ms: 1_766_000_000_123, origin, principal: None, command }
 }
 
 fn put(precondition: Precondition) -> Proposal {
@@ -45,7 +45,7 @@ fn put(precondition: Precondition) -> Proposal {
         key: key("ruta/día"),
         value: value(b"\x00\xff text"),
         precondition,
-        ends: Expiry::Never,
+        expiry: Expiry::Never,
     })
 }
 
@@ -111,23 +111,23 @@ fn golden_txns() -> Vec<(&'static str, Proposal)> {
         ..Txn::default()
     };
     let command = Box::new(put(Precondition::Absent).command);
-    let put_that_ends = Command::Put {
+    let put_with_ttl = Command::Put {
         key: key("sesión"),
         value: value(b"abierta"),
         precondition: Precondition::Absent,
-        ends: Expiry::After { ttl_ms: 30_000 },
+        expiry: Expiry::After { ttl_ms: 30_000 },
     };
-    let page = Value::typed(b"<p>hola", "text/html").unwrap();
+    let page = Value::with_content_type(b"<p>hola", "text/html").unwrap();
     let put_page = Command::Put {
         key: Key::new(b"\xff\x00").unwrap(),
         value: page,
         precondition: Precondition::None,
-        ends: Expiry::Never,
+        expiry: Expiry::Never,
     };
-    let once = Command::Once { id: "pago-1".parse().unwrap(), command };
+    let once = Command::Idempotent { id: "pago-1".parse().unwrap(), command };
     vec![
         ("proposal-txn.bin", proposal(Command::Txn(txn))),
-        ("proposal-put-ttl.bin", proposal(put_that_ends)),
+        ("proposal-put-ttl.bin", proposal(put_with_ttl)),
         ("proposal-put-page.bin", proposal(put_page)),
         ("proposal-upgrade.bin", proposal(Command::Upgrade { format: Format::OLDEST })),
         ("proposal-once.bin", proposal(once)),
@@ -139,20 +139,23 @@ fn golden_txns() -> Vec<(&'static str, Proposal)> {
 fn golden_tokens() -> Vec<(&'static str, Proposal)> {
     let prefix = |text: &str| text.as_bytes().into();
     let (id, name) = (TokenId::new(0x0123_4567_89ab_cdef), "ci".parse().unwrap());
-    let by = Principal { token: id, name };
+    let principal = Principal { token: id, name };
     let rights = Rights {
         read: vec![prefix("")],
         write: vec![prefix("ruta/"), prefix("otra")],
         metrics: true,
         admin: false,
     };
-    let (name, hash) = (by.name.clone(), [7; 32]);
+    let (name, hash) = (principal.name.clone(), [7; 32]);
     let new = NewToken { id, name, hash, rights, expires_unix_ms: 1_773_776_000_123 };
-    let end = TokenChange::End { id: TokenId::new(1), why: EndReason::Expired };
+    let end = TokenChange::Remove { id: TokenId::new(1), reason: TokenRemovalReason::Expired };
     vec![
         ("proposal-create-token.bin", proposal(Command::Token(TokenChange::Create(new)))),
         ("proposal-end-token.bin", proposal(Command::Token(end))),
-        ("proposal-by-token.bin", Proposal { by: Some(by), ..put(Precondition::None) }),
+        (
+            "proposal-by-token.bin",
+            Proposal { principal: Some(principal), ..put(Precondition::None) },
+        ),
     ]
 }
 
@@ -196,12 +199,12 @@ fn all_proposals() -> impl Iterator<Item = (&'static str, Proposal)> {
     .flatten()
 }
 
-fn snapshot_of(state: &State, extra: &[u8]) -> Vec<u8> {
+fn encode_snapshot(state: &State, extra: &[u8]) -> Vec<u8> {
     snapshot::encode(state.current(), extra).flatten().collect()
 }
 
 #[test]
-fn proposals_have_the_bytes_of_the_golden_files() {
+fn proposals_match_the_golden_files() {
     for (name, proposal) in all_proposals() {
         let encoded = encode_proposal(&proposal);
         let golden = golden(name, &encoded);
@@ -211,12 +214,12 @@ fn proposals_have_the_bytes_of_the_golden_files() {
 }
 
 #[test]
-fn snapshots_have_the_bytes_of_the_golden_files() {
+fn snapshots_match_the_golden_files() {
     let full = golden_state();
     let empty = State::new();
     let cases = [("snapshot.bin", &full, &b"extra"[..]), ("snapshot-empty.bin", &empty, b"")];
     for (name, state, extra) in cases {
-        let encoded = snapshot_of(state, extra);
+        let encoded = encode_snapshot(state, extra);
         let golden = golden(name, &encoded);
         assert_eq!(encoded, golden, "{name}: the bytes have changed");
         let (decoded, decoded_extra) = snapshot::decode(&*golden, u64::MAX).unwrap();
@@ -233,7 +236,7 @@ fn the_state_hash_does_not_change() {
 }
 
 #[test]
-fn decoding_says_what_it_did_not_understand() {
+fn decode_errors_identify_the_invalid_field() {
     let good = encode_proposal(&delete(Precondition::None)).to_vec();
     let decode = |change: &dyn Fn(&mut Vec<u8>)| {
         let mut bytes = good.clone();
@@ -260,22 +263,22 @@ fn an_upgrade_raises_the_format_and_an_older_release_refuses_its_entry_and_later
     let mut state = State::new();
     state.apply(Position { term: Term::new(1), index: Index::new(0) }, Some(upgrade));
     assert_eq!(state.current().format(), next);
-    let refused = snapshot::decode(&*snapshot_of(&state, b""), u64::MAX).unwrap_err();
+    let refused = snapshot::decode(&*encode_snapshot(&state, b""), u64::MAX).unwrap_err();
     assert!(matches!(refused, snapshot::SnapshotError::Format(error) if error == too_new));
 }
 
 #[test]
-fn a_count_of_operations_is_not_believed_before_their_bytes_are_there() {
+fn an_operation_count_larger_than_the_input_is_refused() {
     let empty = encode_proposal(&proposal(Command::write(Vec::new())));
     let mut bytes = empty.to_vec();
-    let place = bytes.len() - 4;
-    bytes[place..].copy_from_slice(&u32::MAX.to_le_bytes());
+    let offset = bytes.len() - 4;
+    bytes[offset..].copy_from_slice(&u32::MAX.to_le_bytes());
     let refused = decode_proposal(&bytes);
     assert_eq!(refused, Err(DecodeError::TooMany { count: u32::MAX, found: 0 }));
 }
 
 #[test]
-fn every_cut_of_a_proposal_is_refused() {
+fn every_truncation_of_a_proposal_is_refused() {
     for (name, proposal) in all_proposals() {
         let bytes = encode_proposal(&proposal);
         for length in 0..bytes.len() {
@@ -294,7 +297,7 @@ fn any_key() -> impl Strategy<Value = Key> {
 fn any_value() -> impl Strategy<Value = Value> {
     let plain = vec(any::<u8>(), 0..300).prop_map(|bytes| Value::new(bytes).unwrap());
     (plain, "|[a-z]{1,9}/[a-z]{1,9}")
-        .prop_map(|(value, media)| Value::typed(value, &media).unwrap())
+        .prop_map(|(value, media)| Value::with_content_type(value, &media).unwrap())
 }
 
 fn any_precondition() -> impl Strategy<Value = Precondition> {
@@ -310,7 +313,7 @@ fn any_command() -> impl Strategy<Value = Command> {
     prop_oneof![
         vec((any_key(), any_value()), 0..8).prop_map(Command::write),
         (any_key(), any_value(), any_precondition()).prop_map(|(key, value, precondition)| {
-            Command::Put { key, value, precondition, ends: Expiry::Never }
+            Command::Put { key, value, precondition, expiry: Expiry::Never }
         }),
         (any_key(), any_precondition())
             .prop_map(|(key, precondition)| Command::Delete { key, precondition }),
@@ -325,18 +328,18 @@ fn any_command() -> impl Strategy<Value = Command> {
 
 proptest! {
     #[test]
-    fn a_proposal_survives_its_bytes(
+    fn a_proposal_round_trips(
         wall_unix_ms in any::<u64>(),
         origin in "[a-zA-Z0-9._-]{1,63}",
         token in option::of((any::<u64>(), "[a-zA-Z0-9._-]{1,63}")),
         command in any_command(),
     ) {
         let origin: NodeName = origin.parse().unwrap();
-        let by = |(id, name): (u64, String)| {
+        let principal = |(id, name): (u64, String)| {
             Principal { token: TokenId::new(id), name: name.parse().unwrap() }
         };
-        let by = token.map(by);
-        let proposal = Proposal { wall_unix_ms, origin, by, command };
+        let principal = token.map(principal);
+        let proposal = Proposal { wall_unix_ms, origin, principal, command };
         prop_assert_eq!(decode_proposal(&encode_proposal(&proposal)), Ok(proposal));
     }
 

@@ -10,16 +10,16 @@ use std::time::Duration;
 
 use bitacora_config::TimingConfig;
 use bitacora_telemetry::Metrics;
-use bitacora_telemetry::endpoints::Observed;
+use bitacora_telemetry::endpoints::EndpointInfo;
 use bitacora_telemetry::metrics::{self, AckResult, METRICS, MetricKind, WriteOp, WriteResult};
 use bitacora_types::{ClusterId, NodeName};
 
-const KEY: Observed = Observed { method: "GET", route: "/v1/kv/{key}", is_traced: true };
-const LIVEZ: Observed = Observed { method: "GET", route: "/livez", is_traced: false };
+const KEY: EndpointInfo = EndpointInfo { method: "GET", route: "/v1/kv/{key}", is_traced: true };
+const LIVEZ: EndpointInfo = EndpointInfo { method: "GET", route: "/livez", is_traced: false };
 
 #[test]
-fn the_reference_page_is_made_from_the_table() {
-    let (path, content) = ("docs/metrics.md", metrics::reference());
+fn the_reference_is_generated_from_the_metrics_table() {
+    let (path, content) = ("docs/metrics.md", metrics::reference_markdown());
     if std::env::var_os("UPDATE_GENERATED").is_some() {
         std::fs::write(path, &content).unwrap();
     }
@@ -47,7 +47,7 @@ fn every_name_follows_the_rules_m1() {
 }
 
 /// Label names by metric, as rendered.
-fn rendered(text: &str) -> BTreeMap<String, BTreeSet<String>> {
+fn parse_label_names(text: &str) -> BTreeMap<String, BTreeSet<String>> {
     let mut families: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for line in text.lines().filter(|line| !line.starts_with('#') && !line.is_empty()) {
         let (series, _) = line.rsplit_once(' ').unwrap();
@@ -70,12 +70,12 @@ fn every_row_is_rendered_with_its_kind_and_labels_and_nothing_else_is_m4() {
     let metrics = Metrics::new();
     let node2: NodeName = "node2".parse().unwrap();
     metrics.peer(&node2);
-    metrics.show_peers(&[&node2]);
-    metrics.show_cluster(ClusterId::from_bytes([7; 16]), &node2);
-    metrics.fault_lab();
+    metrics.set_visible_peers(&[&node2]);
+    metrics.set_cluster_info(ClusterId::from_bytes([7; 16]), &node2);
+    metrics.faults();
     metrics.endpoints([KEY].into_iter());
     let text = metrics.render();
-    let mut families = rendered(&text);
+    let mut families = parse_label_names(&text);
     for row in METRICS {
         let kind = match row.kind {
             MetricKind::Counter | MetricKind::SecondsCounter => "counter",
@@ -93,7 +93,7 @@ fn every_row_is_rendered_with_its_kind_and_labels_and_nothing_else_is_m4() {
 }
 
 #[test]
-fn every_combination_exists_from_the_start_m4() {
+fn every_label_combination_exists_from_the_start_m4() {
     let metrics = Metrics::new();
     let text = metrics.render();
     let rejected = "bitacora_writes_total{op=\"delete\",result=\"rejected\"} 0";
@@ -103,15 +103,15 @@ fn every_combination_exists_from_the_start_m4() {
     let (node2, node3): (NodeName, NodeName) = ("node2".parse().unwrap(), "node3".parse().unwrap());
     metrics.peer(&node2);
     metrics.peer(&node3);
-    metrics.show_peers(&[&node2, &node3]);
-    metrics.fault_lab();
-    metrics.endpoints(bitacora::api::observed());
+    metrics.set_visible_peers(&[&node2, &node3]);
+    metrics.faults();
+    metrics.endpoints(bitacora::api::observed_endpoints());
     let text = metrics.render();
     assert!(text.contains("bitacora_fault_active{kind=\"slow-disk\"} 0"), "{text}");
 }
 
 #[test]
-fn what_the_system_has_not_told_is_no_number() {
+fn unsampled_process_metrics_are_nan() {
     let text = Metrics::new().render();
     for row in ["process_resident_memory_bytes", "process_start_time_seconds"] {
         assert!(text.contains(&format!("\n{row} NaN\n")), "{row}: {text}");
@@ -119,7 +119,7 @@ fn what_the_system_has_not_told_is_no_number() {
 }
 
 #[test]
-fn two_nodes_in_one_process_count_for_themselves() {
+fn two_nodes_in_one_process_have_separate_metrics() {
     let (one, two) = (Metrics::new(), Metrics::new());
     one.api.writes.increment(WriteOp::Put, WriteResult::Ok);
     let series = |count| format!("bitacora_writes_total{{op=\"put\",result=\"ok\"}} {count}\n");
@@ -128,12 +128,12 @@ fn two_nodes_in_one_process_count_for_themselves() {
 }
 
 #[test]
-fn an_answered_request_is_counted_under_its_template_and_code() {
+fn a_request_is_counted_by_route_template_and_status() {
     let metrics = Metrics::new();
     let endpoints = metrics.endpoints([KEY].into_iter());
-    endpoints.find("GET", "/v1/kv/{key}").answered(200, Duration::from_millis(3), None);
-    endpoints.find("GET", "/v1/kv/{key}").answered(418, Duration::from_millis(3), None);
-    endpoints.find("BREW", "/coffee/secret").answered(405, Duration::from_millis(3), None);
+    endpoints.find("GET", "/v1/kv/{key}").record_response(200, Duration::from_millis(3), None);
+    endpoints.find("GET", "/v1/kv/{key}").record_response(418, Duration::from_millis(3), None);
+    endpoints.find("BREW", "/coffee/secret").record_response(405, Duration::from_millis(3), None);
     let text = metrics.render();
     let line = |method, route, code| {
         let labels = format!("method=\"{method}\",route=\"{route}\",code=\"{code}\"");
@@ -152,23 +152,23 @@ fn an_answered_request_is_counted_under_its_template_and_code() {
 }
 
 #[test]
-fn a_peer_is_shown_while_this_node_leads_m5() {
+fn peer_metrics_are_exported_only_by_the_leader_m5() {
     let metrics = Metrics::new();
     let (node2, node22) = ("node2".parse().unwrap(), "node22".parse().unwrap());
     let peer = metrics.peer(&node2);
     metrics.peer(&node22);
     assert!(!metrics.render().contains("peer=\""), "a candidate has peers too");
-    metrics.show_peers(&[&node2, &node22]);
+    metrics.set_visible_peers(&[&node2, &node22]);
     peer.acks.increment(AckResult::Success);
     peer.lag_entries.set(7);
     assert!(metrics.render().contains("bitacora_replication_lag_entries{peer=\"node2\"} 7\n"));
-    metrics.show_peers(&[&node22]);
+    metrics.set_visible_peers(&[&node22]);
     let text = metrics.render();
     assert!(!text.contains("peer=\"node2\""), "{text}");
     assert!(text.contains("peer=\"node22\""));
-    metrics.show_peers(&[]);
+    metrics.set_visible_peers(&[]);
     assert!(!metrics.render().contains("peer=\""));
-    metrics.show_peers(&[&node2]);
+    metrics.set_visible_peers(&[&node2]);
     let text = metrics.render();
     assert!(text.contains("bitacora_replication_lag_entries{peer=\"node2\"} 0\n"));
     let acks = "bitacora_replication_acks_total{peer=\"node2\",result=\"success\"} 1\n";
@@ -180,7 +180,7 @@ fn each_route_has_its_histogram_and_unknown_ones_share_one() {
     let metrics = Metrics::new();
     let endpoints = metrics.endpoints([KEY, LIVEZ].into_iter());
     for route in ["/livez", "/no/such/route", "/v1/kv/{key}"] {
-        endpoints.find("GET", route).answered(200, Duration::from_millis(3), None);
+        endpoints.find("GET", route).record_response(200, Duration::from_millis(3), None);
     }
     let text = metrics.render();
     let count = |method, route, count| {
@@ -194,9 +194,9 @@ fn each_route_has_its_histogram_and_unknown_ones_share_one() {
 }
 
 #[test]
-fn times_are_shown_in_seconds_and_so_is_a_counter_of_them() {
+fn duration_gauges_and_counters_are_exported_in_seconds() {
     let metrics = Metrics::new();
-    metrics.follower.show_timing(&TimingConfig::default());
+    metrics.follower.set_timing(&TimingConfig::default());
     metrics.machine.cpu.set(Duration::from_millis(1500));
     // A value that another thread read earlier does not decrease it.
     metrics.machine.cpu.set(Duration::from_millis(1400));
@@ -250,9 +250,9 @@ fn nothing_is_lost_when_threads_record_in_the_same_series_during_scrapes_me1() {
 }
 
 #[test]
-fn a_held_gauge_comes_back_however_the_work_ends() {
+fn a_gauge_guard_decrements_on_drop() {
     let metrics = Metrics::new();
-    let held = metrics.api.http_in_flight.hold();
+    let held = metrics.api.http_in_flight.increment_scoped();
     assert!(metrics.render().contains("bitacora_http_requests_in_flight 1\n"));
     drop(held);
     assert!(metrics.render().contains("bitacora_http_requests_in_flight 0\n"));

@@ -17,12 +17,12 @@ use bitacora_types::{ClusterId, Key, NodeName, NodeUrl, parse_duration};
 use bytes::{Buf, Bytes};
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 
-use super::common::names::KEYS;
+use super::common::names::KV_PREFIX;
 use super::common::params::{self, Params};
 use super::http::admin::faults::FaultParser;
 use super::http::data::log_entry::LoggedTxn;
 use super::http::data::{put, txn};
-use super::server::authority;
+use super::server::h2_authority;
 
 /// Target `http_inputs`. The first byte selects how the rest is parsed.
 ///
@@ -50,17 +50,21 @@ pub(crate) fn inputs(bytes: &[u8]) {
             let owned = || pairs().map(|(name, value)| (name.to_owned(), value.to_owned()));
             assert_eq!(load::from_text("", owned()), load::from_text("", owned()));
         }
-        7 => words(&text),
+        7 => scalar_values(&text),
         _ => transaction(input),
     }
 }
 
 fn frame(bytes: &[u8]) {
     let mut once = bytes.to_vec();
-    let Some(length) = authority::check_frame(&mut once) else { return };
+    let Some(length) = h2_authority::rewrite_frame(&mut once) else { return };
     assert_eq!(once.get(length..), bytes.get(length..), "AU1: the next frame has changed");
     let mut twice = once.clone();
-    assert_eq!(authority::check_frame(&mut twice), Some(length), "AU1: the length has changed");
+    assert_eq!(
+        h2_authority::rewrite_frame(&mut twice),
+        Some(length),
+        "AU1: the length has changed"
+    );
     assert_eq!(once, twice, "AU1: the new authority is invalid too");
 }
 
@@ -92,17 +96,18 @@ fn query(bytes: &[u8]) {
 }
 
 fn path(bytes: &[u8]) {
-    if let Ok(uri) = Uri::try_from([KEYS.as_bytes(), bytes].concat()) {
-        let _ = params::key(&uri, KEYS);
+    if let Ok(uri) = Uri::try_from([KV_PREFIX.as_bytes(), bytes].concat()) {
+        let _ = params::path_key(&uri, KV_PREFIX);
     }
     // The percent-encoded path of any key must give the same key, on the leader and forwarded.
     let Ok(key) = Key::new(bytes) else { return };
-    let encoded = format!("{KEYS}{}", percent_encode(bytes, NON_ALPHANUMERIC));
+    let encoded = format!("{KV_PREFIX}{}", percent_encode(bytes, NON_ALPHANUMERIC));
     let Ok(uri) = encoded.parse::<Uri>() else { return };
-    let is_folded = matches!(bytes, b"." | b"..");
-    let read =
-        params::key(&uri, KEYS).ok().map(super::common::auth::access::RequestedKeys::for_command);
-    assert_eq!(read, Some(key).filter(|_| !is_folded), "U1: a key in a path");
+    let is_dot_segment = matches!(bytes, b"." | b"..");
+    let read = params::path_key(&uri, KV_PREFIX)
+        .ok()
+        .map(super::common::auth::access::RequestedKeys::for_command);
+    assert_eq!(read, Some(key).filter(|_| !is_dot_segment), "U1: a key in a path");
 }
 
 fn headers(bytes: &[u8]) {
@@ -125,7 +130,7 @@ fn headers(bytes: &[u8]) {
 }
 
 fn body(bytes: &Bytes) {
-    let Ok(pairs) = put::pairs(bytes) else { return };
+    let Ok(pairs) = put::parse_pairs(bytes) else { return };
     let sizes = pairs.iter().map(|(key, value)| key.as_bytes().len() + value.as_bytes().len());
     assert!(sizes.sum::<usize>() <= bytes.len(), "U2: larger than the body");
     let keys: BTreeSet<_> = pairs.iter().map(|(key, _)| key).collect();
@@ -136,15 +141,15 @@ fn body(bytes: &Bytes) {
 fn fault(bytes: &[u8]) {
     let Ok(serde_json::Value::Object(body)) = serde_json::from_slice(bytes) else { return };
     let Ok(me) = "node1".parse::<NodeName>() else { return };
-    if let Ok((_, lasts)) = (FaultParser { body, members: &[], me: &me }).fault() {
-        assert!(lasts > Duration::ZERO, "a fault must have a duration");
+    if let Ok((_, duration)) = (FaultParser { body, members: &[], me: &me }).parse() {
+        assert!(duration > Duration::ZERO, "a fault must have a duration");
     }
 }
 
-fn words(text: &str) {
-    again::<NodeUrl>(text);
-    again::<NodeName>(text);
-    again::<ClusterId>(text);
+fn scalar_values(text: &str) {
+    assert_round_trip::<NodeUrl>(text);
+    assert_round_trip::<NodeName>(text);
+    assert_round_trip::<ClusterId>(text);
     if let Ok(duration) = parse_duration(text) {
         let printed = format!("{}ms", duration.as_millis());
         assert_eq!(parse_duration(&printed), Ok(duration), "U1: a duration");
@@ -158,8 +163,8 @@ fn words(text: &str) {
     }
 }
 
-fn again<T: FromStr + ToString + PartialEq>(text: &str) {
+fn assert_round_trip<T: FromStr + ToString + PartialEq>(text: &str) {
     let Ok(read) = text.parse::<T>() else { return };
     let printed = read.to_string();
-    assert!(printed.parse::<T>().is_ok_and(|again| again == read), "U1: {printed:?}");
+    assert!(printed.parse::<T>().is_ok_and(|reparsed| reparsed == read), "U1: {printed:?}");
 }

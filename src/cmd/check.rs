@@ -4,21 +4,26 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use bitacora_cli::error::CliError;
 use bitacora_cli::exit::Exit;
-use bitacora_cli::failure::Failure;
-use bitacora_cli::output::{self, Format};
+use bitacora_cli::output::{self, OutputFormat};
 use bitacora_consensus::identity::{self, Identity};
 use bitacora_consensus::raft::snapshot::inspect;
 use bitacora_os::disk::{Disk, SystemDisk};
 use bitacora_types::Index;
-use bitacora_wal::{Report, SegmentReport, Torn, Verdict};
+use bitacora_wal::{Report, SegmentReport, TornTail, Verdict};
 use serde_json::{Value as Json, json};
 
-use crate::node::{LOCK_FILE, LOG_FOLDER};
+use crate::node::{LOCK_FILE, LOG_DIR};
 
 /// The advice for a corrupt data directory.
-pub const DAMAGED: &str = "Do not delete or edit anything in the data directory. If the log or a \
-     snapshot is corrupt, start the node: it gets its data from the other members, and quarantines the corrupt data. If it does not know them, add --join with the URL of one. If a majority is corrupt, start all nodes and run `bitacora doctor`. Never start a node from quarantined data. A node without other members needs a backup.";
+pub const CORRUPTION_ADVICE: &str = "Do not delete or edit anything in the data directory. If the \
+                                     log or a snapshot is corrupt, start the node: it gets its \
+                                     data from the other members, and quarantines the corrupt \
+                                     data. If it does not know them, add --join with the URL of \
+                                     one. If a majority is corrupt, start all nodes and run \
+                                     `bitacora doctor`. Never start a node from quarantined data. \
+                                     A node without other members needs a backup.";
 
 /// `bitacora check`.
 #[derive(Debug, clap::Args)]
@@ -27,94 +32,98 @@ pub struct CheckArgs {
     dir: PathBuf,
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
-    output: Format,
+    output: OutputFormat,
 }
 
 /// The result for one part of the directory.
-struct Part {
-    words: String,
+struct CheckResult {
+    text: String,
     json: Json,
-    is_whole: bool,
+    is_intact: bool,
 }
 
-impl Part {
-    fn whole(words: impl Into<String>, json: Json) -> Self {
-        Self { words: words.into(), json, is_whole: true }
+impl CheckResult {
+    fn intact(text: impl Into<String>, json: Json) -> Self {
+        Self { text: text.into(), json, is_intact: true }
     }
 
-    fn damaged(name: &str, error: &dyn std::fmt::Display) -> Self {
-        let words = format!("{name:<10} {error}");
-        Self { words, json: json!({ "error": error.to_string() }), is_whole: false }
+    fn corrupt(name: &str, error: &dyn std::fmt::Display) -> Self {
+        let text = format!("{name:<10} {error}");
+        Self { text, json: json!({ "error": error.to_string() }), is_intact: false }
     }
 }
 
 /// Verifies a data directory.
-pub fn check(args: &CheckArgs) -> Result<Exit, Failure> {
+pub fn check(args: &CheckArgs) -> Result<Exit, CliError> {
     let disk = SystemDisk;
-    let named = |error| Failure::machine("cannot read the data directory", error);
-    let names = disk.list(&args.dir).map_err(named)?;
+    let read_error = |error| CliError::io("cannot read the data directory", error);
+    let names = disk.list(&args.dir).map_err(read_error)?;
     if names.iter().any(|name| name == LOCK_FILE) {
         match disk.lock(&args.dir.join(LOCK_FILE)) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 let why = "a running node uses this directory; stop it first";
-                return Err(Failure::Failed(why.to_owned()));
+                return Err(CliError::Other(why.to_owned()));
             }
             // On a disk that is mounted read-only, nothing can change the files.
             Err(error) if error.kind() != io::ErrorKind::ReadOnlyFilesystem => {
-                return Err(Failure::machine("cannot lock the data directory", error));
+                return Err(CliError::io("cannot lock the data directory", error));
             }
             Ok(_) | Err(_) => {}
         }
     }
-    let is_nodes =
-        |name: &String| [LOCK_FILE, LOG_FOLDER, identity::FILE_NAME].contains(&name.as_str());
-    if !names.iter().any(is_nodes) {
-        return Err(Failure::Failed(format!(
+    let is_node_file =
+        |name: &String| [LOCK_FILE, LOG_DIR, identity::FILE_NAME].contains(&name.as_str());
+    if !names.iter().any(is_node_file) {
+        return Err(CliError::Other(format!(
             "{} is not the data directory of a node; the directories of `bitacora up` contain one \
              for each node, such as node1",
             args.dir.display()
         )));
     }
     let parts = [
-        identity_part(&disk, &args.dir)?,
-        snapshot_part(&disk, &args.dir),
-        log_part(&disk, &args.dir.join(LOG_FOLDER)),
+        check_identity(&disk, &args.dir)?,
+        check_snapshot(&disk, &args.dir),
+        check_log(&disk, &args.dir.join(LOG_DIR)),
     ];
-    let is_whole = parts.iter().all(|part| part.is_whole);
+    let is_intact = parts.iter().all(|part| part.is_intact);
     match args.output {
-        Format::Table => {
+        OutputFormat::Table => {
             for part in &parts {
-                output::line(&part.words);
+                output::print_line(&part.text);
             }
-            let end = if is_whole { "ok".to_owned() } else { format!("DAMAGED. {DAMAGED}") };
-            output::say(&format!("\n{end}"));
+            let end =
+                if is_intact { "ok".to_owned() } else { format!("DAMAGED. {CORRUPTION_ADVICE}") };
+            output::print_message(&format!("\n{end}"));
         }
-        Format::Json => {
+        OutputFormat::Json => {
             let [identity, snapshot, log] = parts.map(|part| part.json);
-            let mut document = json!({
+            let mut report = json!({
                 "dir": args.dir.display().to_string(),
-                "code": if is_whole { "ok" } else { "damaged" },
+                "code": if is_intact { "ok" } else { "damaged" },
                 "identity": identity, "snapshot": snapshot, "log": log,
             });
-            if let (false, Some(fields)) = (is_whole, document.as_object_mut()) {
-                fields.insert("detail".to_owned(), DAMAGED.into());
+            if let (false, Some(fields)) = (is_intact, report.as_object_mut()) {
+                fields.insert("detail".to_owned(), CORRUPTION_ADVICE.into());
             }
-            output::line(&document.to_string());
+            output::print_line(&report.to_string());
         }
     }
-    Ok(if is_whole { Exit::Ok } else { Exit::Damaged })
+    Ok(if is_intact { Exit::Ok } else { Exit::Corrupt })
 }
 
-fn identity_part(disk: &SystemDisk, dir: &Path) -> Result<Part, Failure> {
+fn check_identity(disk: &SystemDisk, dir: &Path) -> Result<CheckResult, CliError> {
     Ok(match identity::load(disk, dir) {
-        Ok(Some(identity)) => Part::whole(told(&identity), document(&identity)),
-        Ok(None) => {
-            Part::whole("identity   none: this node never belonged to a cluster", Json::Null)
+        Ok(Some(identity)) => {
+            CheckResult::intact(format_identity(&identity), identity_json(&identity))
         }
+        Ok(None) => CheckResult::intact(
+            "identity   none: this node never belonged to a cluster",
+            Json::Null,
+        ),
         Err(error @ identity::IdentityError::Format(_)) => {
-            return Err(Failure::Failed(error.to_string()));
+            return Err(CliError::Other(error.to_string()));
         }
-        Err(error) => Part::damaged("identity", &error),
+        Err(error) => CheckResult::corrupt("identity", &error),
     })
 }
 
@@ -122,7 +131,7 @@ fn members(identity: &Identity) -> Vec<String> {
     identity.members.iter().map(|member| member.name.to_string()).collect()
 }
 
-fn told(identity: &Identity) -> String {
+fn format_identity(identity: &Identity) -> String {
     let members = members(identity).join(", ");
     let since = match identity.joined {
         None => format!("bootstrapped by {members}"),
@@ -134,7 +143,7 @@ fn told(identity: &Identity) -> String {
     )
 }
 
-fn document(identity: &Identity) -> Json {
+fn identity_json(identity: &Identity) -> Json {
     json!({
         "node": identity.name.as_str(),
         "raft_id": identity.node.get(),
@@ -144,10 +153,10 @@ fn document(identity: &Identity) -> Json {
     })
 }
 
-fn snapshot_part(disk: &SystemDisk, dir: &Path) -> Part {
-    match inspect::newest_snapshot(disk, dir) {
-        Ok(None) => Part::whole("snapshot   none", Json::Null),
-        Ok(Some(found)) => Part::whole(
+fn check_snapshot(disk: &SystemDisk, dir: &Path) -> CheckResult {
+    match inspect::verify_newest_snapshot(disk, dir) {
+        Ok(None) => CheckResult::intact("snapshot   none", Json::Null),
+        Ok(Some(found)) => CheckResult::intact(
             format!(
                 "snapshot   {}: {} keys up to index {}, {} bytes, checksum correct",
                 found.file, found.keys, found.last, found.bytes
@@ -157,27 +166,27 @@ fn snapshot_part(disk: &SystemDisk, dir: &Path) -> Part {
                 "bytes": found.bytes,
             }),
         ),
-        Err(error) => Part::damaged("snapshot", &error),
+        Err(error) => CheckResult::corrupt("snapshot", &error),
     }
 }
 
-fn log_part(disk: &SystemDisk, dir: &Path) -> Part {
+fn check_log(disk: &SystemDisk, dir: &Path) -> CheckResult {
     if matches!(disk.list(dir), Err(error) if error.kind() == io::ErrorKind::NotFound) {
-        return Part::whole("log        none", Json::Null);
+        return CheckResult::intact("log        none", Json::Null);
     }
     let report = match bitacora_wal::inspect(disk, dir) {
         Ok(report) => report,
-        Err(error) => return Part::damaged("log", &error),
+        Err(error) => return CheckResult::corrupt("log", &error),
     };
-    let mut lines = vec![summary(&report)];
-    lines.extend(report.segments.iter().map(row));
-    let mut json = log_document(&report);
+    let mut lines = vec![format_log_summary(&report)];
+    lines.extend(report.segments.iter().map(format_segment));
+    let mut json = log_json(&report);
     let mut add = |name: &str, value: Json| {
         json.as_object_mut().and_then(|fields| fields.insert(name.to_owned(), value))
     };
-    let is_whole = match &report.verdict {
+    let is_intact = match &report.verdict {
         Verdict::Clean => true,
-        Verdict::TornTail(Torn { segment, offset, bytes }) => {
+        Verdict::TornTail(TornTail { segment, offset, bytes }) => {
             add("torn", json!({ "segment": segment, "offset": offset, "bytes": bytes }));
             lines.push(format!(
                 "log        the last write, at byte {offset} of segment {segment} ({bytes} bytes), \
@@ -194,10 +203,10 @@ fn log_part(disk: &SystemDisk, dir: &Path) -> Part {
             false
         }
     };
-    Part { words: lines.join("\n"), json, is_whole }
+    CheckResult { text: lines.join("\n"), json, is_intact }
 }
 
-fn log_document(report: &Report) -> Json {
+fn log_json(report: &Report) -> Json {
     let index = |index: Option<Index>| index.map(Index::get);
     let segment = |segment: &SegmentReport| {
         json!({
@@ -215,7 +224,7 @@ fn log_document(report: &Report) -> Json {
     })
 }
 
-fn summary(report: &Report) -> String {
+fn format_log_summary(report: &Report) -> String {
     format!(
         "log        {} segments, {} spare; entries {} to {}; purged up to {}; vote {}",
         report.segments.len(),
@@ -231,7 +240,7 @@ fn index(index: Option<Index>) -> String {
     index.map_or_else(|| "none".to_owned(), |index| index.to_string())
 }
 
-fn row(segment: &SegmentReport) -> String {
+fn format_segment(segment: &SegmentReport) -> String {
     format!(
         "           segment {}: entries {} to {}, {} batches, {} of {} bytes{}",
         segment.id,
@@ -247,13 +256,13 @@ fn row(segment: &SegmentReport) -> String {
 #[cfg(test)]
 mod tests {
     use bitacora_config::JoinAs;
-    use bitacora_consensus::identity::{InitialMember, Joined};
+    use bitacora_consensus::identity::{InitialMember, JoinInfo};
     use bitacora_types::{ClusterId, RaftId};
 
     use super::*;
 
     #[test]
-    fn a_node_that_joined_is_not_said_to_be_founded() {
+    fn joined_node_is_not_reported_as_initial_member() {
         let (node, name): (_, bitacora_types::NodeName) =
             (RaftId::new(7), "node4".parse().unwrap());
         let url = "http://host4:5000".parse().unwrap();
@@ -261,15 +270,19 @@ mod tests {
             cluster: ClusterId::from_bytes([7; 16]),
             name: name.clone(),
             node,
-            founder: false,
+            is_bootstrap_node: false,
             has_log: true,
             joined: None,
             members: vec![InitialMember { node, name, url }],
         };
-        assert!(told(&identity).ends_with(", bootstrapped by node4"), "{}", told(&identity));
-        identity.joined = Some(Joined { at: Index::new(42), join_as: JoinAs::Voter });
+        assert!(
+            format_identity(&identity).ends_with(", bootstrapped by node4"),
+            "{}",
+            format_identity(&identity)
+        );
+        identity.joined = Some(JoinInfo { at: Index::new(42), join_as: JoinAs::Voter });
         let expected = ", joined at index 42; members at that time: node4";
-        assert!(told(&identity).ends_with(expected), "{}", told(&identity));
-        assert_eq!(document(&identity)["joined_at"], 42);
+        assert!(format_identity(&identity).ends_with(expected), "{}", format_identity(&identity));
+        assert_eq!(identity_json(&identity)["joined_at"], 42);
     }
 }

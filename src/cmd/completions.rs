@@ -4,8 +4,8 @@
 use std::fs;
 use std::path::PathBuf;
 
+use bitacora_cli::error::CliError;
 use bitacora_cli::exit::Exit;
-use bitacora_cli::failure::Failure;
 use bitacora_cli::output;
 use clap::CommandFactory;
 use clap_complete::Shell;
@@ -28,16 +28,16 @@ pub struct ManArgs {
 
 /// Prints a script for the shell.
 pub fn completions(args: &CompletionsArgs) -> Exit {
-    output::raw(&script(args.shell));
+    output::print_bytes(&script(args.shell));
     Exit::Ok
 }
 
 /// Writes the man pages.
-pub fn man(args: &ManArgs) -> Result<Exit, Failure> {
+pub fn man(args: &ManArgs) -> Result<Exit, CliError> {
     fs::create_dir_all(&args.dir)
         .and_then(|()| clap_mangen::generate_to(Cli::command(), &args.dir))
         .map(|()| Exit::Ok)
-        .map_err(|error| Failure::machine(format!("cannot write {}", args.dir.display()), error))
+        .map_err(|error| CliError::io(format!("cannot write {}", args.dir.display()), error))
 }
 
 fn script(shell: Shell) -> Vec<u8> {
@@ -56,8 +56,12 @@ mod tests {
     fn every_shell_completes_every_command() {
         for shell in Shell::value_variants() {
             let script = String::from_utf8(script(*shell)).unwrap();
-            for verb in Cli::command().get_subcommands() {
-                assert!(script.contains(verb.get_name()), "{shell}: {}", verb.get_name());
+            for subcommand in Cli::command().get_subcommands() {
+                assert!(
+                    script.contains(subcommand.get_name()),
+                    "{shell}: {}",
+                    subcommand.get_name()
+                );
             }
         }
     }
@@ -67,8 +71,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().join("man1");
         man(&ManArgs { dir: dir.clone() }).unwrap();
-        for verb in Cli::command().get_subcommands() {
-            let page = dir.join(format!("bitacora-{}.1", verb.get_name()));
+        for subcommand in Cli::command().get_subcommands() {
+            let page = dir.join(format!("bitacora-{}.1", subcommand.get_name()));
             assert!(page.exists(), "{}", page.display());
         }
     }

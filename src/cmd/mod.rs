@@ -12,10 +12,10 @@ pub mod up;
 
 use std::process::ExitCode;
 
-use bitacora_cli::exit::{Exit, unless_stopped};
-use bitacora_cli::failure::Failure;
+use bitacora_cli::error::CliError;
+use bitacora_cli::exit::{Exit, run_until_signal};
 use bitacora_cli::options::ClientArgs;
-use bitacora_cli::output::Format;
+use bitacora_cli::output::OutputFormat;
 use bitacora_cli::{
     bench, cluster, doctor, exit, fault, kv, lease, lock, log, login, output, secret, status,
     token, verify, watch,
@@ -46,18 +46,18 @@ Examples:
 
 /// A replicated logbook and key-value store that shows what happened to every write.
 #[derive(Debug, Parser)]
-#[command(name = "bitacora", version, after_help = help_end(), arg_required_else_help = true)]
+#[command(name = "bitacora", version, after_help = help_footer(), arg_required_else_help = true)]
 struct Cli {
     #[command(subcommand)]
-    verb: Verb,
+    verb: CliCommand,
 }
 
-fn help_end() -> String {
-    format!("{EXAMPLES}\n\n{}", exit::HELP)
+fn help_footer() -> String {
+    format!("{EXAMPLES}\n\n{}", exit::EXIT_CODES_HELP)
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Verb {
+enum CliCommand {
     /// Start a local cluster and report its events
     ///
     /// Starts one process per node, and prints a line when a node starts, exits, becomes leader or
@@ -134,8 +134,8 @@ enum Verb {
     Lease(lease::LeaseArgs),
     /// Run a command while holding a distributed lock
     ///
-    /// Acquires the lock, runs the command, and returns its exit code. If the lock is lost, for example
-    /// because the cluster cannot be reached, the command is killed.
+    /// Acquires the lock, runs the command, and returns its exit code. If the lock is lost, for
+    /// example because the cluster cannot be reached, the command is killed.
     ///
     /// Example: bitacora lock deploy -- ./deploy.sh
     Lock(lock::LockArgs),
@@ -146,7 +146,7 @@ enum Verb {
     /// List, add, remove and replace members, or transfer leadership
     Cluster(cluster::ClusterArgs),
     /// Diagnose cluster problems and suggest next steps
-    #[command(after_help = doctor::EXITS)]
+    #[command(after_help = doctor::EXIT_CODES_HELP)]
     Doctor(ClientArgs),
     /// Check the health of one node: exit code 0 if it is ready
     ///
@@ -193,7 +193,8 @@ enum Verb {
     Check(check::CheckArgs),
     /// Back up a running node to a file, or verify a backup
     ///
-    /// The node keeps serving. The file is renamed into place only when it is complete and verified.
+    /// The node keeps serving. The file is renamed into place only when it is complete and
+    /// verified.
     ///
     /// Example: bitacora backup state.bitacora --url host2:5000
     ///
@@ -221,104 +222,106 @@ enum Verb {
 }
 
 /// Whether `word` is a subcommand.
-fn is_verb(word: &str) -> bool {
+fn is_subcommand(word: &str) -> bool {
     Cli::command().find_subcommand(word).is_some()
 }
 
 /// Parses the command line, runs the command and prints its error, if there is one.
 pub fn run() -> ExitCode {
-    output::set_is_command(is_verb);
+    output::set_subcommand_matcher(is_subcommand);
     let parsed = Cli::command().try_get_matches();
-    let parsed = parsed.and_then(|found| Ok((format(&found), Cli::from_arg_matches(&found)?)));
+    let parsed =
+        parsed.and_then(|matches| Ok((format(&matches), Cli::from_arg_matches(&matches)?)));
     let exit = match parsed {
-        Ok((format, cli)) => done(cli.verb, format),
+        Ok((format, cli)) => execute(cli.verb, format),
         Err(error) => {
             // clap knows which stream to use: stdout for help, stderr for errors.
-            output::written(error.print());
+            output::record_write_result(error.print());
             if error.use_stderr() { Exit::Usage } else { Exit::Ok }
         }
     };
-    let Some(error) = output::unwritten() else { return exit.into() };
-    let kept = "this does not undo what the command has changed";
-    output::note(&format!("bitacora: cannot write to stdout: {error}; {kept}"));
+    let Some(error) = output::stdout_error() else { return exit.into() };
+    let caveat = "this does not undo what the command has changed";
+    output::print_stderr(&format!("bitacora: cannot write to stdout: {error}; {caveat}"));
     // An error keeps its own exit code.
     if exit == Exit::Ok { Exit::Disk.into() } else { exit.into() }
 }
 
 /// The output format of the command. Its errors use the same format.
-fn format(found: &ArgMatches) -> Format {
-    if let Some((_, found)) = found.subcommand() {
-        return format(found);
+fn format(matches: &ArgMatches) -> OutputFormat {
+    if let Some((_, matches)) = matches.subcommand() {
+        return format(matches);
     }
     // Some commands do not have this option.
-    let format = found.try_get_one::<Format>("output").ok().flatten();
-    format.copied().unwrap_or(Format::Table)
+    let format = matches.try_get_one::<OutputFormat>("output").ok().flatten();
+    format.copied().unwrap_or(OutputFormat::Table)
 }
 
-fn done(verb: Verb, format: Format) -> Exit {
-    on_runtime(verb).unwrap_or_else(|failure| {
-        print(&failure, format);
-        failure.exit()
+fn execute(subcommand: CliCommand, format: OutputFormat) -> Exit {
+    dispatch(subcommand).unwrap_or_else(|failure| {
+        print_error(&failure, format);
+        failure.exit_code()
     })
 }
 
-fn on_runtime(verb: Verb) -> Result<Exit, Failure> {
+fn dispatch(subcommand: CliCommand) -> Result<Exit, CliError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| Failure::machine("cannot start the runtime", error))?;
+        .map_err(|error| CliError::io("cannot start the runtime", error))?;
     // Boxed: `block_on` would be compiled twice, each time with all commands.
     let command: LocalBoxFuture<'_, _> = Box::pin(async {
         // If this fails, the command still works, but a file above `ulimit -f` kills the process.
-        let _ = signal::outlive_file_limit();
-        match verb {
-            Verb::Up(args) => up::up(args).await,
-            Verb::Demo(args) => demo::demo(args).await,
-            Verb::Serve(command) => serve::serve(*command).await,
-            Verb::Check(args) => check::check(&args),
-            Verb::Backup(args) => backup::backup(args).await,
-            Verb::Verify(args) => verify::verify(*args).await,
-            Verb::Restore(args) => restore::restore(&args),
-            Verb::Completions(args) => Ok(completions::completions(&args)),
-            Verb::Man(args) => completions::man(&args),
-            Verb::Put(args) => kv::put(args).await,
-            Verb::Get(args) => kv::get(args).await,
-            Verb::Del(args) => kv::del(args).await,
-            Verb::Write(args) => kv::write_json("/write", args).await,
-            Verb::Txn(args) => kv::write_json("/v1/txn", args).await,
-            Verb::List(args) => kv::list(args).await,
-            Verb::Log(args) => unless_stopped(log::log(args)).await,
-            Verb::Watch(args) => unless_stopped(watch::watch(args)).await,
-            Verb::History(args) => watch::history(args).await,
-            Verb::Lease(args) => lease::lease(args).await,
-            Verb::Lock(args) => lock::lock(args).await,
-            Verb::Status(args) => status::status(args).await,
-            Verb::Cluster(args) => cluster::cluster(args).await,
-            Verb::Doctor(args) => doctor::doctor(args).await,
-            Verb::Probe(args) => status::probe(args).await,
-            Verb::Secret(args) => secret::secret(args),
-            Verb::Login(args) => login::login(args).await,
-            Verb::Logout => login::logout(),
-            Verb::Token(args) => token::token(args).await,
-            Verb::Fault(args) => fault::fault(args).await,
-            Verb::Bench(args) => bench::bench(args).await,
+        let _ = signal::ignore_sigxfsz();
+        match subcommand {
+            CliCommand::Up(args) => up::up(args).await,
+            CliCommand::Demo(args) => demo::demo(args).await,
+            CliCommand::Serve(command) => serve::serve(*command).await,
+            CliCommand::Check(args) => check::check(&args),
+            CliCommand::Backup(args) => backup::backup(args).await,
+            CliCommand::Verify(args) => verify::verify(*args).await,
+            CliCommand::Restore(args) => restore::restore(&args),
+            CliCommand::Completions(args) => Ok(completions::completions(&args)),
+            CliCommand::Man(args) => completions::man(&args),
+            CliCommand::Put(args) => kv::put(args).await,
+            CliCommand::Get(args) => kv::get(args).await,
+            CliCommand::Del(args) => kv::del(args).await,
+            CliCommand::Write(args) => kv::write_json("/write", args).await,
+            CliCommand::Txn(args) => kv::write_json("/v1/txn", args).await,
+            CliCommand::List(args) => kv::list(args).await,
+            CliCommand::Log(args) => run_until_signal(log::log(args)).await,
+            CliCommand::Watch(args) => run_until_signal(watch::watch(args)).await,
+            CliCommand::History(args) => watch::history(args).await,
+            CliCommand::Lease(args) => lease::lease(args).await,
+            CliCommand::Lock(args) => lock::lock(args).await,
+            CliCommand::Status(args) => status::status(args).await,
+            CliCommand::Cluster(args) => cluster::cluster(args).await,
+            CliCommand::Doctor(args) => doctor::doctor(args).await,
+            CliCommand::Probe(args) => status::probe(args).await,
+            CliCommand::Secret(args) => secret::secret(args),
+            CliCommand::Login(args) => login::login(args).await,
+            CliCommand::Logout => login::logout(),
+            CliCommand::Token(args) => token::token(args).await,
+            CliCommand::Fault(args) => fault::fault(args).await,
+            CliCommand::Bench(args) => bench::bench(args).await,
         }
     });
-    let done = runtime.block_on(command);
+    let result = runtime.block_on(command);
     // Does not wait for lookups at a name server that does not respond: they block a thread for ten
     // seconds. Other blocking threads have ended, or end with the process.
     runtime.shutdown_background();
-    done
+    result
 }
 
-fn print(failure: &Failure, format: Format) {
+fn print_error(failure: &CliError, format: OutputFormat) {
     // Programs read stdout only.
-    if format == Format::Json {
-        output::line(&failure.json());
+    if format == OutputFormat::Json {
+        output::print_line(&failure.to_json());
     }
     // With JSON, an error of the server is complete on stdout. All other errors also go to stderr.
-    if format == Format::Table || !matches!(failure, Failure::Request(Error::Refused { .. })) {
-        output::note(&format!("bitacora: {failure}"));
+    if format == OutputFormat::Table || !matches!(failure, CliError::Request(Error::Refused { .. }))
+    {
+        output::print_stderr(&format!("bitacora: {failure}"));
     }
 }
 
@@ -340,13 +343,13 @@ mod tests {
     #[test]
     fn set_means_put() {
         let set = Cli::try_parse_from(["bitacora", "set", "colour", "blue"]);
-        assert!(matches!(set.unwrap().verb, Verb::Put(_)));
+        assert!(matches!(set.unwrap().verb, CliCommand::Put(_)));
     }
 
     #[test]
-    fn urls_are_repeated_or_parted_with_commas() {
+    fn urls_may_be_repeated_or_comma_separated() {
         let line = ["bitacora", "status", "--url", "a:1,b:2", "--url", "http://c:3"];
-        let Verb::Status(args) = Cli::try_parse_from(line).unwrap().verb else { panic!() };
+        let CliCommand::Status(args) = Cli::try_parse_from(line).unwrap().verb else { panic!() };
         assert_eq!(args.urls, ["a:1", "b:2", "http://c:3"]);
     }
 
@@ -363,6 +366,8 @@ mod tests {
     #[test]
     fn the_help_has_examples_and_exit_codes() {
         let help = Cli::command().render_help().to_string();
-        assert!(help.contains("bitacora log --follow") && help.contains("64  invalid command line"));
+        assert!(
+            help.contains("bitacora log --follow") && help.contains("64  invalid command line")
+        );
     }
 }

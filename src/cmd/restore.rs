@@ -5,22 +5,22 @@ use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+use bitacora_cli::error::CliError;
 use bitacora_cli::exit::Exit;
-use bitacora_cli::failure::Failure;
 use bitacora_cli::options::parse_url;
-use bitacora_cli::output::{self, Format};
+use bitacora_cli::output::{self, OutputFormat};
 use bitacora_client::tools::authority;
-use bitacora_consensus::archive::backup::Head;
-use bitacora_consensus::archive::restore::{self, Target};
+use bitacora_consensus::archive::backup::BackupHeader;
+use bitacora_consensus::archive::restore::{self, RestoreTarget};
 use bitacora_consensus::error::{StartError, WalError};
 use bitacora_consensus::identity::{Identity, IdentityError};
 use bitacora_os::Os;
-use bitacora_os::disk::has_failed;
+use bitacora_os::disk::is_disk_failure;
 use bitacora_types::{NodeName, NodeUrl};
 use serde_json::json;
 
 use super::backup;
-use crate::node::{LOCK_FILE, LOG_FOLDER};
+use crate::node::{LOCK_FILE, LOG_DIR};
 
 /// The directory that a new file system contains.
 const LOST_AND_FOUND: &str = "lost+found";
@@ -43,25 +43,25 @@ pub struct RestoreArgs {
     advertise: NodeUrl,
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
-    output: Format,
+    output: OutputFormat,
 }
 
 /// Restores a backup into an empty data directory.
-pub fn restore(args: &RestoreArgs) -> Result<Exit, Failure> {
+pub fn restore(args: &RestoreArgs) -> Result<Exit, CliError> {
     let dir = args.data_dir.display();
-    let used = |error| Failure::machine(format!("cannot use {dir}"), error);
-    if let Some(found) = first_file(&args.data_dir).map_err(used)? {
-        return Err(Failure::Failed(format!(
+    let dir_error = |error| CliError::io(format!("cannot use {dir}"), error);
+    if let Some(found) = first_file(&args.data_dir).map_err(dir_error)? {
+        return Err(CliError::Other(format!(
             "{dir} is not empty (it contains {found}): choose an empty or a new directory"
         )));
     }
-    let contents = backup::read(&args.file)?;
+    let contents = backup::read_and_verify(&args.file)?;
     let os = Os::system();
-    os.disk.create_dir_all(&args.data_dir).map_err(used)?;
-    let _lock = os.disk.lock(&args.data_dir.join(LOCK_FILE)).map_err(used)?;
-    let head = &contents.head;
-    let log_dir = args.data_dir.join(LOG_FOLDER);
-    let target = Target {
+    os.disk.create_dir_all(&args.data_dir).map_err(dir_error)?;
+    let _lock = os.disk.lock(&args.data_dir.join(LOCK_FILE)).map_err(dir_error)?;
+    let head = &contents.header;
+    let log_dir = args.data_dir.join(LOG_DIR);
+    let target = RestoreTarget {
         data_dir: &args.data_dir,
         log_dir: &log_dir,
         name: args.node_id.clone(),
@@ -71,31 +71,31 @@ pub fn restore(args: &RestoreArgs) -> Result<Exit, Failure> {
         Ok(identity) => identity,
         Err(error) => {
             let why = format!("cannot restore into {dir}: {error}. Empty it before you try again");
-            output::note(&format!("bitacora: {why}"));
-            if args.output == Format::Json {
-                output::line(&json!({"code": "failed", "detail": why}).to_string());
+            output::print_stderr(&format!("bitacora: {why}"));
+            if args.output == OutputFormat::Json {
+                output::print_line(&json!({"code": "failed", "detail": why}).to_string());
             }
-            return Ok(if is_disk(&error) { Exit::Disk } else { Exit::Error });
+            return Ok(if is_caused_by_disk(&error) { Exit::Disk } else { Exit::Error });
         }
     };
-    show(args, head, &identity);
+    print_result(args, head, &identity);
     Ok(Exit::Ok)
 }
 
 /// Prints what was created and how to start it.
-fn show(args: &RestoreArgs, head: &Head, identity: &Identity) {
+fn print_result(args: &RestoreArgs, head: &BackupHeader, identity: &Identity) {
     let (dir, old) = (args.data_dir.display(), &head.cluster_id);
     let (name, url) = (&args.node_id, &args.advertise);
-    if args.output == Format::Json {
+    if args.output == OutputFormat::Json {
         let document = json!({
             "node": name.as_str(), "data_dir": dir.to_string(), "url": url.as_str(),
             "cluster_id": identity.cluster.to_string(), "from_cluster_id": old,
             "keys": head.keys, "index": head.index,
         });
-        output::line(&document.to_string());
+        output::print_line(&document.to_string());
         return;
     }
-    output::say(&format!(
+    output::print_message(&format!(
         "restored {} keys as of index {} into {dir}: node {name} of the new cluster {}\n\
          (the backup comes from cluster {old}; nodes of the two clusters refuse each other)\n\
          \n\
@@ -110,12 +110,12 @@ fn show(args: &RestoreArgs, head: &Head, identity: &Identity) {
         head.keys,
         head.index,
         identity.cluster,
-        listen_for(url),
+        listen_address(url),
     ));
 }
 
 /// The listen address for a URL: all interfaces, unless the URL is local.
-fn listen_for(url: &NodeUrl) -> String {
+fn listen_address(url: &NodeUrl) -> String {
     let authority = authority(url.as_str());
     let (host, port) = authority.rsplit_once(':').unwrap_or((authority, "80"));
     let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
@@ -143,18 +143,20 @@ fn first_file(dir: &Path) -> io::Result<Option<String>> {
 }
 
 /// Whether another disk, or more free space, would solve the problem.
-fn is_disk(error: &StartError) -> bool {
+fn is_caused_by_disk(error: &StartError) -> bool {
     match error {
-        StartError::Wal(error) => is_disk_of_log(error),
-        StartError::Io(error) | StartError::Identity(IdentityError::Io(error)) => has_failed(error),
+        StartError::Wal(error) => is_wal_disk_failure(error),
+        StartError::Io(error) | StartError::Identity(IdentityError::Io(error)) => {
+            is_disk_failure(error)
+        }
         _ => false,
     }
 }
 
-fn is_disk_of_log(error: &WalError) -> bool {
+fn is_wal_disk_failure(error: &WalError) -> bool {
     match error {
-        WalError::Io { source, .. } => has_failed(source),
-        WalError::Poisoned { first } => is_disk_of_log(first),
+        WalError::Io { source, .. } => is_disk_failure(source),
+        WalError::Poisoned { first } => is_wal_disk_failure(first),
         _ => false,
     }
 }
@@ -164,8 +166,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_printed_command_listens_where_the_url_says() {
-        let of = |url: &str| listen_for(&url.parse().unwrap());
+    fn listen_address_follows_advertised_url() {
+        let of = |url: &str| listen_address(&url.parse().unwrap());
         assert_eq!(of("http://127.0.0.1:5000"), "127.0.0.1:5000");
         assert_eq!(of("http://localhost:5000"), "127.0.0.1:5000");
         assert_eq!(of("http://[::1]:5000"), "127.0.0.1:5000");

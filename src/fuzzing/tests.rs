@@ -10,18 +10,18 @@ use super::TARGETS;
 const CORPUS: &str = "fuzz/corpus";
 const CORPUS_MAX_BYTES: usize = 300 << 10;
 
-fn names(dir: &Path) -> Vec<PathBuf> {
+fn sorted_paths(dir: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(dir).unwrap_or_else(|e| panic!("{}: {e}", dir.display()));
-    let mut names: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
-    names.sort();
-    names
+    let mut sorted_paths: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
+    sorted_paths.sort();
+    sorted_paths
 }
 
 #[test]
 fn every_kept_input_passes_and_every_target_has_some() {
     let mut total = 0;
     for (name, target) in TARGETS {
-        let inputs = names(&Path::new(CORPUS).join(name));
+        let inputs = sorted_paths(&Path::new(CORPUS).join(name));
         assert!(inputs.len() >= 10, "{name} has {} inputs", inputs.len());
         for input in inputs {
             let bytes = fs::read(&input).unwrap();
@@ -34,10 +34,10 @@ fn every_kept_input_passes_and_every_target_has_some() {
 }
 
 #[test]
-fn every_folder_belongs_to_a_target() {
+fn every_directory_belongs_to_a_target() {
     let mut known: Vec<_> = TARGETS.iter().map(|(name, _)| Path::new(CORPUS).join(name)).collect();
     known.sort();
-    assert_eq!(names(Path::new(CORPUS)), known);
+    assert_eq!(sorted_paths(Path::new(CORPUS)), known);
 }
 
 /// Creates the first inputs from the golden files of the formats and from examples in the
@@ -45,30 +45,30 @@ fn every_folder_belongs_to_a_target() {
 #[test]
 #[ignore = "writes the first inputs of the corpus"]
 fn the_first_inputs_are_written() {
-    first_logs();
-    first_messages();
-    first_commands();
-    first_snapshots();
-    first_http_inputs();
+    write_wal_seeds();
+    write_message_seeds();
+    write_command_seeds();
+    write_snapshot_seeds();
+    write_http_seeds();
 }
 
 fn golden(name: &str) -> Vec<u8> {
     fs::read(format!("tests/data/formats/{name}")).unwrap()
 }
 
-fn keep(target: &str, name: &str, bytes: &[u8]) {
+fn write_seed(target: &str, name: &str, bytes: &[u8]) {
     let dir = Path::new(CORPUS).join(target);
     fs::create_dir_all(&dir).unwrap();
     fs::write(dir.join(format!("seed-{name}")), bytes).unwrap();
 }
 
-fn first_logs() {
+fn write_wal_seeds() {
     let segment = golden("segment.bin");
     let batches = &segment[4096..4096 + 2048.min(segment.len() - 4096)];
     for (kind, bytes) in [(0, &batches[40..]), (1, batches), (2, batches), (3, &segment[..88])] {
-        keep("wal_records", &format!("segment-{kind}"), &[&[kind], bytes].concat());
+        write_seed("wal_records", &format!("segment-{kind}"), &[&[kind], bytes].concat());
     }
-    let lives: [&[u8]; 6] = [
+    let workloads: [&[u8]; 6] = [
         &[0, 8, 10, 10, 9, 20, 5, 9, 6, 9],
         &[8, 12, 250, 250, 250, 9, 250, 250, 9, 10, 10, 7, 1, 9, 5, 9],
         &[16, 20, 250, 250, 250, 250, 250, 9, 250, 250, 9, 4, 2, 10, 9, 27, 0, 9, 8],
@@ -76,12 +76,12 @@ fn first_logs() {
         &[17, 6, 10, 10, 9, 10, 10, 9, 5, 0, 0x1C, 0x10, 7, 5, 0, 0x2C, 0x10, 9],
         &[1, 6, 10, 10, 9, 10, 10, 9, 2, 0, 0, 0, 4, 1, 2, 0, 6, 0, 0, 0, 13, 0, 0, 0],
     ];
-    for (number, life) in lives.iter().enumerate() {
-        keep("wal_recovery", &format!("life-{number}"), life);
+    for (number, workload) in workloads.iter().enumerate() {
+        write_seed("wal_recovery", &format!("life-{number}"), workload);
     }
 }
 
-fn first_messages() {
+fn write_message_seeds() {
     let messages = String::from_utf8(golden("messages.txt")).unwrap();
     for line in messages.lines() {
         let (name, hex) = line.split_once(' ').unwrap();
@@ -98,75 +98,79 @@ fn first_messages() {
             "vote" => 8,
             _ => 1,
         };
-        keep("peer_messages", name, &[&[kind], &bytes[..]].concat());
+        write_seed("peer_messages", name, &[&[kind], &bytes[..]].concat());
         if name == "append" {
-            keep("peer_messages", "entry", &[&[10], &bytes[bytes.len() - 100..]].concat());
+            write_seed("peer_messages", "entry", &[&[10], &bytes[bytes.len() - 100..]].concat());
         }
     }
-    let questions = [
-        r#"{"ask":"hello"}"#,
+    let requests = [
+        r#"{"type":"hello"}"#,
         concat!(
-            r#"{"ask":"join","cluster_id":"07","founder":"n","#,
-            r#""members":[{"raft_id":1,"name":"n","url":"http://a:1"}],"you":1}"#
+            r#"{"type":"join","cluster_id":"07","bootstrap_node":"n","#,
+            r#""members":[{"raft_id":1,"name":"n","url":"http://a:1"}],"assigned_id":1}"#
         ),
-        r#"{"ask":"invite","cluster_id":"07","urls":["http://a:1"],"learner":true}"#,
-        r#"{"ask":"admit","cluster_id":"07","raft_id":7,"node":"n","url":"http://a:1"}"#,
-        r#"{"ask":"standing","cluster_id":"07","raft_id":7,"joined_at":3}"#,
-        r#"{"ask":"room","cluster_id":"07"}"#,
+        r#"{"type":"invite","cluster_id":"07","urls":["http://a:1"],"learner":true}"#,
+        r#"{"type":"admit","cluster_id":"07","raft_id":7,"node":"n","url":"http://a:1"}"#,
+        r#"{"type":"check_membership","cluster_id":"07","raft_id":7,"joined_at":3}"#,
+        r#"{"type":"disk_space","cluster_id":"07"}"#,
     ];
-    for (number, question) in questions.iter().enumerate() {
-        keep("peer_messages", &format!("question-{number}"), format!("\x0b{question}").as_bytes());
+    for (number, request) in requests.iter().enumerate() {
+        write_seed(
+            "peer_messages",
+            &format!("question-{number}"),
+            format!("\x0b{request}").as_bytes(),
+        );
     }
-    let answer = r#"{"node":"n","cluster_id":null,"begun":true,"standing":"member"}"#;
-    keep("peer_messages", "answer", format!("\x0c{answer}").as_bytes());
-    keep("peer_messages", "envelope", b"\x0eBPM\x02");
+    let response = r#"{"node":"n","cluster_id":null,"is_initialized":true,"membership":"member"}"#;
+    write_seed("peer_messages", "answer", format!("\x0c{response}").as_bytes());
+    write_seed("peer_messages", "envelope", b"\x0eBPM\x02");
 }
 
-fn first_commands() {
+fn write_command_seeds() {
     let mut proposals = Vec::new();
-    for path in names(Path::new("tests/data/formats")) {
+    for path in sorted_paths(Path::new("tests/data/formats")) {
         let name = path.file_stem().unwrap().to_string_lossy().into_owned();
         if let Some(kind) = name.strip_prefix("proposal-") {
             let bytes = fs::read(&path).unwrap();
             let length = u16::try_from(bytes.len()).unwrap().to_le_bytes();
             let one = [&[7], &length[..], &bytes[..]].concat();
             proposals.extend_from_slice(&one);
-            keep("commands", kind, &one);
+            write_seed("commands", kind, &one);
         }
     }
-    keep("commands", "all", &proposals);
-    keep("commands", "all-twice", &proposals.repeat(2));
-    keep("commands", "empty", b"");
+    write_seed("commands", "all", &proposals);
+    write_seed("commands", "all-twice", &proposals.repeat(2));
+    write_seed("commands", "empty", b"");
 }
 
-fn first_snapshots() {
-    let names = ["snapshot-empty.bin", "snapshot.bin"];
-    for name in names {
+fn write_snapshot_seeds() {
+    let sorted_paths = ["snapshot-empty.bin", "snapshot.bin"];
+    for name in sorted_paths {
         let bytes = golden(name);
-        keep("snapshots", name, &[&[0], &bytes[..]].concat());
+        write_seed("snapshots", name, &[&[0], &bytes[..]].concat());
         let body = &bytes[..bytes.len() - 4];
-        keep("snapshots", &format!("{name}-sealed"), &[&[1], body].concat());
+        write_seed("snapshots", &format!("{name}-sealed"), &[&[1], body].concat());
     }
     let backup = golden("backup.bin");
-    keep("snapshots", "backup", &[&[2], &backup[..]].concat());
+    write_seed("snapshots", "backup", &[&[2], &backup[..]].concat());
     let line = backup.iter().position(|byte| *byte == b'\n').unwrap();
     let unsealed = [&[3], &backup[..=line], &backup[line + 10..]].concat();
-    keep("snapshots", "backup-sealed", &unsealed);
+    write_seed("snapshots", "backup-sealed", &unsealed);
     let identity = concat!(
         r#"{"version":7,"cluster_id":"07070707070707070707070707070707","node":"n","raft_id":1,"#,
         r#""founder":true,"has_log":false,"members":[{"raft_id":1,"name":"n","url":"http://a:1"}]}"#
     );
-    keep("snapshots", "identity", format!("\x04{identity}").as_bytes());
-    keep("snapshots", "made", b"\x05\x03\x01a\x04\x02bc\x02\x01d\x01\x00\xe3\x01e");
-    keep("snapshots", "made-more", b"\x05\x83\x03abc\x44\x02\x02bc\x02\x01d\x01\x00\x00\x00");
-    keep("snapshots", "made-none", b"\x05");
+    write_seed("snapshots", "identity", format!("\x04{identity}").as_bytes());
+    write_seed("snapshots", "made", b"\x05\x03\x01a\x04\x02bc\x02\x01d\x01\x00\xe3\x01e");
+    write_seed("snapshots", "made-more", b"\x05\x83\x03abc\x44\x02\x02bc\x02\x01d\x01\x00\x00\x00");
+    write_seed("snapshots", "made-none", b"\x05");
 }
 
-fn first_http_inputs() {
+fn write_http_seeds() {
     let txn = br#"{"if":[{"key":"a","value":"1"},{"prefix":"b","op":">","version":2}],
         "then":[{"key":"a","value":"2"}],
         "else":[{"op":"txn","txn":{"then":[{"op":"get","key":"a"}]}}]}"#;
-    keep("http_inputs", "txn", &[&[8], &txn[..]].concat());
+    write_seed("http_inputs", "txn", &[&[8], &txn[..]].concat());
     let inputs: [(&str, &[u8]); 20] = [
         ("query", b"\0acks=2&timeout=250ms&consistency=stale&limit=10"),
         ("query-text", b"\0start=a%20b+c&prefix=%ff&keys_only"),
@@ -199,11 +203,11 @@ fn first_http_inputs() {
             Some("fault") => &[4],
             _ => &[],
         };
-        keep("http_inputs", name, &[kind, bytes].concat());
+        write_seed("http_inputs", name, &[kind, bytes].concat());
     }
     for (number, word) in
         ["500ms", "18446744073709551615m", "node_1", "http://0177.1:5/"].into_iter().enumerate()
     {
-        keep("http_inputs", &format!("word-{number}"), format!("\x07{word}").as_bytes());
+        write_seed("http_inputs", &format!("word-{number}"), format!("\x07{word}").as_bytes());
     }
 }

@@ -6,15 +6,15 @@ use std::sync::Arc;
 use bitacora_consensus::error::StartError;
 use bitacora_consensus::identity::{self, Identity};
 use bitacora_consensus::members::bootstrap::new_cluster::BootstrapError;
-use bitacora_consensus::spans::Spans;
+use bitacora_consensus::spans::ReplicationSpans;
 use bitacora_types::whole_ms;
-use bitacora_wal::Presence;
+use bitacora_wal::CreatePolicy;
 
 use super::observer::LogObserver;
-use super::{LOCK_FILE, LOG_FOLDER, Node, NodeError};
+use super::{LOCK_FILE, LOG_DIR, Node, NodeError};
 
 impl Node {
-    pub(super) fn take_data_dir(&self) -> Result<Box<dyn Send + Sync>, NodeError> {
+    pub(super) fn lock_data_dir(&self) -> Result<Box<dyn Send + Sync>, NodeError> {
         let dir = &self.config.node.data_dir;
         let failed = |source: io::Error| {
             let dir = dir.display().to_string();
@@ -28,16 +28,17 @@ impl Node {
     }
 
     /// The identity in the data directory; `None` if the directory is empty.
-    pub(super) fn known_identity(&self) -> Result<Option<Identity>, NodeError> {
+    pub(super) fn load_identity(&self) -> Result<Option<Identity>, NodeError> {
         let dir = &self.config.node.data_dir;
         let known = identity::load(&*self.os.disk, dir).map_err(BootstrapError::from)?;
         let Some(known) = known else {
-            let unused = identity::refuse_leftovers(&*self.os.disk, dir, &dir.join(LOG_FOLDER));
+            let unused =
+                identity::ensure_no_orphaned_files(&*self.os.disk, dir, &dir.join(LOG_DIR));
             unused.map_err(BootstrapError::from)?;
             return Ok(None);
         };
         if known.name != self.config.node.name {
-            return Err(NodeError::OtherNode {
+            return Err(NodeError::WrongOwner {
                 dir: dir.display().to_string(),
                 owner: known.name.to_string(),
                 name: self.config.node.name.to_string(),
@@ -49,7 +50,7 @@ impl Node {
     pub(super) async fn open_log(
         &self,
         identity: &Identity,
-        spans: Spans,
+        spans: ReplicationSpans,
     ) -> Result<(bitacora_wal::Handle, Box<dyn bitacora_wal::Driver>), NodeError> {
         let options = bitacora_wal::Options {
             segment_size_bytes: self.config.log.segment_size_bytes,
@@ -57,9 +58,13 @@ impl Node {
             cluster: identity.cluster,
             node: identity.node,
             salt_seed: self.os.random.next_u64(),
-            presence: if identity.has_log { Presence::MustExist } else { Presence::MayBeNew },
+            create_policy: if identity.has_log {
+                CreatePolicy::MustExist
+            } else {
+                CreatePolicy::CreateIfMissing
+            },
         };
-        let dir = self.config.node.data_dir.join(LOG_FOLDER);
+        let dir = self.config.node.data_dir.join(LOG_DIR);
         let observer = Arc::new(LogObserver {
             metrics: self.metrics.clone(),
             clock: self.os.clock.clone(),
@@ -90,7 +95,7 @@ impl Node {
             let saved = identity::save(&*self.os.disk, &self.config.node.data_dir, &identity);
             saved.map_err(BootstrapError::from)?;
         }
-        let driven = self.outside.drive_log(opened).map_err(StartError::from)?;
+        let driven = self.environment.start_log_writer(opened).map_err(StartError::from)?;
         Ok(driven)
     }
 }

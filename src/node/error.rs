@@ -29,13 +29,13 @@ pub enum NodeError {
         source: io::Error,
     },
     #[error("the data directory {dir} belongs to node {owner}, not to {name}")]
-    OtherNode { dir: String, owner: String, name: String },
+    WrongOwner { dir: String, owner: String, name: String },
     #[error(transparent)]
-    Founding(#[from] BootstrapError),
+    Bootstrap(#[from] BootstrapError),
     #[error(transparent)]
     Start(#[from] StartError),
     #[error(transparent)]
-    Keys(#[from] KeyringError),
+    Keyring(#[from] KeyringError),
     #[error("cannot start a thread for connections: {0}; use a smaller http_threads")]
     Thread(#[source] io::Error),
     #[error(
@@ -45,12 +45,12 @@ pub enum NodeError {
     )]
     Disk(String),
     #[error("{0}")]
-    Damaged(String),
+    Corrupt(String),
     #[error(
-        "the disk has lost or corrupted the data of this node {times} times. Replace the disk. Then \
-         remove {dir} and start the node again"
+        "the disk has lost or corrupted the data of this node {times} times. Replace the disk. \
+         Then remove {dir} and start the node again"
     )]
-    BadDisk {
+    RepeatedDataLoss {
         times: usize,
         /// The quarantine directory.
         dir: String,
@@ -72,7 +72,7 @@ pub enum NodeError {
          copy of the other's data directory; this one is {dir}. Stop one of the two processes. To \
          add another member, start it with an empty data directory and --join"
     )]
-    Copied {
+    DuplicateIdentity {
         /// The address of the other process, and which node reported it.
         at: String,
         dir: String,
@@ -92,37 +92,37 @@ impl NodeError {
             Self::Disk(_) => true,
             Self::Start(StartError::Wal(WalError::Io { source, .. })) => !is_mistake(source),
             Self::Start(StartError::Io(error) | StartError::Identity(IdentityError::Io(error)))
-            | Self::Founding(BootstrapError::Identity(IdentityError::Io(error))) => {
+            | Self::Bootstrap(BootstrapError::Identity(IdentityError::Io(error))) => {
                 !is_mistake(error)
             }
-            Self::DataDir { source, .. } => disk::has_failed(source),
+            Self::DataDir { source, .. } => disk::is_disk_failure(source),
             Self::Listen { .. }
             | Self::Locked(_)
-            | Self::OtherNode { .. }
-            | Self::Founding(_)
+            | Self::WrongOwner { .. }
+            | Self::Bootstrap(_)
             | Self::Start(_)
-            | Self::Keys(_)
+            | Self::Keyring(_)
             | Self::Thread(_)
-            | Self::Damaged(_)
-            | Self::BadDisk { .. }
+            | Self::Corrupt(_)
+            | Self::RepeatedDataLoss { .. }
             | Self::Consensus(_)
             | Self::Removed { .. }
-            | Self::Copied { .. }
+            | Self::DuplicateIdentity { .. }
             | Self::Task(_) => false,
         }
     }
 
     /// Whether the text of this error says what to do about corrupt data.
-    pub fn says_what_to_do(&self) -> bool {
+    pub fn includes_advice(&self) -> bool {
         matches!(
             self,
-            Self::BadDisk { .. }
-                | Self::Founding(BootstrapError::Identity(IdentityError::Leftover(_)))
+            Self::RepeatedDataLoss { .. }
+                | Self::Bootstrap(BootstrapError::Identity(IdentityError::OrphanedFile(_)))
                 | Self::Start(
-                    StartError::Identity(IdentityError::Leftover(_))
+                    StartError::Identity(IdentityError::OrphanedFile(_))
                         | StartError::Wal(
-                            WalError::Version { .. }
-                                | WalError::Foreign { .. }
+                            WalError::UnsupportedVersion { .. }
+                                | WalError::IdentityMismatch { .. }
                                 | WalError::UnknownFile(_)
                         )
                 )
@@ -142,27 +142,29 @@ impl NodeError {
     }
 
     /// Whether the data directory is corrupt.
-    pub fn is_damage(&self) -> bool {
+    pub fn is_corruption(&self) -> bool {
         let Self::Start(error) = self else {
             return matches!(
                 self,
-                Self::Damaged(_)
-                    | Self::BadDisk { .. }
-                    | Self::Founding(BootstrapError::Identity(
-                        IdentityError::Corrupt(_) | IdentityError::Leftover(_)
+                Self::Corrupt(_)
+                    | Self::RepeatedDataLoss { .. }
+                    | Self::Bootstrap(BootstrapError::Identity(
+                        IdentityError::Corrupt(_) | IdentityError::OrphanedFile(_)
                     ))
             );
         };
         match error {
-            StartError::Wal(error) => error.is_damage(),
+            StartError::Wal(error) => error.is_corruption(),
             StartError::Snapshot { .. }
             | StartError::NoSnapshot(_)
-            | StartError::Identity(IdentityError::Corrupt(_) | IdentityError::Leftover(_)) => true,
+            | StartError::Identity(IdentityError::Corrupt(_) | IdentityError::OrphanedFile(_)) => {
+                true
+            }
             StartError::Identity(
-                IdentityError::Io(_) | IdentityError::Taken | IdentityError::Format(_),
+                IdentityError::Io(_) | IdentityError::AlreadyExists | IdentityError::Format(_),
             )
             | StartError::Io(_)
-            | StartError::Newer { .. }
+            | StartError::NewerFormat { .. }
             | StartError::Config(_)
             | StartError::Raft(_) => false,
         }

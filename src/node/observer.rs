@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bitacora_consensus::spans::Spans;
+use bitacora_consensus::spans::ReplicationSpans;
 use bitacora_os::clock::Clock;
 use bitacora_os::disk::DiskHealth;
 use bitacora_telemetry::Metrics;
@@ -11,19 +11,19 @@ use bitacora_wal::WalError;
 pub(super) struct LogObserver {
     pub metrics: Arc<Metrics>,
     pub clock: Arc<dyn Clock>,
-    pub spans: Spans,
+    pub spans: ReplicationSpans,
     pub health: DiskHealth,
 }
 
 impl bitacora_wal::Observer for LogObserver {
-    fn synced(&self, synced: bitacora_wal::Synced) {
+    fn synced(&self, synced: bitacora_wal::SyncEvent) {
         self.metrics.wal.append_duration.observe(synced.write);
         self.metrics.wal.append_entries.add(synced.entries as u64);
         self.metrics.wal.fsync_duration.observe(synced.sync);
         self.metrics.vitals.syncs.add(self.clock.monotonic(), synced.sync);
         self.metrics.wal.batch_entries.observe_count(synced.entries as u64);
         self.metrics.wal.append_bytes.add(synced.bytes);
-        self.spans.logged(&synced);
+        self.spans.record_sync(&synced);
     }
 
     fn rolled(&self, _segment: u64) {
@@ -41,7 +41,7 @@ impl bitacora_wal::Observer for LogObserver {
         tracing::warn!(event = "spare_failed", %error, "cannot prepare a spare log segment");
     }
 
-    fn waits_for_room(&self, error: &WalError) {
+    fn waiting_for_space(&self, error: &WalError) {
         self.health.set_full(true);
         tracing::error!(
             event = "log_waits",
@@ -52,7 +52,7 @@ impl bitacora_wal::Observer for LogObserver {
     }
 
     fn failed(&self, first: &WalError) {
-        self.health.failed(first);
+        self.health.report_failure(first);
         self.metrics.wal.errors.increment();
         tracing::error!(
             event = "log_failed",

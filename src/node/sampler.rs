@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bitacora_consensus::identity::{SNAPSHOT_SUFFIX, SNAPSHOTS_FOLDER};
+use bitacora_consensus::identity::{SNAPSHOT_SUFFIX, SNAPSHOTS_DIR};
 use bitacora_os::Os;
 use bitacora_os::clock::Clock;
 use bitacora_os::disk::{Disk, FileMetadata};
@@ -18,12 +18,12 @@ use bitacora_telemetry::metrics::StorageComponent;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use super::{LOG_FOLDER, set_aside};
+use super::{LOG_DIR, quarantine};
 
 /// How often the machine and the process are measured.
-const LOOK: Duration = Duration::from_secs(1);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval of a timer. Its delay shows how busy a thread of the runtime is.
-const TICK: Duration = Duration::from_millis(20);
+const LAG_PROBE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Starts the tasks that measure.
 pub(super) fn start(
@@ -34,23 +34,23 @@ pub(super) fn start(
     clients: &[Worker],
 ) {
     let (disk, clock) = (os.disk.clone(), os.clock.clone());
-    let look = ResourceSampler { disk, data_dir: data_dir.to_owned(), metrics: metrics.clone() };
+    let sampler = ResourceSampler { disk, data_dir: data_dir.to_owned(), metrics: metrics.clone() };
     let lag = |tick| measure_lag(tick, tasks.clone(), clock.clone(), metrics.clone());
-    tasks.spawn("metrics-lag", OnError::Log, lag(TICK));
+    tasks.spawn("metrics-lag", OnError::Log, lag(LAG_PROBE_INTERVAL));
     // All threads for clients together give as many samples as the main thread.
-    let tick = TICK.saturating_mul(u32::try_from(clients.len()).unwrap_or(u32::MAX));
+    let tick = LAG_PROBE_INTERVAL.saturating_mul(u32::try_from(clients.len()).unwrap_or(u32::MAX));
     for thread in clients {
         tasks.spawn_on(thread, "metrics-lag", OnError::Log, lag(tick));
     }
-    tasks.spawn("metrics-sampler", OnError::Log, sample(tasks.clone(), look));
+    tasks.spawn("metrics-sampler", OnError::Log, run_sampler(tasks.clone(), sampler));
     tasks.spawn("metrics-upkeep", OnError::Log, upkeep(tasks.clone(), metrics.clone()));
 }
 
-/// Bounds the memory of histograms if nobody scrapes. Not a part of `sample`, which can wait for a
-/// disk that hangs.
+/// Bounds the memory of histograms if nobody scrapes. Not a part of `run_sampler`, which can wait
+/// for a disk that hangs.
 async fn upkeep(tasks: Tasks, metrics: Arc<Metrics>) -> Result<(), TaskFailure> {
-    let stop = tasks.stop();
-    while stop.pause(LOOK).await {
+    let stop = tasks.stop_token();
+    while stop.sleep(SAMPLE_INTERVAL).await {
         let metrics = metrics.clone();
         tasks.spawn_blocking("metrics-upkeep", move || metrics.run_upkeep()).await?;
     }
@@ -63,7 +63,7 @@ async fn measure_lag(
     clock: Arc<dyn Clock>,
     metrics: Arc<Metrics>,
 ) -> Result<(), Infallible> {
-    let stop = tasks.stop();
+    let stop = tasks.stop_token();
     let mut ticks = interval(tick);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -71,24 +71,24 @@ async fn measure_lag(
         tokio::select! {
             due = ticks.tick() => {
                 metrics.machine.loop_lag.observe(due.elapsed());
-                metrics.vitals.lateness.add(clock.monotonic(), due.elapsed());
+                metrics.vitals.loop_lag.add(clock.monotonic(), due.elapsed());
             }
             () = stop.requested() => return Ok(()),
         }
     }
 }
 
-async fn sample(tasks: Tasks, look: ResourceSampler) -> Result<(), Infallible> {
-    let stop = tasks.stop();
-    let look = Arc::new(look);
+async fn run_sampler(tasks: Tasks, sampler: ResourceSampler) -> Result<(), Infallible> {
+    let stop = tasks.stop_token();
+    let sampler = Arc::new(sampler);
     loop {
-        let began = Instant::now();
+        let started = Instant::now();
         let alive = Handle::current().metrics().num_alive_tasks();
-        look.metrics.machine.alive_tasks.set(alive as u64);
-        let now = look.clone();
+        sampler.metrics.machine.alive_tasks.set(alive as u64);
+        let now = sampler.clone();
         // `tasks` logs a panic, and the next measurement may succeed.
-        let _ = tasks.spawn_blocking("metrics-look", move || now.take()).await;
-        if !stop.pause(LOOK.saturating_sub(began.elapsed())).await {
+        let _ = tasks.spawn_blocking("metrics-look", move || now.sample()).await;
+        if !stop.sleep(SAMPLE_INTERVAL.saturating_sub(started.elapsed())).await {
             return Ok(());
         }
     }
@@ -103,7 +103,7 @@ struct ResourceSampler {
 
 impl ResourceSampler {
     /// If a value cannot be read, its gauge keeps the last value.
-    fn take(&self) {
+    fn sample(&self) {
         let (machine, state) = (&self.metrics.machine, &self.metrics.state);
         // The process first: a disk that hangs must not hide its values.
         if let Ok(usage) = process::usage() {
@@ -120,39 +120,39 @@ impl ResourceSampler {
             machine.disk_free.set(space.free);
             machine.disk_size.set(space.size);
         }
-        if let Ok(log) = self.files(LOG_FOLDER) {
-            machine.storage.set(StorageComponent::Log, total(&log));
+        if let Ok(log) = self.files(LOG_DIR) {
+            machine.storage.set(StorageComponent::Log, total_bytes(&log));
         }
-        let aside = set_aside::parts(&*self.disk, &self.data_dir);
+        let quarantined = quarantine::data_dirs(&*self.disk, &self.data_dir);
         // Leaves out directories that the operator has removed.
-        let aside = aside.iter().filter_map(|part| self.files(part).ok());
-        let aside_bytes = aside.map(|files| total(&files)).sum();
-        machine.storage.set(StorageComponent::SetAside, aside_bytes);
-        self.metrics.vitals.set_aside_bytes.store(aside_bytes, Ordering::Relaxed);
-        if let Ok(snapshots) = self.files(SNAPSHOTS_FOLDER) {
-            machine.storage.set(StorageComponent::Snapshots, total(&snapshots));
+        let quarantined = quarantined.iter().filter_map(|part| self.files(part).ok());
+        let quarantined_bytes = quarantined.map(|files| total_bytes(&files)).sum();
+        machine.storage.set(StorageComponent::Quarantine, quarantined_bytes);
+        self.metrics.vitals.quarantined_bytes.store(quarantined_bytes, Ordering::Relaxed);
+        if let Ok(snapshots) = self.files(SNAPSHOTS_DIR) {
+            machine.storage.set(StorageComponent::Snapshots, total_bytes(&snapshots));
             // Their names sort by index, so the last one is the newest.
             let newest = snapshots.iter().rfind(|(name, _)| name.ends_with(SNAPSHOT_SUFFIX));
-            let newest = newest.map(|(_, about)| *about).unwrap_or_default();
+            let newest = newest.map(|(_, metadata)| *metadata).unwrap_or_default();
             state.snapshot_size.set(newest.length);
-            state.snapshot_timestamp.set_unix_ms(newest.written_unix_ms);
+            state.snapshot_timestamp.set_unix_ms(newest.modified_unix_ms);
         }
     }
 
     /// The files of a directory, by name. Leaves out files that disappear meanwhile.
-    fn files(&self, folder: impl AsRef<Path>) -> io::Result<Vec<(String, FileMetadata)>> {
-        let dir = self.data_dir.join(folder);
+    fn files(&self, subdir: impl AsRef<Path>) -> io::Result<Vec<(String, FileMetadata)>> {
+        let dir = self.data_dir.join(subdir);
         let names = self.disk.list(&dir)?;
-        let about = |name: String| {
-            let about = self.disk.about(&dir.join(&name)).ok()?;
-            Some((name, about))
+        let metadata = |name: String| {
+            let metadata = self.disk.metadata(&dir.join(&name)).ok()?;
+            Some((name, metadata))
         };
-        Ok(names.into_iter().filter_map(about).collect())
+        Ok(names.into_iter().filter_map(metadata).collect())
     }
 }
 
-fn total(files: &[(String, FileMetadata)]) -> u64 {
-    files.iter().map(|(_, about)| about.length).sum()
+fn total_bytes(files: &[(String, FileMetadata)]) -> u64 {
+    files.iter().map(|(_, metadata)| metadata.length).sum()
 }
 
 #[cfg(test)]
@@ -161,17 +161,17 @@ mod tests {
 
     use super::*;
 
-    fn look(dir: &Path) -> ResourceSampler {
+    fn sampler(dir: &Path) -> ResourceSampler {
         let metrics = Arc::new(Metrics::new());
         ResourceSampler { disk: Arc::new(SystemDisk), data_dir: dir.to_owned(), metrics }
     }
 
-    fn value(look: &ResourceSampler, series: &str) -> f64 {
-        text(look, series).parse().unwrap()
+    fn value(sampler: &ResourceSampler, series: &str) -> f64 {
+        text(sampler, series).parse().unwrap()
     }
 
-    fn text(look: &ResourceSampler, series: &str) -> String {
-        let text = look.metrics.render();
+    fn text(sampler: &ResourceSampler, series: &str) -> String {
+        let text = sampler.metrics.render();
         let line = text.lines().find_map(|line| line.strip_prefix(series));
         line.unwrap_or_else(|| panic!("no {series} in {text}")).trim().to_owned()
     }
@@ -179,11 +179,11 @@ mod tests {
     #[test]
     fn files_of_the_log_and_of_snapshots_are_measured() {
         let dir = tempfile::tempdir().unwrap();
-        let look = look(dir.path());
-        look.take();
-        assert!(value(&look, "bitacora_snapshot_timestamp_seconds ").abs() < 1.0, "none yet");
-        let put = |folder: &str, name: &str, bytes: usize| {
-            let dir = dir.path().join(folder);
+        let sampler = sampler(dir.path());
+        sampler.sample();
+        assert!(value(&sampler, "bitacora_snapshot_timestamp_seconds ").abs() < 1.0, "none yet");
+        let put = |subdir: &str, name: &str, bytes: usize| {
+            let dir = dir.path().join(subdir);
             SystemDisk.create_dir_all(&dir).unwrap();
             let file = SystemDisk.open(&dir.join(name), OpenMode::CreateNew).unwrap();
             file.write_all_at(&vec![1; bytes], 0).unwrap();
@@ -195,17 +195,17 @@ mod tests {
         put("snapshots", "incoming-1.tmp", 30);
         put("set-aside", "raft-id-3.txt", 5);
         put("set-aside/raft-id-3/log", "three", 1000);
-        look.take();
+        sampler.sample();
         let size = |component| format!("bitacora_storage_size_bytes{{component=\"{component}\"}} ");
-        assert_eq!(text(&look, &size("log")), "120");
-        assert_eq!(text(&look, &size("snapshots")), "46");
-        assert_eq!(text(&look, &size("set_aside")), "1000");
-        assert_eq!(text(&look, "bitacora_snapshot_size_bytes "), "9");
-        assert!(value(&look, "bitacora_snapshot_timestamp_seconds ") > 1.6e9);
-        assert!(value(&look, "bitacora_disk_size_bytes ") > 0.0);
+        assert_eq!(text(&sampler, &size("log")), "120");
+        assert_eq!(text(&sampler, &size("snapshots")), "46");
+        assert_eq!(text(&sampler, &size("set_aside")), "1000");
+        assert_eq!(text(&sampler, "bitacora_snapshot_size_bytes "), "9");
+        assert!(value(&sampler, "bitacora_snapshot_timestamp_seconds ") > 1.6e9);
+        assert!(value(&sampler, "bitacora_disk_size_bytes ") > 0.0);
         if cfg!(target_os = "linux") {
-            assert!(value(&look, "process_resident_memory_bytes ") > 0.0);
-            assert!(value(&look, "process_cpu_seconds_total ") > 0.0);
+            assert!(value(&sampler, "process_resident_memory_bytes ") > 0.0);
+            assert!(value(&sampler, "process_cpu_seconds_total ") > 0.0);
         }
     }
 }

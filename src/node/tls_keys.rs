@@ -3,10 +3,10 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use bitacora_config::{Config, Insecure};
+use bitacora_config::{Config, InsecureMode};
 use bitacora_os::Os;
-use bitacora_security::keyring::{Files, Keyring, KeyringError, LOOK};
-use bitacora_security::secret::is_open;
+use bitacora_security::keyring::{KeyFiles, Keyring, KeyringError, RELOAD_INTERVAL};
+use bitacora_security::secret::is_world_accessible;
 use bitacora_tasks::{OnError, Tasks};
 use bitacora_telemetry::Metrics;
 
@@ -18,7 +18,7 @@ pub(super) fn open(
 ) -> Result<Option<Keyring>, KeyringError> {
     let insecure = config.security.insecure;
     metrics.machine.insecure.set(insecure as u64);
-    if insecure != Insecure::Nobody {
+    if insecure != InsecureMode::Off {
         tracing::warn!(
             event = "insecure",
             insecure = insecure.as_str(),
@@ -26,7 +26,7 @@ pub(super) fn open(
         );
     }
     let Some(secret) = config.security.secret_file.clone() else { return Ok(None) };
-    if is_open(&secret) {
+    if is_world_accessible(&secret) {
         tracing::warn!(
             event = "open_secret",
             file = %secret.display(),
@@ -34,28 +34,29 @@ pub(super) fn open(
              everything: chmod o-r"
         );
     }
-    let files = Files { secret, own: config.security.own_certificate.clone() };
+    let files = KeyFiles { secret, custom_certificate: config.security.custom_certificate.clone() };
     let names =
         config.node.hosts().chain(["localhost", "127.0.0.1", "::1"].map(str::to_owned)).collect();
-    let keyring = Keyring::open(files, names, insecure == Insecure::All, os.clone())?;
-    show(&keyring, metrics);
+    let keyring = Keyring::open(files, names, insecure == InsecureMode::All, os.clone())?;
+    update_expiry_metric(&keyring, metrics);
     Ok(Some(keyring))
 }
 
-fn show(keyring: &Keyring, metrics: &Metrics) {
-    let expires = keyring.current().own().map_or(0, |own| own.expires().as_secs());
+fn update_expiry_metric(keyring: &Keyring, metrics: &Metrics) {
+    let expires =
+        keyring.current().custom_certificate().map_or(0, |own| own.expires_at().as_secs());
     metrics.machine.certificate_expires.set(expires);
 }
 
 /// Starts a task that reloads the files periodically.
-pub(super) fn follow(keyring: Keyring, tasks: &Tasks, metrics: Arc<Metrics>) {
-    let (stop, reader) = (tasks.stop(), tasks.clone());
-    let follow = async move {
-        while stop.pause(LOOK).await {
+pub(super) fn spawn_reloader(keyring: Keyring, tasks: &Tasks, metrics: Arc<Metrics>) {
+    let (stop, reader) = (tasks.stop_token(), tasks.clone());
+    let reload = async move {
+        while stop.sleep(RELOAD_INTERVAL).await {
             let reads = keyring.clone();
-            match reader.spawn_blocking("keys-read", move || reads.look_again()).await {
+            match reader.spawn_blocking("keys-read", move || reads.reload()).await {
                 Ok(Ok(true)) => {
-                    show(&keyring, &metrics);
+                    update_expiry_metric(&keyring, &metrics);
                     tracing::info!(event = "new_keys", "this node uses its new keys");
                 }
                 Ok(Err(error)) => {
@@ -66,5 +67,5 @@ pub(super) fn follow(keyring: Keyring, tasks: &Tasks, metrics: Arc<Metrics>) {
         }
         Ok::<(), Infallible>(())
     };
-    tasks.spawn("keys", OnError::Log, follow);
+    tasks.spawn("keys", OnError::Log, reload);
 }

@@ -31,34 +31,35 @@ impl Permits {
     }
 
     /// How many permits to take: if more are wanted than exist, all of them.
-    fn wanted(&self, writes: usize, bytes: usize) -> (u32, u32) {
-        let of = |wanted: usize, max| u32::try_from(wanted.min(max)).unwrap_or(u32::MAX);
-        (of(writes, self.writes_max), of(bytes, self.bytes_max))
+    fn permits_needed(&self, writes: usize, bytes: usize) -> (u32, u32) {
+        let clamp =
+            |permits_needed: usize, max| u32::try_from(permits_needed.min(max)).unwrap_or(u32::MAX);
+        (clamp(writes, self.writes_max), clamp(bytes, self.bytes_max))
     }
 
     /// Does not wait: a queue here would only hide that clients send faster than the node can
     /// write.
-    fn take(&self, writes: usize, bytes: usize) -> Result<AdmissionPermit<'_>, StoreError> {
+    fn try_acquire(&self, writes: usize, bytes: usize) -> Result<AdmissionPermit<'_>, StoreError> {
         let full = |what| move |_| StoreError::Overloaded { what };
-        let (writes, bytes) = self.wanted(writes, bytes);
+        let (writes, bytes) = self.permits_needed(writes, bytes);
         let writes = self.writes.try_acquire_many(writes).map_err(full("proposals_max"))?;
         let bytes = self.bytes.try_acquire_many(bytes).map_err(full("proposals_max_bytes"))?;
         Ok(AdmissionPermit { _writes: writes, _bytes: bytes })
     }
 
     /// Waits for permits, first come, first served. `None` after [`Admission::close`].
-    async fn take_in_turn(&self, writes: usize, bytes: usize) -> Option<AdmissionPermit<'_>> {
-        let (writes, bytes) = self.wanted(writes, bytes);
+    async fn acquire(&self, writes: usize, bytes: usize) -> Option<AdmissionPermit<'_>> {
+        let (writes, bytes) = self.permits_needed(writes, bytes);
         let writes = self.writes.acquire_many(writes).await.ok()?;
         let bytes = self.bytes.acquire_many(bytes).await.ok()?;
         Some(AdmissionPermit { _writes: writes, _bytes: bytes })
     }
 
-    fn taken(&self) -> usize {
+    fn writes_in_use(&self) -> usize {
         self.writes_max.saturating_sub(self.writes.available_permits())
     }
 
-    fn taken_bytes(&self) -> usize {
+    fn bytes_in_use(&self) -> usize {
         self.bytes_max.saturating_sub(self.bytes.available_permits())
     }
 }
@@ -74,9 +75,9 @@ pub(super) struct Admission {
 
 impl Admission {
     pub(super) fn new(limits: &LimitsConfig) -> Self {
-        let places =
+        let permits =
             |limit: u64| usize::try_from(limit).unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS);
-        let (writes, bytes) = (places(limits.proposals_max), places(limits.proposals_max_bytes));
+        let (writes, bytes) = (permits(limits.proposals_max), permits(limits.proposals_max_bytes));
         Self {
             requests: Permits::new(writes, bytes),
             streams: Permits::new(writes / 2, bytes / 2),
@@ -90,25 +91,24 @@ impl Admission {
         writes: usize,
         bytes: usize,
     ) -> Result<AdmissionPermit<'_>, StoreError> {
-        self.is_open()?;
-        self.requests.take(writes, bytes)
+        self.check_open()?;
+        self.requests.try_acquire(writes, bytes)
     }
 
     /// Like [`Self::admit`], but for a stream: waits until `deadline` for permits.
-    pub(super) async fn admit_in_turn(
+    pub(super) async fn admit_stream(
         &self,
         writes: usize,
         bytes: usize,
         deadline: Instant,
     ) -> Result<AdmissionPermit<'_>, StoreError> {
-        let turn =
-            tokio::time::timeout_at(deadline, self.streams.take_in_turn(writes, bytes)).await;
+        let acquired = tokio::time::timeout_at(deadline, self.streams.acquire(writes, bytes)).await;
         // `close` may have been called meanwhile.
-        self.is_open()?;
-        turn.ok().flatten().ok_or(StoreError::Overloaded { what: "the limit for streams" })
+        self.check_open()?;
+        acquired.ok().flatten().ok_or(StoreError::Overloaded { what: "the limit for streams" })
     }
 
-    fn is_open(&self) -> Result<(), StoreError> {
+    fn check_open(&self) -> Result<(), StoreError> {
         if self.closed.load(Ordering::Relaxed) {
             return Err(StoreError::ShuttingDown);
         }
@@ -117,12 +117,12 @@ impl Admission {
 
     /// How many writes are in flight.
     pub(super) fn pending(&self) -> usize {
-        self.requests.taken().saturating_add(self.streams.taken())
+        self.requests.writes_in_use().saturating_add(self.streams.writes_in_use())
     }
 
     /// How many bytes the writes in flight have.
     pub(super) fn pending_bytes(&self) -> usize {
-        self.requests.taken_bytes().saturating_add(self.streams.taken_bytes())
+        self.requests.bytes_in_use().saturating_add(self.streams.bytes_in_use())
     }
 
     /// Refuses all further writes.
@@ -143,48 +143,48 @@ mod tests {
     }
 
     #[test]
-    fn writes_are_let_in_up_to_their_number_and_out_again() {
-        let door = admission(2, 1000);
-        let first = door.admit(1, 1).unwrap();
-        let _second = door.admit(1, 1).unwrap();
-        assert_eq!(door.pending(), 2);
-        let refused = door.admit(1, 1).err().unwrap();
+    fn writes_are_admitted_up_to_the_count_limit() {
+        let admission = admission(2, 1000);
+        let first = admission.admit(1, 1).unwrap();
+        let _second = admission.admit(1, 1).unwrap();
+        assert_eq!(admission.pending(), 2);
+        let refused = admission.admit(1, 1).err().unwrap();
         assert!(matches!(refused, StoreError::Overloaded { what: "proposals_max" }));
         drop(first);
-        assert!(door.admit(1, 1).is_ok());
+        assert!(admission.admit(1, 1).is_ok());
     }
 
     #[test]
-    fn writes_are_let_in_up_to_their_bytes() {
-        let door = admission(100, 1000);
-        let _large = door.admit(1, 900).unwrap();
-        let refused = door.admit(1, 101).err().unwrap();
+    fn writes_are_admitted_up_to_the_byte_limit() {
+        let admission = admission(100, 1000);
+        let _large = admission.admit(1, 900).unwrap();
+        let refused = admission.admit(1, 101).err().unwrap();
         assert!(matches!(refused, StoreError::Overloaded { what: "proposals_max_bytes" }));
-        assert!(door.admit(1, 100).is_ok());
-        assert_eq!(door.pending(), 1, "a refused write holds no permit");
-        assert_eq!(door.pending_bytes(), 900);
+        assert!(admission.admit(1, 100).is_ok());
+        assert_eq!(admission.pending(), 1, "a refused write holds no permit");
+        assert_eq!(admission.pending_bytes(), 900);
     }
 
     #[test]
-    fn a_closed_door_lets_nobody_in() {
-        let door = admission(2, 1000);
-        door.close();
-        assert!(matches!(door.admit(1, 1), Err(StoreError::ShuttingDown)));
+    fn no_write_is_admitted_after_close() {
+        let admission = admission(2, 1000);
+        admission.close();
+        assert!(matches!(admission.admit(1, 1), Err(StoreError::ShuttingDown)));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn streams_wait_for_places_of_their_own_and_take_none_from_requests() {
-        let door = admission(4, 1000);
+    async fn streams_wait_for_their_own_permits_and_take_none_from_requests() {
+        let admission = admission(4, 1000);
         let soon = Instant::now() + std::time::Duration::from_secs(1);
-        let large = door.admit_in_turn(100, 10, soon).await.unwrap();
-        assert_eq!(door.pending(), 2, "all permits of streams");
-        let _requests: Vec<_> = (0..4).map(|_| door.admit(1, 1).unwrap()).collect();
-        let late = door.admit_in_turn(1, 10, soon).await.err().unwrap();
+        let large = admission.admit_stream(100, 10, soon).await.unwrap();
+        assert_eq!(admission.pending(), 2, "all permits of streams");
+        let _requests: Vec<_> = (0..4).map(|_| admission.admit(1, 1).unwrap()).collect();
+        let late = admission.admit_stream(1, 10, soon).await.err().unwrap();
         assert!(matches!(late, StoreError::Overloaded { .. }));
         drop(large);
-        assert!(door.admit_in_turn(1, 10, soon).await.is_ok());
-        door.close();
-        let closed = door.admit_in_turn(1, 10, soon).await;
+        assert!(admission.admit_stream(1, 10, soon).await.is_ok());
+        admission.close();
+        let closed = admission.admit_stream(1, 10, soon).await;
         assert!(matches!(closed, Err(StoreError::ShuttingDown)));
     }
 }

@@ -15,24 +15,24 @@ use tokio::time::{Instant, timeout};
 use super::{Role, Store};
 
 /// How often a node checks whether a backup is due.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Pause after a backup that failed.
-const AGAIN_AFTER: Duration = Duration::from_mins(1);
+const RETRY_DELAY: Duration = Duration::from_mins(1);
 const SUFFIX: &str = ".bitacora";
 /// A backup that takes this long counts as one that failed. Perhaps the directory hangs.
-const LATE_AFTER: Duration = Duration::from_mins(30);
+const BACKUP_TIMEOUT: Duration = Duration::from_mins(30);
 
 impl Store {
     /// Starts to write backups, whenever this node leads.
-    pub fn write_backups(&self, config: &BackupConfig, tasks: &Tasks) {
+    pub fn spawn_backup_task(&self, config: &BackupConfig, tasks: &Tasks) {
         let Some(dir) = config.dir.clone() else { return };
-        let schedule = Schedule { store: self.clone(), dir, config: config.clone() };
-        let (of_backups, stop) = (tasks.clone(), tasks.stop());
+        let schedule = BackupScheduler { store: self.clone(), dir, config: config.clone() };
+        let (backup_tasks, stop) = (tasks.clone(), tasks.stop_token());
         let write = async move {
             let mut next = Instant::now();
-            while stop.pause(LOOK_EVERY).await {
+            while stop.sleep(POLL_INTERVAL).await {
                 if schedule.store.status().role == Role::Leader && Instant::now() >= next {
-                    next = Instant::now() + schedule.go_on(&of_backups).await;
+                    next = Instant::now() + schedule.run_if_due(&backup_tasks).await;
                 }
             }
             Ok::<_, io::Error>(())
@@ -42,52 +42,52 @@ impl Store {
 }
 
 #[derive(Clone)]
-struct Schedule {
+struct BackupScheduler {
     store: Store,
     dir: PathBuf,
     config: BackupConfig,
 }
 
-impl Schedule {
+impl BackupScheduler {
     /// Writes a backup if one is due. Returns the time until the next one.
-    async fn go_on(&self, tasks: &Tasks) -> Duration {
+    async fn run_if_due(&self, tasks: &Tasks) -> Duration {
         let schedule = self.clone();
-        let write = move || match schedule.left()? {
+        let write = move || match schedule.time_until_due()? {
             Duration::ZERO => schedule.write().map(|()| schedule.config.interval),
-            left => Ok(left),
+            time_until_due => Ok(time_until_due),
         };
         let mut written = pin!(tasks.spawn_blocking("backup", write));
         loop {
             // Cancel-safe: `written` is polled again.
-            match timeout(LATE_AFTER, written.as_mut()).await {
-                Ok(Ok(Ok(left))) => return left,
-                Ok(Ok(Err(error))) => self.fail(&error),
-                Ok(Err(failure)) => self.fail(&failure),
+            match timeout(BACKUP_TIMEOUT, written.as_mut()).await {
+                Ok(Ok(Ok(time_until_due))) => return time_until_due,
+                Ok(Ok(Err(error))) => self.record_failure(&error),
+                Ok(Err(failure)) => self.record_failure(&failure),
                 Err(late) => {
-                    self.fail(&late);
+                    self.record_failure(&late);
                     continue;
                 }
             }
-            return AGAIN_AFTER;
+            return RETRY_DELAY;
         }
     }
 
-    fn fail(&self, error: &dyn std::fmt::Display) {
+    fn record_failure(&self, error: &dyn std::fmt::Display) {
         let dir = self.dir.display();
         tracing::error!(event = "backup_failed", %dir, %error, "cannot write a backup");
-        self.count(OkOrError::Error);
+        self.record_result(OkOrError::Error);
     }
 
-    fn count(&self, result: OkOrError) {
+    fn record_result(&self, result: OkOrError) {
         self.store.inner.metrics.state.snapshots.increment(SnapshotOp::Create, result);
     }
 
     /// The time until the newest backup is older than the interval.
-    fn left(&self) -> io::Result<Duration> {
+    fn time_until_due(&self) -> io::Result<Duration> {
         let os = &self.store.inner.os;
         os.disk.create_dir_all(&self.dir)?;
         let Some(newest) = self.names()?.pop() else { return Ok(Duration::ZERO) };
-        let written = os.disk.about(&self.dir.join(newest))?.written_unix_ms;
+        let written = os.disk.metadata(&self.dir.join(newest))?.modified_unix_ms;
         // A clock that jumps back makes a backup early, not late.
         let age = Duration::from_millis(os.clock.wall_unix_ms().abs_diff(written));
         Ok(self.config.interval.saturating_sub(age))
@@ -98,22 +98,22 @@ impl Schedule {
     fn write(&self) -> io::Result<()> {
         let disk = &*self.store.inner.os.disk;
         let backup = self.store.backup().map_err(io::Error::other)?;
-        let name = format!("{}{:020}{SUFFIX}", self.prefix(), backup.head.index);
+        let name = format!("{}{:020}{SUFFIX}", self.prefix(), backup.header.index);
         if self.names()?.contains(&name) {
             return Ok(());
         }
         // Another node may still be writing a backup into the same directory.
-        let unfinished = self.dir.join(format!("{}{}.tmp", self.prefix(), self.store.inner.me));
-        disk::write_new(disk, &unfinished, backup.length(), backup.chunks())?;
+        let temporary = self.dir.join(format!("{}{}.tmp", self.prefix(), self.store.inner.me));
+        disk::write_new(disk, &temporary, backup.encoded_len(), backup.chunks())?;
         let file = self.dir.join(name);
-        put_in_place(disk, &unfinished, &file)?;
+        rename_durably(disk, &temporary, &file)?;
         let names = self.names()?;
         let kept = usize::try_from(self.config.kept).unwrap_or(usize::MAX);
         for old in names.iter().take(names.len().saturating_sub(kept)) {
             disk.remove(&self.dir.join(old))?;
         }
         tracing::info!(event = "backup_written", file = %file.display(), "wrote a backup");
-        self.count(OkOrError::Ok);
+        self.record_result(OkOrError::Ok);
         Ok(())
     }
 
@@ -132,38 +132,41 @@ impl Schedule {
 }
 
 /// Gives a synced file its name, durably. Its directory may be new.
-fn put_in_place(disk: &dyn Disk, unfinished: &Path, file: &Path) -> io::Result<()> {
-    disk.rename(unfinished, file)?;
-    let synced = disk::sync_names(disk, file.parent().unwrap_or(file));
+fn rename_durably(disk: &dyn Disk, temporary: &Path, file: &Path) -> io::Result<()> {
+    disk.rename(temporary, file)?;
+    let synced = disk::sync_ancestors(disk, file.parent().unwrap_or(file));
     if synced.is_err() {
         // Otherwise the file would count as a backup, but a power loss could remove it.
-        disk::remove_if_there(disk, file)?;
+        disk::remove_if_exists(disk, file)?;
     }
     synced
 }
 
 #[cfg(test)]
 mod tests {
-    use bitacora_os::fake::{MemDisk, Tear};
+    use bitacora_os::fake::{MemDisk, TearPolicy};
 
     use super::*;
 
     #[test]
     fn a_backup_that_has_its_name_survives_a_power_loss() {
         let dir = Path::new("/new/folder");
-        let (unfinished, file) = (dir.join("a.tmp"), dir.join("a"));
+        let (temporary, file) = (dir.join("a.tmp"), dir.join("a"));
         for call in 0.. {
             let disk = MemDisk::new();
             disk.fail_at(call);
             let bytes = std::iter::once("backup".into());
             let written = disk
                 .create_dir_all(dir)
-                .and_then(|()| disk::write_new(&disk, &unfinished, 6, bytes))
-                .and_then(|_| put_in_place(&disk, &unfinished, &file));
+                .and_then(|()| disk::write_new(&disk, &temporary, 6, bytes))
+                .and_then(|_| rename_durably(&disk, &temporary, &file));
             let found = disk.bytes(&file).is_ok();
             assert_eq!(found, written.is_ok(), "call {call}");
             if found {
-                assert!(disk.after_crash(Tear::Nothing, 0).bytes(&file).is_ok(), "call {call}");
+                assert!(
+                    disk.after_crash(TearPolicy::Nothing, 0).bytes(&file).is_ok(),
+                    "call {call}"
+                );
                 assert!(call > 5, "only {call} calls");
                 return;
             }

@@ -7,10 +7,10 @@
 //! - DX1 Every finding says what to do next.
 //! - DX2 A node is never counted as healthy if it does not respond, if another node responds at its
 //!   address, or if it acknowledges nothing to the leader.
-//! - DX3 While no majority responds, no finding tells the operator to empty a directory or to remove
-//!   a member. Data that only the missing nodes have would be lost.
+//! - DX3 While no majority responds, no finding tells the operator to empty a directory or to
+//!   remove a member. Data that only the missing nodes have would be lost.
 
-mod of_member;
+mod member;
 mod options;
 mod security;
 
@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 pub use self::options::Options;
 pub use self::security::Security;
 
-use super::{ClusterHealth, Liveness, Member, MemberStatus, SpaceLevel, Transfer};
+use super::{ClusterHealth, Liveness, Member, MemberStatus, SnapshotProgress, SpaceLevel};
 
 /// The report of a node about itself. Older versions leave out some fields.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -69,7 +69,7 @@ pub struct Report {
     /// Whether its keys and values have reached `state_max_bytes`.
     pub state_full: bool,
     /// The progress of the snapshot that it is receiving, if any.
-    pub snapshot: Option<Transfer>,
+    pub snapshot: Option<SnapshotProgress>,
     /// Usual duration of a recent sync of its log.
     pub sync_usual_ms: Option<f64>,
     /// Longest duration of a recent sync of its log.
@@ -93,7 +93,7 @@ pub struct MemberReport {
     /// The member, from the membership.
     pub member: Arc<Member>,
     /// What the leader knows of it; `None` if the diagnosing node does not lead.
-    pub seen: Option<MemberStatus>,
+    pub leader_view: Option<MemberStatus>,
     /// Its report, or why there is none.
     pub report: Result<Report, String>,
     /// How long its response took.
@@ -101,12 +101,12 @@ pub struct MemberReport {
     /// How far its clock is ahead of the clock of the diagnosing node; negative if it is behind.
     pub clock_ahead_ms: Option<i64>,
     /// There is no report, because the two nodes do not have the same cluster secret.
-    pub has_other_secret: bool,
+    pub has_secret_mismatch: bool,
 }
 
 impl MemberReport {
     /// Its report, if the right node has responded.
-    pub fn said(&self, cluster: &str) -> Option<&Report> {
+    pub fn verified_report(&self, cluster: &str) -> Option<&Report> {
         let report = self.report.as_ref().ok()?;
         let is_it = report.cluster_id.as_deref() == Some(cluster)
             && report.node == self.member.name.as_str()
@@ -115,11 +115,13 @@ impl MemberReport {
     }
 
     /// What the leader knows of it, corrected by its own report (DX2).
-    fn seen(&self, cluster: &str) -> Option<MemberStatus> {
-        let mut seen = self.seen.clone()?;
-        match self.said(cluster) {
-            None => seen.heard = Liveness::Dead,
-            Some(report) if report.disk_full => seen.room = seen.room.min(SpaceLevel::Deletes),
+    fn leader_view(&self, cluster: &str) -> Option<MemberStatus> {
+        let mut seen = self.leader_view.clone()?;
+        match self.verified_report(cluster) {
+            None => seen.liveness = Liveness::Dead,
+            Some(report) if report.disk_full => {
+                seen.space_level = seen.space_level.min(SpaceLevel::Deletes)
+            }
             Some(_) => {}
         }
         Some(seen)
@@ -172,9 +174,9 @@ pub struct Diagnosis {
     /// The most serious finding; notes do not count.
     pub status: Severity,
     /// Whether the cluster accepts writes.
-    pub takes_writes: bool,
+    pub accepts_writes: bool,
     /// How many more voter failures the cluster can tolerate; `None` if that is not known.
-    pub may_fail: Option<usize>,
+    pub fault_tolerance: Option<usize>,
     /// All findings, the most serious ones first.
     pub findings: Vec<Finding>,
 }
@@ -182,47 +184,48 @@ pub struct Diagnosis {
 /// What findings are derived from.
 struct DiagnosisInput<'a> {
     cluster: &'a str,
-    patients: &'a [MemberReport],
+    members: &'a [MemberReport],
     /// Whether a majority responds and has a leader.
-    takes_writes: bool,
+    accepts_writes: bool,
 }
 
 /// Findings about all members together.
-const OF_ALL: &[fn(&DiagnosisInput<'_>) -> Option<Finding>] = &[
+const CLUSTER_CHECKS: &[fn(&DiagnosisInput<'_>) -> Option<Finding>] = &[
     even_voters,
     versions,
-    options::bodies,
+    options::body_limit_mismatch,
     options::of_leader,
-    options::times,
+    options::timing_mismatch,
     security::insecure,
-    security::secrets,
+    security::secret_rotation,
 ];
 
 /// Derives the findings about the cluster with this id. `leader` is `None` if no leader has a
 /// majority.
-pub fn diagnose(cluster: &str, leader: Option<&NodeName>, patients: &[MemberReport]) -> Diagnosis {
+pub fn diagnose(cluster: &str, leader: Option<&NodeName>, members: &[MemberReport]) -> Diagnosis {
     let seen: Option<Vec<MemberStatus>> =
-        patients.iter().map(|patient| patient.seen(cluster)).collect();
-    let shape = seen.filter(|_| leader.is_some()).map(|seen| ClusterHealth::of(&seen));
-    let standing = standing(cluster, leader, shape.as_ref(), patients);
-    let takes_writes = standing.severity != Severity::Critical;
-    let case = DiagnosisInput { cluster, patients, takes_writes };
-    let mut findings = vec![standing];
-    findings.extend(OF_ALL.iter().filter_map(|find| find(&case)));
-    findings.extend(patients.iter().flat_map(|patient| of_member::findings(&case, patient)));
+        members.iter().map(|member_report| member_report.leader_view(cluster)).collect();
+    let health = seen.filter(|_| leader.is_some()).map(|seen| ClusterHealth::from_members(&seen));
+    let availability = availability(cluster, leader, health.as_ref(), members);
+    let accepts_writes = availability.severity != Severity::Critical;
+    let input = DiagnosisInput { cluster, members, accepts_writes };
+    let mut findings = vec![availability];
+    findings.extend(CLUSTER_CHECKS.iter().filter_map(|find| find(&input)));
+    findings
+        .extend(members.iter().flat_map(|member_report| member::findings(&input, member_report)));
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     let severities = findings.iter().map(|finding| finding.severity);
     let worst = severities.filter(|severity| *severity > Severity::Note).max();
     Diagnosis {
         status: worst.unwrap_or(Severity::Ok),
-        takes_writes,
-        may_fail: shape.filter(|_| takes_writes).map(|shape| shape.may_fail()),
+        accepts_writes,
+        fault_tolerance: health.filter(|_| accepts_writes).map(|health| health.failure_tolerance()),
         findings,
     }
 }
 
 /// The diagnosis of a node that knows no members yet.
-pub fn not_founded(waits_for: &str) -> Diagnosis {
+pub fn not_bootstrapped(waits_for: &str) -> Diagnosis {
     let finding = Severity::Critical.finding(
         "not_founded",
         format!("this node takes part in no cluster yet: {waits_for}"),
@@ -231,41 +234,48 @@ pub fn not_founded(waits_for: &str) -> Diagnosis {
     );
     Diagnosis {
         status: finding.severity,
-        takes_writes: false,
-        may_fail: None,
+        accepts_writes: false,
+        fault_tolerance: None,
         findings: vec![finding],
     }
 }
 
 /// Whether the cluster accepts writes, and whether it can tolerate a failure.
-fn standing(
+fn availability(
     cluster: &str,
     leader: Option<&NodeName>,
-    shape: Option<&ClusterHealth>,
-    patients: &[MemberReport],
+    health: Option<&ClusterHealth>,
+    members: &[MemberReport],
 ) -> Finding {
-    let voters = || patients.iter().filter(|patient| patient.member.is_voter);
+    let voters = || members.iter().filter(|member_report| member_report.member.is_voter);
     let (all, quorum) = (voters().count(), voters().count() / 2 + 1);
-    let answer = voters().filter(|voter| voter.said(cluster).is_some()).count();
-    if answer < quorum && voters().any(|voter| voter.has_other_secret) {
+    let responding = voters().filter(|voter| voter.verified_report(cluster).is_some()).count();
+    if responding < quorum && voters().any(|voter| voter.has_secret_mismatch) {
         // The other nodes may be healthy, so nobody must restore a backup now.
-        return security::apart(patients);
+        return security::secret_mismatch(members);
     }
-    if answer < quorum {
-        let missing = quorum.saturating_sub(answer);
+    if responding < quorum {
+        let missing = quorum.saturating_sub(responding);
         return Severity::Critical.finding(
             "no_majority",
-            format!("no writes: {answer} of {all} voters respond, and a majority is {quorum}"),
+            format!("no writes: {responding} of {all} voters respond, and a majority is {quorum}"),
             format!(
                 "start at least {missing} of the missing nodes, each with its old disk. Until \
-                 then, do not change any data directory. If too many disks are permanently lost or corrupt, {}",
-                rescue(cluster, patients)
+                 then, do not change any data directory. If too many disks are permanently lost or \
+                 corrupt, {}",
+                recovery_advice(cluster, members)
             ),
         );
     }
-    let Some(leader) = leader else { return no_leader(cluster, patients, [all, answer, quorum]) };
+    let Some(leader) = leader else {
+        return no_leader(cluster, members, [all, responding, quorum]);
+    };
     let is_full = |report: &Report| report.state_full && report.role == "leader";
-    if patients.iter().filter_map(|patient| patient.said(cluster)).any(is_full) {
+    if members
+        .iter()
+        .filter_map(|member_report| member_report.verified_report(cluster))
+        .any(is_full)
+    {
         return Severity::Critical.finding(
             "state_full",
             "keys and values have reached state_max_bytes: the leader accepts only deletes, leases \
@@ -273,32 +283,32 @@ fn standing(
             "delete keys; or raise state_max_bytes on all nodes, if they have more memory",
         );
     }
-    match shape {
+    match health {
         None => Severity::Warning.finding(
             "unconfirmed",
             "the queried node is not the leader, so it does not know which members acknowledge \
              writes",
             "query the leader: run bitacora doctor with the URLs of all nodes (--url)",
         ),
-        Some(shape) if !shape.takes_writes() => no_writes(leader, shape),
-        Some(shape) => spare(shape),
+        Some(health) if !health.accepts_writes() => no_writes(leader, health),
+        Some(health) => fault_tolerance(health),
     }
 }
 
 /// A majority responds, but no node leads. There are `all` voters.
 fn no_leader(
     cluster: &str,
-    patients: &[MemberReport],
-    [all, answer, quorum]: [usize; 3],
+    members: &[MemberReport],
+    [all, responding, quorum]: [usize; 3],
 ) -> Finding {
-    let voters = patients.iter().filter(|patient| patient.member.is_voter);
+    let voters = members.iter().filter(|member_report| member_report.member.is_voter);
     let has_lost = |voter: &&MemberReport| {
-        voter.said(cluster).is_some_and(|report| report.lost_entries.is_some())
+        voter.verified_report(cluster).is_some_and(|report| report.lost_entries.is_some())
     };
     let lost = voters.filter(has_lost).count();
-    if answer.saturating_sub(lost) < quorum {
+    if responding.saturating_sub(lost) < quorum {
         // A node that does not respond may be the only one with the last writes.
-        let first = if answer < all {
+        let first = if responding < all {
             "start the missing nodes, each with its old disk, and run the doctor again. Only if \
              they cannot start: "
         } else {
@@ -307,29 +317,32 @@ fn no_leader(
         return Severity::Critical.finding(
             "no_leader",
             format!(
-                "no writes: {answer} of {all} voters respond, but the disks of {lost} have lost \
-                 entries, and a majority of intact disks is needed to elect a leader"
+                "no writes: {responding} of {all} voters respond, but the disks of {lost} have \
+                 lost entries, and a majority of intact disks is needed to elect a leader"
             ),
             format!(
                 "{first}copy every data directory before you change anything. If there is a \
                  newer copy of a node's data, stop the node, put the copy in place and start it. \
                  Otherwise {}",
-                rescue(cluster, patients)
+                recovery_advice(cluster, members)
             ),
         );
     }
     Severity::Critical.finding(
         "no_leader",
-        format!("no writes: {answer} of {all} voters respond, but there is no leader"),
+        format!("no writes: {responding} of {all} voters respond, but there is no leader"),
         "wait a few seconds for an election. If there is still no leader, the nodes cannot \
          reach each other: compare GET /v1/cluster?forward=false of all nodes",
     )
 }
 
 /// How to start a new cluster with the newest data that is left.
-fn rescue(cluster: &str, patients: &[MemberReport]) -> String {
-    let left = patients.iter().filter_map(|patient| Some((patient, patient.said(cluster)?)));
-    let newest = left.max_by_key(|(_, said)| (said.lost_entries.is_none(), said.applied_index));
+fn recovery_advice(cluster: &str, members: &[MemberReport]) -> String {
+    let left = members
+        .iter()
+        .filter_map(|member_report| Some((member_report, member_report.verified_report(cluster)?)));
+    let newest =
+        left.max_by_key(|(_, report)| (report.lost_entries.is_none(), report.applied_index));
     let Some((MemberReport { member, .. }, _)) = newest else {
         return "restore your last backup: `bitacora restore FILE --data-dir NEW-DIRECTORY/node1`"
             .into();
@@ -343,18 +356,18 @@ fn rescue(cluster: &str, patients: &[MemberReport]) -> String {
 }
 
 /// A majority responds, but the cluster accepts no writes.
-fn no_writes(leader: &NodeName, shape: &ClusterHealth) -> Finding {
-    let ClusterHealth { well, quorum, .. } = shape;
-    let what = if shape.well < shape.quorum {
-        let all = shape.voters.len();
+fn no_writes(leader: &NodeName, health: &ClusterHealth) -> Finding {
+    let ClusterHealth { healthy_voters: well, quorum, .. } = health;
+    let what = if health.healthy_voters < health.quorum {
+        let all = health.voters.len();
         format!(
             "no writes: {well} of {all} voters acknowledge writes, are up to date and have disk \
              space, and a majority is {quorum}"
         )
     } else {
         format!(
-            "no writes: {leader} is the leader and is low on disk space; writes resume when another \
-             node leads"
+            "no writes: {leader} is the leader and is low on disk space; writes resume when \
+             another node leads"
         )
     };
     let next = "follow the findings for the individual nodes; writes resume automatically when \
@@ -363,9 +376,9 @@ fn no_writes(leader: &NodeName, shape: &ClusterHealth) -> Finding {
 }
 
 /// How many failures a working cluster can tolerate.
-fn spare(shape: &ClusterHealth) -> Finding {
-    let (all, well, quorum) = (shape.voters.len(), shape.well, shape.quorum);
-    match shape.may_fail() {
+fn fault_tolerance(health: &ClusterHealth) -> Finding {
+    let (all, well, quorum) = (health.voters.len(), health.healthy_voters, health.quorum);
+    match health.failure_tolerance() {
         0 if all == 1 => Severity::Warning.finding(
             "alone",
             "there is only one voter; if it fails, the cluster stops",
@@ -374,28 +387,31 @@ fn spare(shape: &ClusterHealth) -> Finding {
         ),
         0 if well == all => Severity::Warning.finding(
             "no_fault_tolerance",
-            format!("the cluster cannot tolerate a failure: all {all} voters are healthy, and all are needed"),
+            format!(
+                "the cluster cannot tolerate a failure: all {all} voters are healthy, and all \
+                     are needed"
+            ),
             "add one more voter to tolerate one failure",
         ),
         0 => Severity::Warning.finding(
             "no_fault_tolerance",
             format!(
-                "the cluster cannot tolerate a failure: {well} of {all} voters are healthy, and a majority is \
-                 {quorum}"
+                "the cluster cannot tolerate a failure: {well} of {all} voters are healthy, and a \
+                 majority is {quorum}"
             ),
             "do not restart a healthy node; first repair the node that is missing or behind",
         ),
-        spare => Severity::Ok.finding(
+        fault_tolerance => Severity::Ok.finding(
             "fault_tolerance",
-            format!("the cluster can tolerate the failure of {spare} of {all} voters"),
+            format!("the cluster can tolerate the failure of {fault_tolerance} of {all} voters"),
             "nothing to do",
         ),
     }
 }
 
-fn even_voters(case: &DiagnosisInput<'_>) -> Option<Finding> {
-    let all = case.patients.iter().filter(|patient| patient.member.is_voter).count();
-    if !case.takes_writes || all < 2 || !all.is_multiple_of(2) {
+fn even_voters(input: &DiagnosisInput<'_>) -> Option<Finding> {
+    let all = input.members.iter().filter(|member_report| member_report.member.is_voter).count();
+    if !input.accepts_writes || all < 2 || !all.is_multiple_of(2) {
         return None;
     }
     let (fewer, survived) = (all.saturating_sub(1), all / 2 - 1);
@@ -409,8 +425,11 @@ fn even_voters(case: &DiagnosisInput<'_>) -> Option<Finding> {
     ))
 }
 
-fn versions(case: &DiagnosisInput<'_>) -> Option<Finding> {
-    let reports = case.patients.iter().filter_map(|patient| patient.said(case.cluster));
+fn versions(input: &DiagnosisInput<'_>) -> Option<Finding> {
+    let reports = input
+        .members
+        .iter()
+        .filter_map(|member_report| member_report.verified_report(input.cluster));
     let mut versions: Vec<_> = reports.map(|report| report.version.as_str()).collect();
     versions.sort_unstable();
     versions.dedup();
@@ -436,7 +455,7 @@ mod tests {
         text.parse().unwrap()
     }
 
-    fn patient(name: &str) -> MemberReport {
+    fn member_report(name: &str) -> MemberReport {
         let node = RaftId::new(name.trim_start_matches('n').parse().unwrap());
         let url: bitacora_types::NodeUrl = format!("http://{name}:5000").parse().unwrap();
         let report = Report {
@@ -458,194 +477,199 @@ mod tests {
             name: name.clone(),
             is_voter: true,
             is_leader: node.get() == 1,
-            heard: Liveness::Alive,
-            silence: Some(Duration::ZERO),
-            room: SpaceLevel::Enough,
+            liveness: Liveness::Alive,
+            since_last_contact: Some(Duration::ZERO),
+            space_level: SpaceLevel::Enough,
             matched: None,
             lag_entries: 0,
             lag: Duration::ZERO,
         };
         MemberReport {
             member: Arc::new(Member { node, name, client_url: url.clone(), url, is_voter: true }),
-            seen: Some(seen),
+            leader_view: Some(seen),
             report: Ok(report),
             round_trip: Duration::from_millis(2),
             clock_ahead_ms: Some(0),
-            has_other_secret: false,
+            has_secret_mismatch: false,
         }
     }
 
     fn three() -> Vec<MemberReport> {
-        ["n1", "n2", "n3"].map(patient).to_vec()
+        ["n1", "n2", "n3"].map(member_report).to_vec()
     }
 
     fn silent() -> Result<Report, String> {
         Err("cannot connect".to_owned())
     }
 
-    fn examined(patients: &[MemberReport]) -> Diagnosis {
-        let found = diagnose(CLUSTER, Some(&name("n1")), patients);
+    fn diagnosis(members: &[MemberReport]) -> Diagnosis {
+        let found = diagnose(CLUSTER, Some(&name("n1")), members);
         assert!(found.findings.iter().all(|finding| !finding.next.is_empty()), "DX1: {found:?}");
         found
     }
 
-    fn told(found: &[Finding]) -> Vec<(&'static str, Severity)> {
+    fn summarize(found: &[Finding]) -> Vec<(&'static str, Severity)> {
         found.iter().map(|finding| (finding.code, finding.severity)).collect()
     }
 
-    fn codes(patients: &[MemberReport]) -> Vec<(&'static str, Severity)> {
-        told(&examined(patients).findings)
+    fn codes(members: &[MemberReport]) -> Vec<(&'static str, Severity)> {
+        summarize(&diagnosis(members).findings)
     }
 
     /// Three nodes, the third of which is changed.
     fn with(change: impl FnOnce(&mut MemberReport)) -> Vec<(&'static str, Severity)> {
-        let mut patients = three();
-        change(&mut patients[2]);
-        codes(&patients)
+        let mut members = three();
+        change(&mut members[2]);
+        codes(&members)
     }
 
     /// Three nodes, the third of which reports something else.
-    fn says(change: impl FnOnce(&mut Report)) -> Vec<(&'static str, Severity)> {
-        with(|patient| change(patient.report.as_mut().unwrap()))
+    fn with_report(change: impl FnOnce(&mut Report)) -> Vec<(&'static str, Severity)> {
+        with(|member_report| change(member_report.report.as_mut().unwrap()))
     }
 
     const UNSAFE_NOW: (&str, Severity) = ("no_fault_tolerance", Severity::Warning);
 
     #[test]
     fn options_that_should_be_the_same_are_named_where_they_differ() {
-        let told = |body_max_bytes, heartbeat_interval_ms, election_timeout_min_ms| {
-            let mut patients = three();
+        let summarize = |body_max_bytes, heartbeat_interval_ms, election_timeout_min_ms| {
+            let mut members = three();
             let usual = Options {
                 body_max_bytes: 1000,
                 heartbeat_interval_ms: 50,
                 election_timeout_min_ms: 500,
                 ..Options::default()
             };
-            for patient in &mut patients {
-                patient.report.as_mut().unwrap().options = Some(usual.clone());
+            for member_report in &mut members {
+                member_report.report.as_mut().unwrap().options = Some(usual.clone());
             }
             let other =
                 Options { body_max_bytes, heartbeat_interval_ms, election_timeout_min_ms, ..usual };
-            patients[1].report.as_mut().unwrap().options = Some(other);
-            let found = examined(&patients).findings;
+            members[1].report.as_mut().unwrap().options = Some(other);
+            let found = diagnosis(&members).findings;
             found.into_iter().map(|finding| (finding.code, finding.what)).collect::<Vec<_>>()
         };
         let well = "fault_tolerance";
-        assert_eq!(told(1000, 20, 150).iter().map(|it| it.0).collect::<Vec<_>>(), [well]);
-        let large = &told(8000, 50, 500)[0];
+        assert_eq!(summarize(1000, 20, 150).iter().map(|it| it.0).collect::<Vec<_>>(), [well]);
+        let large = &summarize(8000, 50, 500)[0];
         assert_eq!(large.0, "body_limits");
         assert!(large.1.starts_with("n2 accepts bodies of up to 8000 bytes from clients, n"));
-        let slow = &told(1000, 250, 2000)[0];
+        let slow = &summarize(1000, 250, 2000)[0];
         assert_eq!(slow.0, "times");
         assert!(slow.1.starts_with("n2 sends heartbeats every 250 ms when it leads, but n"));
-        assert_eq!(told(1000, 10, 100)[0].0, "times", "n2 waits too short a time for the others");
-        let mut patients = three();
-        for (patient, limit) in patients.iter_mut().zip(["7", "7", "9"]) {
-            let options = patient.report.as_mut().unwrap().options.get_or_insert_default();
+        assert_eq!(
+            summarize(1000, 10, 100)[0].0,
+            "times",
+            "n2 waits too short a time for the others"
+        );
+        let mut members = three();
+        for (member_report, limit) in members.iter_mut().zip(["7", "7", "9"]) {
+            let options = member_report.report.as_mut().unwrap().options.get_or_insert_default();
             options.election_timeout_min_ms = 500;
             options.of_leader = [("state_max_bytes".to_owned(), limit.to_owned())].into();
         }
-        let found = examined(&patients).findings;
+        let found = diagnosis(&members).findings;
         assert_eq!(found[0].what, "state_max_bytes is 7 at n1, but 9 at n3");
     }
 
     #[test]
-    fn before_the_cluster_has_begun_the_doctor_says_what_is_missing_and_speaks_of_no_backup() {
-        let found = not_founded("n3 at http://n3:5000 has no identity yet");
-        assert_eq!(told(&found.findings), [("not_founded", Severity::Critical)]);
+    fn before_bootstrap_the_doctor_reports_what_is_missing_and_suggests_no_backup() {
+        let found = not_bootstrapped("n3 at http://n3:5000 has no identity yet");
+        assert_eq!(summarize(&found.findings), [("not_founded", Severity::Critical)]);
         assert!(found.findings[0].what.ends_with("n3 at http://n3:5000 has no identity yet"));
         assert!(!found.findings[0].next.contains("backup"));
     }
 
     #[test]
-    fn three_nodes_that_are_well_may_lose_one() {
+    fn three_healthy_nodes_tolerate_one_failure() {
         assert_eq!(codes(&three()), [("fault_tolerance", Severity::Ok)]);
     }
 
     #[test]
-    fn two_voters_that_are_well_need_a_third_and_no_repair() {
-        let found = examined(&three()[..2]);
-        assert_eq!(told(&found.findings)[0], UNSAFE_NOW);
+    fn two_healthy_voters_need_a_third_and_no_repair() {
+        let found = diagnosis(&three()[..2]);
+        assert_eq!(summarize(&found.findings)[0], UNSAFE_NOW);
         assert_eq!(found.findings[0].next, "add one more voter to tolerate one failure");
     }
 
     #[test]
     fn disks_that_lost_entries_are_named_and_not_the_network() {
-        let mut patients = three();
-        let lose = |patient: &mut MemberReport| {
-            patient.report.as_mut().unwrap().lost_entries = Some("it has lost entries".to_owned());
+        let mut members = three();
+        let lose = |member_report: &mut MemberReport| {
+            member_report.report.as_mut().unwrap().lost_entries =
+                Some("it has lost entries".to_owned());
         };
-        lose(&mut patients[1]);
+        lose(&mut members[1]);
         let lost = ("entries_lost", Severity::Warning);
-        assert!(codes(&patients).contains(&lost));
-        lose(&mut patients[2]);
-        let found = diagnose(CLUSTER, None, &patients).findings;
-        assert_eq!(told(&found), [("no_leader", Severity::Critical), lost, lost]);
+        assert!(codes(&members).contains(&lost));
+        lose(&mut members[2]);
+        let found = diagnose(CLUSTER, None, &members).findings;
+        assert_eq!(summarize(&found), [("no_leader", Severity::Critical), lost, lost]);
         assert!(found[0].next.starts_with("copy every data directory before"), "{found:?}");
     }
 
     #[test]
     fn a_missing_node_is_to_be_started_before_the_data_of_another_one_is_restored() {
-        let mut patients = three();
-        patients[0].report.as_mut().unwrap().lost_entries = Some("it has lost entries".to_owned());
-        patients[1].report = silent();
-        let found = diagnose(CLUSTER, None, &patients).findings;
-        assert_eq!(told(&found)[0], ("no_leader", Severity::Critical));
+        let mut members = three();
+        members[0].report.as_mut().unwrap().lost_entries = Some("it has lost entries".to_owned());
+        members[1].report = silent();
+        let found = diagnose(CLUSTER, None, &members).findings;
+        assert_eq!(summarize(&found)[0], ("no_leader", Severity::Critical));
         assert!(found[0].next.starts_with("start the missing nodes"), "{found:?}");
     }
 
     #[test]
-    fn a_silent_node_leaves_nothing_to_spare_and_two_stop_the_writes_dx2() {
-        let mut patients = three();
-        patients[2].report = silent();
-        assert_eq!(codes(&patients), [UNSAFE_NOW, ("silent", Severity::Warning)]);
-        patients[1].report = silent();
-        assert_eq!(codes(&patients)[0], ("no_majority", Severity::Critical));
+    fn an_unreachable_node_leaves_no_fault_tolerance_and_two_stop_writes_dx2() {
+        let mut members = three();
+        members[2].report = silent();
+        assert_eq!(codes(&members), [UNSAFE_NOW, ("silent", Severity::Warning)]);
+        members[1].report = silent();
+        assert_eq!(codes(&members)[0], ("no_majority", Severity::Critical));
     }
 
     #[test]
-    fn a_node_that_answers_http_and_acknowledges_nothing_is_no_spare_dx2() {
-        let mut patients = three();
+    fn a_node_that_serves_http_but_acknowledges_nothing_is_unhealthy_dx2() {
+        let mut members = three();
         for silence in [None, Some(Duration::from_secs(9))] {
-            let seen = patients[2].seen.as_mut().unwrap();
-            (seen.heard, seen.silence) = (Liveness::Suspect, silence);
-            assert_eq!(codes(&patients), [UNSAFE_NOW, ("unheard", Severity::Warning)]);
+            let seen = members[2].leader_view.as_mut().unwrap();
+            (seen.liveness, seen.since_last_contact) = (Liveness::Suspect, silence);
+            assert_eq!(codes(&members), [UNSAFE_NOW, ("unheard", Severity::Warning)]);
         }
-        let unheard = examined(&patients).findings.pop().unwrap();
+        let unheard = diagnosis(&members).findings.pop().unwrap();
         assert!(unheard.what.contains("has acknowledged nothing to the leader for 9000 ms"));
     }
 
     #[test]
-    fn who_cannot_tell_what_is_acknowledged_does_not_say_that_a_node_may_fail_dx2() {
-        let mut patients = three();
-        for patient in &mut patients {
-            patient.seen = None;
+    fn a_non_leader_does_not_report_fault_tolerance_dx2() {
+        let mut members = three();
+        for member_report in &mut members {
+            member_report.leader_view = None;
         }
-        assert_eq!(codes(&patients), [("unconfirmed", Severity::Warning)]);
-        assert_eq!(examined(&patients).may_fail, None);
+        assert_eq!(codes(&members), [("unconfirmed", Severity::Warning)]);
+        assert_eq!(diagnosis(&members).fault_tolerance, None);
     }
 
     #[test]
-    fn a_stranger_at_a_members_address_is_a_missing_voter_dx2() {
+    fn a_wrong_node_at_a_members_address_is_a_missing_voter_dx2() {
         let strange: [fn(&mut Report); 3] = [
             |report| report.cluster_id = Some("another".to_owned()),
             |report| report.node = "n9".to_owned(),
             |report| report.raft_id = Some(9),
         ];
         for change in strange {
-            assert_eq!(says(change), [("wrong_node", Severity::Critical), UNSAFE_NOW]);
+            assert_eq!(with_report(change), [("wrong_node", Severity::Critical), UNSAFE_NOW]);
         }
-        let mut patients = three();
-        for patient in &mut patients[1..] {
-            patient.report.as_mut().unwrap().cluster_id = None;
+        let mut members = three();
+        for member_report in &mut members[1..] {
+            member_report.report.as_mut().unwrap().cluster_id = None;
         }
-        assert_eq!(codes(&patients)[0], ("no_majority", Severity::Critical));
+        assert_eq!(codes(&members)[0], ("no_majority", Severity::Critical));
     }
 
     #[test]
-    fn a_voter_without_its_disk_or_still_starting_is_missing_and_no_stranger() {
+    fn an_empty_or_starting_voter_is_missing_but_not_a_wrong_node() {
         let waits = |why: &'static str| {
-            says(|report| {
+            with_report(|report| {
                 (report.cluster_id, report.raft_id) = (None, None);
                 report.waiting_for = Some(why.to_owned());
             })
@@ -657,24 +681,24 @@ mod tests {
 
     #[test]
     fn a_voter_whose_node_comes_back_under_a_new_id_is_missing_until_that_one_votes() {
-        let mut patients = three();
-        let mut anew = patient("n3");
-        let member = Arc::make_mut(&mut anew.member);
+        let mut members = three();
+        let mut rejoined = member_report("n3");
+        let member = Arc::make_mut(&mut rejoined.member);
         (member.node, member.is_voter) = (RaftId::new(4), false);
-        anew.seen.as_mut().unwrap().is_voter = false;
-        anew.report.as_mut().unwrap().raft_id = Some(4);
-        patients[2].report = anew.report.clone();
-        patients.push(anew);
-        assert_eq!(codes(&patients), [UNSAFE_NOW, ("rejoins", Severity::Warning)]);
+        rejoined.leader_view.as_mut().unwrap().is_voter = false;
+        rejoined.report.as_mut().unwrap().raft_id = Some(4);
+        members[2].report = rejoined.report.clone();
+        members.push(rejoined);
+        assert_eq!(codes(&members), [UNSAFE_NOW, ("rejoins", Severity::Warning)]);
     }
 
     #[test]
-    fn a_node_with_another_secret_says_so_and_speaks_of_no_backup() {
-        let mut patients = three();
-        for patient in &mut patients[..2] {
-            (patient.report, patient.has_other_secret) = (silent(), true);
+    fn a_secret_mismatch_is_reported_without_suggesting_a_restore() {
+        let mut members = three();
+        for member_report in &mut members[..2] {
+            (member_report.report, member_report.has_secret_mismatch) = (silent(), true);
         }
-        let found = diagnose(CLUSTER, None, &patients).findings;
+        let found = diagnose(CLUSTER, None, &members).findings;
         assert_eq!(found[0].code, "other_secret");
         assert!(
             found.iter().all(|one| !one.next.contains("restore") && !one.next.contains("disk"))
@@ -687,13 +711,13 @@ mod tests {
             let texts: Vec<_> = found.findings.iter().map(|one| one.next.as_str()).collect();
             texts.join("\n")
         };
-        let mut patients = three();
-        patients[0].report.as_mut().unwrap().set_aside_bytes = 1;
-        patients[2].report = silent();
-        assert!(advice(&examined(&patients)).contains("empty data directory"));
-        let leaderless = diagnose(CLUSTER, None, &patients);
-        patients[1].report = silent();
-        for found in [leaderless, examined(&patients)] {
+        let mut members = three();
+        members[0].report.as_mut().unwrap().set_aside_bytes = 1;
+        members[2].report = silent();
+        assert!(advice(&diagnosis(&members)).contains("empty data directory"));
+        let leaderless = diagnose(CLUSTER, None, &members);
+        members[1].report = silent();
+        for found in [leaderless, diagnosis(&members)] {
             let advice = advice(&found);
             assert!(!advice.contains("empty") && !advice.contains("remove"), "{advice}");
             assert!(advice.contains("with its old disk"), "{advice}");
@@ -702,14 +726,14 @@ mod tests {
 
     #[test]
     fn without_a_majority_the_commands_that_save_the_newest_data_are_complete() {
-        let mut patients = ["n1", "n2", "n3", "n4", "n5"].map(patient);
-        for (patient, applied) in patients.iter_mut().zip([7, 9]) {
-            patient.report.as_mut().unwrap().applied_index = Some(applied);
+        let mut members = ["n1", "n2", "n3", "n4", "n5"].map(member_report);
+        for (member_report, applied) in members.iter_mut().zip([7, 9]) {
+            member_report.report.as_mut().unwrap().applied_index = Some(applied);
         }
-        for lost in &mut patients[2..] {
+        for lost in &mut members[2..] {
             lost.report = silent();
         }
-        let next = &examined(&patients).findings[0].next;
+        let next = &diagnosis(&members).findings[0].next;
         let backup = "`bitacora backup state.bitacora --stale --url http://n2:5000`";
         assert!(next.contains(backup), "{next}");
         let restore = "`bitacora restore state.bitacora --data-dir NEW-DIRECTORY/node1`";
@@ -717,13 +741,13 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_behind_is_no_spare_and_its_cause_is_named() {
+    fn a_lagging_node_is_unhealthy_and_the_cause_is_named() {
         let cause = |change: &dyn Fn(&mut MemberReport)| {
-            let mut patients = three();
-            patients[2].seen.as_mut().unwrap().lag_entries = VOTER_LAG_MAX_ENTRIES + 1;
-            change(&mut patients[2]);
-            let found = examined(&patients).findings;
-            assert!(told(&found).contains(&UNSAFE_NOW), "{found:?}");
+            let mut members = three();
+            members[2].leader_view.as_mut().unwrap().lag_entries = VOTER_LAG_MAX_ENTRIES + 1;
+            change(&mut members[2]);
+            let found = diagnosis(&members).findings;
+            assert!(summarize(&found).contains(&UNSAFE_NOW), "{found:?}");
             found.into_iter().find(|finding| finding.code == "behind").unwrap().what
         };
         let disk = cause(&|one| one.report.as_mut().unwrap().sync_usual_ms = Some(50.0));
@@ -736,15 +760,15 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_takes_a_snapshot_over_is_behind_for_that_reason_and_says_how_far_it_is() {
+    fn a_node_that_installs_a_snapshot_reports_its_progress() {
         let what = |received, decoded| {
-            let mut patients = three();
-            patients[2].seen.as_mut().unwrap().lag_entries = VOTER_LAG_MAX_ENTRIES + 1;
+            let mut members = three();
+            members[2].leader_view.as_mut().unwrap().lag_entries = VOTER_LAG_MAX_ENTRIES + 1;
             let (total, upto) = (4 << 30, 9);
-            let snapshot = Transfer { upto, total, received, decoded };
-            patients[2].report.as_mut().unwrap().snapshot = Some(snapshot);
-            let found = examined(&patients).findings;
-            assert_eq!(told(&found), [UNSAFE_NOW, ("snapshot", Severity::Warning)]);
+            let snapshot = SnapshotProgress { upto, total, received, decoded };
+            members[2].report.as_mut().unwrap().snapshot = Some(snapshot);
+            let found = diagnosis(&members).findings;
+            assert_eq!(summarize(&found), [UNSAFE_NOW, ("snapshot", Severity::Warning)]);
             found[1].what.clone()
         };
         assert!(what(1 << 30, 0).ends_with("a snapshot: 1024 of 4096 MiB have arrived"));
@@ -752,71 +776,73 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_is_no_spare_and_two_or_the_leaders_own_stop_the_writes() {
+    fn a_full_disk_is_unhealthy_and_two_or_the_leaders_own_stop_writes() {
         let full = |at: &[usize]| {
-            let mut patients = three();
+            let mut members = three();
             for at in at {
-                patients[*at].report.as_mut().unwrap().disk_full = true;
+                members[*at].report.as_mut().unwrap().disk_full = true;
             }
-            examined(&patients)
+            diagnosis(&members)
         };
         let one = full(&[2]);
-        assert_eq!((one.takes_writes, one.may_fail), (true, Some(0)));
-        assert_eq!(told(&one.findings), [("disk_full", Severity::Critical), UNSAFE_NOW]);
+        assert_eq!((one.accepts_writes, one.fault_tolerance), (true, Some(0)));
+        assert_eq!(summarize(&one.findings), [("disk_full", Severity::Critical), UNSAFE_NOW]);
         for stopped in [full(&[1, 2]), full(&[0])] {
-            assert_eq!((stopped.takes_writes, stopped.may_fail), (false, None));
+            assert_eq!((stopped.accepts_writes, stopped.fault_tolerance), (false, None));
             assert_eq!(stopped.findings[0].code, "no_writes");
         }
     }
 
     #[test]
-    fn disks_clocks_versions_and_faults_are_looked_at() {
+    fn disks_clocks_versions_and_faults_are_checked() {
         let warned = |code| (code, Severity::Warning);
         let space = |size: u64, free: u64| {
-            says(|said| {
+            with_report(|said| {
                 said.disk_size_bytes = Some(size << 30);
                 said.disk_free_bytes = Some(free << 30);
             })
         };
         assert!(space(100, 9).contains(&warned("disk_space")));
         assert!(!space(250, 24).contains(&warned("disk_space")), "a share of a large disk is much");
-        assert!(says(|said| said.sync_usual_ms = Some(50.0)).contains(&warned("slow_disk")));
-        assert!(says(|said| said.runtime_late_p95_ms = Some(50.0)).contains(&warned("cpu")));
-        let once = says(|said| said.runtime_late_worst_ms = Some(1_000.0));
+        assert!(with_report(|said| said.sync_usual_ms = Some(50.0)).contains(&warned("slow_disk")));
+        assert!(with_report(|said| said.runtime_late_p95_ms = Some(50.0)).contains(&warned("cpu")));
+        let once = with_report(|said| said.runtime_late_worst_ms = Some(1_000.0));
         assert!(!once.contains(&warned("cpu")), "one late timer is no lack of CPU");
         assert!(with(|one| one.clock_ahead_ms = Some(-1_500)).contains(&warned("clock")));
         assert!(!with(|one| one.clock_ahead_ms = Some(900)).contains(&warned("clock")));
-        assert!(says(|said| said.version = "1.1.0".to_owned()).contains(&warned("versions")));
-        assert!(says(|said| said.clock_unix_ms = None).contains(&warned("unexamined")));
-        let lab = says(|said| said.faults = Some(Vec::new()));
+        assert!(
+            with_report(|said| said.version = "1.1.0".to_owned()).contains(&warned("versions"))
+        );
+        assert!(with_report(|said| said.clock_unix_ms = None).contains(&warned("unexamined")));
+        let lab = with_report(|said| said.faults = Some(Vec::new()));
         assert!(lab.contains(&("fault_lab", Severity::Note)), "{lab:?}");
     }
 
     #[test]
-    fn a_fault_that_is_played_is_told_with_the_command_that_ends_it() {
-        let mut patients = three();
-        patients[2].report.as_mut().unwrap().faults = Some(vec!["disconnect".to_owned()]);
-        let found = examined(&patients).findings;
+    fn an_injected_fault_is_reported_with_the_command_that_heals_it() {
+        let mut members = three();
+        members[2].report.as_mut().unwrap().faults = Some(vec!["disconnect".to_owned()]);
+        let found = diagnosis(&members).findings;
         let fault = found.into_iter().find(|finding| finding.code == "fault").unwrap();
         assert!(fault.next.contains("bitacora fault heal n3 (DELETE http://n3:5000/v1/faults)"));
     }
 
     #[test]
-    fn without_a_leader_nothing_is_said_of_what_may_fail() {
-        let found = diagnose(CLUSTER, None, &["n1", "n2", "n3", "n4"].map(patient));
-        assert_eq!(told(&found.findings), [("no_leader", Severity::Critical)]);
-        assert_eq!((found.status, found.may_fail), (Severity::Critical, None));
-        assert_eq!(codes(&[patient("n1")]), [("alone", Severity::Warning)]);
+    fn without_a_leader_fault_tolerance_is_not_reported() {
+        let found = diagnose(CLUSTER, None, &["n1", "n2", "n3", "n4"].map(member_report));
+        assert_eq!(summarize(&found.findings), [("no_leader", Severity::Critical)]);
+        assert_eq!((found.status, found.fault_tolerance), (Severity::Critical, None));
+        assert_eq!(codes(&[member_report("n1")]), [("alone", Severity::Warning)]);
     }
 
     #[test]
     fn an_even_number_of_voters_is_a_note_and_no_reason_to_worry() {
-        let four = examined(&["n1", "n2", "n3", "n4"].map(patient));
+        let four = diagnosis(&["n1", "n2", "n3", "n4"].map(member_report));
         assert_eq!(four.status, Severity::Ok);
         let even = &four.findings[0];
         assert_eq!((even.code, even.severity), ("even_voters", Severity::Note));
         assert_eq!(even.what, "4 voters survive 1 failure, as 3 do");
-        let two = examined(&["n1", "n2"].map(patient)).findings;
+        let two = diagnosis(&["n1", "n2"].map(member_report)).findings;
         let even = two.iter().find(|finding| finding.code == "even_voters").unwrap();
         assert_eq!(even.what, "2 voters survive 0 failures, as 1 does");
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bitacora_consensus::error::ProposeError;
-use bitacora_state::Forgotten;
+use bitacora_state::HistoryCompacted;
 use bitacora_state::command::Denied;
 use bitacora_state::command::txn::TxnError;
 use bitacora_types::{Index, Key, LeaseId, NodeName, TokenName, names};
@@ -29,12 +29,13 @@ names! {
 
 /// Whether a response to a write with an `Idempotency-Key` comes from the log, so that each leader
 /// gives the same one. Any other response says nothing about an earlier attempt.
-pub const fn is_decided(status: u16) -> bool {
+pub const fn is_definitive_status(status: u16) -> bool {
     matches!(status, 200..300 | 404 | 409 | 412 | 422)
 }
 
 /// Defines the error codes of the API: HTTP status, word and title. `docs/api.md` lists them. A
-/// refusal before the log needs a status that is not definitive ([`is_decided`]), such as 503.
+/// refusal before the log needs a status that is not definitive ([`is_definitive_status`]), such as
+/// 503.
 macro_rules! error_codes {
     ($($code:ident = $status:literal $word:literal $title:literal;)+) => {
         /// An error code of the API.
@@ -120,8 +121,9 @@ error_codes! {
 }
 
 /// What to do after an unknown outcome, if the write has no `Idempotency-Key`.
-pub const READ_FIRST: &str = "Read the key before you send the write again. The write may still be \
-     applied later. Only a write that already had an Idempotency-Key can safely be sent again";
+pub const UNKNOWN_OUTCOME_ADVICE: &str = "Read the key before you send the write again. The write \
+                                          may still be applied later. Only a write that already \
+                                          had an Idempotency-Key can safely be sent again";
 
 /// Why a store operation failed.
 #[derive(Debug, thiserror::Error)]
@@ -144,10 +146,11 @@ pub enum StoreError {
     /// The disk of the leader, or the disks of too many other nodes, have too little space. Nothing
     /// was proposed.
     #[error(
-        "not enough disk space: {short}. Free this much on the file system of the data directory, \
-         but do not delete anything inside the data directory. Then writes resume automatically"
+        "not enough disk space: {shortage}. Free this much on the file system of the data \
+         directory, but do not delete anything inside the data directory. Then writes resume \
+         automatically"
     )]
-    DiskFull { short: Shortage },
+    DiskFull { shortage: DiskShortage },
     /// Nothing was proposed.
     #[error(
         "all keys and values together have reached {max} bytes (state_max_bytes). Delete keys: \
@@ -158,9 +161,9 @@ pub enum StoreError {
     #[error(
         "this request needs the current release on all nodes.{}{}",
         list(" These run an older one: ", .old, "; upgrade them, then try again."),
-        list(" The release of these is not known yet: ", .silent, "; start them, then try again."),
+        list(" The release of these is not known yet: ", .unknown, "; start them, then try again."),
     )]
-    NotUpgraded { old: Vec<NodeName>, silent: Vec<NodeName> },
+    NotUpgraded { old: Vec<NodeName>, unknown: Vec<NodeName> },
     #[error("{0}. Nothing was written")]
     TxnFailed(TxnError),
     #[error("{0}")]
@@ -171,7 +174,7 @@ pub enum StoreError {
         "another write has used this Idempotency-Key. Nothing was written; use a new key for each \
          write, and the same one only to send a write again unchanged"
     )]
-    OtherWrite,
+    WriteIdConflict,
     #[error("the write was cancelled before it arrived. Nothing was written, and nothing will be")]
     WriteCancelled,
     #[error("this node is shutting down; send the request to another node")]
@@ -181,8 +184,11 @@ pub enum StoreError {
          {quorum} (a majority) to {voters}"
     )]
     BadAcks { wanted: u64, quorum: usize, voters: usize },
-    #[error("the write was proposed, but its outcome was not known in time: {why}. {READ_FIRST}")]
-    Unknown { why: String },
+    #[error(
+        "the write was proposed, but its outcome was not known in time: {reason}. \
+         {UNKNOWN_OUTCOME_ADVICE}"
+    )]
+    OutcomeUnknown { reason: String },
     #[error(
         "the write is applied and on the disks of a majority, but not yet on as many disks as \
          acks= requires; do not send it again"
@@ -192,10 +198,10 @@ pub enum StoreError {
         receipt: Box<Receipt>,
     },
     #[error(
-        "the read could not be confirmed in time: {why}; try again, or use consistency=stale if \
+        "the read could not be confirmed in time: {reason}; try again, or use consistency=stale if \
          old data is good enough"
     )]
-    ReadTimeout { why: String },
+    ReadTimeout { reason: String },
     #[error(
         "this node has not applied index {wanted} yet (last applied: {}); try another node, or use \
          a longer timeout=",
@@ -212,8 +218,8 @@ pub enum StoreError {
     #[error(
         "the precondition{} does not hold: {}. Nothing was written; read the key before you \
          try again",
-        .operation.map_or_else(String::new, |place| format!(" of operation {place}")),
-        show(.actual.as_ref())
+        .operation.map_or_else(String::new, |position| format!(" of operation {position}")),
+        describe_last_change(.actual.as_ref())
     )]
     PreconditionFailed {
         /// Which operation of a batch, from 1.
@@ -224,10 +230,11 @@ pub enum StoreError {
     #[error("there is no lease {0}; it has expired or was revoked, and its keys are gone")]
     NoSuchLease(LeaseId),
     #[error(
-        "{} has the lock. To wait longer, use a longer timeout=, or retry. With lease= you keep your position in the queue",
-        .by.text()
+        "{} has the lock. To wait longer, use a longer timeout=, or retry. With lease= you keep \
+         your position in the queue",
+        .holder.to_string_lossy()
     )]
-    LockTaken { by: Key },
+    LockTaken { holder: Key },
     #[error("there is no such key")]
     KeyNotFound,
     #[error(
@@ -241,19 +248,19 @@ pub enum StoreError {
     )]
     ChangesForgotten { first: Index },
     /// A bug or a failing disk.
-    #[error("internal error: {why}. Check this node's log output")]
-    Internal { why: String },
+    #[error("internal error: {reason}. Check this node's log output")]
+    Internal { reason: String },
 }
 
 /// The nodes that have too little disk space.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Shortage(pub Arc<[(NodeName, DiskSpace)]>);
+pub struct DiskShortage(pub Arc<[(NodeName, DiskSpace)]>);
 
-impl fmt::Display for Shortage {
+impl fmt::Display for DiskShortage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (place, (node, disk)) in self.0.iter().enumerate() {
-            let comma = if place == 0 { "" } else { ", " };
-            let [free, reserve, missing] = [disk.free, disk.reserve, disk.missing()].map(mib);
+        for (position, (node, disk)) in self.0.iter().enumerate() {
+            let comma = if position == 0 { "" } else { ", " };
+            let [free, reserve, missing] = [disk.free, disk.reserve, disk.missing_bytes()].map(mib);
             write!(
                 f,
                 "{comma}{node} has {free} MiB free and needs {missing} MiB more ({reserve} MiB are \
@@ -275,7 +282,7 @@ fn list(before: &str, names: &[NodeName], after: &str) -> String {
     if names.is_empty() { String::new() } else { format!("{before}{}{after}", names.join(", ")) }
 }
 
-fn show(index: Option<&Index>) -> String {
+fn describe_last_change(index: Option<&Index>) -> String {
     index.map_or_else(
         || "the key does not exist".to_owned(),
         |i| format!("the key was last changed at index {i}"),
@@ -286,24 +293,28 @@ impl From<ProposeError> for StoreError {
     fn from(error: ProposeError) -> Self {
         match error {
             ProposeError::DiskFull(node, space) => {
-                Self::DiskFull { short: Shortage([(node, space)].into()) }
+                Self::DiskFull { shortage: DiskShortage([(node, space)].into()) }
             }
             ProposeError::NotProposed(_) => Self::NotLeader,
-            ProposeError::NotUpgraded { old, silent } => Self::NotUpgraded { old, silent },
-            ProposeError::Unknown(why) | ProposeError::Stopped(why) => Self::Unknown { why },
+            ProposeError::NotUpgraded { outdated: old, unresponsive: unknown } => {
+                Self::NotUpgraded { old, unknown }
+            }
+            ProposeError::Unknown(reason) | ProposeError::Stopped(reason) => {
+                Self::OutcomeUnknown { reason }
+            }
         }
     }
 }
 
-impl From<Forgotten> for StoreError {
-    fn from(Forgotten { complete_from: first }: Forgotten) -> Self {
+impl From<HistoryCompacted> for StoreError {
+    fn from(HistoryCompacted { complete_from: first }: HistoryCompacted) -> Self {
         Self::ChangesForgotten { first }
     }
 }
 
 impl StoreError {
     /// The code, the outcome of the write, and after how many milliseconds to try again.
-    const fn meaning(&self) -> (ErrorCode, WriteOutcome, Option<u64>) {
+    const fn classify(&self) -> (ErrorCode, WriteOutcome, Option<u64>) {
         use WriteOutcome::{Applied, NotApplied, Unknown};
         match self {
             Self::NoLeader => (ErrorCode::NoLeader, NotApplied, Some(1000)),
@@ -321,10 +332,12 @@ impl StoreError {
                 (ErrorCode::KeyNotFound, NotApplied, None)
             }
             Self::TxnFailed(_) => (ErrorCode::TxnFailed, NotApplied, None),
-            Self::NotAllowed(Denied::Ended) => (ErrorCode::TokenNeeded, NotApplied, None),
+            Self::NotAllowed(Denied::ExpiredOrRevoked) => {
+                (ErrorCode::TokenNeeded, NotApplied, None)
+            }
             Self::NotAllowed(_) => (ErrorCode::NotAllowed, NotApplied, None),
             Self::NoSuchToken(_) => (ErrorCode::TokenNotFound, NotApplied, None),
-            Self::OtherWrite => (ErrorCode::OtherWrite, NotApplied, None),
+            Self::WriteIdConflict => (ErrorCode::OtherWrite, NotApplied, None),
             Self::WriteCancelled => (ErrorCode::WriteCancelled, NotApplied, None),
             Self::Stale { .. } => (ErrorCode::NotReady, NotApplied, None),
             Self::BadAcks { .. } => (ErrorCode::BadAcks, NotApplied, None),
@@ -335,7 +348,7 @@ impl StoreError {
             Self::ReadTimeout { .. } | Self::Behind { .. } => {
                 (ErrorCode::Timeout, NotApplied, None)
             }
-            Self::Unknown { .. } => (ErrorCode::Timeout, Unknown, None),
+            Self::OutcomeUnknown { .. } => (ErrorCode::Timeout, Unknown, None),
             Self::AcksMissing { .. } => (ErrorCode::Timeout, Applied, None),
             Self::Internal { .. } => (ErrorCode::Internal, Unknown, None),
         }
@@ -343,16 +356,16 @@ impl StoreError {
 
     /// The machine-readable reason.
     pub const fn code(&self) -> ErrorCode {
-        self.meaning().0
+        self.classify().0
     }
 
     /// The outcome of the write, if the request was one.
     pub const fn outcome(&self) -> WriteOutcome {
-        self.meaning().1
+        self.classify().1
     }
 
     /// How long the client should wait before it tries again.
     pub fn retry_after(&self) -> Option<Duration> {
-        self.meaning().2.map(Duration::from_millis)
+        self.classify().2.map(Duration::from_millis)
     }
 }

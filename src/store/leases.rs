@@ -19,41 +19,42 @@ use bitacora_os::{LockGuard, lock};
 use bitacora_state::command::Command;
 use bitacora_state::command::txn::TxnOp;
 use bitacora_state::{Lease, StateView};
-use bitacora_tasks::{OnError, Stop, Tasks};
+use bitacora_tasks::{OnError, StopToken, Tasks};
 use bitacora_types::{Index, Key, LeaseId, Term};
 
 use super::{Role, Store, StoreError};
 
 /// How often the leader checks for expired leases.
-const LOOK: Duration = Duration::from_millis(100);
-/// How much time counts from one poll to the next, besides a heartbeat interval: [`LOOK`] and a
-/// little more. If the responses of a majority are further apart, this node was cut off or suspended,
-/// and clients could not reach it (EL1).
-const STEP_MAX: Duration = Duration::from_millis(150);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How much time counts from one poll to the next, besides a heartbeat interval: [`POLL_INTERVAL`]
+/// and a little more. If the responses of a majority are further apart, this node was cut off or
+/// suspended, and clients could not reach it (EL1).
+const CLOCK_STEP_MAX: Duration = Duration::from_millis(150);
 /// Maximum new leases that get a deadline in one poll. More would delay other work.
-const NEW_MAX: usize = 10_000;
-/// How many leases are revoked in one entry, and about how many keys. While it is applied, other requests
-/// wait.
-const ENDING_MAX: usize = 256;
-const ENDING_KEYS_MAX: u32 = 10_000;
+const NEW_LEASES_PER_POLL_MAX: usize = 10_000;
+/// How many leases are revoked in one entry, and about how many keys. While it is applied, other
+/// requests wait.
+const EXPIRY_BATCH_MAX: usize = 256;
+const EXPIRY_BATCH_KEYS_MAX: u32 = 10_000;
 /// Maximum time to wait until a revocation is committed.
-const PROPOSED_FOR: Duration = Duration::from_secs(5);
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The deadlines of all leases.
 #[derive(Debug, Default)]
-pub(super) struct Deadlines {
+pub(super) struct LeaseDeadlines {
     /// The term for which they count.
     term: Term,
-    /// When this node sent the newest message that a majority has acknowledged, on its monotonic clock.
-    answered: Duration,
+    /// When this node sent the newest message that a majority has acknowledged, on its monotonic
+    /// clock.
+    quorum_contact: Duration,
     /// The clock of the deadlines: how long this node has led a majority.
-    led: Duration,
+    leader_time: Duration,
     /// The newest lease that has got a deadline.
     newest: Option<(Index, LeaseId)>,
-    of: BTreeMap<LeaseId, Deadline>,
-    in_order: BTreeSet<(Duration, LeaseId)>,
+    by_id: BTreeMap<LeaseId, Deadline>,
+    by_deadline: BTreeSet<(Duration, LeaseId)>,
     /// Leases that this leader has proposed to revoke (EL2), each with the index of its grant.
-    ending: BTreeMap<LeaseId, Index>,
+    expiring: BTreeMap<LeaseId, Index>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -62,86 +63,98 @@ struct Deadline {
     granted: Index,
 }
 
-impl Deadlines {
-    /// Gives each new lease its TTL: all of them in a new term. The last contact with a majority must be later than the
-    /// requests for the leases in `view`. Otherwise these leases would expire early.
-    fn look(&mut self, view: &StateView, term: Term, answered: Duration, heartbeat: Duration) {
+impl LeaseDeadlines {
+    /// Gives each new lease its TTL: all of them in a new term. The last contact with a majority
+    /// must be later than the requests for the leases in `view`. Otherwise these leases would
+    /// expire early.
+    fn advance(
+        &mut self,
+        view: &StateView,
+        term: Term,
+        quorum_contact: Duration,
+        heartbeat: Duration,
+    ) {
         if term != self.term {
-            self.forget();
+            self.clear();
             // What was proposed in an earlier term is decided before a leader serves reads.
-            self.ending.clear();
+            self.expiring.clear();
         }
-        let step = answered.saturating_sub(self.answered).min(heartbeat.saturating_add(STEP_MAX));
-        (self.term, self.led) = (term, self.led.saturating_add(step));
+        let step = quorum_contact
+            .saturating_sub(self.quorum_contact)
+            .min(heartbeat.saturating_add(CLOCK_STEP_MAX));
+        (self.term, self.leader_time) = (term, self.leader_time.saturating_add(step));
         // After a change of the voters, the response of a majority may be an older one.
-        self.answered = self.answered.max(answered);
-        for (id, lease) in view.leases_after(self.newest).take(NEW_MAX) {
+        self.quorum_contact = self.quorum_contact.max(quorum_contact);
+        for (id, lease) in view.leases_granted_after(self.newest).take(NEW_LEASES_PER_POLL_MAX) {
             self.newest = Some((lease.granted, id));
-            if !self.is_ending(id, lease) {
+            if !self.is_expiring(id, lease) {
                 self.set(id, lease.granted, Duration::from_millis(lease.ttl_ms));
             }
         }
         // Leases that clients have revoked are dropped before their deadline.
-        if self.of.len() > view.leases_len().saturating_mul(2).saturating_add(NEW_MAX) {
-            let is_there = |id: &LeaseId, deadline: &Deadline| {
+        if self.by_id.len()
+            > view.leases_len().saturating_mul(2).saturating_add(NEW_LEASES_PER_POLL_MAX)
+        {
+            let exists = |id: &LeaseId, deadline: &Deadline| {
                 view.lease(*id).is_some_and(|lease| lease.granted == deadline.granted)
             };
-            self.of.retain(|id, deadline| is_there(id, deadline));
-            self.in_order = self.of.iter().map(|(id, deadline)| (deadline.at, *id)).collect();
+            self.by_id.retain(|id, deadline| exists(id, deadline));
+            self.by_deadline = self.by_id.iter().map(|(id, deadline)| (deadline.at, *id)).collect();
         }
     }
 
-    fn forget(&mut self) {
+    fn clear(&mut self) {
         self.newest = None;
-        self.of.clear();
-        self.in_order.clear();
+        self.by_id.clear();
+        self.by_deadline.clear();
     }
 
     /// Sets the remaining time of a lease.
-    fn set(&mut self, id: LeaseId, granted: Index, left: Duration) {
-        let at = self.led.saturating_add(left);
+    fn set(&mut self, id: LeaseId, granted: Index, remaining: Duration) {
+        let at = self.leader_time.saturating_add(remaining);
         let deadline = Deadline { at, granted };
-        if let Some(before) = self.of.insert(id, deadline) {
-            self.in_order.remove(&(before.at, id));
+        if let Some(before) = self.by_id.insert(id, deadline) {
+            self.by_deadline.remove(&(before.at, id));
         }
-        self.in_order.insert((at, id));
+        self.by_deadline.insert((at, id));
     }
 
     /// Returns some expired leases, each with the index of the entry that granted it.
-    fn ended(&mut self, view: &StateView) -> Vec<(LeaseId, Index)> {
+    fn expired(&mut self, view: &StateView) -> Vec<(LeaseId, Index)> {
         let mut keys = 0_u32;
-        while self.ending.len() < ENDING_MAX
-            && keys < ENDING_KEYS_MAX
-            && let Some((_, id)) = self.in_order.first().filter(|(at, _)| *at <= self.led)
+        while self.expiring.len() < EXPIRY_BATCH_MAX
+            && keys < EXPIRY_BATCH_KEYS_MAX
+            && let Some((_, id)) =
+                self.by_deadline.first().filter(|(at, _)| *at <= self.leader_time)
         {
             let id = *id;
-            self.in_order.pop_first();
-            let Some(deadline) = self.of.remove(&id) else { continue };
+            self.by_deadline.pop_first();
+            let Some(deadline) = self.by_id.remove(&id) else { continue };
             // A client may have revoked it, or its key is gone.
             let lease = view.lease(id).filter(|lease| lease.granted == deadline.granted);
-            keys = keys.saturating_add(lease.map_or(0, |lease| lease.keys));
-            self.ending.extend(lease.map(|lease| (id, lease.granted)));
+            keys = keys.saturating_add(lease.map_or(0, |lease| lease.key_count));
+            self.expiring.extend(lease.map(|lease| (id, lease.granted)));
         }
-        self.ending.iter().map(|(id, granted)| (*id, *granted)).collect()
+        self.expiring.iter().map(|(id, granted)| (*id, *granted)).collect()
     }
 
     /// Call this when the revocation of these leases is committed. Until then, they are reported as
     /// expired each time.
-    fn have_ended(&mut self, leases: &[(LeaseId, Index)]) {
-        self.ending.retain(|id, granted| !leases.contains(&(*id, *granted)));
+    fn confirm_revoked(&mut self, leases: &[(LeaseId, Index)]) {
+        self.expiring.retain(|id, granted| !leases.contains(&(*id, *granted)));
     }
 
-    fn is_ending(&self, id: LeaseId, lease: Lease) -> bool {
+    fn is_expiring(&self, id: LeaseId, lease: Lease) -> bool {
         // A client may have granted another lease with the same id.
-        self.ending.get(&id) == Some(&lease.granted)
+        self.expiring.get(&id) == Some(&lease.granted)
     }
 
-    fn left(&self, id: LeaseId, lease: Lease) -> Duration {
-        if self.is_ending(id, lease) {
+    fn remaining(&self, id: LeaseId, lease: Lease) -> Duration {
+        if self.is_expiring(id, lease) {
             return Duration::ZERO;
         }
         let full = Duration::from_millis(lease.ttl_ms);
-        self.of.get(&id).map_or(full, |deadline| deadline.at.saturating_sub(self.led))
+        self.by_id.get(&id).map_or(full, |deadline| deadline.at.saturating_sub(self.leader_time))
     }
 }
 
@@ -153,7 +166,7 @@ pub struct LeaseReport {
     /// How long it lasts without a keep-alive.
     pub ttl: Duration,
     /// How much of this is left.
-    pub left: Duration,
+    pub remaining: Duration,
     /// How many keys it has.
     pub keys_len: u32,
     /// Some of them, in order.
@@ -161,46 +174,46 @@ pub struct LeaseReport {
 }
 
 impl LeaseReport {
-    fn new(id: LeaseId, lease: Lease, left: Duration) -> Self {
+    fn new(id: LeaseId, lease: Lease, remaining: Duration) -> Self {
         let ttl = Duration::from_millis(lease.ttl_ms);
-        Self { id, ttl, left, keys_len: lease.keys, keys: Vec::new() }
+        Self { id, ttl, remaining, keys_len: lease.key_count, keys: Vec::new() }
     }
 }
 
 impl Store {
     /// Starts the task that revokes expired leases while this node leads.
-    pub fn end_leases(&self, tasks: &Tasks) {
-        let (store, stop) = (self.clone(), tasks.stop());
+    pub fn spawn_lease_expiry_task(&self, tasks: &Tasks) {
+        let (store, stop) = (self.clone(), tasks.stop_token());
         let watch = async move {
-            while stop.pause(LOOK).await {
-                store.end_some_leases(stop.clone()).await;
+            while stop.sleep(POLL_INTERVAL).await {
+                store.revoke_expired_leases(stop.clone()).await;
             }
             Ok::<(), Infallible>(())
         };
         tasks.spawn("leases", OnError::StopNode, watch);
     }
 
-    async fn end_some_leases(&self, stop: Stop) {
+    async fn revoke_expired_leases(&self, stop: StopToken) {
         loop {
-            let ended = self.deadlines().map(|(mut deadlines, view)| deadlines.ended(&view));
-            let Some(ended) = ended.filter(|ended| !ended.is_empty()) else { return };
+            let expired = self.deadlines().map(|(mut deadlines, view)| deadlines.expired(&view));
+            let Some(expired) = expired.filter(|expired| !expired.is_empty()) else { return };
             // After a stop, an error or too long a time, the proposal may still be in the log. The
             // next poll proposes the same again.
             let done = tokio::select! {
-                done = tokio::time::timeout(PROPOSED_FOR, self.revoke(&ended)) => done,
+                done = tokio::time::timeout(PROPOSE_TIMEOUT, self.revoke(&expired)) => done,
                 () = stop.requested() => return,
-                never = self.keep_looking() => match never {},
+                never = self.keep_deadlines_current() => match never {},
             };
             let Ok(Ok(())) = done else { return };
-            lock(&self.inner.leases).have_ended(&ended);
+            lock(&self.inner.leases).confirm_revoked(&expired);
         }
     }
 
     /// Keeps the deadlines up to date while a slow disk writes a revocation. Clients reach
     /// this leader meanwhile, so the time counts (EL1).
-    async fn keep_looking(&self) -> Infallible {
+    async fn keep_deadlines_current(&self) -> Infallible {
         loop {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             drop(self.deadlines());
         }
     }
@@ -210,27 +223,27 @@ impl Store {
             let granted = Some(*granted);
             TxnOp::Revoke { lease: *lease, granted }
         };
-        let steps: Vec<TxnOp> = leases.iter().map(revoke).collect();
-        let proposal = self.proposal(None, Command::Txn(steps.into()));
+        let ops: Vec<TxnOp> = leases.iter().map(revoke).collect();
+        let proposal = self.proposal(None, Command::Txn(ops.into()));
         self.inner.consensus.propose(&proposal, None).await.map(drop)
     }
 
     /// The deadlines, brought up to date, and the state. `None` if this node leads no majority.
-    fn deadlines(&self) -> Option<(LockGuard<'_, Deadlines>, StateView)> {
+    fn deadlines(&self) -> Option<(LockGuard<'_, LeaseDeadlines>, StateView)> {
         let raft = &self.inner.consensus.raft;
         let mut deadlines = lock(&self.inner.leases);
         let status = raft.status();
         if status.role != Role::Leader {
-            deadlines.forget();
+            deadlines.clear();
             return None;
         }
         // In this order: a majority has responded since the leases in the view were granted.
         let view = raft.view();
         let now = self.monotonic();
-        let silence = raft.followers().quorum_age(status.term, now);
-        let silence = silence.filter(|silence| *silence < self.leader_lease())?;
+        let quorum_age = raft.followers().quorum_age(status.term, now);
+        let quorum_age = quorum_age.filter(|quorum_age| *quorum_age < self.leader_lease())?;
         let heartbeat = self.timing().heartbeat_interval;
-        deadlines.look(&view, status.term, now.saturating_sub(silence), heartbeat);
+        deadlines.advance(&view, status.term, now.saturating_sub(quorum_age), heartbeat);
         Some((deadlines, view))
     }
 
@@ -247,14 +260,14 @@ impl Store {
     pub(super) fn keep_alive_for(
         &self,
         id: LeaseId,
-        most: Duration,
+        ttl_max: Duration,
     ) -> Result<LeaseReport, StoreError> {
         let (mut deadlines, view) = self.deadlines().ok_or(StoreError::NotLeader)?;
-        let lease = view.lease(id).filter(|lease| !deadlines.is_ending(id, *lease));
+        let lease = view.lease(id).filter(|lease| !deadlines.is_expiring(id, *lease));
         let lease = lease.ok_or(StoreError::NoSuchLease(id))?;
-        let left = most.min(Duration::from_millis(lease.ttl_ms));
-        deadlines.set(id, lease.granted, left);
-        Ok(LeaseReport::new(id, lease, left))
+        let remaining = ttl_max.min(Duration::from_millis(lease.ttl_ms));
+        deadlines.set(id, lease.granted, remaining);
+        Ok(LeaseReport::new(id, lease, remaining))
     }
 
     /// Some leases from this id on, each with up to `keys` of its keys. Call this on the leader.
@@ -269,8 +282,8 @@ impl Store {
     ) -> Result<Vec<LeaseReport>, StoreError> {
         let (deadlines, view) = self.deadlines().ok_or(StoreError::NotLeader)?;
         let report = |(id, lease): (LeaseId, Lease)| {
-            let report = LeaseReport::new(id, lease, deadlines.left(id, lease));
-            LeaseReport { keys: view.keys_of(id).take(keys).cloned().collect(), ..report }
+            let report = LeaseReport::new(id, lease, deadlines.remaining(id, lease));
+            LeaseReport { keys: view.lease_keys(id).take(keys).cloned().collect(), ..report }
         };
         Ok(view.leases(from).take(limit).map(report).collect())
     }
@@ -294,49 +307,49 @@ mod tests {
         let command = Command::Txn(vec![grant].into());
         let origin = "node1".parse().unwrap();
         let mut state = State::new();
-        let proposal = Proposal { wall_unix_ms: 0, origin, by: None, command };
+        let proposal = Proposal { wall_unix_ms: 0, origin, principal: None, command };
         state.apply(Position { term, index }, Some(proposal));
         (state.view(), (id, index))
     }
 
-    /// Polls after a majority has acknowledged messages of these times, in milliseconds. Returns the
-    /// leases that have expired by then.
-    fn look_at(
-        deadlines: &mut Deadlines,
+    /// Polls after a majority has acknowledged messages of these times, in milliseconds. Returns
+    /// the leases that have expired by then.
+    fn advance_to(
+        deadlines: &mut LeaseDeadlines,
         view: &StateView,
         times_ms: impl IntoIterator<Item = u64>,
     ) -> Vec<(LeaseId, Index)> {
         for ms in times_ms {
-            deadlines.look(view, TERM, Duration::from_millis(ms), HEARTBEAT);
+            deadlines.advance(view, TERM, Duration::from_millis(ms), HEARTBEAT);
         }
-        deadlines.ended(view)
+        deadlines.expired(view)
     }
 
     #[test]
-    fn the_end_of_a_lease_is_proposed_until_it_is_committed_el2() {
-        let ((view, lease), mut deadlines) = (one_lease(), Deadlines::default());
-        assert_eq!(look_at(&mut deadlines, &view, (0..500).step_by(100)), []);
-        assert_eq!(look_at(&mut deadlines, &view, [500]), [lease]);
-        assert_eq!(look_at(&mut deadlines, &view, [600]), [lease]);
-        assert_eq!(deadlines.left(lease.0, view.lease(lease.0).unwrap()), Duration::ZERO);
-        deadlines.have_ended(&[lease]);
-        assert_eq!(look_at(&mut deadlines, &view, [700]), []);
+    fn a_revocation_is_proposed_until_it_is_committed_el2() {
+        let ((view, lease), mut deadlines) = (one_lease(), LeaseDeadlines::default());
+        assert_eq!(advance_to(&mut deadlines, &view, (0..500).step_by(100)), []);
+        assert_eq!(advance_to(&mut deadlines, &view, [500]), [lease]);
+        assert_eq!(advance_to(&mut deadlines, &view, [600]), [lease]);
+        assert_eq!(deadlines.remaining(lease.0, view.lease(lease.0).unwrap()), Duration::ZERO);
+        deadlines.confirm_revoked(&[lease]);
+        assert_eq!(advance_to(&mut deadlines, &view, [700]), []);
     }
 
     #[test]
-    fn the_time_of_a_lease_stands_still_while_its_leader_has_no_majority_el1() {
-        let ((view, lease), mut deadlines) = (one_lease(), Deadlines::default());
-        assert_eq!(look_at(&mut deadlines, &view, [0, 100, 60_000, 60_100]), []);
-        assert_eq!(look_at(&mut deadlines, &view, [60_200]), [lease]);
+    fn the_lease_clock_pauses_while_the_leader_has_no_majority_el1() {
+        let ((view, lease), mut deadlines) = (one_lease(), LeaseDeadlines::default());
+        assert_eq!(advance_to(&mut deadlines, &view, [0, 100, 60_000, 60_100]), []);
+        assert_eq!(advance_to(&mut deadlines, &view, [60_200]), [lease]);
     }
 
     #[test]
-    fn a_lease_ends_in_time_although_heartbeats_are_rare() {
-        let ((view, lease), mut deadlines) = (one_lease(), Deadlines::default());
+    fn a_lease_expires_in_time_although_heartbeats_are_rare() {
+        let ((view, lease), mut deadlines) = (one_lease(), LeaseDeadlines::default());
         let rare = Duration::from_millis(500);
-        deadlines.look(&view, TERM, Duration::ZERO, rare);
-        assert_eq!(deadlines.ended(&view), []);
-        deadlines.look(&view, TERM, rare, rare);
-        assert_eq!(deadlines.ended(&view), [lease]);
+        deadlines.advance(&view, TERM, Duration::ZERO, rare);
+        assert_eq!(deadlines.expired(&view), []);
+        deadlines.advance(&view, TERM, rare, rare);
+        assert_eq!(deadlines.expired(&view), [lease]);
     }
 }

@@ -1,6 +1,7 @@
 //! Locks: clients queue with keys under the name of the lock.
 //!
-//! The key of a client is `NAME/LEASE` and is attached to this lease, so a client that dies leaves the queue. The clients with the oldest keys have the lock. etcd's clients do the same.
+//! The key of a client is `NAME/LEASE` and is attached to this lease, so a client that dies leaves
+//! the queue. The clients with the oldest keys have the lock. etcd's clients do the same.
 //!
 //! # Invariants
 //! - LK1 A client that has the lock keeps it until its key is gone: new keys are always younger.
@@ -20,17 +21,17 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{Consistency, Store, StoreError, WriteOptions};
 
 /// Time that is left at the end for the response.
-const TO_ANSWER: Duration = Duration::from_millis(100);
+const RESPONSE_MARGIN: Duration = Duration::from_millis(100);
 /// Pause before the queue is read again, if the changes of its keys were compacted.
-const FORGOTTEN_PAUSE: Duration = Duration::from_secs(1);
+const COMPACTED_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The queue is read again after this time. The owner may have taken its key out of its lease, and
 /// then the end of the lease changes no key.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// How many of all waiting clients may poll the changes in a millisecond. This leaves time for
 /// other requests.
-const LOOKS_PER_MS: usize = 10;
+const POLLS_PER_MS: usize = 10;
 /// How long a client without a lease of its own stays in the queue after its node has died.
-const WAITS_FOR: Duration = Duration::from_secs(10);
+const WAITER_TTL: Duration = Duration::from_secs(10);
 /// Maximum keys below the name of a lock. Other requests wait while the leader reads these keys.
 const KEYS_MAX: usize = 10_000;
 
@@ -52,7 +53,7 @@ pub struct LockRequest {
 impl LockRequest {
     fn key(&self) -> Result<Key, StoreError> {
         let key = [self.name.as_bytes(), b"/", self.lease.to_string().as_bytes()].concat();
-        Key::new(key).map_err(|why| StoreError::Internal { why: why.to_string() })
+        Key::new(key).map_err(|why| StoreError::Internal { reason: why.to_string() })
     }
 }
 
@@ -68,37 +69,37 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError::TxnFailed`] if there are too many keys.
-    pub fn line(&self, name: &[u8]) -> Result<Vec<(Key, KeyEntry)>, StoreError> {
-        let (below, view) = (below(name), self.inner.consensus.raft.view());
-        let mut line = Vec::new();
-        for (place, (key, entry)) in view.range(&below).enumerate() {
-            if place >= KEYS_MAX {
+    pub fn lock_queue(&self, name: &[u8]) -> Result<Vec<(Key, KeyEntry)>, StoreError> {
+        let (lock_key_range, view) = (lock_key_range(name), self.inner.consensus.raft.view());
+        let mut lock_queue = Vec::new();
+        for (queue_position, (key, entry)) in view.range(&lock_key_range).enumerate() {
+            if queue_position >= KEYS_MAX {
                 return Err(StoreError::TxnFailed(TxnError::TooManyKeys(KEYS_MAX)));
             }
             // A key that was taken out of its lease by mistake counts until the lease ends.
-            let lease = lease_of(&below, key).and_then(|lease| view.lease(lease));
-            if lease.is_some_and(|lease| lease.granted <= entry.numbers().create_index) {
-                line.push((key.clone(), entry.clone()));
+            let lease = parse_lease_id(&lock_key_range, key).and_then(|lease| view.lease(lease));
+            if lease.is_some_and(|lease| lease.granted <= entry.metadata().create_index) {
+                lock_queue.push((key.clone(), entry.clone()));
             }
         }
-        line.sort_by_key(|(_, entry)| entry.numbers().create_index);
-        Ok(line)
+        lock_queue.sort_by_key(|(_, entry)| entry.metadata().create_index);
+        Ok(lock_queue)
     }
 
     /// Puts a client at the end of the queue, unless it is there already. Call this on the leader,
     /// in a task of its own: if the request is cancelled, the lease must still get its short TTL.
     ///
     /// # Errors
-    /// Those of [`Store::read_barrier`], [`Store::admit`], [`Store::write`], [`Store::line`] and
-    /// [`Store::keep_alive`].
-    pub async fn stand_in_line(
+    /// Those of [`Store::read_barrier`], [`Store::admit`], [`Store::write`], [`Store::lock_queue`]
+    /// and [`Store::keep_alive`].
+    pub async fn join_lock_queue(
         &self,
-        wish: &LockRequest,
-        how: WriteOptions,
+        request: &LockRequest,
+        options: WriteOptions,
     ) -> Result<(), StoreError> {
-        let (key, lease) = (wish.key()?, Some(wish.lease));
-        if wish.ttl_ms.is_none() {
-            self.read_barrier(Consistency::Linearizable, how.deadline).await?;
+        let (key, lease) = (request.key()?, Some(request.lease));
+        if request.ttl_ms.is_none() {
+            self.read_barrier(Consistency::Linearizable, options.deadline).await?;
             if self.get(&key, Consistency::Linearizable).value.is_some() {
                 return Ok(());
             }
@@ -108,19 +109,20 @@ impl Store {
             relation: Relation::Equal,
             operand: Operand::Number(Field::Version, 0),
         };
-        let grant = wish.ttl_ms.map(|ttl_ms| TxnOp::Grant { lease, ttl_ms });
-        let put = TxnOp::Put { key: key.clone(), value: wish.value.clone(), lease };
+        let grant = request.ttl_ms.map(|ttl_ms| TxnOp::Grant { lease, ttl_ms });
+        let put = TxnOp::Put { key: key.clone(), value: request.value.clone(), lease };
         let then = grant.into_iter().chain([put]).collect();
-        self.do_txn(
+        self.write_txn(
             Txn { kind: TxnKind::General, conditions: vec![is_new], then, otherwise: Vec::new() },
-            how,
+            options,
         )
         .await?;
         // If the client's node has died meanwhile, nobody calls `wait_for_lock`.
-        if wish.ttl_ms.is_some()
-            && place(&self.line(wish.name.as_bytes())?, &key) >= Some(wish.slots)
+        if request.ttl_ms.is_some()
+            && queue_position(&self.lock_queue(request.name.as_bytes())?, &key)
+                >= Some(request.slots)
         {
-            self.keep_alive_for(wish.lease, WAITS_FOR)?;
+            self.keep_alive_for(request.lease, WAITER_TTL)?;
         }
         Ok(())
     }
@@ -130,48 +132,50 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError::LockTaken`] if others had the lock when the queue was last read.
-    pub async fn wait_in_line(
+    pub async fn wait_for_lock(
         &self,
-        wish: &LockRequest,
+        request: &LockRequest,
         deadline: Instant,
     ) -> Result<(Key, KeyEntry), StoreError> {
-        let (own, lease) = (wish.key()?, wish.lease);
+        let (own, lease) = (request.key()?, request.lease);
         loop {
             let leadership = self.leadership();
             if let Err(error) = self.read_barrier(Consistency::Linearizable, deadline).await {
                 // A busy leader still knows what the client waits for.
                 let is_busy = matches!(error, StoreError::ReadTimeout { .. })
                     && self.is_fresh(Some(self.leader_lease()));
-                let mut line = if is_busy { self.line(wish.name.as_bytes())? } else { Vec::new() };
-                return Err(match place(&line, &own) {
-                    Some(place) if place >= wish.slots => {
-                        StoreError::LockTaken { by: line.swap_remove(0).0 }
+                let mut lock_queue =
+                    if is_busy { self.lock_queue(request.name.as_bytes())? } else { Vec::new() };
+                return Err(match queue_position(&lock_queue, &own) {
+                    Some(queue_position) if queue_position >= request.slots => {
+                        StoreError::LockTaken { holder: lock_queue.swap_remove(0).0 }
                     }
                     _ => error,
                 });
             }
             let next = self.next_index();
-            let mut line = self.line(wish.name.as_bytes())?;
-            let place = place(&line, &own).ok_or(StoreError::NoSuchLease(lease))?;
-            if place < wish.slots {
+            let mut lock_queue = self.lock_queue(request.name.as_bytes())?;
+            let queue_position =
+                queue_position(&lock_queue, &own).ok_or(StoreError::NoSuchLease(lease))?;
+            if queue_position < request.slots {
                 self.keep_alive(lease)?;
-                return Ok(line.swap_remove(place));
+                return Ok(lock_queue.swap_remove(queue_position));
             }
-            let most = wish.ttl_ms.map_or(Duration::MAX, |_| WAITS_FOR);
-            let left = self.keep_alive_for(lease, most)?.left;
-            let to_leave = place.saturating_sub(wish.slots).saturating_add(1);
-            let own = line.swap_remove(place).1.numbers().create_index;
-            let by = line.swap_remove(0).0;
+            let ttl_max = request.ttl_ms.map_or(Duration::MAX, |_| WAITER_TTL);
+            let remaining = self.keep_alive_for(lease, ttl_max)?.remaining;
+            let to_leave = queue_position.saturating_sub(request.slots).saturating_add(1);
+            let own = lock_queue.swap_remove(queue_position).1.metadata().create_index;
+            let holder = lock_queue.swap_remove(0).0;
             let now = Instant::now();
-            if now + TO_ANSWER >= deadline {
-                return Err(StoreError::LockTaken { by });
+            if now + RESPONSE_MARGIN >= deadline {
+                return Err(StoreError::LockTaken { holder });
             }
-            let look_again = (deadline - TO_ANSWER).min(now + POLL_INTERVAL);
+            let next_poll = (deadline - RESPONSE_MARGIN).min(now + POLL_INTERVAL);
             // All branches are cancel-safe. A new leader must learn that this client still waits.
             tokio::select! {
-                () = self.move_up(wish.name.as_bytes(), own, to_leave, next) => {}
-                () = self.keep_place(lease, most, left) => {}
-                _ = self.leadership_moved(&leadership, look_again) => {}
+                () = self.wait_for_predecessors(request.name.as_bytes(), own, to_leave, next) => {}
+                () = self.keep_waiter_alive(lease, ttl_max, remaining) => {}
+                _ = self.wait_for_leader_change(&leadership, next_poll) => {}
             }
         }
     }
@@ -180,15 +184,27 @@ impl Store {
     /// gone. Any node may wait that has applied `own`: keys before it never come back (LK1).
     ///
     /// # Errors
-    /// As [`Store::line`].
-    pub async fn wait_for_turn(&self, name: &[u8], own: Index) -> Result<bool, StoreError> {
+    /// As [`Store::lock_queue`].
+    pub async fn wait_until_first_in_queue(
+        &self,
+        name: &[u8],
+        own: Index,
+    ) -> Result<bool, StoreError> {
         loop {
             let next = self.next_index();
-            match self.line(name)?.iter().position(|(_, it)| it.numbers().create_index == own) {
+            match self
+                .lock_queue(name)?
+                .iter()
+                .position(|(_, it)| it.metadata().create_index == own)
+            {
                 Some(0) => return Ok(true),
                 None => return Ok(false),
-                Some(place) => {
-                    let _ = timeout(POLL_INTERVAL, self.move_up(name, own, place, next)).await;
+                Some(queue_position) => {
+                    let _ = timeout(
+                        POLL_INTERVAL,
+                        self.wait_for_predecessors(name, own, queue_position, next),
+                    )
+                    .await;
                 }
             }
         }
@@ -198,31 +214,42 @@ impl Store {
     ///
     /// # Errors
     /// Those of [`Store::admit`] and [`Store::write`].
-    pub async fn leave_line(&self, lease: LeaseId, how: WriteOptions) -> Result<(), StoreError> {
+    pub async fn leave_lock_queue(
+        &self,
+        lease: LeaseId,
+        options: WriteOptions,
+    ) -> Result<(), StoreError> {
         let revoke = TxnOp::Revoke { lease, granted: None };
-        self.do_txn(vec![revoke].into(), how).await
+        self.write_txn(vec![revoke].into(), options).await
     }
 
     /// Keeps the lease of a waiting client alive until that fails.
-    async fn keep_place(&self, lease: LeaseId, most: Duration, mut left: Duration) {
+    async fn keep_waiter_alive(&self, lease: LeaseId, ttl_max: Duration, mut remaining: Duration) {
         loop {
-            sleep(left / 3).await;
-            let Ok(kept) = self.keep_alive_for(lease, most) else { return };
-            left = kept.left;
+            sleep(remaining / 3).await;
+            let Ok(kept) = self.keep_alive_for(lease, ttl_max) else { return };
+            remaining = kept.remaining;
         }
     }
 
     /// Waits until `to_leave` clients before the client at `own` have left the queue, or until that
     /// client has left it. Reads the changes from `next` on.
-    async fn move_up(&self, name: &[u8], own: Index, mut to_leave: usize, mut next: Index) {
-        let (below, mut applied, place) = (below(name), self.applied(), self.inner.waiting.clone());
+    async fn wait_for_predecessors(
+        &self,
+        name: &[u8],
+        own: Index,
+        mut to_leave: usize,
+        mut next: Index,
+    ) {
+        let (lock_key_range, mut applied, waiter) =
+            (lock_key_range(name), self.watch_applied(), self.inner.lock_waiters.clone());
         // A write wakes all clients that wait. The more there are, the less often each one polls.
-        let pause = Duration::from_millis((Arc::strong_count(&place) / LOOKS_PER_MS) as u64);
-        let created = |entry: &Option<KeyEntry>| Some(entry.as_ref()?.numbers().create_index);
+        let pause = Duration::from_millis((Arc::strong_count(&waiter) / POLLS_PER_MS) as u64);
+        let created = |entry: &Option<KeyEntry>| Some(entry.as_ref()?.metadata().create_index);
         while to_leave > 0 && applied.wait_for(|applied| *applied >= Some(next)).await.is_ok() {
             sleep(pause).await;
-            let Ok((changes, then)) = self.changes(next, &below) else {
-                return sleep(FORGOTTEN_PAUSE).await;
+            let Ok((changes, then)) = self.changes(next, &lock_key_range) else {
+                return sleep(COMPACTED_RETRY_DELAY).await;
             };
             for change in changes {
                 let left = created(&change.before).filter(|at| created(&change.after) != Some(*at));
@@ -236,24 +263,24 @@ impl Store {
         }
     }
 
-    async fn do_txn(&self, txn: Txn, how: WriteOptions) -> Result<(), StoreError> {
+    async fn write_txn(&self, txn: Txn, options: WriteOptions) -> Result<(), StoreError> {
         let admitted = self.admit(1, 0)?;
-        self.write(&admitted, &Command::Txn(txn), &how).await.map(drop)
+        self.write(&admitted, &Command::Txn(txn), &options).await.map(drop)
     }
 }
 
 /// How many clients are in the queue before this key.
-fn place(line: &[(Key, KeyEntry)], own: &Key) -> Option<usize> {
-    line.iter().position(|(key, _)| key == own)
+fn queue_position(lock_queue: &[(Key, KeyEntry)], own: &Key) -> Option<usize> {
+    lock_queue.iter().position(|(key, _)| key == own)
 }
 
 /// The keys of the clients in the queue of a lock: `NAME/…`.
-pub fn below(name: &[u8]) -> KeyRange {
+pub fn lock_key_range(name: &[u8]) -> KeyRange {
     KeyRange::prefix([name, b"/"].concat())
 }
 
 /// The id of a lease at the end of this key.
-fn lease_of(below: &KeyRange, key: &Key) -> Option<LeaseId> {
-    let id = key.as_bytes().strip_prefix(below.start.as_slice())?;
+fn parse_lease_id(lock_key_range: &KeyRange, key: &Key) -> Option<LeaseId> {
+    let id = key.as_bytes().strip_prefix(lock_key_range.start.as_slice())?;
     std::str::from_utf8(id).ok()?.parse().ok()
 }

@@ -1,5 +1,5 @@
-//! The operations of a node: write, read, list, read the log, show and change the cluster. Independent of
-//! HTTP.
+//! The operations of a node: write, read, list, read the log, show and change the cluster.
+//! Independent of HTTP.
 //!
 //! # Invariants
 //! - ST1 If an error occurs before [`Consensus::propose`], the outcome is `not_applied`. If it
@@ -31,16 +31,21 @@ use bitacora_telemetry::Metrics;
 use bitacora_types::{NodeName, RaftId, Term};
 use tokio::time::Instant;
 
-pub use self::error::{ErrorCode, READ_FIRST, Shortage, StoreError, WriteOutcome, is_decided};
-pub use self::leases::LeaseReport;
-pub use self::locks::{LockRequest, below};
-pub use self::members::{
-    Change, ChangeError, ClusterHealth, HandOverError, InviteError, Liveness, MemberStatus, Plan,
+pub use self::error::{
+    DiskShortage, ErrorCode, StoreError, UNKNOWN_OUTCOME_ADVICE, WriteOutcome, is_definitive_status,
 };
-pub use self::read::{Consistency, ListPage, LogPage, Read};
-pub use self::write::{Acks, Receipt, WriteOptions, rejection};
+pub use self::leases::LeaseReport;
+pub use self::locks::{LockRequest, lock_key_range};
+pub use self::members::{
+    ChangeError, ChangePlan, ClusterHealth, InviteError, Liveness, MemberStatus, MembershipChange,
+    TransferError,
+};
+pub use self::read::{Consistency, ListPage, LogPage, ReadOutput};
+pub use self::write::{Acks, Receipt, WriteOptions, rejection_error};
 pub use bitacora_consensus::archive::backup::Backup;
-pub use bitacora_consensus::followers::{DiskSpace, LogSync, SpaceLevel, Transfer, VoteRecord};
+pub use bitacora_consensus::followers::{
+    DiskSpace, LogSync, SnapshotProgress, SpaceLevel, VoteRecord,
+};
 pub use bitacora_consensus::raft::{Ack, Activity, EntryKind, LogEntry, WriteTimeline};
 pub use bitacora_consensus::transcript::Event;
 pub use bitacora_consensus::{Member, Members, Role, Status};
@@ -49,7 +54,7 @@ pub use bitacora_state::{KeyChange, StateView, Token, UNSORTED_MAX};
 use self::admission::Admission;
 pub use self::admission::AdmissionPermit;
 
-use self::leases::Deadlines;
+use self::leases::LeaseDeadlines;
 
 /// What a node offers to clients. Clones share one store.
 #[derive(Clone)]
@@ -66,18 +71,18 @@ struct Inner {
     os: Os,
     metrics: Arc<Metrics>,
     me: NodeName,
-    leases: Mutex<Deadlines>,
+    leases: Mutex<LeaseDeadlines>,
     /// Each client that waits for a lock has a clone.
-    waiting: Arc<()>,
+    lock_waiters: Arc<()>,
 }
 
 /// Which node serves a request that needs the leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Route {
     /// This node.
-    Here,
+    Local,
     /// This other node.
-    There(Arc<Member>),
+    Forward(Arc<Member>),
 }
 
 /// The leader and the term, as this node knows them.
@@ -88,7 +93,7 @@ pub struct Leadership {
 }
 
 impl Leadership {
-    fn of(status: &Status) -> Self {
+    fn from_status(status: &Status) -> Self {
         Self { term: status.term, leader: status.leader }
     }
 }
@@ -109,7 +114,7 @@ impl Store {
             metrics,
             me,
             leases,
-            waiting: Arc::default(),
+            lock_waiters: Arc::default(),
         };
         Self { inner: Arc::new(inner) }
     }
@@ -119,9 +124,9 @@ impl Store {
     /// # Errors
     /// [`StoreError::NoLeader`] or [`StoreError::NoQuorum`] at the deadline.
     pub async fn route(&self, deadline: Instant) -> Result<Route, StoreError> {
-        let is_decided = |status: &Status| self.route_of(status).is_some();
-        let status = self.inner.consensus.raft.wait_for(deadline, is_decided).await;
-        match self.route_of(&status) {
+        let is_decided = |status: &Status| self.route_for(status).is_some();
+        let status = self.inner.consensus.raft.wait_for_status(deadline, is_decided).await;
+        match self.route_for(&status) {
             Some(route) => Ok(route),
             None if status.role == Role::Leader => Err(StoreError::NoQuorum),
             None => Err(StoreError::NoLeader),
@@ -129,19 +134,19 @@ impl Store {
     }
 
     /// Like [`Store::route`], but without waiting.
-    pub fn route_now(&self) -> Option<Route> {
-        self.route_of(&self.inner.consensus.raft.status())
+    pub fn try_route(&self) -> Option<Route> {
+        self.route_for(&self.inner.consensus.raft.status())
     }
 
-    fn route_of(&self, status: &Status) -> Option<Route> {
+    fn route_for(&self, status: &Status) -> Option<Route> {
         let me = self.inner.consensus.cluster.identity().node;
         let leads = status.role == Role::Leader;
         let leader = if leads { status.successor } else { status.leader };
         if let Some(leader) = leader.filter(|leader| *leader != me) {
-            return status.member(leader).map(|leader| Route::There(leader.clone()));
+            return status.member(leader).map(|leader| Route::Forward(leader.clone()));
         }
-        let is_whole = self.inner.consensus.cluster.lost_entries().is_none();
-        (is_whole && status.leads_majority(self.leader_lease())).then_some(Route::Here)
+        let is_intact = self.inner.consensus.cluster.lost_entries().is_none();
+        (is_intact && status.is_leader_with_quorum(self.leader_lease())).then_some(Route::Local)
     }
 
     /// This node's monotonic clock.
@@ -156,21 +161,21 @@ impl Store {
 
     /// The current leader; `None` if it has been silent for longer than the longest election
     /// timeout.
-    pub fn leader_now<'a>(&self, status: &'a Status) -> Option<&'a Arc<Member>> {
-        self.inner.consensus.raft.leader_now(status)
+    pub fn current_leader<'a>(&self, status: &'a Status) -> Option<&'a Arc<Member>> {
+        self.inner.consensus.raft.active_leader(status)
     }
 
     /// The leader and the term, as this node knows them.
     pub fn leadership(&self) -> Leadership {
-        Leadership::of(&self.inner.consensus.raft.status())
+        Leadership::from_status(&self.inner.consensus.raft.status())
     }
 
     /// Waits until a leader is known and it or the term differs from `before`, at most until
     /// `deadline`. Returns whether that happened: the new leader may serve what the old one
     /// refused.
-    pub async fn leadership_moved(&self, before: &Leadership, deadline: Instant) -> bool {
+    pub async fn wait_for_leader_change(&self, before: &Leadership, deadline: Instant) -> bool {
         let moved = |status: &Status| {
-            let now = Leadership::of(status);
+            let now = Leadership::from_status(status);
             now.leader.is_some() && now != *before
         };
         moved(&self.inner.consensus.raft.wait_for_leader(deadline, moved).await)
@@ -188,7 +193,7 @@ impl Store {
 
     /// How much space this node's disk has.
     pub fn disk_space(&self) -> DiskSpace {
-        self.inner.consensus.disks.own()
+        self.inner.consensus.disks.local_space()
     }
 
     /// This node's state, as a backup. Needs no leader.
@@ -196,8 +201,8 @@ impl Store {
     /// # Errors
     /// [`StoreError::NoLeader`] if this node has applied nothing yet.
     pub fn backup(&self) -> Result<Backup, StoreError> {
-        let backup = Backup::of(&self.inner.consensus.raft);
-        let backup = backup.map_err(|error| StoreError::Internal { why: error.to_string() })?;
+        let backup = Backup::create(&self.inner.consensus.raft);
+        let backup = backup.map_err(|error| StoreError::Internal { reason: error.to_string() })?;
         backup.ok_or(StoreError::NoLeader)
     }
 
@@ -227,17 +232,17 @@ impl Store {
     }
 
     /// The progress of the snapshot that this node is receiving, if any.
-    pub fn incoming_snapshot(&self) -> Option<Transfer> {
+    pub fn incoming_snapshot(&self) -> Option<SnapshotProgress> {
         self.inner.consensus.raft.incoming_snapshot()
     }
 
     /// The progress of the snapshot that `member` is receiving, if any. The leader knows it for all
     /// members, any other node only for itself.
-    pub fn snapshot_to(&self, member: &Member) -> Option<Transfer> {
+    pub fn snapshot_progress(&self, member: &Member) -> Option<SnapshotProgress> {
         if member.node == self.identity().node {
             return self.incoming_snapshot();
         }
-        self.inner.consensus.raft.snapshot_to(member.node)
+        self.inner.consensus.raft.snapshot_progress(member.node)
     }
 
     /// The heartbeat interval and the election timeouts of this node.
@@ -247,7 +252,7 @@ impl Store {
 
     /// How long a silent member counts as reachable.
     pub fn leader_lease(&self) -> Duration {
-        self.inner.consensus.raft.lease()
+        self.inner.consensus.raft.leader_lease()
     }
 
     /// Whether this node can serve clients: it knows a leader with a majority, and has applied what
@@ -263,18 +268,18 @@ impl Store {
             return Err(lost);
         }
         if !status.members.is_empty() && status.member(me).is_none() {
-            let why = "this node is not a member in the newest membership that it knows; if this \
-                       does not change soon, check GET /v1/cluster/members of another node";
-            return Err(why.to_owned());
+            let reason = "this node is not a member in the newest membership that it knows; if \
+                          this does not change soon, check GET /v1/cluster/members of another node";
+            return Err(reason.to_owned());
         }
         if status.role == Role::Leader {
-            let answered = status.leads_majority(lease).then_some(());
-            let why = "this node leads, but no majority of the voters responds; check the other \
+            let has_quorum = status.is_leader_with_quorum(lease).then_some(());
+            let reason = "this node leads, but no majority of the voters responds; check the other \
                        nodes and the network";
-            return answered.ok_or_else(|| why.to_owned());
+            return has_quorum.ok_or_else(|| reason.to_owned());
         }
-        if self.leader_now(&status).is_none() {
-            return Err(format!("no leader is known: {}", self.waits_for()));
+        if self.current_leader(&status).is_none() {
+            return Err(format!("no leader is known: {}", self.waiting_reason()));
         }
         match self.inner.consensus.raft.staleness() {
             None => {
@@ -286,8 +291,8 @@ impl Store {
                     format!("this node is {ms} ms behind its leader; wait a moment")
                 } else {
                     format!(
-                        "no majority has responded to the leader for {ms} ms; check the other nodes \
-                         and the network"
+                        "no majority has responded to the leader for {ms} ms; check the other \
+                         nodes and the network"
                     )
                 })
             }
@@ -296,8 +301,8 @@ impl Store {
     }
 
     /// What this node waits for while it knows no leader, as a sentence.
-    pub fn waits_for(&self) -> String {
-        self.inner.consensus.cluster.waits_for()
+    pub fn waiting_reason(&self) -> String {
+        self.inner.consensus.cluster.wait_reason()
     }
 
     /// What this node's disk has lost, as a sentence.
@@ -306,7 +311,7 @@ impl Store {
     }
 
     /// How many writes are in flight.
-    pub fn pending(&self) -> usize {
+    pub fn pending_writes(&self) -> usize {
         self.inner.admission.pending()
     }
 

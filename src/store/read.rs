@@ -20,7 +20,7 @@ const PAGE_MAX_BYTES: usize = 1 << 20;
 const LOG_PAGE_MAX_BYTES: u64 = 256 << 10;
 
 /// How many changes a watch scans before others may run.
-const CHANGES_LOOKED_AT: usize = 4096;
+const CHANGES_SCAN_MAX: usize = 4096;
 
 /// How fresh the response must be.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -28,8 +28,8 @@ pub enum Consistency {
     /// The response includes everything that was acknowledged before the request arrived.
     #[default]
     Linearizable,
-    /// The leader responds without contacting other nodes, if a majority has acknowledged it within the
-    /// lease ([`Store::leader_lease`]). For that long there may be another leader that this one
+    /// The leader responds without contacting other nodes, if a majority has acknowledged it within
+    /// the lease ([`Store::leader_lease`]). For that long there may be another leader that this one
     /// does not know.
     Lease,
     /// This node responds from its own state. The response says how old that may be.
@@ -38,7 +38,7 @@ pub enum Consistency {
 
 /// A response and how fresh it is.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Read<T> {
+pub struct ReadOutput<T> {
     /// The response.
     pub value: T,
     /// The applied index of the state; `None` before the first entry.
@@ -48,10 +48,10 @@ pub struct Read<T> {
     pub staleness: Option<Duration>,
 }
 
-impl<T> Read<T> {
+impl<T> ReadOutput<T> {
     /// The same response in another form.
-    pub fn map<U>(self, form: impl FnOnce(T) -> U) -> Read<U> {
-        Read { value: form(self.value), index: self.index, staleness: self.staleness }
+    pub fn map<U>(self, convert: impl FnOnce(T) -> U) -> ReadOutput<U> {
+        ReadOutput { value: convert(self.value), index: self.index, staleness: self.staleness }
     }
 }
 
@@ -101,8 +101,8 @@ fn page<'a>(keys: impl Iterator<Item = (&'a Key, &'a KeyEntry)>, limit: usize) -
 }
 
 impl Store {
-    /// Waits until this node may serve a read with this consistency. For a linearizable read, call this
-    /// only if [`Store::route`] has returned [`super::Route::Here`].
+    /// Waits until this node may serve a read with this consistency. For a linearizable read, call
+    /// this only if [`Store::route`] has returned [`super::Route::Here`].
     ///
     /// # Errors
     /// After [`StoreError::NotLeader`] the caller must route again, because leadership has changed.
@@ -121,19 +121,19 @@ impl Store {
 
     #[tracing::instrument(name = "raft.read_barrier", skip_all)]
     async fn confirm_leadership(&self, deadline: Instant) -> Result<(), StoreError> {
-        let began = Instant::now();
+        let started = Instant::now();
         let barrier = self.inner.consensus.raft.read_barrier();
         match tokio::time::timeout_at(deadline, barrier).await {
             Ok(Ok(())) => {
-                self.inner.metrics.api.read_barrier_duration.observe(began.elapsed());
+                self.inner.metrics.api.read_barrier_duration.observe(started.elapsed());
                 Ok(())
             }
             Ok(Err(BarrierError::NotLeader)) => Err(StoreError::NotLeader),
             Ok(Err(BarrierError::NoQuorum(_))) => Err(StoreError::NoQuorum),
-            Ok(Err(BarrierError::Stopped(why))) => Err(StoreError::Internal { why }),
+            Ok(Err(BarrierError::Stopped(reason))) => Err(StoreError::Internal { reason }),
             Err(_) => {
-                let why = "no majority confirmed the leader within the timeout".to_owned();
-                Err(StoreError::ReadTimeout { why })
+                let reason = "no majority confirmed the leader within the timeout".to_owned();
+                Err(StoreError::ReadTimeout { reason })
             }
         }
     }
@@ -158,26 +158,31 @@ impl Store {
         index: Index,
         deadline: Instant,
     ) -> Result<(), StoreError> {
-        let mut applied = self.applied();
+        let mut applied = self.watch_applied();
         let grown = applied.wait_for(|applied| *applied >= Some(index));
         if matches!(tokio::time::timeout_at(deadline, grown).await, Ok(Ok(_))) {
             return Ok(());
         }
-        Err(StoreError::Behind { wanted: index, applied: *self.applied().borrow() })
+        Err(StoreError::Behind { wanted: index, applied: *self.watch_applied().borrow() })
     }
 
     /// Reads a key. Call [`Store::read_barrier`] first.
-    pub fn get(&self, key: &Key, consistency: Consistency) -> Read<Option<KeyEntry>> {
-        let staleness = self.staleness_of(consistency);
+    pub fn get(&self, key: &Key, consistency: Consistency) -> ReadOutput<Option<KeyEntry>> {
+        let staleness = self.observe_staleness(consistency);
         let found = |state: &StateView| {
             let index = state.applied().map(|at| at.index);
-            Read { value: state.get(key).cloned(), index, staleness }
+            ReadOutput { value: state.get(key).cloned(), index, staleness }
         };
         self.inner.consensus.raft.with_state(found)
     }
 
     /// Lists at most `limit` keys in order. Call [`Store::read_barrier`] first.
-    pub fn list(&self, keys: &KeyRange, limit: usize, consistency: Consistency) -> Read<ListPage> {
+    pub fn list(
+        &self,
+        keys: &KeyRange,
+        limit: usize,
+        consistency: Consistency,
+    ) -> ReadOutput<ListPage> {
         let list = |view: StateView| {
             let revision = Some(view.revision());
             ListPage { revision, ..page(view.range(keys), limit) }
@@ -201,10 +206,10 @@ impl Store {
     }
 
     /// The current state, which later writes do not change. Call [`Store::read_barrier`] first.
-    pub fn view(&self, consistency: Consistency) -> Read<StateView> {
-        let staleness = self.staleness_of(consistency);
+    pub fn view(&self, consistency: Consistency) -> ReadOutput<StateView> {
+        let staleness = self.observe_staleness(consistency);
         let view = self.inner.consensus.raft.view();
-        Read { index: view.applied().map(|at| at.index), value: view, staleness }
+        ReadOutput { index: view.applied().map(|at| at.index), value: view, staleness }
     }
 
     /// The index before which clients have compacted the history, if they have.
@@ -230,13 +235,13 @@ impl Store {
         keys: KeyRange,
         limit: usize,
     ) -> (Index, impl Iterator<Item = ListPage> + Send + Sync + use<>) {
-        let view = self.inner.consensus.raft.view().without_changes();
+        let view = self.inner.consensus.raft.view().without_history();
         let next = view.applied().map_or(Index::default(), |applied| applied.index.next());
         let mut rest = Some(keys);
         let pages = std::iter::from_fn(move || {
             let keys = rest.take()?;
             let page = page(view.range(&keys), limit);
-            rest = page.next.as_ref().map(|next| keys.within(next.as_bytes().to_vec(), None));
+            rest = page.next.as_ref().map(|next| keys.intersect(next.as_bytes().to_vec(), None));
             Some(page)
         });
         (next, pages)
@@ -245,7 +250,7 @@ impl Store {
     /// The entry of a write that has this id, and its outcome.
     pub fn find_write(&self, id: &WriteId) -> Option<(Position, Outcome)> {
         let view = self.inner.consensus.raft.view();
-        view.write(id).map(|known| (known.position, known.outcome()))
+        view.find_write(id).map(|known| (known.position, known.outcome()))
     }
 
     /// Whether `member` has the applied entry at `index` on disk, as far as the leader of `term`
@@ -254,13 +259,13 @@ impl Store {
         // With an acknowledgement to this leader, a member has all earlier entries too, also those
         // of earlier leaders.
         let position = Position { term, index };
-        self.inner.consensus.raft.followers().reached(member.node, position).is_some()
+        self.inner.consensus.raft.followers().durable_at(member.node, position).is_some()
     }
 
     /// Whether a write with this id is in the log of this node and not applied yet.
-    pub async fn is_under_way(&self, id: &WriteId) -> bool {
+    pub async fn is_write_in_flight(&self, id: &WriteId) -> bool {
         let max_bytes = self.inner.in_flight_max_bytes;
-        self.inner.consensus.raft.is_under_way(id, max_bytes).await
+        self.inner.consensus.raft.is_write_pending(id, max_bytes).await
     }
 
     /// The index after the last applied entry.
@@ -281,7 +286,7 @@ impl Store {
         Ok(self.inner.consensus.raft.view().changes(
             from,
             keys,
-            CHANGES_LOOKED_AT,
+            CHANGES_SCAN_MAX,
             PAGE_MAX_BYTES,
         )?)
     }
@@ -291,7 +296,7 @@ impl Store {
     pub fn history(&self, key: &Key, before: Option<Index>, limit: usize) -> History {
         let view = self.inner.consensus.raft.view();
         let end = before.unwrap_or(Index::new(u64::MAX));
-        let complete_from = view.changes_from();
+        let complete_from = view.history_start();
         let mut history = History { changes: Vec::new(), next_before: None, complete_from };
         let mut bytes = 0_usize;
         for change in view.history(key, end) {
@@ -306,7 +311,7 @@ impl Store {
     }
 
     /// To be called before the state is read, which is then at least as new.
-    fn staleness_of(&self, consistency: Consistency) -> Option<Duration> {
+    fn observe_staleness(&self, consistency: Consistency) -> Option<Duration> {
         let staleness = match consistency {
             Consistency::Linearizable => None,
             Consistency::Lease | Consistency::Stale => self.inner.consensus.raft.staleness(),
@@ -321,7 +326,7 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError::LogTrimmed`] if the log no longer has `from`.
-    pub async fn log(&self, from: Option<Index>, limit: u64) -> Result<LogPage, StoreError> {
+    pub async fn read_log(&self, from: Option<Index>, limit: u64) -> Result<LogPage, StoreError> {
         let mut start = from.unwrap_or_else(|| self.inner.consensus.raft.log_start());
         loop {
             match self.log_from(start, limit).await {
@@ -347,7 +352,7 @@ impl Store {
             ReadLogError::Wal(_) | ReadLogError::Codec(_) | ReadLogError::Proposal(_) => {
                 // The node continues. It stops only when it needs the corrupt entry itself.
                 tracing::error!(event = "log_unreadable", %error, "a client cannot read the log");
-                StoreError::Internal { why: error.to_string() }
+                StoreError::Internal { reason: error.to_string() }
             }
         })?;
         self.inner.metrics.api.log_entries_served.add(entries.len() as u64);
@@ -356,13 +361,13 @@ impl Store {
     }
 
     /// A receiver that has the last applied index.
-    pub fn applied(&self) -> watch::Receiver<Option<Index>> {
-        self.inner.consensus.raft.applied()
+    pub fn watch_applied(&self) -> watch::Receiver<Option<Index>> {
+        self.inner.consensus.raft.watch_applied()
     }
 
     /// The applied index and the hash of the state. Nodes with the same applied index have the same
     /// hash.
-    pub fn fingerprint(&self) -> (Option<Index>, String) {
+    pub fn state_hash(&self) -> (Option<Index>, String) {
         let view = self.inner.consensus.raft.view();
         (view.applied().map(|at| at.index), view.hash().to_string())
     }

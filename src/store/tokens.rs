@@ -1,7 +1,7 @@
 //! Tokens: finds them, creates and revokes them, and removes them when they expire.
 //!
-//! A token expires by an entry that the leader proposes. So it expires at one position in the log, on all
-//! nodes and for all streams, and no clock decides what an entry does.
+//! A token expires by an entry that the leader proposes. So it expires at one position in the log,
+//! on all nodes and for all streams, and no clock decides what an entry does.
 //!
 //! # Invariants
 //! - ET1 A wrong clock of a minority of the nodes expires no token early.
@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bitacora_consensus::error::ProposeError;
-use bitacora_state::command::{Command, EndReason, Outcome, Principal, TokenChange};
+use bitacora_state::command::{Command, Outcome, Principal, TokenChange, TokenRemovalReason};
 use bitacora_state::{StateView, Token};
 use bitacora_tasks::{OnError, Tasks};
 use bitacora_types::{Index, LeaseId, Rights, TokenId, TokenName, whole_ms};
@@ -20,9 +20,9 @@ use tokio::time::Instant;
 use super::{Member, Role, Store, StoreError};
 
 /// How often the leader checks for tokens that have expired.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum time to wait until the removal of a token is committed.
-const PROPOSED_FOR: Duration = Duration::from_secs(5);
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Store {
     /// A token, if it exists.
@@ -31,8 +31,8 @@ impl Store {
     }
 
     /// Whether a token with these rights may write all keys of a lease.
-    pub fn may_end(&self, rights: &Rights, lease: LeaseId) -> bool {
-        self.inner.consensus.raft.with_state(|state| state.may_end(rights, lease))
+    pub fn may_revoke_lease(&self, rights: &Rights, lease: LeaseId) -> bool {
+        self.inner.consensus.raft.with_state(|state| state.may_revoke_lease(rights, lease))
     }
 
     /// All tokens, in the order of their names.
@@ -48,7 +48,7 @@ impl Store {
     pub async fn revoke_token(
         &self,
         name: &TokenName,
-        by: Option<Principal>,
+        principal: Option<Principal>,
         deadline: Instant,
     ) -> Result<Index, StoreError> {
         let find = |state: &StateView| {
@@ -56,34 +56,34 @@ impl Store {
         };
         let id = self.inner.consensus.raft.with_state(find);
         let id = id.ok_or_else(|| StoreError::NoSuchToken(name.clone()))?;
-        self.end_token(id, EndReason::Revoked, by, deadline).await
+        self.remove_token(id, TokenRemovalReason::Revoked, principal, deadline).await
     }
 
     /// Needs no admission permit: requests with this token may hold all of them.
-    async fn end_token(
+    async fn remove_token(
         &self,
         id: TokenId,
-        why: EndReason,
-        by: Option<Principal>,
+        reason: TokenRemovalReason,
+        principal: Option<Principal>,
         deadline: Instant,
     ) -> Result<Index, StoreError> {
-        let proposal = self.proposal(by, Command::Token(TokenChange::End { id, why }));
+        let proposal = self.proposal(principal, Command::Token(TokenChange::Remove { id, reason }));
         let proposed = self.inner.consensus.propose(&proposal, None);
         let committed = tokio::time::timeout_at(deadline, proposed).await;
-        let committed = committed.unwrap_or_else(|_| Err(ProposeError::late()))?;
+        let committed = committed.unwrap_or_else(|_| Err(ProposeError::timeout()))?;
         match committed.outcome {
-            Outcome::Denied(why) => Err(StoreError::NotAllowed(why)),
+            Outcome::Denied(reason) => Err(StoreError::NotAllowed(reason)),
             _ => Ok(committed.position.index),
         }
     }
 
     /// Starts the task that removes expired tokens while this node leads.
-    pub fn end_tokens(&self, tasks: &Tasks) {
-        let (store, stop) = (self.clone(), tasks.stop());
+    pub fn spawn_token_expiry_task(&self, tasks: &Tasks) {
+        let (store, stop) = (self.clone(), tasks.stop_token());
         let watch = async move {
-            while stop.pause(LOOK).await {
+            while stop.sleep(POLL_INTERVAL).await {
                 if store.status().role == Role::Leader {
-                    store.end_expired_tokens().await;
+                    store.remove_expired_tokens().await;
                 }
             }
             Ok::<(), Infallible>(())
@@ -91,17 +91,17 @@ impl Store {
         tasks.spawn("tokens", OnError::StopNode, watch);
     }
 
-    async fn end_expired_tokens(&self) {
-        let now_ms = self.agreed_wall_unix_ms();
+    async fn remove_expired_tokens(&self) {
+        let now_ms = self.quorum_wall_unix_ms();
         let has_expired = |(_, token): &(TokenId, &Arc<Token>)| token.expires_unix_ms <= now_ms;
         let find = |state: &StateView| {
             state.tokens().filter(has_expired).map(|(id, token)| (id, token.name.clone())).collect()
         };
         let expired: Vec<(TokenId, TokenName)> = self.inner.consensus.raft.with_state(find);
         for (id, name) in expired {
-            let deadline = Instant::now() + PROPOSED_FOR;
+            let deadline = Instant::now() + PROPOSE_TIMEOUT;
             // After an error, the next poll proposes the same again.
-            if self.end_token(id, EndReason::Expired, None, deadline).await.is_ok() {
+            if self.remove_token(id, TokenRemovalReason::Expired, None, deadline).await.is_ok() {
                 tracing::info!(
                     event = "token_expired",
                     token = name.as_str(),
@@ -113,7 +113,7 @@ impl Store {
 
     /// The time that the clocks of a majority of the voters have reached, in milliseconds since
     /// 1970 (ET1). Only a leader knows the other clocks; another node has only its own.
-    pub fn agreed_wall_unix_ms(&self) -> u64 {
+    pub fn quorum_wall_unix_ms(&self) -> u64 {
         let (status, me) = (self.status(), self.identity().node);
         if status.role != Role::Leader {
             return self.wall_unix_ms();
@@ -121,10 +121,11 @@ impl Store {
         let now_ms = whole_ms(self.monotonic());
         let followers = self.inner.consensus.raft.followers();
         // A clock that is not known has reached nothing.
-        let told =
-            |voter| followers.clock_of(voter).map_or(0, |clock| clock.saturating_add(now_ms));
+        let reported = |voter| {
+            followers.clock_origin_unix_ms(voter).map_or(0, |clock| clock.saturating_add(now_ms))
+        };
         let clock = |voter: &Arc<Member>| {
-            if voter.node == me { self.wall_unix_ms() } else { told(voter.node) }
+            if voter.node == me { self.wall_unix_ms() } else { reported(voter.node) }
         };
         let voters = status.members.iter().filter(|member| member.is_voter);
         let mut reached: Vec<u64> = voters.map(clock).collect();

@@ -5,8 +5,10 @@
 use std::time::Duration;
 
 use bitacora_consensus::error::ProposeError;
-use bitacora_consensus::raft::Committed;
-use bitacora_state::command::{Command, Format, Growth, Operation, Outcome, Principal, Proposal};
+use bitacora_consensus::raft::CommittedProposal;
+use bitacora_state::command::{
+    Command, Format, Operation, Outcome, Principal, Proposal, StateGrowth,
+};
 use bitacora_telemetry::metrics::WritePhase;
 use bitacora_telemetry::traces::TraceId;
 use bitacora_telemetry::{Span, TraceContext};
@@ -14,7 +16,7 @@ use bitacora_types::{Position, TokenId};
 use tokio::time::Instant;
 
 use super::admission::AdmissionPermit;
-use super::error::{Shortage, StoreError};
+use super::error::{DiskShortage, StoreError};
 use super::{Ack, Role, Route, SpaceLevel, Store};
 
 /// Maximum entries that may wait for this node's disk or those of a majority; above it, writes are
@@ -23,11 +25,12 @@ const DISK_BACKLOG_MAX: u64 = 8192;
 const DISKS_BEHIND: &str = "its disk, or those of a majority, cannot keep up";
 /// At `state_max_bytes`, keys with a lease may take this part of it in addition. Clients need locks
 /// and leases to free space.
-const LEASED_SHARE: u64 = 64;
+const LEASED_RESERVE_DIVISOR: u64 = 64;
 /// Pause before a stream checks again whether the disk is still behind.
-const ROOM_RETRY: Duration = Duration::from_millis(5);
+const BACKLOG_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// How many voters must have a write on disk before it is acknowledged, if a majority is not enough.
+/// How many voters must have a write on disk before it is acknowledged, if a majority is not
+/// enough.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Acks {
     /// Every voter.
@@ -42,7 +45,7 @@ pub enum Acks {
 #[derive(Debug, Clone)]
 pub struct WriteOptions {
     /// The token of the request.
-    pub by: Option<Principal>,
+    pub principal: Option<Principal>,
     /// How many voters must have the write on disk; `None`: a majority.
     pub acks: Option<Acks>,
     /// The trace context of the request.
@@ -59,7 +62,7 @@ pub struct Receipt {
     /// What the write did.
     pub outcome: Outcome,
     /// The write was applied before, and this request is a retry.
-    pub is_repeated: bool,
+    pub is_duplicate: bool,
     /// One for each voter, ordered by name.
     pub acks: Vec<Ack>,
     /// The size of a majority.
@@ -69,17 +72,17 @@ pub struct Receipt {
 }
 
 /// The error for a command that changed nothing.
-pub fn rejection(outcome: &Outcome, is_batch: bool) -> Option<StoreError> {
+pub fn rejection_error(outcome: &Outcome, is_batch: bool) -> Option<StoreError> {
     match outcome {
         Outcome::Rejected { operation, actual } => {
             // Clients count operations from 1.
             let operation = is_batch.then(|| operation.saturating_add(1));
             Some(StoreError::PreconditionFailed { operation, actual: *actual })
         }
-        Outcome::TxnFailed(why) => Some(StoreError::TxnFailed(why.clone())),
-        Outcome::OtherWrite => Some(StoreError::OtherWrite),
+        Outcome::TxnFailed(reason) => Some(StoreError::TxnFailed(reason.clone())),
+        Outcome::WriteIdConflict => Some(StoreError::WriteIdConflict),
         Outcome::Cancelled => Some(StoreError::WriteCancelled),
-        Outcome::Denied(why) => Some(StoreError::NotAllowed(why.clone())),
+        Outcome::Denied(reason) => Some(StoreError::NotAllowed(reason.clone())),
         _ => None,
     }
 }
@@ -98,12 +101,12 @@ impl Store {
         self.inner.admission.admit(writes, bytes)
     }
 
-    /// Whether the entries or bytes that wait for disks have reached their limit; with a divisor of 2,
-    /// half of it.
-    fn is_disk_behind(&self, part: u64) -> bool {
-        let waits = self.inner.consensus.raft.disk_backlog();
-        waits.entries.saturating_mul(part) >= DISK_BACKLOG_MAX
-            || waits.bytes.saturating_mul(part) >= self.inner.in_flight_max_bytes
+    /// Whether the entries or bytes that wait for disks have reached their limit; with a divisor of
+    /// 2, half of it.
+    fn is_disk_behind(&self, divisor: u64) -> bool {
+        let backlog = self.inner.consensus.raft.disk_backlog();
+        backlog.entries.saturating_mul(divisor) >= DISK_BACKLOG_MAX
+            || backlog.bytes.saturating_mul(divisor) >= self.inner.in_flight_max_bytes
     }
 
     /// Like [`Store::admit`], but for a stream: waits instead of refusing, at most half of the time
@@ -112,7 +115,7 @@ impl Store {
     /// # Errors
     /// [`StoreError::Overloaded`], [`StoreError::ShuttingDown`]; after [`StoreError::NotLeader`]
     /// the caller must route again.
-    pub async fn admit_in_turn(
+    pub async fn admit_stream(
         &self,
         writes: usize,
         bytes: usize,
@@ -121,23 +124,23 @@ impl Store {
         // The other half of the time is for the write. A write that begins at the last moment would
         // only end with an unknown outcome.
         let now = Instant::now();
-        let turn = now + deadline.saturating_duration_since(now) / 2;
+        let admission_deadline = now + deadline.saturating_duration_since(now) / 2;
         // Streams wait earlier than other requests are refused, so that streams do not block the
         // others.
         while self.is_disk_behind(2) {
-            if !matches!(self.route_now(), Some(Route::Here)) {
+            if !matches!(self.try_route(), Some(Route::Local)) {
                 return Err(StoreError::NotLeader);
             }
-            if Instant::now() + ROOM_RETRY >= turn {
+            if Instant::now() + BACKLOG_POLL_INTERVAL >= admission_deadline {
                 return Err(StoreError::Overloaded { what: DISKS_BEHIND });
             }
-            tokio::time::sleep(ROOM_RETRY).await;
+            tokio::time::sleep(BACKLOG_POLL_INTERVAL).await;
         }
-        self.inner.admission.admit_in_turn(writes, bytes, turn).await
+        self.inner.admission.admit_stream(writes, bytes, admission_deadline).await
     }
 
     /// Proposes a command and waits until it is applied and enough voters have it on disk. Call
-    /// this only if [`Store::route`] has returned [`Route::Here`].
+    /// this only if [`Store::route`] has returned [`Route::Local`].
     ///
     /// # Errors
     /// [`StoreError::outcome`] says what became of the write. After [`StoreError::NotLeader`] the
@@ -147,37 +150,38 @@ impl Store {
         &self,
         _admitted: &AdmissionPermit<'_>,
         command: &Command,
-        how: &WriteOptions,
+        options: &WriteOptions,
     ) -> Result<Receipt, StoreError> {
-        let written = self.write_within(command, how).await;
+        let written = self.write_inner(command, options).await;
         if let Err(error) = &written {
-            Span::now().fail(error.code().as_str());
+            Span::current().set_error(error.code().as_str());
         }
         written
     }
 
-    async fn write_within(
+    async fn write_inner(
         &self,
         command: &Command,
-        how: &WriteOptions,
+        options: &WriteOptions,
     ) -> Result<Receipt, StoreError> {
-        let (wanted, deadline) = (self.wanted_acks(how.acks)?, how.deadline);
-        self.check_rights(how.by.as_ref(), command)?;
+        let (wanted, deadline) = (self.required_acks(options.acks)?, options.deadline);
+        self.check_rights(options.principal.as_ref(), command)?;
         self.check_capacity(command)?;
         self.require_format(command.format(), deadline).await?;
         let is_batch = matches!(command.inner(), Command::Txn(_));
         let cancels = matches!(command, Command::Cancel { .. });
-        let proposal = self.proposal(how.by.clone(), command.clone());
-        // The write is in flight until enough voters have it, so a leadership transfer waits for them.
+        let proposal = self.proposal(options.principal.clone(), command.clone());
+        // The write is in flight until enough voters have it, so a leadership transfer waits for
+        // them.
         let raft = &self.inner.consensus.raft;
         let _in_flight = (wanted > 0).then(|| raft.hold_leadership());
-        let span = Span::now().context();
+        let span = Span::current().context();
         let proposed = self.inner.consensus.propose(&proposal, span);
         let committed = tokio::time::timeout_at(deadline, proposed).await;
-        let mut committed = committed.unwrap_or_else(|_| Err(ProposeError::late()))?;
+        let mut committed = committed.unwrap_or_else(|_| Err(ProposeError::timeout()))?;
         // Nodes that have this entry also have the earlier entry, which did the write.
-        let done_at = match std::mem::replace(&mut committed.outcome, Outcome::Nothing) {
-            Outcome::Repeated { position, outcome } => {
+        let original_position = match std::mem::replace(&mut committed.outcome, Outcome::Noop) {
+            Outcome::Duplicate { position, outcome } => {
                 committed.outcome = *outcome;
                 Some(position)
             }
@@ -188,9 +192,9 @@ impl Store {
         };
         let applied_at = committed.phases.applied_at;
         // The response to a cancellation says what became of the write.
-        let is_answer = cancels && !matches!(committed.outcome, Outcome::Denied(_));
-        if !is_answer && let Some(rejected) = rejection(&committed.outcome, is_batch) {
-            self.describe(&committed);
+        let is_cancel_result = cancels && !matches!(committed.outcome, Outcome::Denied(_));
+        if !is_cancel_result && let Some(rejected) = rejection_error(&committed.outcome, is_batch) {
+            self.annotate_span(&committed);
             self.observe_respond(applied_at);
             return Err(rejected);
         }
@@ -198,11 +202,11 @@ impl Store {
             0 => true,
             _ => Box::pin(raft.wait_for_acks(&committed, wanted, deadline)).await,
         };
-        self.describe(&committed);
+        self.annotate_span(&committed);
         raft.log_confirmations(committed.position, wanted);
-        let mut receipt = self.receipt(committed, how.trace.map(|trace| trace.trace));
-        receipt.is_repeated = done_at.is_some();
-        receipt.position = done_at.unwrap_or(receipt.position);
+        let mut receipt = self.receipt(committed, options.trace.map(|trace| trace.trace));
+        receipt.is_duplicate = original_position.is_some();
+        receipt.position = original_position.unwrap_or(receipt.position);
         self.observe_respond(applied_at);
         if enough {
             return Ok(receipt);
@@ -212,7 +216,7 @@ impl Store {
 
     /// Proposes operations in order, each as its own entry, and waits until a majority has them on
     /// disk and they are applied, at most until `deadline`. Call this only if [`Store::route`] has
-    /// returned [`Route::Here`].
+    /// returned [`Route::Local`].
     ///
     /// # Errors
     /// An error of the whole call means that nothing happened. The error of a single operation
@@ -221,7 +225,7 @@ impl Store {
         &self,
         _admitted: &AdmissionPermit<'_>,
         operations: Vec<Operation>,
-        by: Option<Principal>,
+        principal: Option<Principal>,
         deadline: Instant,
     ) -> Result<Vec<Result<Position, StoreError>>, StoreError> {
         let commands: Vec<Command> = operations.into_iter().map(Command::from).collect();
@@ -231,20 +235,29 @@ impl Store {
         let format = commands.iter().map(Command::format).max().unwrap_or_default();
         self.require_format(format, deadline).await?;
         let (wall_unix_ms, origin) = (self.inner.os.clock.wall_unix_ms(), &self.inner.me);
-        let stamp =
-            |command| Proposal { wall_unix_ms, origin: origin.clone(), by: by.clone(), command };
+        let stamp = |command| Proposal {
+            wall_unix_ms,
+            origin: origin.clone(),
+            principal: principal.clone(),
+            command,
+        };
         let proposals = commands.into_iter().map(stamp);
         let decided = self.inner.consensus.propose_all(proposals, deadline).await?;
-        let answer = |decided| match decided {
-            Ok((position, outcome)) => rejection(&outcome, false).map_or(Ok(position), Err),
+        let response = |decided| match decided {
+            Ok((position, outcome)) => rejection_error(&outcome, false).map_or(Ok(position), Err),
             Err(error) => Err(StoreError::from(error)),
         };
-        Ok(decided.into_iter().map(answer).collect())
+        Ok(decided.into_iter().map(response).collect())
     }
 
     /// A command of this node, with the token of the client that has requested it.
-    pub(super) fn proposal(&self, by: Option<Principal>, command: Command) -> Proposal {
-        Proposal { wall_unix_ms: self.wall_unix_ms(), origin: self.inner.me.clone(), by, command }
+    pub(super) fn proposal(&self, principal: Option<Principal>, command: Command) -> Proposal {
+        Proposal {
+            wall_unix_ms: self.wall_unix_ms(),
+            origin: self.inner.me.clone(),
+            principal,
+            command,
+        }
     }
 
     /// Refuses what the token of the client does not allow. The state checks this again.
@@ -253,11 +266,18 @@ impl Store {
     /// [`StoreError::NotAllowed`].
     pub fn check_rights(
         &self,
-        by: Option<&Principal>,
+        principal: Option<&Principal>,
         command: &Command,
     ) -> Result<(), StoreError> {
-        let Some(by) = by.filter(|by| by.token != TokenId::ADMIN) else { return Ok(()) };
-        let denied = self.inner.consensus.raft.with_state(|state| state.denied(by.token, command));
+        let Some(principal) = principal.filter(|principal| principal.token != TokenId::ADMIN)
+        else {
+            return Ok(());
+        };
+        let denied = self
+            .inner
+            .consensus
+            .raft
+            .with_state(|state| state.denial_reason(principal.token, command));
         denied.map_or(Ok(()), |denied| Err(StoreError::NotAllowed(denied)))
     }
 
@@ -265,18 +285,20 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError::NotAllowed`].
-    pub fn check_operation(
+    pub fn check_operation_rights(
         &self,
-        by: Option<&Principal>,
+        principal: Option<&Principal>,
         operation: &Operation,
     ) -> Result<(), StoreError> {
-        by.map_or(Ok(()), |by| self.check_rights(Some(by), &Command::from(operation.clone())))
+        principal.map_or(Ok(()), |principal| {
+            self.check_rights(Some(principal), &Command::from(operation.clone()))
+        })
     }
 
     /// Makes sure that all members can read commands of this format (UP1).
     async fn require_format(&self, format: Format, deadline: Instant) -> Result<(), StoreError> {
         if format > Format::OLDEST {
-            Box::pin(self.inner.consensus.upgrade(format, deadline)).await?;
+            Box::pin(self.inner.consensus.ensure_format(format, deadline)).await?;
         }
         Ok(())
     }
@@ -284,67 +306,68 @@ impl Store {
     /// Refuses writes if the disks or the state are full. Checked before the proposal, because the
     /// outcome of a write that fails later is unknown.
     fn check_capacity(&self, command: &Command) -> Result<(), StoreError> {
-        let intake = self.inner.consensus.disks.intake();
-        if matches!(intake.room, SpaceLevel::Enough) && !self.is_state_full() {
+        let intake = self.inner.consensus.disks.write_capacity();
+        if matches!(intake.level, SpaceLevel::Enough) && !self.is_state_full() {
             return Ok(());
         }
         // A repeated write changes nothing. It gets the outcome of the first one.
-        let is_known = |id| self.inner.consensus.raft.with_state(|state| state.write(id).is_some());
+        let is_known =
+            |id| self.inner.consensus.raft.with_state(|state| state.find_write(id).is_some());
         let growth = match command {
-            Command::Once { id, .. } if is_known(id) => Growth::None,
+            Command::Idempotent { id, .. } if is_known(id) => StateGrowth::None,
             command => command.growth(),
         };
         let max = self.inner.state_max_bytes;
-        let with_reserve = max.saturating_add(max / LEASED_SHARE);
+        let with_reserve = max.saturating_add(max / LEASED_RESERVE_DIVISOR);
         let has_reserve = || self.inner.consensus.raft.state_bytes() < with_reserve;
-        match intake.room {
-            SpaceLevel::Enough | SpaceLevel::Deletes if growth == Growth::None => Ok(()),
-            SpaceLevel::Enough if growth == Growth::Leased && has_reserve() => Ok(()),
+        match intake.level {
+            SpaceLevel::Enough | SpaceLevel::Deletes if growth == StateGrowth::None => Ok(()),
+            SpaceLevel::Enough if growth == StateGrowth::Leased && has_reserve() => Ok(()),
             SpaceLevel::Enough => Err(StoreError::StateFull { max }),
             SpaceLevel::Deletes | SpaceLevel::Reserve => {
-                Err(StoreError::DiskFull { short: Shortage(intake.short) })
+                Err(StoreError::DiskFull { shortage: DiskShortage(intake.low_space_voters) })
             }
         }
     }
 
     /// Adds to the span where the write is in the log, and when each node had it on disk.
-    fn describe(&self, committed: &Committed) {
-        let span = Span::now();
+    fn annotate_span(&self, committed: &CommittedProposal) {
+        let span = Span::current();
         if !span.is_recorded() {
             return;
         }
-        span.set("bitacora.raft.index", committed.position.index.get());
-        span.set("bitacora.raft.term", committed.position.term.get());
+        span.set_attribute("bitacora.raft.index", committed.position.index.get());
+        span.set_attribute("bitacora.raft.term", committed.position.term.get());
         self.inner
             .consensus
             .raft
             .batch_span(committed)
             .into_iter()
-            .for_each(|batch| span.link(batch));
+            .for_each(|batch| span.add_link(batch));
         let (phases, now) = (&committed.phases, self.inner.os.clock.monotonic());
         let ago = |at: Duration| now.saturating_sub(at);
-        span.event("proposed", ago(phases.proposed_at));
-        span.event("in the leader's log", ago(phases.appended_at));
+        span.add_event("proposed", ago(phases.proposed_at));
+        span.add_event("in the leader's log", ago(phases.appended_at));
         for ack in self.inner.consensus.raft.acks(committed).0 {
-            if let Some(after) = ack.after {
+            if let Some(after) = ack.latency {
                 let durable = format!("durable on {}", ack.member.name);
-                span.event(durable, ago(phases.proposed_at.saturating_add(after)));
+                span.add_event(durable, ago(phases.proposed_at.saturating_add(after)));
             }
         }
-        span.event("committed", ago(phases.replicated_at));
-        span.event("applied", ago(phases.applied_at));
+        span.add_event("committed", ago(phases.replicated_at));
+        span.add_event("applied", ago(phases.applied_at));
     }
 
     fn observe_respond(&self, applied_at: Duration) {
-        let took = self.inner.os.clock.monotonic().saturating_sub(applied_at);
-        self.inner.metrics.api.write_phases.observe(WritePhase::Respond, took);
+        let elapsed = self.inner.os.clock.monotonic().saturating_sub(applied_at);
+        self.inner.metrics.api.write_phases.observe(WritePhase::Respond, elapsed);
     }
 
-    fn wanted_acks(&self, acks: Option<Acks>) -> Result<usize, StoreError> {
+    fn required_acks(&self, acks: Option<Acks>) -> Result<usize, StoreError> {
         // A committed entry is on the disks of a majority, so there is nothing more to wait for.
         let Some(acks) = acks else { return Ok(0) };
         let status = self.inner.consensus.raft.status();
-        let (quorum, voters) = (status.quorum, status.voters());
+        let (quorum, voters) = (status.quorum, status.voter_count());
         let wanted = match acks {
             Acks::All => return Ok(voters),
             Acks::Exactly(wanted) => wanted,
@@ -356,9 +379,9 @@ impl Store {
         }
     }
 
-    fn receipt(&self, committed: Committed, trace: Option<TraceId>) -> Receipt {
+    fn receipt(&self, committed: CommittedProposal, trace: Option<TraceId>) -> Receipt {
         let (acks, quorum) = self.inner.consensus.raft.acks(&committed);
-        let Committed { position, outcome, .. } = committed;
-        Receipt { position, outcome, is_repeated: false, acks, quorum, trace }
+        let CommittedProposal { position, outcome, .. } = committed;
+        Receipt { position, outcome, is_duplicate: false, acks, quorum, trace }
     }
 }

@@ -14,19 +14,19 @@ use serde_json::Value as Json;
 
 use crate::support;
 use support::cluster::{Cluster, Node};
-use support::history::keys;
+use support::history::scan_keys;
 use support::http::{get, put};
-use support::load::Load;
-use support::{BITACORA, SOON, eventually, process, throughout};
+use support::load::WriteLoad;
+use support::{BITACORA, WAIT_TIMEOUT, consistently, eventually, process};
 
-const DAMAGED: i32 = 74;
+const EXIT_CORRUPT: i32 = 74;
 
 fn run(arguments: &[&str]) -> Output {
     process::command(BITACORA).args(arguments).output().unwrap()
 }
 
 #[track_caller]
-fn ends(output: &Output, code: i32) -> (String, String) {
+fn expect_exit(output: &Output, code: i32) -> (String, String) {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let (out, err) = (text(&output.stdout), text(&output.stderr));
     assert_eq!(output.status.code(), Some(code), "{out}{err}");
@@ -52,9 +52,9 @@ fn a_backup_that_is_interrupted_leaves_no_file() {
     let head = "HTTP/1.1 200 OK\r\nBitacora-Node: node1\r\nContent-Length: 1000000";
     connection.write_all(format!("{head}\r\n\r\nB").as_bytes()).unwrap();
     let files = || fs::read_dir(dir.path()).unwrap().count();
-    eventually("it writes", SOON, || (files() == 2).then_some(()));
+    eventually("it writes", WAIT_TIMEOUT, || (files() == 2).then_some(()));
     backup.signal(process::Signal::TERM);
-    assert_eq!(backup.wait(SOON).code(), Some(143));
+    assert_eq!(backup.wait(WAIT_TIMEOUT).code(), Some(143));
     assert_eq!(files(), 1, "only its output is left");
 }
 
@@ -72,11 +72,11 @@ fn the_leader_writes_backups_on_a_schedule_and_keeps_the_newest_ones() {
     let mut seen = Vec::new();
     for round in 0..3 {
         let leader = &cluster.nodes[cluster.leader()];
-        leader.ask(&put("/v1/kv/round", round.to_string())).expect(200);
-        let newest = eventually("there is a new backup", SOON, || {
+        leader.send(&put("/v1/kv/round", round.to_string())).expect_status(200);
+        let newest = eventually("there is a new backup", WAIT_TIMEOUT, || {
             files().pop().filter(|newest| !seen.contains(newest))
         });
-        ends(&run(&["backup", "verify", path(&newest)]), 0);
+        expect_exit(&run(&["backup", "verify", path(&newest)]), 0);
         seen.push(newest);
         if round == 1 {
             // The next leader continues the schedule.
@@ -84,7 +84,7 @@ fn the_leader_writes_backups_on_a_schedule_and_keeps_the_newest_ones() {
             cluster.nodes[leader].stop();
         }
     }
-    eventually("only the newest are left", SOON, || (files() == seen[1..]).then_some(()));
+    eventually("only the newest are left", WAIT_TIMEOUT, || (files() == seen[1..]).then_some(()));
 }
 
 /// Returns the keys after these writes, up to an index.
@@ -106,14 +106,16 @@ fn state_at(writes: &[Operation], upto: u64) -> BTreeMap<String, (String, u64)> 
     state
 }
 
-fn state_of(node: &Node) -> BTreeMap<String, (String, u64)> {
-    let there = keys(node, 0).items.into_iter();
-    there.map(|item| (item.key, (item.value, item.modify_index))).collect()
+fn read_state(node: &Node) -> BTreeMap<String, (String, u64)> {
+    let items = scan_keys(node, 0).items.into_iter();
+    items.map(|item| (item.key, (item.value, item.modify_index))).collect()
 }
 
 fn cluster_id(node: &Node) -> String {
-    let told = |beat: Json| Some(beat["cluster_id"].as_str()?.to_owned());
-    eventually("the node reports its cluster id", SOON, || node.heartbeat().and_then(told))
+    let parse_id = |beat: Json| Some(beat["cluster_id"].as_str()?.to_owned());
+    eventually("the node reports its cluster id", WAIT_TIMEOUT, || {
+        node.try_heartbeat().and_then(parse_id)
+    })
 }
 
 fn restore(file: &Path, to: &Path, node: &Node) -> Output {
@@ -124,23 +126,27 @@ fn restore(file: &Path, to: &Path, node: &Node) -> Output {
 
 #[test]
 fn a_backup_of_a_follower_under_load_becomes_a_new_cluster_that_never_mixes_with_the_old_one() {
-    let mut cluster = Cluster::three();
+    let mut cluster = Cluster::start_three();
     let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.port).collect();
-    let load = Load::start("load", &ports, 4);
-    load.wait_for_more(300, "before the backup");
+    let load = WriteLoad::start("load", &ports, 4);
+    load.wait_for_acks(300, "before the backup");
 
     // Every write acknowledged before this one has a smaller index.
     let leader = &cluster.nodes[cluster.leader()];
-    let mark = leader.ask(&put("/v1/kv/mark", "x")).expect(200).number("bitacora-index").unwrap();
+    let mark = leader
+        .send(&put("/v1/kv/mark", "x"))
+        .expect_status(200)
+        .header_u64("bitacora-index")
+        .unwrap();
     let follower = &cluster.nodes[cluster.followers()[0]];
     let file = cluster.path().join("backup.bitacora");
-    let taken = run(&["backup", path(&file), "--url", &follower.url(), "-o", "json"]);
-    let taken: Json = serde_json::from_str(&ends(&taken, 0).0).unwrap();
-    let upto = taken["index"].as_u64().unwrap();
-    assert_eq!(taken["node"], follower.name.as_str());
-    assert!(upto >= mark, "it ends at {upto}, before {mark}: {taken}");
-    assert!(taken["current"] == true && taken["staleness_ms"].is_u64(), "{taken}");
-    load.wait_for_more(301, "after the backup");
+    let summary = run(&["backup", path(&file), "--url", &follower.url(), "-o", "json"]);
+    let summary: Json = serde_json::from_str(&expect_exit(&summary, 0).0).unwrap();
+    let upto = summary["index"].as_u64().unwrap();
+    assert_eq!(summary["node"], follower.name.as_str());
+    assert!(upto >= mark, "it ends at {upto}, before {mark}: {summary}");
+    assert!(summary["current"] == true && summary["staleness_ms"].is_u64(), "{summary}");
+    load.wait_for_acks(301, "after the backup");
     let writes = load.finish();
     let mut expected = state_at(&writes, upto);
     expected.insert("mark".to_owned(), ("x".to_owned(), mark));
@@ -149,10 +155,10 @@ fn a_backup_of_a_follower_under_load_becomes_a_new_cluster_that_never_mixes_with
     let later = writes.iter().filter(|write| is_later(&write.outcome));
     assert!(later.count() >= 300, "writes came after the backup");
 
-    let (said, _) = ends(&run(&["backup", "verify", path(&file)]), 0);
-    assert!(said.contains(&format!("as of index {upto} ")), "{said}");
+    let (stdout, _) = expect_exit(&run(&["backup", "verify", path(&file)]), 0);
+    assert!(stdout.contains(&format!("as of index {upto} ")), "{stdout}");
 
-    let new = live_beside_the_old_one(&mut cluster, &file, &expected);
+    let new = restore_alongside_old_cluster(&mut cluster, &file, &expected);
     let new_id = cluster_id(&cluster.nodes[0]);
 
     // The other nodes start with empty disks.
@@ -162,12 +168,12 @@ fn a_backup_of_a_follower_under_load_becomes_a_new_cluster_that_never_mixes_with
     }
     cluster.nodes.truncate(1);
     for _ in 0..2 {
-        let place = cluster.joining(&[0], &[]);
-        cluster.nodes[place].start();
+        let position = cluster.add_joiner(&[0], &[]);
+        cluster.nodes[position].start();
     }
     // Wait until all nodes are voters before one is stopped: one voter of two is no majority.
     for node in &cluster.nodes[1..] {
-        eventually(&format!("{} votes", node.name), SOON, || {
+        eventually(&format!("{} votes", node.name), WAIT_TIMEOUT, || {
             node.log_text().contains("\"event\":\"promoted\"").then_some(())
         });
     }
@@ -176,17 +182,17 @@ fn a_backup_of_a_follower_under_load_becomes_a_new_cluster_that_never_mixes_with
     expected.insert("whose".to_owned(), ("new".to_owned(), new));
     for node in &cluster.nodes {
         assert_eq!(cluster_id(node), new_id);
-        assert_eq!(state_of(node), expected, "{}", node.name);
+        assert_eq!(read_state(node), expected, "{}", node.name);
     }
     // The new cluster works without its first node.
     cluster.nodes[0].kill();
-    cluster.nodes[1].ask(&put("/v1/kv/after?timeout=20s", "all")).expect(200);
+    cluster.nodes[1].send(&put("/v1/kv/after?timeout=20s", "all")).expect_status(200);
 }
 
 /// Replaces the first machine after it died. A node restored from `file` takes its place, name and
 /// URL, while the rest of the old cluster still runs and still expects node1 there. Returns the
 /// index of the write to the new cluster.
-fn live_beside_the_old_one(
+fn restore_alongside_old_cluster(
     cluster: &mut Cluster,
     file: &Path,
     expected: &BTreeMap<String, (String, u64)>,
@@ -194,132 +200,134 @@ fn live_beside_the_old_one(
     let old_id = cluster_id(&cluster.nodes[1]);
     let restored = cluster.path().join("restored");
     cluster.nodes[0].kill();
-    let (said, _) = ends(&restore(file, &restored, &cluster.nodes[0]), 0);
-    assert!(said.contains(&old_id) && said.contains("bitacora serve"), "{said}");
+    let (stdout, _) = expect_exit(&restore(file, &restored, &cluster.nodes[0]), 0);
+    assert!(stdout.contains(&old_id) && stdout.contains("bitacora serve"), "{stdout}");
     cluster.nodes[0].set_data_dir(&restored);
     cluster.nodes[0].start();
     let node = &cluster.nodes[0];
-    eventually("the restored node leads alone", SOON, || {
-        let beat = node.heartbeat()?;
+    eventually("the restored node leads alone", WAIT_TIMEOUT, || {
+        let beat = node.try_heartbeat()?;
         (beat["role"] == "leader" && node.is_ready()).then_some(())
     });
     let new_id = cluster_id(node);
     assert_ne!(old_id, new_id);
-    assert_eq!(state_of(node), *expected, "what was acknowledged until then, and nothing later");
+    assert_eq!(read_state(node), *expected, "what was acknowledged until then, and nothing later");
 
     // Each cluster continues on its own.
-    let new = node.ask(&put("/v1/kv/whose", "new")).expect(200);
-    cluster.nodes[1].ask(&put("/v1/kv/whose?timeout=20s", "old")).expect(200);
-    throughout("the clusters stay apart", Duration::from_secs(2), || {
-        let whose = |node: &Node| node.ask(&get("/v1/kv/whose?consistency=stale")).text() == "new";
+    let new = node.send(&put("/v1/kv/whose", "new")).expect_status(200);
+    cluster.nodes[1].send(&put("/v1/kv/whose?timeout=20s", "old")).expect_status(200);
+    consistently("the clusters stay apart", Duration::from_secs(2), || {
+        let whose = |node: &Node| node.send(&get("/v1/kv/whose?consistency=stale")).text() == "new";
         whose(&cluster.nodes[0])
             && !cluster.nodes[1..].iter().any(whose)
             && cluster_id(&cluster.nodes[0]) == new_id
             && cluster.nodes[1..].iter().all(|node| cluster_id(node) == old_id)
     });
-    let of_old = cluster.nodes[0].metric("bitacora_peer_messages_refused_total", "wrong_cluster");
-    assert!(of_old > 0.0, "the old cluster's messages came and were refused");
-    let index = new.number("bitacora-index").unwrap();
+    let refused = cluster.nodes[0].metric("bitacora_peer_messages_refused_total", "wrong_cluster");
+    assert!(refused > 0.0, "the old cluster's messages came and were refused");
+    let index = new.header_u64("bitacora-index").unwrap();
     assert!(expected.values().all(|(_, old)| *old < index), "indexes continue: {new}");
     index
 }
 
 #[test]
-fn a_restored_node_starts_again_and_makes_snapshots_and_backups_of_its_own() {
+fn a_restored_node_restarts_and_creates_its_own_snapshots_and_backups() {
     let mut cluster = Cluster::start(1, &[]);
     let first = cluster.path().join("first");
-    cluster.nodes[0].ask(&put("/v1/kv/a", "1")).expect(200);
-    ends(&run(&["backup", path(&first), "--url", &cluster.nodes[0].url()]), 0);
+    cluster.nodes[0].send(&put("/v1/kv/a", "1")).expect_status(200);
+    expect_exit(&run(&["backup", path(&first), "--url", &cluster.nodes[0].url()]), 0);
     assert_eq!(cluster.nodes[0].stop(), 0);
     let restored = cluster.path().join("restored");
-    ends(&restore(&first, &restored, &cluster.nodes[0]), 0);
-    ends(&run(&["check", path(&restored)]), 0);
+    expect_exit(&restore(&first, &restored, &cluster.nodes[0]), 0);
+    expect_exit(&run(&["check", path(&restored)]), 0);
     cluster.nodes[0].set_data_dir(&restored);
     let identity = fs::read(restored.join("identity")).unwrap();
     for round in 2..4 {
         cluster.nodes[0].start();
         cluster.wait_until_ready();
-        cluster.nodes[0].ask(&put(format!("/v1/kv/round{round}"), "x")).expect(200);
+        cluster.nodes[0].send(&put(format!("/v1/kv/round{round}"), "x")).expect_status(200);
         let file = cluster.path().join(format!("round{round}"));
-        let taken = run(&["backup", path(&file), "--url", &cluster.nodes[0].url(), "-o", "json"]);
-        let taken: Json = serde_json::from_str(&ends(&taken, 0).0).unwrap();
-        assert_eq!(taken["keys"], round, "{taken}");
+        let summary = run(&["backup", path(&file), "--url", &cluster.nodes[0].url(), "-o", "json"]);
+        let summary: Json = serde_json::from_str(&expect_exit(&summary, 0).0).unwrap();
+        assert_eq!(summary["keys"], round, "{summary}");
         cluster.nodes[0].kill();
     }
-    ends(&run(&["check", path(&restored)]), 0);
+    expect_exit(&run(&["check", path(&restored)]), 0);
 
     // A restore writes the identity last. After an interrupted restore the node does not start.
     fs::remove_file(restored.join("identity")).unwrap();
     cluster.nodes[0].start();
-    assert_eq!(cluster.nodes[0].wait_for_end(SOON), DAMAGED);
+    assert_eq!(cluster.nodes[0].wait_for_exit(WAIT_TIMEOUT), EXIT_CORRUPT);
     assert_ne!(fs::read(restored.join("identity")).ok(), Some(identity));
     // A node with only a snapshot does not start either: no other node of a new cluster would have
     // that state.
     fs::remove_dir_all(restored.join("log")).unwrap();
     cluster.nodes[0].start();
-    assert_eq!(cluster.nodes[0].wait_for_end(SOON), DAMAGED);
+    assert_eq!(cluster.nodes[0].wait_for_exit(WAIT_TIMEOUT), EXIT_CORRUPT);
     assert!(cluster.nodes[0].log_text().contains("a restore was interrupted"));
     assert!(!restored.join("identity").exists() && !restored.join("log").exists());
 }
 
 #[test]
-fn a_backup_is_verified_and_restored_from_stdin_and_programs_can_read_what_was_done() {
+fn a_backup_is_verified_and_restored_from_stdin_with_json_output() {
     let mut cluster = Cluster::start(1, &[]);
     let node = &cluster.nodes[0];
-    node.ask(&put("/v1/kv/a", "1")).expect(200);
+    node.send(&put("/v1/kv/a", "1")).expect_status(200);
     let (file, url) = (cluster.path().join("file"), node.url());
     let json = |text: &str| serde_json::from_str::<Json>(text).unwrap();
-    let taken = json(&ends(&run(&["backup", path(&file), "--url", &url, "-o", "json"]), 0).0);
+    let summary =
+        json(&expect_exit(&run(&["backup", path(&file), "--url", &url, "-o", "json"]), 0).0);
     let piped = |arguments: &[&str]| {
         let mut command = process::command(BITACORA);
         command.args(arguments).stdin(fs::File::open(&file).unwrap()).output().unwrap()
     };
-    let verified = json(&ends(&piped(&["backup", "verify", "-", "-o", "json"]), 0).0);
+    let verified = json(&expect_exit(&piped(&["backup", "verify", "-", "-o", "json"]), 0).0);
     assert_eq!(verified["file"], "stdin");
     assert_eq!(
         (&verified["keys"], &verified["state_hash"]),
-        (&taken["keys"], &taken["state_hash"])
+        (&summary["keys"], &summary["state_hash"])
     );
     let to = cluster.path().join("restored");
     let arguments = ["restore", "-", "--data-dir", path(&to), "--advertise", &url, "-o", "json"];
-    let restored = json(&ends(&piped(&arguments), 0).0);
+    let restored = json(&expect_exit(&piped(&arguments), 0).0);
     assert_eq!((&restored["keys"], &restored["node"]), (&1.into(), &"node1".into()), "{restored}");
-    assert_eq!(restored["from_cluster_id"], taken["cluster_id"]);
+    assert_eq!(restored["from_cluster_id"], summary["cluster_id"]);
     // The second restore fails because the directory is in use. This error is JSON, too.
-    let refused = json(&ends(&piped(&arguments), 1).0);
+    let refused = json(&expect_exit(&piped(&arguments), 1).0);
     assert!(refused["detail"].as_str().unwrap().contains("not empty"), "{refused}");
-    let checked = json(&ends(&run(&["check", path(&to), "-o", "json"]), 0).0);
+    let checked = json(&expect_exit(&run(&["check", path(&to), "-o", "json"]), 0).0);
     assert_eq!(checked["code"], "ok", "{checked}");
     assert_eq!(checked["identity"]["cluster_id"], restored["cluster_id"], "{checked}");
     assert_eq!(checked["snapshot"]["keys"], 1, "{checked}");
 
     let good = fs::read(&file).unwrap();
     fs::write(&file, &good[..good.len() - 1]).unwrap();
-    let refused = json(&ends(&piped(&["backup", "verify", "-", "-o", "json"]), DAMAGED).0);
+    let refused =
+        json(&expect_exit(&piped(&["backup", "verify", "-", "-o", "json"]), EXIT_CORRUPT).0);
     assert_eq!(refused["code"], "damaged");
     let again = cluster.path().join("again");
     let arguments = ["restore", "-", "--data-dir", path(&again), "-o", "json"];
-    assert_eq!(json(&ends(&piped(&arguments), DAMAGED).0)["code"], "damaged");
+    assert_eq!(json(&expect_exit(&piped(&arguments), EXIT_CORRUPT).0)["code"], "damaged");
     assert!(!again.exists());
     cluster.nodes[0].kill();
 }
 
 #[test]
-fn a_damaged_file_is_refused_by_verify_and_restore_and_a_directory_in_use_is_left_alone() {
+fn a_corrupt_backup_is_refused_and_restore_never_touches_a_non_empty_directory() {
     let mut cluster = Cluster::start(1, &[]);
     let node = &cluster.nodes[0];
     for key in 0..50 {
-        node.ask(&put(format!("/v1/kv/key{key}"), format!("value {key}"))).expect(200);
+        node.send(&put(format!("/v1/kv/key{key}"), format!("value {key}"))).expect_status(200);
     }
     let file = cluster.path().join("good");
-    ends(&run(&["backup", path(&file), "--url", &node.url()]), 0);
+    expect_exit(&run(&["backup", path(&file), "--url", &node.url()]), 0);
     let good = fs::read(&file).unwrap();
     let (bad, to) = (cluster.path().join("bad"), cluster.path().join("restored"));
     let refused = |bytes: &[u8], what: &str| {
         fs::write(&bad, bytes).unwrap();
-        let (out, err) = ends(&run(&["backup", "verify", path(&bad)]), DAMAGED);
+        let (out, err) = expect_exit(&run(&["backup", "verify", path(&bad)]), EXIT_CORRUPT);
         assert!(out.is_empty() && err.contains("backup"), "{what}: {out}{err}");
-        ends(&restore(&bad, &to, node), DAMAGED);
+        expect_exit(&restore(&bad, &to, node), EXIT_CORRUPT);
         assert!(!to.exists(), "{what}: nothing is left behind");
     };
     for at in (0..good.len()).step_by(good.len() / 23) {
@@ -331,39 +339,42 @@ fn a_damaged_file_is_refused_by_verify_and_restore_and_a_directory_in_use_is_lef
     refused(&good[..good.len() - 1], "the last byte is missing");
     refused(&[good.as_slice(), b"x"].concat(), "a byte too many");
     refused(b"{\"some\":\"json\"}\n", "something else");
-    let (_, err) = ends(&run(&["backup", "verify", path(&cluster.path().join("absent"))]), 1);
+    let (_, err) =
+        expect_exit(&run(&["backup", "verify", path(&cluster.path().join("absent"))]), 1);
     assert!(err.contains("absent"), "{err}");
 
     // A restore refuses a directory in use, and any directory that is not empty.
     let before = fs::read(node.data_dir.join("identity")).unwrap();
-    let (_, err) = ends(&restore(&file, &node.data_dir, node), 1);
+    let (_, err) = expect_exit(&restore(&file, &node.data_dir, node), 1);
     assert!(err.contains("not empty"), "{err}");
     assert_eq!(fs::read(node.data_dir.join("identity")).unwrap(), before);
     fs::create_dir(&to).unwrap();
     fs::write(to.join("notes.txt"), "mine").unwrap();
-    ends(&restore(&file, &to, node), 1);
+    expect_exit(&restore(&file, &to, node), 1);
     assert_eq!(fs::read_dir(&to).unwrap().count(), 1, "nothing was added");
     // A backup replaces an existing file only with `--force`.
-    let (_, err) = ends(&run(&["backup", path(&bad), "--url", &node.url()]), 1);
+    let (_, err) = expect_exit(&run(&["backup", path(&bad), "--url", &node.url()]), 1);
     assert!(err.contains("--force"), "{err}");
-    ends(&run(&["backup", path(&bad), "--force", "--url", &node.url()]), 0);
-    ends(&run(&["backup", "verify", path(&bad)]), 0);
+    expect_exit(&run(&["backup", path(&bad), "--force", "--url", &node.url()]), 0);
+    expect_exit(&run(&["backup", "verify", path(&bad)]), 0);
     cluster.nodes[0].kill();
 }
 
 /// Reads the response to `GET /v1/backup` up to `upto` bytes of its body, then cuts the connection.
 /// Returns its length and these bytes.
-fn cut(node: &Node, upto: usize) -> (usize, Vec<u8>) {
+fn partial_download(node: &Node, upto: usize) -> (usize, Vec<u8>) {
     // The previous client holds its permit until the node notices the disconnect.
-    eventually("the node has a permit for one more backup", SOON, || try_cut(node, upto))
+    eventually("the node has a permit for one more backup", WAIT_TIMEOUT, || {
+        try_partial_download(node, upto)
+    })
 }
 
 /// `None` if the node already sends two backups.
-fn try_cut(node: &Node, upto: usize) -> Option<(usize, Vec<u8>)> {
+fn try_partial_download(node: &Node, upto: usize) -> Option<(usize, Vec<u8>)> {
     let mut stream = TcpStream::connect(("127.0.0.1", node.port)).unwrap();
-    stream.set_read_timeout(Some(SOON)).unwrap();
-    stream.write_all(&get("/v1/backup").bytes()).unwrap();
-    let (mut all, mut piece) = (Vec::new(), [0; 16 << 10]);
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
+    stream.write_all(&get("/v1/backup").encode()).unwrap();
+    let (mut all, mut chunk) = (Vec::new(), [0; 16 << 10]);
     loop {
         let end = all.windows(4).position(|window| window == b"\r\n\r\n").map(|at| at + 4);
         if let Some(end) = end {
@@ -376,29 +387,29 @@ fn try_cut(node: &Node, upto: usize) -> Option<(usize, Vec<u8>)> {
                 return Some((length.unwrap().parse().unwrap(), all[end..end + upto].to_vec()));
             }
         }
-        let got = stream.read(&mut piece).unwrap();
+        let got = stream.read(&mut chunk).unwrap();
         assert!(got > 0, "it ended before {upto} bytes");
-        all.extend_from_slice(&piece[..got]);
+        all.extend_from_slice(&chunk[..got]);
     }
 }
 
 #[test]
-fn a_download_that_is_cut_in_the_middle_never_passes_and_gets_no_name() {
+fn a_truncated_download_fails_verification_and_leaves_no_file() {
     let mut cluster = Cluster::start(1, &[]);
     let node = &cluster.nodes[0];
     for key in 0..20 {
-        node.ask(&put(format!("/v1/kv/large{key}"), vec![b'v'; 512 << 10])).expect(200);
+        node.send(&put(format!("/v1/kv/large{key}"), vec![b'v'; 512 << 10])).expect_status(200);
     }
     let file = cluster.path().join("cut");
-    let (length, _) = cut(node, 100);
+    let (length, _) = partial_download(node, 100);
     assert!(length > 10 << 20, "{length}");
     for part in 0..=10 {
         let upto = (length - 1) * part / 10;
-        fs::write(&file, cut(node, upto).1).unwrap();
-        ends(&run(&["backup", "verify", path(&file)]), DAMAGED);
+        fs::write(&file, partial_download(node, upto).1).unwrap();
+        expect_exit(&run(&["backup", "verify", path(&file)]), EXIT_CORRUPT);
     }
-    fs::write(&file, cut(node, length).1).unwrap();
-    ends(&run(&["backup", "verify", path(&file)]), 0);
+    fs::write(&file, partial_download(node, length).1).unwrap();
+    expect_exit(&run(&["backup", "verify", path(&file)]), 0);
 
     // The command fails if the node dies during the backup, even while the output is not being
     // read.
@@ -408,11 +419,11 @@ fn a_download_that_is_cut_in_the_middle_never_passes_and_gets_no_name() {
     let mut child = command.spawn().unwrap();
     child.stdout.as_mut().unwrap().read_exact(&mut [0; 64]).unwrap();
     cluster.nodes[0].kill();
-    ends(&child.wait_with_output().unwrap(), 1);
+    expect_exit(&child.wait_with_output().unwrap(), 1);
     // Without any node the command leaves no file, not even a partial one.
     let named = cluster.path().join("named");
     let output = run(&["backup", path(&named), "--url", &url]);
-    ends(&output, 1);
+    expect_exit(&output, 1);
     assert!(!named.exists());
     let left = fs::read_dir(cluster.path()).unwrap().map(|entry| entry.unwrap().file_name());
     let left: Vec<_> = left.filter(|name| name.to_string_lossy().contains("named")).collect();
@@ -420,24 +431,24 @@ fn a_download_that_is_cut_in_the_middle_never_passes_and_gets_no_name() {
 }
 
 #[test]
-fn a_node_without_a_majority_gives_a_backup_only_if_it_may_be_old_and_says_that_it_is() {
-    let mut cluster = Cluster::brisk();
-    cluster.nodes[0].ask(&put("/v1/kv/a", "1")).expect(200);
+fn a_node_without_quorum_serves_only_a_stale_backup_and_marks_it() {
+    let mut cluster = Cluster::start_with_fast_elections();
+    cluster.nodes[0].send(&put("/v1/kv/a", "1")).expect_status(200);
     cluster.wait_all_caught_up();
     cluster.nodes[1].kill();
     cluster.nodes[2].kill();
     let url = cluster.nodes[0].url();
     let file = cluster.path().join("alone");
-    let (_, err) = ends(&run(&["backup", path(&file), "--url", &url, "--timeout", "5s"]), 1);
+    let (_, err) = expect_exit(&run(&["backup", path(&file), "--url", &url, "--timeout", "5s"]), 1);
     assert!(err.contains("--stale"), "{err}");
     assert!(!file.exists());
     // The node's last contact counts as current for a while.
-    eventually("the node reports the lost contact", SOON, || {
-        let taken =
+    eventually("the node reports the lost contact", WAIT_TIMEOUT, || {
+        let summary =
             run(&["backup", path(&file), "--force", "--stale", "--url", &url, "-o", "json"]);
-        let (out, err) = ends(&taken, 0);
-        let taken: Json = serde_json::from_str(&out).unwrap();
-        assert_eq!(taken["keys"], 1, "{taken}");
-        (taken["current"] == false && err.contains("no contact")).then_some(())
+        let (out, err) = expect_exit(&summary, 0);
+        let summary: Json = serde_json::from_str(&out).unwrap();
+        assert_eq!(summary["keys"], 1, "{summary}");
+        (summary["current"] == false && err.contains("no contact")).then_some(())
     });
 }

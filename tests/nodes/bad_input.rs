@@ -10,7 +10,7 @@ use serde_json::{Value as Json, json};
 use crate::support;
 use support::cluster::{Cluster, Node};
 use support::http::{Connection, Request, Response, delete, get, post, put};
-use support::{SOON, eventually, throughout};
+use support::{WAIT_TIMEOUT, consistently, eventually};
 
 const PEER_ROUTES: [&str; 6] =
     ["/replicate", "/heartbeat", "/vote", "/pre-vote", "/snapshot", "/transfer-leader"];
@@ -20,36 +20,36 @@ const LIMIT_BODY: usize = 3 << 20;
 
 /// The cluster that all tests in this file share. The tests run one at a time, because each test
 /// checks that nothing changed.
-struct Shared {
+struct SharedCluster {
     cluster: Arc<Cluster>,
-    _alone: MutexGuard<'static, ()>,
+    _guard: MutexGuard<'static, ()>,
 }
 
-fn shared() -> Shared {
+fn shared() -> SharedCluster {
     static CLUSTER: Mutex<Weak<Cluster>> = Mutex::new(Weak::new());
-    static ALONE: Mutex<()> = Mutex::new(());
+    static TEST_LOCK: Mutex<()> = Mutex::new(());
     let mut kept = CLUSTER.lock().unwrap_or_else(PoisonError::into_inner);
-    let cluster = kept.upgrade().unwrap_or_else(|| Arc::new(Cluster::three()));
+    let cluster = kept.upgrade().unwrap_or_else(|| Arc::new(Cluster::start_three()));
     *kept = Arc::downgrade(&cluster);
     drop(kept);
-    let alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
-    Shared { cluster, _alone: alone }
+    let guard = TEST_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    SharedCluster { cluster, _guard: guard }
 }
 
 /// The state that bad input must not change.
 #[derive(Debug, PartialEq)]
-struct Picture {
+struct ClusterState {
     state: (u64, String),
     term: Json,
     leader: Json,
     pids: Vec<Json>,
 }
 
-impl Shared {
-    fn picture(&self) -> Picture {
+impl SharedCluster {
+    fn capture_state(&self) -> ClusterState {
         let state = self.cluster.wait_all_caught_up();
-        let beats: Vec<Json> = self.cluster.nodes.iter().map(Node::beat).collect();
-        Picture {
+        let beats: Vec<Json> = self.cluster.nodes.iter().map(Node::heartbeat).collect();
+        ClusterState {
             state,
             term: beats[0]["term"].clone(),
             leader: beats[0]["leader"].clone(),
@@ -58,13 +58,13 @@ impl Shared {
     }
 
     /// Checks that the cases change nothing, then that a valid write works.
-    fn unchanged(&self, cases: impl FnOnce(&Cluster)) {
-        let before = self.picture();
+    fn assert_unchanged(&self, cases: impl FnOnce(&Cluster)) {
+        let before = self.capture_state();
         cases(&self.cluster);
-        assert_eq!(self.picture(), before);
+        assert_eq!(self.capture_state(), before);
         for node in &self.cluster.nodes {
-            let good = node.ask(&put("/v1/kv/good", "good")).expect(200);
-            assert!(good.member("index").as_u64() > Some(before.state.0), "{good}");
+            let good = node.send(&put("/v1/kv/good", "good")).expect_status(200);
+            assert!(good.field("index").as_u64() > Some(before.state.0), "{good}");
         }
     }
 
@@ -74,37 +74,37 @@ impl Shared {
 }
 
 #[track_caller]
-fn problem(response: &Response, status: u16, code: &str) {
+fn assert_problem(response: &Response, status: u16, code: &str) {
     assert_eq!((response.status, response.code().as_str()), (status, code), "{response}");
     assert_eq!(response.header("content-type"), Some("application/problem+json"), "{response}");
-    assert_eq!(response.member("status"), Json::from(status), "{response}");
+    assert_eq!(response.field("status"), Json::from(status), "{response}");
     for name in ["type", "title", "detail"] {
-        let member = response.member(name);
+        let member = response.field(name);
         assert!(member.as_str().is_some_and(|text| !text.is_empty()), "{name} in {response}");
     }
 }
 
 /// Checks that every node, leader or follower, refuses the request in the same way.
 #[track_caller]
-fn refused_write(cluster: &Cluster, request: &Request, status: u16, code: &str) {
+fn assert_write_refused(cluster: &Cluster, request: &Request, status: u16, code: &str) {
     for node in &cluster.nodes {
-        let response = node.ask(request);
-        problem(&response, status, code);
+        let response = node.send(request);
+        assert_problem(&response, status, code);
         assert_eq!(response.outcome(), "not_applied", "{response}");
     }
 }
 
 #[track_caller]
-fn refused_read(cluster: &Cluster, request: &Request, status: u16, code: &str) {
+fn assert_read_refused(cluster: &Cluster, request: &Request, status: u16, code: &str) {
     for node in &cluster.nodes {
-        let response = node.ask(request);
-        problem(&response, status, code);
+        let response = node.send(request);
+        assert_problem(&response, status, code);
         assert_eq!(response.outcome(), "", "a read has no outcome: {response}");
     }
 }
 
 #[test]
-fn a_body_that_is_no_json_object_is_refused() {
+fn a_body_that_is_not_a_json_object_is_refused() {
     let deep =
         |open: &str, close: &str| format!("{{\"a\":{}1{}}}", open.repeat(200), close.repeat(200));
     let key_too_long = format!("{{\"{}\":1}}", "k".repeat(LIMIT_KEY + 1));
@@ -132,15 +132,15 @@ fn a_body_that_is_no_json_object_is_refused() {
         (value_too_long.into_bytes(), 413, "value_too_large"),
         (b"{\"good\":1,\"\":2}".to_vec(), 400, "bad_key"),
     ];
-    shared().unchanged(|cluster| {
+    shared().assert_unchanged(|cluster| {
         for (body, status, code) in cases {
-            refused_write(cluster, &post("/write", body), status, code);
+            assert_write_refused(cluster, &post("/write", body), status, code);
         }
     });
 }
 
 #[test]
-fn a_key_that_breaks_its_rules_is_refused() {
+fn an_invalid_key_is_refused() {
     let long = "k".repeat(LIMIT_KEY + 1);
     let cases = [
         ("%fg", 400, "bad_key"),
@@ -148,28 +148,28 @@ fn a_key_that_breaks_its_rules_is_refused() {
         ("", 400, "bad_key"),
         (long.as_str(), 413, "key_too_large"),
     ];
-    shared().unchanged(|cluster| {
+    shared().assert_unchanged(|cluster| {
         for (key, status, code) in cases {
             let target = format!("/v1/kv/{key}");
-            refused_write(cluster, &put(&target, "v"), status, code);
-            refused_write(cluster, &delete(&target), status, code);
+            assert_write_refused(cluster, &put(&target, "v"), status, code);
+            assert_write_refused(cluster, &delete(&target), status, code);
             // Without a key, this request lists all keys.
             if !key.is_empty() {
-                refused_read(cluster, &get(&target), status, code);
+                assert_read_refused(cluster, &get(&target), status, code);
             }
         }
     });
 }
 
 #[test]
-fn a_list_may_have_a_final_slash() {
+fn the_list_route_accepts_a_trailing_slash() {
     let shared = shared();
-    shared.leader().ask(&post("/write", r#"{"slash/a":"1","slash/b":"2"}"#)).expect(200);
+    shared.leader().send(&post("/write", r#"{"slash/a":"1","slash/b":"2"}"#)).expect_status(200);
     shared.cluster.wait_all_caught_up();
     for node in &shared.cluster.nodes {
         for query in ["?prefix=slash/&limit=1", "?consistency=stale&keys_only"] {
-            let list = node.ask(&get(format!("/v1/kv{query}"))).expect(200);
-            let slashed = node.ask(&get(format!("/v1/kv/{query}"))).expect(200);
+            let list = node.send(&get(format!("/v1/kv{query}"))).expect_status(200);
+            let slashed = node.send(&get(format!("/v1/kv/{query}"))).expect_status(200);
             assert_eq!(slashed.json(), list.json());
         }
     }
@@ -181,36 +181,36 @@ fn a_key_and_a_value_of_exactly_their_limits_are_accepted() {
     let key = "k".repeat(LIMIT_KEY);
     let value = vec![b'v'; LIMIT_VALUE];
     for node in &shared.cluster.nodes {
-        node.ask(&put(format!("/v1/kv/{key}"), value.clone())).expect(200);
-        let read = node.ask(&get(format!("/v1/kv/{key}"))).expect(200);
+        node.send(&put(format!("/v1/kv/{key}"), value.clone())).expect_status(200);
+        let read = node.send(&get(format!("/v1/kv/{key}"))).expect_status(200);
         assert!(read.body == value);
     }
-    shared.leader().ask(&delete(format!("/v1/kv/{key}"))).expect(200);
+    shared.leader().send(&delete(format!("/v1/kv/{key}"))).expect_status(200);
 }
 
 #[test]
 fn a_value_or_body_over_its_limit_is_refused() {
-    shared().unchanged(|cluster| {
+    shared().assert_unchanged(|cluster| {
         let value = vec![b'v'; LIMIT_VALUE + 1];
-        refused_write(cluster, &put("/v1/kv/big", value), 413, "value_too_large");
+        assert_write_refused(cluster, &put("/v1/kv/big", value), 413, "value_too_large");
         let body = vec![b' '; LIMIT_BODY + 1];
-        refused_write(cluster, &post("/write", body.clone()), 413, "body_too_large");
+        assert_write_refused(cluster, &post("/write", body.clone()), 413, "body_too_large");
         let many: Vec<_> = (0..=4096).map(|key| format!("\"{key}\":0")).collect();
         let many = format!("{{{}}}", many.join(","));
-        refused_write(cluster, &post("/write", many), 413, "body_too_large");
-        refused_write(cluster, &put("/v1/kv/big", body), 413, "body_too_large");
+        assert_write_refused(cluster, &post("/write", many), 413, "body_too_large");
+        assert_write_refused(cluster, &put("/v1/kv/big", body), 413, "body_too_large");
         for node in &cluster.nodes {
-            let response = without_length(node.port, LIMIT_BODY + 1);
-            problem(&response, 413, "body_too_large");
+            let response = send_chunked(node.port, LIMIT_BODY + 1);
+            assert_problem(&response, 413, "body_too_large");
             assert_eq!(response.outcome(), "not_applied", "{response}");
-            let response = announced_only(node.port, "99999999999");
-            problem(&response, 413, "body_too_large");
+            let response = send_head_only(node.port, "99999999999");
+            assert_problem(&response, 413, "body_too_large");
         }
     });
 }
 
 /// Sends a chunked `POST /write`, which does not announce its length.
-fn without_length(port: u16, size: usize) -> Response {
+fn send_chunked(port: u16, size: usize) -> Response {
     let mut connection = Connection::open(port).unwrap();
     let head = "POST /write HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n";
     connection.send(head.as_bytes()).unwrap();
@@ -226,21 +226,21 @@ fn without_length(port: u16, size: usize) -> Response {
         }
     }
     let _ = connection.send(b"0\r\n\r\n");
-    connection.patience(SOON);
+    connection.set_timeout(WAIT_TIMEOUT);
     connection.read_response("POST").unwrap()
 }
 
 /// Sends only a head that announces a large body. The response must come before any of the body.
-fn announced_only(port: u16, length: &str) -> Response {
+fn send_head_only(port: u16, length: &str) -> Response {
     let mut connection = Connection::open(port).unwrap();
     let head = format!("POST /write HTTP/1.1\r\nHost: x\r\nContent-Length: {length}\r\n\r\n");
     connection.send(head.as_bytes()).unwrap();
-    connection.patience(SOON);
+    connection.set_timeout(WAIT_TIMEOUT);
     connection.read_response("POST").unwrap()
 }
 
 #[test]
-fn a_client_that_needs_seconds_to_send_a_refused_body_gets_the_answer_and_delays_no_stop() {
+fn a_slow_upload_of_a_refused_body_gets_a_response_and_does_not_delay_shutdown() {
     let mut cluster = Cluster::start(1, &["--drain-timeout-ms", "8000"]);
     let node = &mut cluster.nodes[0];
     let upload = |port| {
@@ -250,20 +250,21 @@ fn a_client_that_needs_seconds_to_send_a_refused_body_gets_the_answer_and_delays
         connection
     };
     let mut slow = upload(node.port);
-    throughout("the node drains the body", Duration::from_secs(2), || slow.send(b"v").is_ok());
-    slow.patience(SOON);
-    problem(&slow.read_response("PUT").unwrap(), 413, "body_too_large");
+    consistently("the node drains the body", Duration::from_secs(2), || slow.send(b"v").is_ok());
+    slow.set_timeout(WAIT_TIMEOUT);
+    assert_problem(&slow.read_response("PUT").unwrap(), 413, "body_too_large");
 
     let mut endless = upload(node.port);
     std::thread::scope(|scope| {
-        scope.spawn(|| eventually("the connection ends", SOON, || endless.send(b"v").err()));
+        scope
+            .spawn(|| eventually("the connection ends", WAIT_TIMEOUT, || endless.send(b"v").err()));
         assert_eq!(node.stop(), 0);
     });
     assert!(!node.log_text().contains(r#""event":"drain_timeout""#), "{}", node.log_text());
 }
 
 #[test]
-fn a_client_that_sends_all_of_a_refused_body_still_gets_the_answer() {
+fn a_client_that_sends_all_of_a_refused_body_still_gets_the_response() {
     let body = vec![b'v'; 16 * LIMIT_BODY];
     let announced = format!("Content-Length: {}\r\n\r\n", body.len());
     let chunked = format!("Transfer-Encoding: chunked\r\n\r\n{:x}\r\n", body.len());
@@ -272,15 +273,15 @@ fn a_client_that_sends_all_of_a_refused_body_still_gets_the_answer() {
         ("k", &chunked, 413, "body_too_large"),
         ("k?timeout=soon", &announced, 400, "bad_parameter"),
     ];
-    shared().unchanged(|cluster| {
+    shared().assert_unchanged(|cluster| {
         for node in &cluster.nodes {
             for (key, framing, status, code) in cases {
                 let mut connection = Connection::open(node.port).unwrap();
                 let head = format!("PUT /v1/kv/{key} HTTP/1.1\r\nHost: x\r\n{framing}");
                 connection.send(head.as_bytes()).unwrap();
                 connection.send(&body).unwrap();
-                connection.patience(SOON);
-                problem(&connection.read_response("PUT").unwrap(), status, code);
+                connection.set_timeout(WAIT_TIMEOUT);
+                assert_problem(&connection.read_response("PUT").unwrap(), status, code);
             }
         }
     });
@@ -293,21 +294,21 @@ fn a_put_without_a_body_is_refused_and_one_with_an_empty_body_sets_an_empty_valu
         let mut connection = Connection::open(node.port).unwrap();
         let request = format!("PUT /v1/kv/bare HTTP/1.1\r\nHost: x\r\n{rest}\r\n");
         connection.send(request.as_bytes()).unwrap();
-        connection.patience(SOON);
+        connection.set_timeout(WAIT_TIMEOUT);
         connection.read_response("PUT").unwrap()
     };
-    shared.unchanged(|cluster| {
+    shared.assert_unchanged(|cluster| {
         for node in &cluster.nodes {
             let refused = put(node, "");
-            problem(&refused, 400, "bad_request");
+            assert_problem(&refused, 400, "bad_request");
             assert_eq!(refused.outcome(), "not_applied", "{refused}");
             assert!(refused.text().contains("curl --data ''"), "{refused}");
         }
     });
     for node in &shared.cluster.nodes {
         for empty in ["Content-Length: 0\r\n", "Transfer-Encoding: chunked\r\n\r\n0\r\n"] {
-            put(node, empty).expect(200);
-            assert_eq!(node.ask(&get("/v1/kv/bare")).expect(200).body, b"");
+            put(node, empty).expect_status(200);
+            assert_eq!(node.send(&get("/v1/kv/bare")).expect_status(200).body, b"");
         }
     }
 }
@@ -326,21 +327,21 @@ fn a_compressed_body_is_refused_on_every_route_that_reads_one() {
         post("/v1/faults", "{}"),
     ];
     let shared = shared();
-    shared.unchanged(|cluster| {
+    shared.assert_unchanged(|cluster| {
         for request in requests {
             for coding in ["gzip", "br", "identity, gzip"] {
                 let request = request.clone().header("Content-Encoding", coding);
-                refused_write(cluster, &request, 415, "body_encoded");
+                assert_write_refused(cluster, &request, 415, "body_encoded");
             }
         }
     });
     let plain = put("/v1/kv/k", "v").header("Content-Encoding", "Identity");
-    shared.leader().ask(&plain).expect(200);
+    shared.leader().send(&plain).expect_status(200);
 }
 
 #[test]
 fn parameters_that_are_unknown_or_have_unknown_values_are_refused() {
-    let of_writes = [
+    let write_cases = [
         ("typo=1", "bad_parameter"),
         ("acks=", "bad_parameter"),
         ("acks=most", "bad_parameter"),
@@ -362,7 +363,7 @@ fn parameters_that_are_unknown_or_have_unknown_values_are_refused() {
         ("forward=perhaps", "bad_parameter"),
         ("consistency=stale", "bad_parameter"),
     ];
-    let of_reads = [
+    let read_cases = [
         "typo=1",
         "acks=2",
         "consistency=",
@@ -373,31 +374,31 @@ fn parameters_that_are_unknown_or_have_unknown_values_are_refused() {
         "timeout=0s",
         "forward=1",
     ];
-    let of_lists = ["limit=0", "limit=1001", "limit=ten", "limit=-1", "keys_only=2", "from=1"];
-    let of_logs =
+    let list_cases = ["limit=0", "limit=1001", "limit=ten", "limit=-1", "keys_only=2", "from=1"];
+    let log_cases =
         ["from=-1", "from=x", "limit=0", "limit=1001", "follow=yes", "consistency=stale", "a"];
-    shared().unchanged(|cluster| {
-        for (query, code) in of_writes {
-            refused_write(cluster, &put(format!("/v1/kv/k?{query}"), "v"), 400, code);
-            refused_write(cluster, &delete(format!("/v1/kv/k?{query}")), 400, code);
-            refused_write(cluster, &post(format!("/write?{query}"), "{\"a\":1}"), 400, code);
+    shared().assert_unchanged(|cluster| {
+        for (query, code) in write_cases {
+            assert_write_refused(cluster, &put(format!("/v1/kv/k?{query}"), "v"), 400, code);
+            assert_write_refused(cluster, &delete(format!("/v1/kv/k?{query}")), 400, code);
+            assert_write_refused(cluster, &post(format!("/write?{query}"), "{\"a\":1}"), 400, code);
         }
-        for query in of_reads {
-            refused_read(cluster, &get(format!("/v1/kv/k?{query}")), 400, "bad_parameter");
-            refused_read(cluster, &get(format!("/v1/kv?{query}")), 400, "bad_parameter");
+        for query in read_cases {
+            assert_read_refused(cluster, &get(format!("/v1/kv/k?{query}")), 400, "bad_parameter");
+            assert_read_refused(cluster, &get(format!("/v1/kv?{query}")), 400, "bad_parameter");
         }
-        for query in of_lists {
-            refused_read(cluster, &get(format!("/v1/kv?{query}")), 400, "bad_parameter");
+        for query in list_cases {
+            assert_read_refused(cluster, &get(format!("/v1/kv?{query}")), 400, "bad_parameter");
         }
-        for query in of_logs {
-            refused_read(cluster, &get(format!("/v1/log?{query}")), 400, "bad_parameter");
+        for query in log_cases {
+            assert_read_refused(cluster, &get(format!("/v1/log?{query}")), 400, "bad_parameter");
         }
-        refused_read(cluster, &get("/v1/cluster?typo=1"), 400, "bad_parameter");
+        assert_read_refused(cluster, &get("/v1/cluster?typo=1"), 400, "bad_parameter");
     });
 }
 
 #[test]
-fn headers_with_values_that_mean_nothing_are_refused() {
+fn invalid_header_values_are_refused() {
     let preconditions = [
         ("If-Match", "+42"),
         ("If-Match", "\"\""),
@@ -408,22 +409,22 @@ fn headers_with_values_that_mean_nothing_are_refused() {
         ("If-None-Match", "\"42\""),
         ("If-None-Match", ""),
     ];
-    shared().unchanged(|cluster| {
+    shared().assert_unchanged(|cluster| {
         for (name, value) in preconditions {
             let put = put("/v1/kv/k", "v").header(name, value);
-            refused_write(cluster, &put, 400, "bad_parameter");
+            assert_write_refused(cluster, &put, 400, "bad_parameter");
             let delete = delete("/v1/kv/k").header(name, value);
-            refused_write(cluster, &delete, 400, "bad_parameter");
+            assert_write_refused(cluster, &delete, 400, "bad_parameter");
         }
         let both = put("/v1/kv/k", "v").header("If-Match", "*").header("If-None-Match", "*");
-        refused_write(cluster, &both, 400, "bad_parameter");
+        assert_write_refused(cluster, &both, 400, "bad_parameter");
         let resumed = get("/v1/log").header("Last-Event-ID", "x");
-        refused_read(cluster, &resumed, 400, "bad_parameter");
+        assert_read_refused(cluster, &resumed, 400, "bad_parameter");
     });
 }
 
 #[test]
-fn an_idempotency_key_is_refused_where_it_would_not_make_a_second_request_safe() {
+fn an_idempotency_key_is_refused_where_it_would_not_make_a_retry_safe() {
     let shows = "GET /v1/cluster/members shows";
     let cases = [
         (post("/v1/stream", r#"{"key":"k","value":"v"}"#), "not possible for a stream"),
@@ -434,20 +435,20 @@ fn an_idempotency_key_is_refused_where_it_would_not_make_a_second_request_safe()
         (post("/v1/cluster/members/node9/replace", r#"{"with":"node8"}"#), shows),
         (post("/v1/cluster/transfer", r#"{"to":"node9"}"#), shows),
     ];
-    shared().unchanged(|cluster| {
-        for (request, says) in cases {
+    shared().assert_unchanged(|cluster| {
+        for (request, expected) in cases {
             let request = request.header("Idempotency-Key", "again");
             for node in &cluster.nodes {
-                let refused = node.ask(&request);
-                problem(&refused, 400, "bad_parameter");
-                assert!(refused.text().contains(says), "{refused}");
+                let refused = node.send(&request);
+                assert_problem(&refused, 400, "bad_parameter");
+                assert!(refused.text().contains(expected), "{refused}");
             }
         }
     });
 }
 
 #[test]
-fn a_bad_request_puts_nobody_in_line_for_a_lock_and_cancels_no_write() {
+fn a_bad_request_neither_queues_for_a_lock_nor_cancels_a_write() {
     let lock = |name: &str| post(format!("/v1/locks/{name}"), "ana");
     let locks = [
         (lock("deploy?slots=0"), 400, "bad_parameter"),
@@ -469,20 +470,20 @@ fn a_bad_request_puts_nobody_in_line_for_a_lock_and_cancels_no_write() {
         (cancel("w", "?acks=0"), "bad_acks"),
         (cancel("w", "").header("If-Match", "*"), "bad_parameter"),
     ];
-    shared().unchanged(|cluster| {
+    shared().assert_unchanged(|cluster| {
         for (request, status, code) in locks {
             for node in &cluster.nodes {
-                problem(&node.ask(&request), status, code);
+                assert_problem(&node.send(&request), status, code);
             }
         }
         for (request, code) in cancels {
-            refused_write(cluster, &request, 400, code);
+            assert_write_refused(cluster, &request, 400, code);
         }
     });
 }
 
 #[test]
-fn a_condition_on_an_index_is_spelled_in_json_as_in_the_header() {
+fn if_match_has_the_same_syntax_in_json_and_in_the_header() {
     let spellings: [fn(u64) -> Json; 4] = [
         |index| json!(index),
         |index| json!(index.to_string()),
@@ -491,8 +492,8 @@ fn a_condition_on_an_index_is_spelled_in_json_as_in_the_header() {
     ];
     for node in &shared().cluster.nodes {
         let write = |request: Request| {
-            let said = node.ask(&request).expect(200);
-            said.member("index").as_u64().unwrap_or_else(|| panic!("{said}"))
+            let response = node.send(&request).expect_status(200);
+            response.field("index").as_u64().unwrap_or_else(|| panic!("{response}"))
         };
         let mut index = write(put("/v1/kv/k", "v"));
         for spelled in spellings {
@@ -508,14 +509,14 @@ fn a_condition_on_an_index_is_spelled_in_json_as_in_the_header() {
 }
 
 #[test]
-fn a_page_that_somebody_has_stored_can_run_nothing_in_a_browser() {
+fn stored_html_cannot_run_scripts_in_a_browser() {
     let shared = shared();
-    shared.leader().ask(&put("/v1/kv/page", "<script>alert(1)</script>")).expect(200);
+    shared.leader().send(&put("/v1/kv/page", "<script>alert(1)</script>")).expect_status(200);
     shared.cluster.wait_all_caught_up();
     for node in &shared.cluster.nodes {
         for (method, query) in [("GET", ""), ("GET", "?consistency=stale"), ("HEAD", "")] {
             let request = Request::new(method, format!("/v1/kv/page{query}"));
-            let page = node.ask(&request).expect(200);
+            let page = node.send(&request).expect_status(200);
             assert_eq!(page.header("x-content-type-options"), Some("nosniff"), "{page}");
             assert_eq!(page.header("content-security-policy"), Some("sandbox"), "{page}");
         }
@@ -523,7 +524,7 @@ fn a_page_that_somebody_has_stored_can_run_nothing_in_a_browser() {
 }
 
 #[test]
-fn a_wrong_method_is_told_the_right_ones_and_an_unknown_route_is_not_found() {
+fn a_wrong_method_gets_405_with_allow_and_an_unknown_route_gets_404() {
     let wrong = [
         ("PATCH", "/v1/kv/k", "GET,HEAD,PUT,DELETE,POST"),
         ("GET", "/write", "POST"),
@@ -537,46 +538,47 @@ fn a_wrong_method_is_told_the_right_ones_and_an_unknown_route_is_not_found() {
         ("BREW", "/", "GET,HEAD"),
     ];
     let unknown = ["/v1", "/v2/kv/k", "/v1/kvs", "/favicon.ico", "/write/", "//", "/%2e%2e/etc"];
-    shared().unchanged(|cluster| {
+    shared().assert_unchanged(|cluster| {
         for (method, path, allowed) in wrong {
             for node in &cluster.nodes {
-                let response = node.ask(&Request::new(method, path));
-                problem(&response, 405, "method_not_allowed");
+                let response = node.send(&Request::new(method, path));
+                assert_problem(&response, 405, "method_not_allowed");
                 let sorted = |list: &str| {
                     let mut list: Vec<_> =
                         list.split(',').map(|name| name.trim().to_owned()).collect();
                     list.sort();
                     list
                 };
-                let said = response.header("allow").unwrap_or_default();
-                assert_eq!(sorted(said), sorted(allowed), "{method} {path}");
+                let allow = response.header("allow").unwrap_or_default();
+                assert_eq!(sorted(allow), sorted(allowed), "{method} {path}");
             }
         }
         for path in unknown {
             for node in &cluster.nodes {
-                problem(&node.ask(&get(path)), 404, "no_such_route");
-                problem(&node.ask(&post(path, "{}")), 404, "no_such_route");
+                assert_problem(&node.send(&get(path)), 404, "no_such_route");
+                assert_problem(&node.send(&post(path, "{}")), 404, "no_such_route");
             }
         }
     });
 }
 
-struct Peer {
+struct FakePeer {
     cluster: ClusterId,
     to: RaftId,
     from: RaftId,
 }
 
-impl Peer {
+impl FakePeer {
     /// Returns a peer that talks to `node` as another member of its cluster.
-    fn of(cluster: &Cluster, node: &Node) -> Self {
-        let id = node.beat()["cluster_id"].as_str().unwrap().to_owned();
+    fn new(cluster: &Cluster, node: &Node) -> Self {
+        let id = node.heartbeat()["cluster_id"].as_str().unwrap().to_owned();
         // A new cluster assigns ids in the order of node names.
-        let place = cluster.nodes.iter().position(|other| other.name == node.name).unwrap() as u64;
+        let position =
+            cluster.nodes.iter().position(|other| other.name == node.name).unwrap() as u64;
         Self {
             cluster: id.parse().unwrap(),
-            to: RaftId::new(place + 1),
-            from: RaftId::new((place + 1) % 3 + 1),
+            to: RaftId::new(position + 1),
+            from: RaftId::new((position + 1) % 3 + 1),
         }
     }
 
@@ -588,22 +590,22 @@ impl Peer {
 
 #[test]
 fn messages_for_another_cluster_or_node_or_of_another_version_are_refused() {
-    shared().unchanged(|cluster| {
+    shared().assert_unchanged(|cluster| {
         for node in &cluster.nodes {
-            let right = Peer::of(cluster, node);
-            let foreign = Peer { cluster: ClusterId::from_bytes([7; 16]), ..right };
-            let astray = Peer { to: RaftId::new(9), ..right };
+            let right = FakePeer::new(cluster, node);
+            let foreign = FakePeer { cluster: ClusterId::from_bytes([7; 16]), ..right };
+            let misaddressed = FakePeer { to: RaftId::new(9), ..right };
             let refused = || node.metric("bitacora_peer_messages_refused_total", "");
             let before = refused();
             for route in PEER_ROUTES {
-                let said = node.ask(&post(route, foreign.seal(b"")));
-                problem(&said, 421, "wrong_cluster");
-                let said = node.ask(&post(route, astray.seal(b"")));
-                problem(&said, 421, "wrong_node");
+                let response = node.send(&post(route, foreign.seal(b"")));
+                assert_problem(&response, 421, "wrong_cluster");
+                let response = node.send(&post(route, misaddressed.seal(b"")));
+                assert_problem(&response, 421, "wrong_node");
                 for version in [0, 2, 255] {
                     let mut old = right.seal(b"");
                     old[3] = version;
-                    problem(&node.ask(&post(route, old)), 400, "bad_peer_message");
+                    assert_problem(&node.send(&post(route, old)), 400, "bad_peer_message");
                 }
             }
             let counted = refused() - before;
@@ -614,46 +616,46 @@ fn messages_for_another_cluster_or_node_or_of_another_version_are_refused() {
 
 #[test]
 fn a_request_that_was_forwarded_to_another_node_or_cluster_is_refused() {
-    shared().unchanged(|cluster| {
+    shared().assert_unchanged(|cluster| {
         for node in &cluster.nodes {
-            let right = Peer::of(cluster, node);
+            let right = FakePeer::new(cluster, node);
             let me = format!("{}/{}", right.cluster, right.to.get());
-            let (astray, foreign) =
+            let (misaddressed, foreign) =
                 (format!("{}/9", right.cluster), format!("{}/1", ClusterId::from_bytes([7; 16])));
-            for addressee in [astray.as_str(), &foreign, "", "nonsense"] {
+            for addressee in [misaddressed.as_str(), &foreign, "", "nonsense"] {
                 for request in [put("/v1/kv/k", "v"), get("/v1/kv/k"), delete("/v1/kv/k")] {
                     let forwarded = request
                         .header("Bitacora-Forwarded", "node9")
                         .header("Bitacora-Addressee", addressee);
-                    let said = node.ask(&forwarded);
-                    problem(&said, 421, "wrong_node");
+                    let response = node.send(&forwarded);
+                    assert_problem(&response, 421, "wrong_node");
                 }
             }
             let meant = get("/v1/kv/missing?consistency=stale").header("Bitacora-Addressee", &me);
-            problem(&node.ask(&meant), 404, "key_not_found");
+            assert_problem(&node.send(&meant), 404, "key_not_found");
         }
     });
 }
 
 #[test]
-fn garbage_and_every_cut_of_an_envelope_are_refused_on_every_peer_route() {
-    shared().unchanged(|cluster| {
+fn garbage_and_truncated_envelopes_are_refused_on_every_peer_route() {
+    shared().assert_unchanged(|cluster| {
         for node in &cluster.nodes {
-            let sealed = Peer::of(cluster, node).seal(b"");
+            let sealed = FakePeer::new(cluster, node).seal(b"");
             let mut connection = Connection::open(node.port).unwrap();
             for route in PEER_ROUTES {
                 for cut in 0..=sealed.len() {
-                    let said = connection.exchange(&post(route, &sealed[..cut])).unwrap();
-                    problem(&said, 400, "bad_peer_message");
+                    let response = connection.exchange(&post(route, &sealed[..cut])).unwrap();
+                    assert_problem(&response, 400, "bad_peer_message");
                 }
                 for garbage in garbage() {
-                    let said = connection.exchange(&post(route, garbage)).unwrap();
-                    problem(&said, 400, "bad_peer_message");
+                    let response = connection.exchange(&post(route, garbage)).unwrap();
+                    assert_problem(&response, 400, "bad_peer_message");
                 }
             }
             for garbage in garbage() {
-                let said = connection.exchange(&post("/found", garbage)).unwrap();
-                problem(&said, 400, "bad_peer_message");
+                let response = connection.exchange(&post("/found", garbage)).unwrap();
+                assert_problem(&response, 400, "bad_peer_message");
             }
         }
     });
@@ -718,15 +720,15 @@ fn forgeries() -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn a_right_envelope_with_a_forged_body_is_refused_and_moves_no_term() {
-    shared().unchanged(|cluster| {
+fn a_valid_envelope_with_a_forged_body_is_refused_and_leaves_the_term_unchanged() {
+    shared().assert_unchanged(|cluster| {
         for node in &cluster.nodes {
-            let peer = Peer::of(cluster, node);
+            let peer = FakePeer::new(cluster, node);
             for route in PEER_ROUTES {
                 for (number, body) in forgeries().iter().enumerate() {
-                    let said = node.ask(&post(route, peer.seal(body)));
-                    assert_eq!(said.status, 400, "{route}, forgery {number}: {said}");
-                    problem(&said, 400, "bad_peer_message");
+                    let response = node.send(&post(route, peer.seal(body)));
+                    assert_eq!(response.status, 400, "{route}, forgery {number}: {response}");
+                    assert_problem(&response, 400, "bad_peer_message");
                 }
             }
         }
@@ -734,10 +736,10 @@ fn a_right_envelope_with_a_forged_body_is_refused_and_moves_no_term() {
 }
 
 #[test]
-fn entries_that_do_not_follow_each_other_are_refused() {
-    shared().unchanged(|cluster| {
+fn non_contiguous_entries_are_refused() {
+    shared().assert_unchanged(|cluster| {
         for node in &cluster.nodes {
-            let peer = Peer::of(cluster, node);
+            let peer = FakePeer::new(cluster, node);
             // An old vote, no previous entry, and one blank entry at index 7.
             let mut body = vec![1];
             body.extend([0; 16]);
@@ -749,16 +751,16 @@ fn entries_that_do_not_follow_each_other_are_refused() {
             body.extend(u32::try_from(entry.len()).unwrap().to_le_bytes());
             body.extend(entry);
             for route in ["/replicate", "/heartbeat"] {
-                let said = node.ask(&post(route, peer.seal(&body)));
-                problem(&said, 400, "bad_peer_message");
+                let response = node.send(&post(route, peer.seal(&body)));
+                assert_problem(&response, 400, "bad_peer_message");
             }
         }
     });
 }
 
 #[test]
-fn a_message_between_nodes_over_its_limit_is_refused_before_it_is_read() {
-    shared().unchanged(|cluster| {
+fn an_oversized_peer_message_is_refused_before_it_is_read() {
+    shared().assert_unchanged(|cluster| {
         for node in &cluster.nodes {
             for route in PEER_ROUTES {
                 let mut connection = Connection::open(node.port).unwrap();
@@ -766,16 +768,16 @@ fn a_message_between_nodes_over_its_limit_is_refused_before_it_is_read() {
                     "POST {route} HTTP/1.1\r\nHost: x\r\nContent-Length: 1099511627776\r\n\r\n"
                 );
                 connection.send(head.as_bytes()).unwrap();
-                connection.patience(SOON);
-                let said = connection.read_response("POST").unwrap();
-                problem(&said, 413, "body_too_large");
+                connection.set_timeout(WAIT_TIMEOUT);
+                let response = connection.read_response("POST").unwrap();
+                assert_problem(&response, 413, "body_too_large");
             }
         }
     });
 }
 
 #[test]
-fn bytes_that_are_no_http_end_the_connection_and_nothing_else() {
+fn malformed_http_only_closes_the_connection() {
     let mut cases: Vec<Vec<u8>> = vec![
         b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03".to_vec(),
         b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(),
@@ -792,42 +794,44 @@ fn bytes_that_are_no_http_end_the_connection_and_nothing_else() {
     cases.push(format!("GET / HTTP/1.1\r\nHost: x\r\n{many_headers}\r\n").into_bytes());
     cases.push(format!("GET / HTTP/1.1\r\nX: {}\r\n\r\n", "x".repeat(1 << 20)).into_bytes());
     cases.push(format!("GET /{} HTTP/1.1\r\nHost: x\r\n\r\n", "x".repeat(100_000)).into_bytes());
-    shared().unchanged(|cluster| {
+    shared().assert_unchanged(|cluster| {
         for node in &cluster.nodes {
             for (number, bytes) in cases.iter().enumerate() {
                 let mut connection = Connection::open(node.port).unwrap();
                 // The node may close the connection before all data is sent.
                 let _ = connection.send(bytes);
-                connection.patience(Duration::from_secs(15));
+                connection.set_timeout(Duration::from_secs(15));
                 if let Ok(head) = connection.read_head() {
                     assert!((400..500).contains(&head.status), "case {number}: {head}");
                 }
-                assert!(connection.is_closed_within(SOON), "case {number} left open");
+                assert!(connection.is_closed_within(WAIT_TIMEOUT), "case {number} left open");
             }
         }
     });
 }
 
 #[test]
-fn a_body_that_breaks_off_writes_nothing() {
-    shared().unchanged(|cluster| {
+fn a_truncated_body_writes_nothing() {
+    shared().assert_unchanged(|cluster| {
         for node in &cluster.nodes {
             let mut connection = Connection::open(node.port).unwrap();
             let head = "PUT /v1/kv/half HTTP/1.1\r\nHost: x\r\nContent-Length: 10\r\n\r\nhalf";
             connection.send(head.as_bytes()).unwrap();
         }
-        throughout("the truncated write is absent", Duration::from_millis(300), || {
-            cluster.nodes.iter().all(|node| node.ask(&get("/v1/kv/half")).status == 404)
+        consistently("the truncated write is absent", Duration::from_millis(300), || {
+            cluster.nodes.iter().all(|node| node.send(&get("/v1/kv/half")).status == 404)
         });
     });
 }
 
 #[test]
-fn odd_input_that_means_something_is_taken_at_its_word() {
+fn unusual_but_valid_input_is_accepted() {
     let shared = shared();
     let node = shared.leader();
-    let set = |key: &str, value: &[u8]| node.ask(&put(format!("/v1/kv/{key}"), value)).expect(200);
-    let value = |key: &str| node.ask(&get(format!("/v1/kv/{key}"))).expect(200).body;
+    let set = |key: &str, value: &[u8]| {
+        node.send(&put(format!("/v1/kv/{key}"), value)).expect_status(200)
+    };
+    let value = |key: &str| node.send(&get(format!("/v1/kv/{key}"))).expect_status(200).body;
     set("odd/empty", b"");
     assert_eq!(value("odd/empty"), b"");
     set("odd/bytes", &[0, 0xff, 0xfe]);
@@ -836,16 +840,17 @@ fn odd_input_that_means_something_is_taken_at_its_word() {
     assert_eq!(value("odd/%00%0A%20"), b"control");
     set("odd/../..%2Fetc", b"no path");
     assert_eq!(value("odd%2F..%2F..%2Fetc"), b"no path");
-    node.ask(&post("/write", r#"{"odd/n":1,"odd/t":"1","odd/o":{"a":[null,true]},"odd/e":""}"#))
-        .expect(200);
+    node.send(&post("/write", r#"{"odd/n":1,"odd/t":"1","odd/o":{"a":[null,true]},"odd/e":""}"#))
+        .expect_status(200);
     let read = ["odd/n", "odd/t", "odd/o", "odd/e"].map(value);
     assert_eq!(read, [&b"1"[..], b"1", br#"{"a":[null,true]}"#, b""]);
     // If an object has the same name twice, the last value counts, as in most JSON parsers.
-    node.ask(&post("/write", r#"{"odd/twice":1,"odd/twice":2}"#)).expect(200);
+    node.send(&post("/write", r#"{"odd/twice":1,"odd/twice":2}"#)).expect_status(200);
     assert_eq!(value("odd/twice"), b"2");
     let (index, _) = shared.cluster.wait_all_caught_up();
-    let hashes = eventually("all nodes agree", SOON, || {
-        let beats: Option<Vec<Json>> = shared.cluster.nodes.iter().map(Node::heartbeat).collect();
+    let hashes = eventually("all nodes agree", WAIT_TIMEOUT, || {
+        let beats: Option<Vec<Json>> =
+            shared.cluster.nodes.iter().map(Node::try_heartbeat).collect();
         beats
             .map(|beats| beats.iter().map(|beat| beat["applied_index"].clone()).collect::<Vec<_>>())
     });
@@ -853,10 +858,10 @@ fn odd_input_that_means_something_is_taken_at_its_word() {
 }
 
 #[test]
-fn a_web_page_of_another_origin_changes_nothing_on_any_route() {
+fn cross_origin_writes_are_refused_on_every_route() {
     let shared = shared();
     let foreign = "http://evil.example";
-    shared.unchanged(|cluster| {
+    shared.assert_unchanged(|cluster| {
         let requests = [
             post("/write", r#"{"k":"v"}"#),
             post("/escribir", r#"{"k":"v"}"#),
@@ -871,29 +876,30 @@ fn a_web_page_of_another_origin_changes_nothing_on_any_route() {
         for node in &cluster.nodes {
             for request in &requests {
                 for origin in [foreign, "null", "http://127.0.0.1:1"] {
-                    let refused = node.ask(&request.clone().header("Origin", origin)).expect(403);
-                    let said = (refused.code(), refused.outcome());
-                    assert_eq!(said, ("cross_origin".into(), "not_applied".into()), "{refused}");
+                    let refused =
+                        node.send(&request.clone().header("Origin", origin)).expect_status(403);
+                    let actual = (refused.code(), refused.outcome());
+                    assert_eq!(actual, ("cross_origin".into(), "not_applied".into()), "{refused}");
                     assert_eq!(refused.header("bitacora-node"), Some(node.name.as_str()));
                 }
             }
-            node.ask(&get("/v1/kv/good?consistency=stale").header("Origin", foreign));
+            node.send(&get("/v1/kv/good?consistency=stale").header("Origin", foreign));
         }
     });
     // A page from the node's own address may write. `Host` is 127.0.0.1 in these tests.
     let ours = put("/v1/kv/k", "v").header("Origin", "http://127.0.0.1");
-    shared.cluster.nodes[0].ask(&ours).expect(200);
+    shared.cluster.nodes[0].send(&ours).expect_status(200);
 }
 
 #[test]
-fn a_node_that_waits_for_a_cluster_takes_no_invitation_from_a_web_page() {
-    let mut cluster = Cluster::planned(0, &[]);
-    let at = cluster.joining(&[], &[]);
+fn a_waiting_node_refuses_a_cross_origin_invitation() {
+    let mut cluster = Cluster::unstarted(0, &[]);
+    let at = cluster.add_joiner(&[], &[]);
     cluster.nodes[at].start();
     let node = &cluster.nodes[at];
-    eventually("it waits", SOON, || node.heartbeat());
+    eventually("it waits", WAIT_TIMEOUT, || node.try_heartbeat());
     let page = post("/found", "{}").header("Origin", "http://evil.example");
-    assert_eq!(node.ask(&page).expect(403).code(), "cross_origin");
-    let nobody = node.ask(&post("/found", "{}"));
-    assert_ne!(nobody.status, 403, "{nobody}");
+    assert_eq!(node.send(&page).expect_status(403).code(), "cross_origin");
+    let without_origin = node.send(&post("/found", "{}"));
+    assert_ne!(without_origin.status, 403, "{without_origin}");
 }

@@ -13,19 +13,19 @@ use std::time::{Duration, Instant};
 
 use support::cluster::{Cluster, Node};
 use support::http::{Connection, put};
-use support::{SOON, count_from_environment, eventually};
+use support::{WAIT_TIMEOUT, count_from_environment, eventually};
 
 const CLIENTS: usize = 32;
 /// The number of different keys. It makes the state and its snapshot realistically large.
 const KEYS: u64 = 1_000_000;
 const VALUE: &str = "0123456789abcdef0123456789abcdef";
 /// A follower has caught up when it lacks at most this many entries, which are still in flight.
-const CAUGHT_UP: u64 = 1_000;
+const CAUGHT_UP_LAG_MAX: u64 = 1_000;
 /// How long to measure the normal rate.
-const STEADY: Duration = Duration::from_secs(15);
+const BASELINE_DURATION: Duration = Duration::from_secs(15);
 const WINDOW: Duration = Duration::from_millis(500);
 /// The time limit for catching up: five times the time measured when this test was written.
-const BOUND: Duration = Duration::from_secs(150);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(150);
 
 /// Clients that write to the leader in a closed loop.
 struct Load {
@@ -49,12 +49,12 @@ impl Load {
                     let key = next.fetch_add(1, Ordering::Relaxed) % KEYS;
                     let request = put(format!("/v1/kv/key/{key:07}"), VALUE)
                         .header("Prefer", "return=minimal");
-                    let answer = match connection.exchange(&request) {
-                        Ok(answer) => answer,
+                    let response = match connection.exchange(&request) {
+                        Ok(response) => response,
                         Err(_) if stop.load(Ordering::Relaxed) => break,
                         Err(error) => panic!("the leader did not respond: {error}"),
                     };
-                    let count = if answer.status < 300 { &acked } else { &refused };
+                    let count = if response.status < 300 { &acked } else { &refused };
                     count.fetch_add(1, Ordering::Relaxed);
                 }
             };
@@ -87,28 +87,28 @@ struct Rate {
     mean: f64,
     /// The median over all windows.
     median: f64,
-    least: f64,
-    took: Duration,
+    slowest: f64,
+    elapsed: Duration,
 }
 
 impl std::fmt::Display for Rate {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { mean, median, least, took } = self;
+        let Self { mean, median, slowest, elapsed } = self;
         let window = WINDOW.as_millis();
         write!(
             f,
-            "{mean:.0}/s over {took:.1?}; windows of {window} ms: median {median:.0}/s, slowest \
-             {least:.0}/s"
+            "{mean:.0}/s over {elapsed:.1?}; windows of {window} ms: median {median:.0}/s, slowest \
+             {slowest:.0}/s"
         )
     }
 }
 
 /// Measures the rate until `done` returns true.
-fn rate(load: &Load, within: Duration, mut done: impl FnMut() -> bool) -> Rate {
-    let (began, first) = (Instant::now(), load.acked());
+fn measure_rate(load: &Load, timeout: Duration, mut done: impl FnMut() -> bool) -> Rate {
+    let (started, first) = (Instant::now(), load.acked());
     let mut windows = Vec::new();
-    let (mut from, mut count) = (began, first);
-    eventually("the end of a measurement", within, || {
+    let (mut from, mut count) = (started, first);
+    eventually("the end of a measurement", timeout, || {
         let (now, acked) = (Instant::now(), load.acked());
         if now - from >= WINDOW {
             windows.push((acked - count) as f64 / (now - from).as_secs_f64());
@@ -116,34 +116,34 @@ fn rate(load: &Load, within: Duration, mut done: impl FnMut() -> bool) -> Rate {
         }
         done().then_some(())
     });
-    let took = began.elapsed();
-    let mean = (load.acked() - first) as f64 / took.as_secs_f64();
+    let elapsed = started.elapsed();
+    let mean = (load.acked() - first) as f64 / elapsed.as_secs_f64();
     windows.sort_by(f64::total_cmp);
     let median = windows.get(windows.len() / 2).copied().unwrap_or(mean);
-    Rate { mean, median, least: windows.first().copied().unwrap_or(mean), took }
+    Rate { mean, median, slowest: windows.first().copied().unwrap_or(mean), elapsed }
 }
 
-fn steady(load: &Load) -> Rate {
-    let began = Instant::now();
-    rate(load, 2 * STEADY, || began.elapsed() >= STEADY)
+fn measure_baseline(load: &Load) -> Rate {
+    let started = Instant::now();
+    measure_rate(load, 2 * BASELINE_DURATION, || started.elapsed() >= BASELINE_DURATION)
 }
 
 fn index(node: &Node, name: &str) -> Option<u64> {
-    node.heartbeat()?[name].as_u64()
+    node.try_heartbeat()?[name].as_u64()
 }
 
 fn has_caught_up(leader: &Node, follower: &Node) -> bool {
     let applied = index(follower, "applied_index");
     let committed = index(leader, "commit_index");
     matches!((applied, committed), (Some(applied), Some(committed))
-        if applied + CAUGHT_UP > committed)
+        if applied + CAUGHT_UP_LAG_MAX > committed)
 }
 
 /// Compares the rate with the higher of the rates measured just before and just after. There is no
 /// bound: all nodes and clients share one machine, which determines the result. If the two rates
 /// with three nodes differ by half, another process used the disk.
 fn compare(what: &str, during: Rate, three: [Rate; 2], two: Rate) {
-    eprintln!("{what}: caught up after {:.1?}, {during}", during.took);
+    eprintln!("{what}: caught up after {:.1?}, {during}", during.elapsed);
     let [before, after] = three;
     let three = if after.mean > before.mean { after } else { before };
     for (name, base) in [("three nodes", three), ("two nodes", two)] {
@@ -155,51 +155,51 @@ fn compare(what: &str, during: Rate, three: [Rate; 2], two: Rate) {
 
 #[test]
 #[ignore = "takes minutes, needs a release build"]
-fn a_follower_that_comes_back_catches_up_while_the_leader_goes_on_writing() {
+fn a_restarted_follower_catches_up_under_load() {
     let missed = count_from_environment("BITACORA_TEST_MISSED", 500_000) as u64;
-    let mut cluster = Cluster::three();
+    let mut cluster = Cluster::start_three();
     let leader = cluster.leader();
     let follower = cluster.followers()[0];
     let load = Load::start(cluster.nodes[leader].port);
-    let look_every = Duration::from_millis(50);
+    let poll_interval = Duration::from_millis(50);
     let caught_up = |cluster: &Cluster| {
-        let mut looked = Instant::now();
+        let mut polled_at = Instant::now();
         let (leader, follower) = (&cluster.nodes[leader], &cluster.nodes[follower]);
-        rate(&load, BOUND, || {
-            if looked.elapsed() < look_every {
+        measure_rate(&load, CATCH_UP_TIMEOUT, || {
+            if polled_at.elapsed() < poll_interval {
                 return false;
             }
-            looked = Instant::now();
+            polled_at = Instant::now();
             has_caught_up(leader, follower)
         })
     };
 
-    steady(&load);
-    let three = steady(&load);
+    measure_baseline(&load);
+    let three = measure_baseline(&load);
     eprintln!("three nodes: {three}");
 
     assert_eq!(cluster.nodes[follower].stop(), 0);
     let goal = load.acked() + missed;
-    let two = rate(&load, 10 * BOUND, || load.acked() >= goal);
+    let two = measure_rate(&load, 10 * CATCH_UP_TIMEOUT, || load.acked() >= goal);
     eprintln!("two nodes, while the third misses {missed} writes: {two}");
     cluster.nodes[follower].start();
     let missing = caught_up(&cluster);
 
-    let again = steady(&load);
+    let again = measure_baseline(&load);
     eprintln!("three nodes again: {again}");
     cluster.nodes[follower].kill();
     cluster.nodes[follower].wipe();
-    let alone = steady(&load);
+    let alone = measure_baseline(&load);
     eprintln!("two nodes again: {alone}");
     cluster.nodes[follower].start();
     let wiped = caught_up(&cluster);
-    let last = steady(&load);
+    let last = measure_baseline(&load);
     eprintln!("three nodes at the end: {last}");
 
     compare("missed", missing, [three, again], two);
     compare("wiped", wiped, [again, last], alone);
     load.stop();
-    eventually("the wiped node is ready", SOON, || {
+    eventually("the wiped node is ready", WAIT_TIMEOUT, || {
         cluster.nodes[follower].is_ready().then_some(())
     });
     let (applied, hash) = cluster.wait_all_caught_up();

@@ -5,11 +5,11 @@ use crate::support;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value as Json, json};
-use support::cluster::{CALM, Cluster, Node};
-use support::http::{Connection, Next, PATIENCE, Request, Tail, get, post, put};
-use support::{SOON, eventually, secret};
+use support::cluster::{Cluster, Node, SLOW_ELECTIONS};
+use support::http::{Connection, DEFAULT_TIMEOUT, JsonStream, Request, StreamItem, get, post, put};
+use support::{WAIT_TIMEOUT, eventually, secret};
 
-fn b(text: &str) -> String {
+fn b64(text: &str) -> String {
     BASE64.encode(text)
 }
 
@@ -18,21 +18,21 @@ fn call(name: &str, body: &Json) -> Request {
 }
 
 /// The response without its header, and the revision in the header.
-fn told(node: &Node, name: &str, body: &Json) -> (Json, u64) {
-    let mut answer = node.ask(&call(name, body)).expect(200).json();
-    let header = answer.as_object_mut().unwrap().remove("header").unwrap();
-    (answer, header["revision"].as_str().unwrap().parse().unwrap())
+fn call_ok(node: &Node, name: &str, body: &Json) -> (Json, u64) {
+    let mut response = node.send(&call(name, body)).expect_status(200).json();
+    let header = response.as_object_mut().unwrap().remove("header").unwrap();
+    (response, header["revision"].as_str().unwrap().parse().unwrap())
 }
 
 #[test]
-fn an_answer_names_the_member_that_the_client_has_asked() {
-    let cluster = Cluster::three();
-    let (key, lease) = (json!({"key": b("a")}), json!({"ID": 1}));
-    let election = json!({"name": b("jobs")});
-    cluster.nodes[0].ask(&call("election/campaign", &election)).expect(200);
+fn the_response_header_names_the_member_that_received_the_request() {
+    let cluster = Cluster::start_three();
+    let (key, lease) = (json!({"key": b64("a")}), json!({"ID": 1}));
+    let election = json!({"name": b64("jobs")});
+    cluster.nodes[0].send(&call("election/campaign", &election)).expect_status(200);
     for node in &cluster.nodes {
         let member = |name, body| {
-            node.ask(&call(name, body)).expect(200).json()["header"]["member_id"].clone()
+            node.send(&call(name, body)).expect_status(200).json()["header"]["member_id"].clone()
         };
         let own = member("maintenance/status", &key);
         assert!(own.is_string(), "{own}");
@@ -44,56 +44,59 @@ fn an_answer_names_the_member_that_the_client_has_asked() {
 }
 
 #[test]
-fn one_number_is_revision_etag_and_place_in_the_log_at_both_doors() {
-    let cluster = Cluster::three();
+fn revision_etag_and_log_index_are_the_same_number_in_both_apis() {
+    let cluster = Cluster::start_three();
     let [leader, follower] =
         [cluster.leader(), cluster.followers()[0]].map(|at| &cluster.nodes[at]);
-    let (answer, first) = told(follower, "kv/put", &json!({"key": b("a"), "value": b("1")}));
-    assert_eq!(answer, json!({}));
-    let read = leader.ask(&get("/v1/kv/a")).expect(200);
+    let (response, first) =
+        call_ok(follower, "kv/put", &json!({"key": b64("a"), "value": b64("1")}));
+    assert_eq!(response, json!({}));
+    let read = leader.send(&get("/v1/kv/a")).expect_status(200);
     assert_eq!((read.text().as_str(), read.header("etag")), ("1", Some(&*format!("\"{first}\""))));
-    let second = leader.ask(&put("/v1/kv/a", "2")).expect(200).member("index").as_u64().unwrap();
+    let second =
+        leader.send(&put("/v1/kv/a", "2")).expect_status(200).field("index").as_u64().unwrap();
     let key = json!({
-        "key": b("a"), "value": b("2"), "version": "2",
+        "key": b64("a"), "value": b64("2"), "version": "2",
         "create_revision": first.to_string(), "mod_revision": second.to_string(),
     });
-    let range = json!({"key": b("a")});
+    let range = json!({"key": b64("a")});
     let found = json!({"kvs": [key], "count": "1"});
-    assert_eq!(told(follower, "kv/range", &range), (found.clone(), second));
+    assert_eq!(call_ok(follower, "kv/range", &range), (found.clone(), second));
     // A write that changes nothing does not move the revision.
-    let nothing = told(follower, "kv/deleterange", &json!({"key": b("b")}));
+    let nothing = call_ok(follower, "kv/deleterange", &json!({"key": b64("b")}));
     assert_eq!(nothing, (json!({}), second));
     let if_new = json!({
-        "compare": [{"key": b("a"), "target": "CREATE", "result": "EQUAL"}],
-        "success": [{"request_put": {"key": b("a")}}], "failure": [{"request_range": range}],
+        "compare": [{"key": b64("a"), "target": "CREATE", "result": "EQUAL"}],
+        "success": [{"request_put": {"key": b64("a")}}], "failure": [{"request_range": range}],
     });
-    let (answer, revision) = told(follower, "kv/txn", &if_new);
+    let (response, revision) = call_ok(follower, "kv/txn", &if_new);
     assert_eq!(
-        (&answer["responses"][0]["response_range"]["kvs"], revision),
+        (&response["responses"][0]["response_range"]["kvs"], revision),
         (&found["kvs"], second)
     );
-    let at_old_path = follower.ask(&post("/v3beta/kv/range", range.to_string())).expect(200);
-    assert_eq!(at_old_path.member("kvs"), found["kvs"]);
-    let past = json!({"key": b("a"), "revision": first});
-    assert_eq!(told(leader, "kv/range", &past).0["kvs"][0]["value"], b("1"));
+    let at_old_path =
+        follower.send(&post("/v3beta/kv/range", range.to_string())).expect_status(200);
+    assert_eq!(at_old_path.field("kvs"), found["kvs"]);
+    let past = json!({"key": b64("a"), "revision": first});
+    assert_eq!(call_ok(leader, "kv/range", &past).0["kvs"][0]["value"], b64("1"));
 }
 
 #[test]
-fn errors_have_the_texts_that_etcds_clients_compare() {
+fn error_messages_match_what_etcd_clients_expect() {
     let cluster = Cluster::start(1, &[]);
     let node = &cluster.nodes[0];
     for (name, body, status, code, text) in [
         ("kv/range", json!({}), 400, 3, "etcdserver: key is not provided"),
         (
             "kv/range",
-            json!({"key": b("a"), "revision": 1_000_000}),
+            json!({"key": b64("a"), "revision": 1_000_000}),
             400,
             11,
             "etcdserver: mvcc: required revision is a future revision",
         ),
         (
             "kv/put",
-            json!({"key": b("a"), "lease": 7}),
+            json!({"key": b64("a"), "lease": 7}),
             404,
             5,
             "etcdserver: requested lease not found",
@@ -108,102 +111,107 @@ fn errors_have_the_texts_that_etcds_clients_compare() {
             "etcdserver: authentication is not enabled",
         ),
     ] {
-        let answer = node.ask(&call(name, &body)).expect(status).json();
-        assert_eq!((&answer["code"], &answer["message"]), (&json!(code), &json!(text)), "{name}");
-        assert!(answer["details"][0]["reason"].is_string(), "{answer}");
+        let response = node.send(&call(name, &body)).expect_status(status).json();
+        assert_eq!(
+            (&response["code"], &response["message"]),
+            (&json!(code), &json!(text)),
+            "{name}"
+        );
+        assert!(response["details"][0]["reason"].is_string(), "{response}");
     }
 }
 
 #[test]
-fn a_watch_begins_where_its_client_says_and_ends_if_that_is_forgotten() {
+fn a_watch_starts_at_the_requested_revision_or_is_canceled_if_it_is_compacted() {
     let cluster = Cluster::start(1, &[]);
     let node = &cluster.nodes[0];
-    let set =
-        |key: &str, value: &str| told(node, "kv/put", &json!({"key": b(key), "value": b(value)})).1;
+    let set = |key: &str, value: &str| {
+        call_ok(node, "kv/put", &json!({"key": b64(key), "value": b64(value)})).1
+    };
     let first = set("app/a", "1");
     set("other", "1");
     let watch = json!({"create_request": {
-        "key": b("app/"), "range_end": b("app0"), "start_revision": first, "prev_kv": true,
+        "key": b64("app/"), "range_end": b64("app0"), "start_revision": first, "prev_kv": true,
     }});
-    let mut tail = Tail::answering(node.port, call("watch", &watch), false).unwrap();
-    let mut next = || match tail.next(PATIENCE).unwrap() {
-        Next::Entry(mut line) => line["result"].take(),
-        Next::End => panic!("the watch has ended"),
+    let mut tail = JsonStream::from_request(node.port, call("watch", &watch), false).unwrap();
+    let mut next = || match tail.next(DEFAULT_TIMEOUT).unwrap() {
+        StreamItem::Entry(mut line) => line["result"].take(),
+        StreamItem::End => panic!("the watch has ended"),
     };
     assert_eq!(next()["created"], true);
-    assert_eq!(next()["events"][0]["kv"]["value"], b("1"));
-    let deleted = told(node, "kv/deleterange", &json!({"key": b("app/a")})).1.to_string();
+    assert_eq!(next()["events"][0]["kv"]["value"], b64("1"));
+    let deleted = call_ok(node, "kv/deleterange", &json!({"key": b64("app/a")})).1.to_string();
     let line = next();
     let event = json!({
-        "type": "DELETE", "kv": {"key": b("app/a"), "mod_revision": deleted},
+        "type": "DELETE", "kv": {"key": b64("app/a"), "mod_revision": deleted},
         "prev_kv": {
-            "key": b("app/a"), "value": b("1"), "version": "1",
+            "key": b64("app/a"), "value": b64("1"), "version": "1",
             "create_revision": first.to_string(), "mod_revision": first.to_string(),
         },
     });
     assert_eq!((&line["events"], &line["header"]["revision"]), (&json!([event]), &json!(deleted)));
 
-    let forgetful = Cluster::start(1, &["--changes-max-bytes", "1000000"]);
-    let node = &forgetful.nodes[0];
+    let short_history = Cluster::start(1, &["--changes-max-bytes", "1000000"]);
+    let node = &short_history.nodes[0];
     for number in 0..5 {
-        node.ask(&put(format!("/v1/kv/{number}"), "x".repeat(500_000))).expect(200);
-        node.ask(&put(format!("/v1/kv/{number}"), "y")).expect(200);
+        node.send(&put(format!("/v1/kv/{number}"), "x".repeat(500_000))).expect_status(200);
+        node.send(&put(format!("/v1/kv/{number}"), "y")).expect_status(200);
     }
-    let watch = json!({"create_request": {"key": b("0"), "start_revision": 1}});
-    let answer = node.ask(&call("watch", &watch)).expect(200).text();
-    let last: Json = serde_json::from_str(answer.lines().last().unwrap()).unwrap();
+    let watch = json!({"create_request": {"key": b64("0"), "start_revision": 1}});
+    let response = node.send(&call("watch", &watch)).expect_status(200).text();
+    let last: Json = serde_json::from_str(response.lines().last().unwrap()).unwrap();
     let canceled = &last["result"];
-    assert!(canceled["canceled"] == true && canceled["compact_revision"].is_string(), "{answer}");
+    assert!(canceled["canceled"] == true && canceled["compact_revision"].is_string(), "{response}");
 }
 
 #[test]
-fn a_lease_of_etcd_is_one_of_ours() {
-    let cluster = Cluster::three();
+fn an_etcd_lease_is_a_native_lease() {
+    let cluster = Cluster::start_three();
     let node = &cluster.nodes[cluster.followers()[0]];
-    let lease = told(node, "lease/grant", &json!({"TTL": 1})).0;
+    let lease = call_ok(node, "lease/grant", &json!({"TTL": 1})).0;
     assert_eq!(lease["TTL"], "2");
     let id = lease["ID"].as_str().unwrap();
-    told(node, "kv/put", &json!({"key": b("worker"), "lease": id}));
-    let alive = node.ask(&call("lease/keepalive", &json!({"ID": id}))).expect(200).json();
+    call_ok(node, "kv/put", &json!({"key": b64("worker"), "lease": id}));
+    let alive = node.send(&call("lease/keepalive", &json!({"ID": id}))).expect_status(200).json();
     assert_eq!((&alive["result"]["ID"], &alive["result"]["TTL"]), (&json!(id), &json!("2")));
-    let left = told(node, "lease/timetolive", &json!({"ID": id, "keys": true})).0;
-    assert_eq!((&left["grantedTTL"], &left["keys"]), (&json!("2"), &json!([b("worker")])));
-    eventually("the lease has expired", SOON, || {
-        (node.ask(&get("/v1/kv/worker")).status == 404).then_some(())
+    let left = call_ok(node, "lease/timetolive", &json!({"ID": id, "keys": true})).0;
+    assert_eq!((&left["grantedTTL"], &left["keys"]), (&json!("2"), &json!([b64("worker")])));
+    eventually("the lease has expired", WAIT_TIMEOUT, || {
+        (node.send(&get("/v1/kv/worker")).status == 404).then_some(())
     });
-    let gone = node.ask(&call("lease/keepalive", &json!({"ID": id}))).expect(200).json();
+    let gone = node.send(&call("lease/keepalive", &json!({"ID": id}))).expect_status(200).json();
     assert_eq!(gone["result"].get("TTL"), None, "0 tells the client to give the lease up");
 }
 
 #[test]
 fn the_password_of_an_etcd_client_is_a_token() {
     let secret = secret::new();
-    let cluster = Cluster::secured(1, &CALM, &secret);
+    let cluster = Cluster::start_secured(1, &SLOW_ELECTIONS, &secret);
     let node = &cluster.nodes[0];
     let rights = r#"{"name":"app","read":["app/"],"write":["app/"]}"#;
-    let token = node.ask(&post("/v1/tokens", rights)).expect(200).member("token");
-    let trust = secret::trust(&secret);
-    let ask = |request: &Request| {
-        let mut connection = Connection::encrypted(node.port, &trust).unwrap();
+    let token = node.send(&post("/v1/tokens", rights)).expect_status(200).field("token");
+    let trust = secret::tls_client_config(&secret);
+    let send = |request: &Request| {
+        let mut connection = Connection::open_tls(node.port, &trust).unwrap();
         connection.exchange(request).unwrap()
     };
     let login = |password: &Json| {
-        ask(&call("auth/authenticate", &json!({"name": "app", "password": password})))
+        send(&call("auth/authenticate", &json!({"name": "app", "password": password})))
     };
-    let refused = login(&json!("wrong")).expect(400).member("message");
+    let refused = login(&json!("wrong")).expect_status(400).field("message");
     let expected = "etcdserver: authentication failed, invalid user ID or password";
     assert_eq!(refused, expected);
-    let shown = login(&token).expect(200).member("token");
-    assert_eq!(shown, token);
+    let issued = login(&token).expect_status(200).field("token");
+    assert_eq!(issued, token);
     // etcd clients send no authorization scheme.
     let with_token = |name: &str, key: &str| {
-        let request = call(name, &json!({"key": b(key)}));
-        ask(&request.header("Authorization", shown.as_str().unwrap()))
+        let request = call(name, &json!({"key": b64(key)}));
+        send(&request.header("Authorization", issued.as_str().unwrap()))
     };
-    with_token("kv/put", "app/a").expect(200);
-    with_token("kv/range", "app/a").expect(200);
-    let denied = with_token("kv/range", "other").expect(403).member("message");
+    with_token("kv/put", "app/a").expect_status(200);
+    with_token("kv/range", "app/a").expect_status(200);
+    let denied = with_token("kv/range", "other").expect_status(403).field("message");
     assert_eq!(denied, "etcdserver: permission denied");
-    let needed = ask(&call("kv/range", &json!({"key": b("app/a")}))).expect(401);
-    assert_eq!(needed.member("message"), "etcdserver: invalid auth token");
+    let needed = send(&call("kv/range", &json!({"key": b64("app/a")}))).expect_status(401);
+    assert_eq!(needed.field("message"), "etcdserver: invalid auth token");
 }

@@ -21,11 +21,11 @@ use bitacora::api::etcd::proto::{
     TxnResponse, UnlockRequest, WatchCancelRequest, WatchCreateRequest, WatchRequest,
     WatchResponse,
 };
-use support::cluster::{CALM, Cluster, Node};
+use support::cluster::{Cluster, Node, SLOW_ELECTIONS};
 use support::grpc::{Client, Stream};
-use support::http::{Connection, PATIENCE, delete, get, post};
+use support::http::{Connection, DEFAULT_TIMEOUT, delete, get, post};
 use support::process::Signal;
-use support::{SOON, eventually, secret};
+use support::{WAIT_TIMEOUT, eventually, secret};
 
 fn put(key: &str, value: &str) -> PutRequest {
     PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() }
@@ -36,8 +36,8 @@ fn range(key: &str) -> RangeRequest {
 }
 
 fn set(client: &mut Client, key: &str, value: &str) -> i64 {
-    let answer: PutResponse = client.call("KV/Put", &put(key, value)).unwrap();
-    answer.header.unwrap().revision
+    let response: PutResponse = client.call("KV/Put", &put(key, value)).unwrap();
+    response.header.unwrap().revision
 }
 
 fn watch(stream: &mut Stream, key: &str, start_revision: i64) -> WatchResponse {
@@ -53,13 +53,13 @@ fn watch(stream: &mut Stream, key: &str, start_revision: i64) -> WatchResponse {
 
 #[test]
 fn a_call_over_grpc_does_the_same_as_in_json_on_every_node() {
-    let cluster = Cluster::three();
+    let cluster = Cluster::start_three();
     let [leader, follower] =
         [cluster.leader(), cluster.followers()[0]].map(|at| &cluster.nodes[at]);
     let [mut at_leader, mut at_follower] =
         [leader, follower].map(|node| Client::connect(node.port));
     let first = set(&mut at_follower, "a", "1");
-    assert_eq!(leader.ask(&get("/v1/kv/a")).expect(200).text(), "1");
+    assert_eq!(leader.send(&get("/v1/kv/a")).expect_status(200).text(), "1");
     for client in [&mut at_leader, &mut at_follower] {
         let found: RangeResponse = client.call("KV/Range", &range("a")).unwrap();
         assert_eq!((found.kvs[0].create_revision, found.count), (first, 1));
@@ -84,12 +84,12 @@ fn a_call_over_grpc_does_the_same_as_in_json_on_every_node() {
 }
 
 #[test]
-fn a_stream_has_many_watches_and_says_up_to_which_revision_they_have_seen_all() {
+fn a_stream_multiplexes_watches_and_reports_progress() {
     let cluster = Cluster::start(1, &[]);
     let mut client = Client::connect(cluster.nodes[0].port);
     let old = set(&mut client, "a", "1");
     set(&mut client, "a", "2");
-    let mut stream = client.begin("Watch/Watch");
+    let mut stream = client.start_call("Watch/Watch");
     // Only the second watch begins in the past.
     let created = [watch(&mut stream, "b", 0), watch(&mut stream, "a", old)];
     assert!(created.iter().all(|one| one.created) && [0, 1] == created.map(|one| one.watch_id));
@@ -102,8 +102,8 @@ fn a_stream_has_many_watches_and_says_up_to_which_revision_they_have_seen_all() 
     assert_eq!((now.watch_id, now.header.unwrap().revision, now.events.len()), (0, newest, 1));
     let progress = WatchRequest { request: Some(ProgressRequest(Empty {})) };
     stream.send(&progress, false);
-    let told: WatchResponse = stream.next().unwrap();
-    assert_eq!((told.watch_id, told.header.unwrap().revision), (-1, newest));
+    let notification: WatchResponse = stream.next().unwrap();
+    assert_eq!((notification.watch_id, notification.header.unwrap().revision), (-1, newest));
 
     let cancel = WatchRequest { request: Some(CancelRequest(WatchCancelRequest { watch_id: 0 })) };
     stream.send(&cancel, true);
@@ -122,16 +122,16 @@ fn a_stream_has_many_watches_and_says_up_to_which_revision_they_have_seen_all() 
 }
 
 #[test]
-fn a_watch_of_forgotten_changes_is_canceled_and_the_others_go_on() {
-    let cluster = Cluster::three();
+fn a_watch_from_a_compacted_revision_is_canceled_and_the_others_continue() {
+    let cluster = Cluster::start_three();
     let mut client = Client::connect(cluster.nodes[cluster.followers()[0]].port);
     let revisions = ["1", "2", "3"].map(|value| set(&mut client, "a", value));
     let compact = |revision| CompactionRequest { revision, physical: true };
     client.call::<HeaderResponse>("KV/Compact", &compact(revisions[1])).unwrap();
     let again = client.call::<HeaderResponse>("KV/Compact", &compact(revisions[1])).unwrap_err();
-    let forgotten = "etcdserver: mvcc: required revision has been compacted";
-    assert_eq!(again, (11, forgotten.to_owned()));
-    let mut stream = client.begin("Watch/Watch");
+    let compacted = "etcdserver: mvcc: required revision has been compacted";
+    assert_eq!(again, (11, compacted.to_owned()));
+    let mut stream = client.start_call("Watch/Watch");
     assert!(watch(&mut stream, "a", revisions[0]).created);
     let canceled: WatchResponse = stream.next().unwrap();
     assert_eq!((canceled.canceled, canceled.compact_revision), (true, revisions[1]));
@@ -149,10 +149,10 @@ fn a_watch_of_forgotten_changes_is_canceled_and_the_others_go_on() {
 }
 
 #[test]
-fn a_second_port_speaks_all_that_the_first_one_speaks() {
-    let mut cluster = Cluster::planned(1, &[]);
+fn the_etcd_port_serves_the_same_apis_as_the_main_port() {
+    let mut cluster = Cluster::unstarted(1, &[]);
     let port = cluster.ports.at(1);
-    cluster.nodes[0].set("--etcd-listen", &format!("127.0.0.1:{port}"));
+    cluster.nodes[0].set_flag("--etcd-listen", &format!("127.0.0.1:{port}"));
     cluster.nodes[0].start();
     cluster.wait_until_ready();
     set(&mut Client::connect(port), "a", "1");
@@ -160,18 +160,18 @@ fn a_second_port_speaks_all_that_the_first_one_speaks() {
         let found: RangeResponse = Client::connect(port).call("KV/Range", &range("a")).unwrap();
         assert_eq!(found.count, 1);
         let mut connection = Connection::open(port).unwrap();
-        assert_eq!(connection.exchange(&get("/v1/kv/a")).unwrap().expect(200).text(), "1");
+        assert_eq!(connection.exchange(&get("/v1/kv/a")).unwrap().expect_status(200).text(), "1");
     }
 }
 
 #[test]
-fn a_node_that_stops_sends_its_streams_to_another_one() {
+fn shutdown_ends_streams_with_unavailable() {
     let mut cluster = Cluster::start(1, &[]);
     let mut client = Client::connect(cluster.nodes[0].port);
     let grant = LeaseGrantRequest { ttl: 60, id: 7 };
     client.call::<LeaseGrantResponse>("Lease/LeaseGrant", &grant).unwrap();
     let (mut watches, mut leases) =
-        (client.begin("Watch/Watch"), client.begin("Lease/LeaseKeepAlive"));
+        (client.start_call("Watch/Watch"), client.start_call("Lease/LeaseKeepAlive"));
     assert!(watch(&mut watches, "a", 0).created);
     for (id, ttl) in [(7, 60), (8, 0), (7, 60)] {
         leases.send(&LeaseRequest { id, keys: false }, false);
@@ -183,46 +183,48 @@ fn a_node_that_stops_sends_its_streams_to_another_one() {
     let stopped = (14, "etcdserver: server stopped".to_owned());
     assert_eq!(watches.next::<WatchResponse>().unwrap_err(), stopped);
     assert_eq!(leases.next::<LeaseGrantResponse>().unwrap_err(), stopped);
-    assert_eq!(cluster.nodes[0].wait_for_end(SOON), 0);
+    assert_eq!(cluster.nodes[0].wait_for_exit(WAIT_TIMEOUT), 0);
 }
 
 #[test]
-fn a_client_of_grpc_needs_tls_and_a_token_like_any_other() {
+fn a_grpc_client_needs_tls_and_a_token() {
     let secret = secret::new();
-    let cluster = Cluster::secured(1, &CALM, &secret);
-    let (port, trust) = (cluster.nodes[0].port, secret::trust(&secret));
+    let cluster = Cluster::start_secured(1, &SLOW_ELECTIONS, &secret);
+    let (port, trust) = (cluster.nodes[0].port, secret::tls_client_config(&secret));
     let rights = r#"{"name":"app","read":["app/"],"write":["app/"]}"#;
-    let token = cluster.nodes[0].ask(&post("/v1/tokens", rights)).expect(200).member("token");
-    let mut client = Client::secured(port, &trust, token.as_str().unwrap());
+    let token =
+        cluster.nodes[0].send(&post("/v1/tokens", rights)).expect_status(200).field("token");
+    let mut client = Client::connect_tls(port, &trust, token.as_str().unwrap());
     set(&mut client, "app/a", "1");
     let denied = client.call::<RangeResponse>("KV/Range", &range("other")).unwrap_err();
     assert_eq!(denied, (7, "etcdserver: permission denied".to_owned()));
     let wrong =
-        Client::secured(port, &trust, "wrong").call::<RangeResponse>("KV/Range", &range("a"));
+        Client::connect_tls(port, &trust, "wrong").call::<RangeResponse>("KV/Range", &range("a"));
     let invalid = (16, "etcdserver: invalid auth token".to_owned());
     assert_eq!(wrong.unwrap_err(), invalid);
     let denied = client.call::<LockResponse>("Lock/Lock", &candidate("other", 0, "")).unwrap_err();
     assert_eq!(denied.0, 7);
 
     // These calls begin while the token is valid.
-    let (mut late, mut leases) = (client.begin("KV/Range"), client.begin("Lease/LeaseKeepAlive"));
+    let (mut late, mut leases) =
+        (client.start_call("KV/Range"), client.start_call("Lease/LeaseKeepAlive"));
     leases.send(&LeaseRequest::default(), false);
     leases.next::<LeaseGrantResponse>().unwrap();
-    cluster.nodes[0].ask(&delete("/v1/tokens/app")).expect(200);
+    cluster.nodes[0].send(&delete("/v1/tokens/app")).expect_status(200);
     late.send(&RangeRequest { serializable: true, ..range("app/a") }, true);
     assert_eq!(late.next::<RangeResponse>().unwrap_err(), invalid);
     assert_eq!(leases.next::<LeaseGrantResponse>().unwrap_err(), invalid);
 }
 
-fn then(success: Vec<RequestOp>) -> TxnRequest {
+fn txn_request(success: Vec<RequestOp>) -> TxnRequest {
     TxnRequest { success, ..TxnRequest::default() }
 }
 
-fn putting(key: &str, value: &str) -> RequestOp {
+fn put_op(key: &str, value: &str) -> RequestOp {
     RequestOp { request: Some(RequestPut(put(key, value))) }
 }
 
-fn reading(range: RangeRequest) -> RequestOp {
+fn range_op(range: RangeRequest) -> RequestOp {
     RequestOp { request: Some(RequestRange(range)) }
 }
 
@@ -233,18 +235,18 @@ fn a_transaction_checks_all_its_conditions_first_and_its_events_keep_their_order
     let old = set(&mut client, "old", "1");
     set(&mut client, "old", "2");
     let is_missing = Compare { key: b"z".to_vec(), ..Compare::default() };
-    let inner = TxnRequest { compare: vec![is_missing], ..then(vec![putting("a", "1")]) };
+    let inner = TxnRequest { compare: vec![is_missing], ..txn_request(vec![put_op("a", "1")]) };
     let inner = RequestOp { request: Some(RequestTxn(inner)) };
-    let past = reading(RangeRequest { revision: old, ..range("old") });
+    let past = range_op(RangeRequest { revision: old, ..range("old") });
     let done: TxnResponse =
-        client.call("KV/Txn", &then(vec![putting("z", "1"), inner, past])).unwrap();
+        client.call("KV/Txn", &txn_request(vec![put_op("z", "1"), inner, past])).unwrap();
     assert!(matches!(&done.responses[1].response, Some(ResponseTxn(txn)) if txn.succeeded));
     assert!(matches!(&done.responses[2].response, Some(ResponseRange(range))
             if range.kvs[0].value == b"1"));
 
     let start_revision = done.header.unwrap().revision;
     let all = WatchCreateRequest { range_end: vec![0], start_revision, ..Default::default() };
-    let mut stream = client.begin("Watch/Watch");
+    let mut stream = client.start_call("Watch/Watch");
     stream.send_compressed(&WatchRequest { request: Some(CreateRequest(all)) });
     assert!(stream.next::<WatchResponse>().unwrap().created);
     let events = stream.next::<WatchResponse>().unwrap().events;
@@ -252,11 +254,11 @@ fn a_transaction_checks_all_its_conditions_first_and_its_events_keep_their_order
 }
 
 #[test]
-fn every_node_gives_an_answer_that_is_too_long_to_forward() {
-    let cluster = Cluster::three();
+fn every_node_serves_a_response_that_is_too_large_to_forward() {
+    let cluster = Cluster::start_three();
     let mut client = Client::connect(cluster.nodes[cluster.followers()[0]].port);
     for key in ["a", "b", "c", "d", "e"] {
-        let mut call = client.begin("KV/Put");
+        let mut call = client.start_call("KV/Put");
         call.send_compressed(&put(key, &key.repeat(1 << 20)));
         call.next::<PutResponse>().unwrap();
     }
@@ -265,31 +267,32 @@ fn every_node_gives_an_answer_that_is_too_long_to_forward() {
         let mut client = Client::connect(node.port);
         let found: RangeResponse = client.call("KV/Range", &all).unwrap();
         assert_eq!((found.kvs.len(), found.more, found.kvs[4].value.len()), (5, false, 1 << 20));
-        let done: TxnResponse = client.call("KV/Txn", &then(vec![reading(all.clone())])).unwrap();
+        let done: TxnResponse =
+            client.call("KV/Txn", &txn_request(vec![range_op(all.clone())])).unwrap();
         assert!(matches!(&done.responses[0].response, Some(ResponseRange(range))
             if range.kvs == found.kvs));
     }
-    let mut bomb = client.begin("KV/Put");
+    let mut bomb = client.start_call("KV/Put");
     bomb.send_compressed(&put("f", &"f".repeat(20 << 20)));
     assert_eq!(bomb.next::<PutResponse>().unwrap_err().1, "etcdserver: request is too large");
 }
 
 #[test]
-fn a_full_node_has_an_alarm_and_refuses_an_answer_that_would_fill_its_memory() {
+fn a_full_node_raises_an_alarm_and_refuses_an_oversized_response() {
     let cluster = Cluster::start(1, &["--state-max-bytes", "1048576"]);
     let mut client = Client::connect(cluster.nodes[0].port);
     let alarms = |client: &mut Client, action| {
-        let answer = client.call::<AlarmResponse>(
+        let response = client.call::<AlarmResponse>(
             "Maintenance/Alarm",
             &AlarmRequest { action: i32::from(action) },
         );
-        answer.map(|answer| answer.alarms.iter().map(|it| it.alarm).collect::<Vec<_>>())
+        response.map(|response| response.alarms.iter().map(|it| it.alarm).collect::<Vec<_>>())
     };
     assert_eq!(alarms(&mut client, AlarmAction::Get), Ok(Vec::new()));
     assert_eq!(alarms(&mut client, AlarmAction::Activate).unwrap_err().0, 12);
     set(&mut client, "a", &"x".repeat(1 << 20));
     assert_eq!(alarms(&mut client, AlarmAction::Get), Ok(vec![AlarmType::Nospace.into()]));
-    let often = then(vec![reading(range("a")); 100]);
+    let often = txn_request(vec![range_op(range("a")); 100]);
     let refused = client.call::<TxnResponse>("KV/Txn", &often).unwrap_err();
     assert!(refused.1.contains("more than 64 MiB"), "{refused:?}");
     assert_eq!(client.call::<RangeResponse>("KV/Range", &range("a")).unwrap().count, 1);
@@ -305,37 +308,37 @@ fn grant(client: &mut Client, id: i64) {
 }
 
 /// Waits until this many clients are queued for `jobs`.
-fn await_line(client: &mut Client, length: i64) {
-    let line = RangeRequest { range_end: b"jobs0".to_vec(), ..range("jobs/") };
-    eventually("the queue has the expected length", SOON, || {
-        (client.call::<RangeResponse>("KV/Range", &line).ok()?.count == length).then_some(())
+fn wait_for_queue_length(client: &mut Client, length: i64) {
+    let queue = RangeRequest { range_end: b"jobs0".to_vec(), ..range("jobs/") };
+    eventually("the queue has the expected length", WAIT_TIMEOUT, || {
+        (client.call::<RangeResponse>("KV/Range", &queue).ok()?.count == length).then_some(())
     });
 }
 
 /// Requests the lock `jobs`, which `before` clients hold or wait for.
-fn wait_in_line(client: &mut Client, lease: i64, before: i64) -> Stream {
+fn enqueue_for_lock(client: &mut Client, lease: i64, before: i64) -> Stream {
     grant(client, lease);
-    let mut call = client.begin("Lock/Lock");
+    let mut call = client.start_call("Lock/Lock");
     call.send(&candidate("jobs", lease, ""), true);
-    await_line(client, before + 1);
+    wait_for_queue_length(client, before + 1);
     call
 }
 
-fn take_our_lock(node: &Node) -> support::http::Response {
-    node.ask(&post("/v1/locks/jobs?ttl=10m&timeout=2s", ""))
+fn acquire_native_lock(node: &Node) -> support::http::Response {
+    node.send(&post("/v1/locks/jobs?ttl=10m&timeout=2s", ""))
 }
 
 #[test]
-fn a_lock_of_etcd_and_one_of_ours_exclude_each_other_while_the_leader_dies() {
-    let mut cluster = Cluster::brisk();
+fn etcd_and_native_locks_exclude_each_other_across_a_failover() {
+    let mut cluster = Cluster::start_with_fast_elections();
     let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
     let mut client = Client::connect(cluster.nodes[follower].port);
-    let ours = take_our_lock(&cluster.nodes[leader]).expect(200).member("key");
-    let gives_up = wait_in_line(&mut client, 1, 1);
-    let mut expires = wait_in_line(&mut client, 2, 2);
-    let mut waits = wait_in_line(&mut client, 26, 3);
+    let native = acquire_native_lock(&cluster.nodes[leader]).expect_status(200).field("key");
+    let gives_up = enqueue_for_lock(&mut client, 1, 1);
+    let mut expires = enqueue_for_lock(&mut client, 2, 2);
+    let mut waits = enqueue_for_lock(&mut client, 26, 3);
     drop(gives_up);
-    await_line(&mut client, 3);
+    wait_for_queue_length(&mut client, 3);
     let revoke = LeaseRequest { id: 2, keys: false };
     client.call::<HeaderResponse>("Lease/LeaseRevoke", &revoke).unwrap();
     let expired = expires.next::<LockResponse>().unwrap_err();
@@ -344,72 +347,72 @@ fn a_lock_of_etcd_and_one_of_ours_exclude_each_other_while_the_leader_dies() {
     cluster.nodes[leader].kill();
     cluster.wait_for_majority();
     let unlock = |key: &[u8]| UnlockRequest { key: key.to_vec() };
-    let ours = unlock(ours.as_str().unwrap().as_bytes());
-    let left = client.call::<HeaderResponse>("Lock/Unlock", &ours).unwrap().header.unwrap();
+    let native = unlock(native.as_str().unwrap().as_bytes());
+    let left = client.call::<HeaderResponse>("Lock/Unlock", &native).unwrap().header.unwrap();
     let got: LockResponse = waits.next().unwrap();
     assert_eq!(got.key, b"jobs/1a");
     assert!(got.header.unwrap().revision >= left.revision);
-    assert_eq!(take_our_lock(&cluster.nodes[follower]).code(), "lock_taken");
+    assert_eq!(acquire_native_lock(&cluster.nodes[follower]).code(), "lock_taken");
     client.call::<HeaderResponse>("Lock/Unlock", &unlock(&got.key)).unwrap();
-    await_line(&mut client, 0);
+    wait_for_queue_length(&mut client, 0);
     let unknown = client.call::<LockResponse>("Lock/Lock", &candidate("jobs", 9, "")).unwrap_err();
     assert_eq!(unknown, (2, "etcdserver: requested lease not found".to_owned()));
     client.call::<LockResponse>("Lock/Lock", &candidate("jobs", 0, "")).unwrap();
 }
 
 #[test]
-fn a_call_that_gives_up_leaves_the_place_of_a_later_call_alone_ek2() {
-    let mut cluster = Cluster::three();
+fn an_aborted_lock_call_keeps_the_queue_position_of_a_later_call_ek2() {
+    let mut cluster = Cluster::start_three();
     let [first, second] = cluster.followers()[..] else { panic!("two followers") };
     let [mut one, mut other] = [first, second].map(|at| Client::connect(cluster.nodes[at].port));
-    let mut owner = wait_in_line(&mut one, 1, 0);
+    let mut owner = enqueue_for_lock(&mut one, 1, 0);
     let owner = UnlockRequest { key: owner.next::<LockResponse>().unwrap().key };
-    let mut earlier = wait_in_line(&mut one, 2, 1);
-    let mut later = other.begin("Lock/Lock");
+    let mut earlier = enqueue_for_lock(&mut one, 2, 1);
+    let mut later = other.start_call("Lock/Lock");
     later.send(&candidate("jobs", 2, ""), true);
-    eventually("the later call has set the key", SOON, || {
+    eventually("the later call has set the key", WAIT_TIMEOUT, || {
         let found: RangeResponse = other.call("KV/Range", &range("jobs/2")).unwrap();
         (found.kvs[0].version == 2).then_some(())
     });
     cluster.nodes[first].process.as_ref().unwrap().signal(Signal::TERM);
     assert_eq!(earlier.next::<LockResponse>().unwrap_err().0, 14);
-    assert_eq!(cluster.nodes[first].wait_for_end(SOON), 0);
+    assert_eq!(cluster.nodes[first].wait_for_exit(WAIT_TIMEOUT), 0);
     other.call::<HeaderResponse>("Lock/Unlock", &owner).unwrap();
     assert_eq!(later.next::<LockResponse>().unwrap().key, b"jobs/2");
 }
 
 #[test]
-fn clients_that_have_asked_twice_and_give_up_together_all_leave_the_line_ek1() {
+fn duplicate_lock_calls_that_are_canceled_together_all_leave_the_queue_ek1() {
     let cluster = Cluster::start(1, &[]);
     let mut client = Client::connect(cluster.nodes[0].port);
-    wait_in_line(&mut client, 1, 0).next::<LockResponse>().unwrap();
+    enqueue_for_lock(&mut client, 1, 0).next::<LockResponse>().unwrap();
     let mut calls: Vec<_> =
-        (2..6).map(|lease| wait_in_line(&mut client, lease, lease - 1)).collect();
+        (2..6).map(|lease| enqueue_for_lock(&mut client, lease, lease - 1)).collect();
     for lease in 2..6 {
-        let mut again = client.begin("Lock/Lock");
+        let mut again = client.start_call("Lock/Lock");
         again.send(&candidate("jobs", lease, ""), true);
         calls.push(again);
-        eventually("the second call has set the key", SOON, || {
+        eventually("the second call has set the key", WAIT_TIMEOUT, || {
             let key = range(&format!("jobs/{lease}"));
             (client.call::<RangeResponse>("KV/Range", &key).ok()?.kvs[0].version == 2).then_some(())
         });
     }
     drop(calls);
-    await_line(&mut client, 1);
+    wait_for_queue_length(&mut client, 1);
 }
 
 #[test]
 fn an_observer_of_an_election_gets_each_leader_and_each_of_its_values() {
-    let cluster = Cluster::three();
+    let cluster = Cluster::start_three();
     let mut client = Client::connect(cluster.nodes[cluster.followers()[0]].port);
     let name = LeaderRequest { name: b"jobs".to_vec() };
-    let nobody = client.call::<LeaderResponse>("Election/Leader", &name).unwrap_err();
-    assert_eq!(nobody, (2, "election: no leader".to_owned()));
+    let no_leader = client.call::<LeaderResponse>("Election/Leader", &name).unwrap_err();
+    assert_eq!(no_leader, (2, "election: no leader".to_owned()));
     [1, 2].into_iter().for_each(|lease| grant(&mut client, lease));
     let won: CampaignResponse =
         client.call("Election/Campaign", &candidate("jobs", 1, "a")).unwrap();
     let (mut second, mut seen) =
-        (client.begin("Election/Campaign"), client.begin("Election/Observe"));
+        (client.start_call("Election/Campaign"), client.start_call("Election/Observe"));
     second.send(&candidate("jobs", 2, "d"), true);
     seen.send(&name, true);
     let mut next = || seen.next::<LeaderResponse>().unwrap().kv.unwrap().value;
@@ -433,7 +436,8 @@ fn the_watches_of_all_streams_together_have_a_limit() {
     let cluster = Cluster::start(1, &[]);
     let mut client = Client::connect(cluster.nodes[0].port);
     let key = "k".repeat(4096);
-    let (mut first, mut second) = (client.begin("Watch/Watch"), client.begin("Watch/Watch"));
+    let (mut first, mut second) =
+        (client.start_call("Watch/Watch"), client.start_call("Watch/Watch"));
     let create = WatchCreateRequest { key: key.clone().into(), ..Default::default() };
     let create = WatchRequest { request: Some(CreateRequest(create)) };
     let is_refused = |_: &u32| {
@@ -445,9 +449,9 @@ fn the_watches_of_all_streams_together_have_a_limit() {
 }
 
 /// A raw HTTP/2 connection. A library would refuse to send these requests.
-fn greet(port: u16) -> TcpStream {
+fn open_raw_http2(port: u16) -> TcpStream {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(DEFAULT_TIMEOUT)).unwrap();
     stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").unwrap();
     stream
 }
@@ -463,7 +467,7 @@ fn members_call(id: u8, authority: &[u8]) -> Vec<u8> {
 }
 
 /// Calls `MemberList`. Returns the message of the response, or the error.
-fn ask_members(stream: &mut TcpStream, id: u8, authority: &[u8]) -> String {
+fn request_members(stream: &mut TcpStream, id: u8, authority: &[u8]) -> String {
     stream.write_all(&members_call(id, authority)).unwrap();
     loop {
         let mut head = [0; 9];
@@ -478,20 +482,21 @@ fn ask_members(stream: &mut TcpStream, id: u8, authority: &[u8]) -> String {
 }
 
 #[test]
-fn a_call_is_answered_whatever_its_authority_is() {
+fn a_call_is_served_whatever_its_authority_header_is() {
     let cluster = Cluster::start(1, &[]);
-    let mut stream = greet(cluster.nodes[0].port);
-    let of_go = b"\x41\x9b\xff\xa3\x54\x64\x98\x74\x51\xea\x0f\xfd\xce\x94\xd7\x71\x86\x02\x27\x57\
+    let mut stream = open_raw_http2(cluster.nodes[0].port);
+    let go_client =
+        b"\x41\x9b\xff\xa3\x54\x64\x98\x74\x51\xea\x0f\xfd\xce\x94\xd7\x71\x86\x02\x27\x57\
                   \x02\xe0\x5c\x37\x04\xcb\xaf\xff\xf3";
     let authorities: [(&str, &[u8]); 4] = [
         ("empty, as jetcd sends it", b"\x81"),
-        ("#initially=[http://127.0.0.1:2379], as the Go client 3.5.0 sends it", of_go),
+        ("#initially=[http://127.0.0.1:2379], as the Go client 3.5.0 sends it", go_client),
         ("the same again, by its index", b"\xbe"),
         ("a list of endpoints", b"\x40\x0a:authority\x0da:2379,b:2379"),
     ];
     for (id, (what, authority)) in (1..).step_by(2).zip(authorities) {
-        let answer = ask_members(&mut stream, id, authority);
-        assert!(answer.contains(&cluster.nodes[0].name), "{what}: {answer:?}");
+        let response = request_members(&mut stream, id, authority);
+        assert!(response.contains(&cluster.nodes[0].name), "{what}: {response:?}");
     }
 }
 
@@ -499,47 +504,47 @@ fn a_call_is_answered_whatever_its_authority_is() {
 fn a_put_that_its_client_resets_in_the_middle_stores_nothing() {
     let cluster = Cluster::start(1, &[]);
     let node = &cluster.nodes[0];
-    let mut stream = greet(node.port);
+    let mut stream = open_raw_http2(node.port);
     let head = frame(1, 4, 1, b"\x02\x03PUT\x86\x04\x0a/v1/kv/cut\x0f\x0d\x019");
     stream.write_all(&[head, frame(0, 0, 1, b"half")].concat()).unwrap();
-    ask_members(&mut stream, 3, b"");
+    request_members(&mut stream, 3, b"");
     // `RST_STREAM` with `NO_ERROR`.
     stream.write_all(&frame(3, 0, 1, &[0; 4])).unwrap();
-    ask_members(&mut stream, 5, b"");
+    request_members(&mut stream, 5, b"");
     // The log has this write after the put, if the node has proposed the put.
     set(&mut Client::connect(node.port), "later", "1");
-    node.ask(&get("/v1/kv/cut")).expect(404);
+    node.send(&get("/v1/kv/cut")).expect_status(404);
 }
 
 #[test]
-fn a_node_that_is_starting_greets_no_client_of_grpc() {
-    let mut cluster = Cluster::planned(2, &["--header-timeout-ms", "300"]);
+fn a_starting_node_sends_no_http2_preface() {
+    let mut cluster = Cluster::unstarted(2, &["--header-timeout-ms", "300"]);
     cluster.nodes[1].start();
-    eventually("the node listens", SOON, || cluster.nodes[1].is_live().then_some(()));
+    eventually("the node listens", WAIT_TIMEOUT, || cluster.nodes[1].is_live().then_some(()));
     // The node closes the connection without sending anything.
-    let said = greet(cluster.nodes[1].port).read(&mut [0]).map_err(|error| error.kind());
-    assert!(matches!(said, Ok(0) | Err(std::io::ErrorKind::ConnectionReset)), "{said:?}");
+    let read = open_raw_http2(cluster.nodes[1].port).read(&mut [0]).map_err(|error| error.kind());
+    assert!(matches!(read, Ok(0) | Err(std::io::ErrorKind::ConnectionReset)), "{read:?}");
 }
 
 #[test]
-fn a_call_to_a_node_that_is_starting_is_answered_when_the_node_has_started() {
-    let mut cluster = Cluster::planned(2, &[]);
+fn a_call_to_a_starting_node_is_served_once_it_has_started() {
+    let mut cluster = Cluster::unstarted(2, &[]);
     cluster.nodes[1].start();
-    eventually("the node listens", SOON, || cluster.nodes[1].is_live().then_some(()));
-    let mut stream = greet(cluster.nodes[1].port);
+    eventually("the node listens", WAIT_TIMEOUT, || cluster.nodes[1].is_live().then_some(()));
+    let mut stream = open_raw_http2(cluster.nodes[1].port);
     cluster.nodes[0].start();
     cluster.wait_until_ready();
-    assert!(ask_members(&mut stream, 1, b"\x81").contains(&cluster.nodes[0].name));
+    assert!(request_members(&mut stream, 1, b"\x81").contains(&cluster.nodes[0].name));
 }
 
 #[test]
-fn many_calls_that_are_canceled_at_once_do_not_end_their_connection() {
+fn canceling_many_calls_at_once_does_not_close_the_connection() {
     let cluster = Cluster::start(1, &[]);
-    let mut stream = greet(cluster.nodes[0].port);
+    let mut stream = open_raw_http2(cluster.nodes[0].port);
     let canceled = |id| [members_call(id, b"\x01\x01a"), frame(3, 0, id, &[0, 0, 0, 8])].concat();
     stream.write_all(&(1..200).step_by(2).flat_map(canceled).collect::<Vec<_>>()).unwrap();
-    let answer = ask_members(&mut stream, 201, b"\x01\x01a");
-    assert!(answer.contains(&cluster.nodes[0].name), "{answer:?}");
+    let response = request_members(&mut stream, 201, b"\x01\x01a");
+    assert!(response.contains(&cluster.nodes[0].name), "{response:?}");
 }
 
 #[test]
@@ -549,7 +554,7 @@ fn hundreds_of_large_calls_on_one_connection_do_not_block_each_other() {
     let mut refusals = |bytes| -> Vec<_> {
         // The node reads a call to its end. Without a key, it need not write anything.
         let large = put("", &"x".repeat(bytes));
-        let mut calls: Vec<_> = (0..300).map(|_| client.begin("KV/Put")).collect();
+        let mut calls: Vec<_> = (0..300).map(|_| client.start_call("KV/Put")).collect();
         for call in &mut calls {
             call.send(&large, true);
         }
@@ -572,7 +577,7 @@ fn a_client_may_send_thousands_of_keep_alives_at_once() {
     let cluster = Cluster::start(1, &[]);
     let mut client = Client::connect(cluster.nodes[0].port);
     grant(&mut client, 1);
-    let mut leases = client.begin("Lease/LeaseKeepAlive");
+    let mut leases = client.start_call("Lease/LeaseKeepAlive");
     (0..COUNT).for_each(|_| leases.send(&LeaseRequest { id: 1, keys: false }, false));
     (0..COUNT).for_each(|_| assert_eq!(leases.next::<LeaseGrantResponse>().unwrap().id, 1));
 }
@@ -581,7 +586,7 @@ fn a_client_may_send_thousands_of_keep_alives_at_once() {
 fn an_unknown_method_is_unimplemented_also_if_its_message_comes_late() {
     let cluster = Cluster::start(1, &[]);
     let mut client = Client::connect(cluster.nodes[0].port);
-    let mut stream = client.begin("Auth/UserList");
+    let mut stream = client.start_call("Auth/UserList");
     set(&mut client, "a", "1");
     stream.send(&Empty {}, true);
     assert_eq!(stream.next::<Empty>().unwrap_err().0, 12);

@@ -8,7 +8,7 @@ use support::http::{delete, get, post, put};
 
 #[test]
 fn a_value_comes_back_with_the_content_type_that_it_was_stored_with() {
-    let cluster = Cluster::three();
+    let cluster = Cluster::start_three();
     let form = "application/x-www-form-urlencoded";
     let cases = [
         ("page", Some("text/html; charset=utf-8"), "text/html; charset=utf-8"),
@@ -21,9 +21,9 @@ fn a_value_comes_back_with_the_content_type_that_it_was_stored_with() {
             if let Some(sent) = sent {
                 request = request.header("Content-Type", sent);
             }
-            node.ask(&request).expect(200);
+            node.send(&request).expect_status(200);
             for other in &cluster.nodes {
-                let read = other.ask(&get(format!("/v1/kv/{key}"))).expect(200);
+                let read = other.send(&get(format!("/v1/kv/{key}"))).expect_status(200);
                 assert_eq!(read.header("content-type"), Some(expected), "{key}");
                 // A browser must not run a page that somebody has stored.
                 assert_eq!(read.header("content-security-policy"), Some("sandbox"));
@@ -31,32 +31,32 @@ fn a_value_comes_back_with_the_content_type_that_it_was_stored_with() {
             }
         }
         let wrong = put("/v1/kv/page", "x").header("Content-Type", "x".repeat(256));
-        assert_eq!(node.ask(&wrong).expect(400).code(), "bad_request");
+        assert_eq!(node.send(&wrong).expect_status(400).code(), "bad_request");
     }
-    let items = cluster.nodes[0].ask(&get("/v1/kv?prefix=page")).expect(200).member("items");
+    let items = cluster.nodes[0].send(&get("/v1/kv?prefix=page")).expect_status(200).field("items");
     assert_eq!(items[0]["content_type"], "text/html; charset=utf-8");
     // A listed item is valid input for a batch.
     let line = items[0].to_string().replace("\"page\"", "\"copy\"");
-    cluster.nodes[1].ask(&post("/v1/batch", line)).expect(200);
-    let copy = cluster.nodes[2].ask(&get("/v1/kv/copy")).expect(200);
+    cluster.nodes[1].send(&post("/v1/batch", line)).expect_status(200);
+    let copy = cluster.nodes[2].send(&get("/v1/kv/copy")).expect_status(200);
     assert_eq!(copy.header("content-type"), Some("text/html; charset=utf-8"));
 }
 
 #[test]
-fn a_key_may_be_any_bytes_and_a_list_leads_through_all_of_them() {
-    let cluster = Cluster::three();
+fn keys_may_be_any_bytes_and_pagination_visits_all_of_them() {
+    let cluster = Cluster::start_three();
     let node = &cluster.nodes[0];
     let keys = ["a%00", "a%C3%B1", "a%FF", "a%FF%00", "a%FF%FE", "base64:a"];
     for key in keys {
-        node.ask(&put(format!("/v1/kv/{key}"), key)).expect(200);
-        assert_eq!(node.ask(&get(format!("/v1/kv/{key}"))).expect(200).text(), key);
+        node.send(&put(format!("/v1/kv/{key}"), key)).expect_status(200);
+        assert_eq!(node.send(&get(format!("/v1/kv/{key}"))).expect_status(200).text(), key);
     }
     let (mut seen, mut cursor) = (Vec::new(), String::new());
     while seen.len() <= keys.len() {
         let encoded: String = cursor.bytes().map(|byte| format!("%{byte:02x}")).collect();
-        let page = node.ask(&get(format!("/v1/kv?limit=1&cursor={encoded}"))).expect(200);
-        seen.push(page.member("items")[0]["value"].as_str().unwrap().to_owned());
-        match page.member("next_cursor") {
+        let page = node.send(&get(format!("/v1/kv?limit=1&cursor={encoded}"))).expect_status(200);
+        seen.push(page.field("items")[0]["value"].as_str().unwrap().to_owned());
+        match page.field("next_cursor") {
             Json::String(next) => cursor = next,
             _ => break,
         }
@@ -67,14 +67,14 @@ fn a_key_may_be_any_bytes_and_a_list_leads_through_all_of_them() {
         "if": [{"key_base64": "Yf8=", "exists": true}],
         "then": [{"key_base64": "Yf8=", "value": "new"}, {"op": "get", "key_base64": "Yf8="}],
     });
-    let done = node.ask(&post("/v1/txn", txn.to_string())).expect(200);
-    assert_eq!(done.member("results")[1]["item"]["value"], "new", "{done}");
-    let entry = &cluster.nodes[cluster.leader()].whole_log(done.member("index").as_u64().unwrap());
+    let done = node.send(&post("/v1/txn", txn.to_string())).expect_status(200);
+    assert_eq!(done.field("results")[1]["item"]["value"], "new", "{done}");
+    let entry = &cluster.nodes[cluster.leader()].read_log(done.field("index").as_u64().unwrap());
     assert_eq!(entry[0]["then"][1], txn["then"][1]);
 }
 
 #[test]
-fn a_full_state_takes_deletes_and_then_writes_again_by_itself() {
+fn a_full_state_accepts_deletes_and_then_writes_again() {
     let cluster = Cluster::start(3, &["--state-max-bytes", "1048576"]);
     let node = &cluster.nodes[0];
     // Three of them reach the limit, but do not take the reserve for keys with a lease.
@@ -83,40 +83,43 @@ fn a_full_state_takes_deletes_and_then_writes_again_by_itself() {
         let put = put(format!("/v1/kv/{number}"), photo.clone());
         put.header("Idempotency-Key", number.to_string())
     };
-    (0..3).for_each(|number| drop(node.ask(&write(number)).expect(200)));
-    assert_eq!(node.ask(&write(2)).expect(200).member("repeated"), true);
+    (0..3).for_each(|number| drop(node.send(&write(number)).expect_status(200)));
+    assert_eq!(node.send(&write(2)).expect_status(200).field("repeated"), true);
     let refused = |request| {
-        let said = node.ask(&request).expect(507);
-        assert_eq!((said.code(), said.outcome()), ("state_full".into(), "not_applied".into()));
+        let response = node.send(&request).expect_status(507);
+        assert_eq!(
+            (response.code(), response.outcome()),
+            ("state_full".into(), "not_applied".into())
+        );
     };
     refused(put("/v1/kv/3", "x"));
     // A worker that wants to free space needs a lock.
-    node.ask(&post("/v1/locks/jobs?ttl=10s", "")).expect(200);
+    node.send(&post("/v1/locks/jobs?ttl=10s", "")).expect_status(200);
     refused(put("/v1/kv/large?ttl=10s", vec![7; 5_000]));
     let claim = |number| put(format!("/v1/kv/claim{number}?ttl=10s"), vec![7; 4_000]);
-    let claims: Vec<_> = (0..9).map(|number| node.ask(&claim(number)).status).collect();
+    let claims: Vec<_> = (0..9).map(|number| node.send(&claim(number)).status).collect();
     assert_eq!((claims[0], claims[8]), (200, 507), "{claims:?}");
-    let doctor = node.ask(&get("/v1/cluster/doctor")).expect(200);
-    assert_eq!(doctor.member("findings")[0]["code"], "state_full", "{doctor}");
-    assert_eq!(doctor.member("takes_writes"), false, "{doctor}");
-    assert!(node.ask(&get("/v1/cluster")).expect(200).member("may_fail").is_null());
-    node.ask(&delete("/v1/kv/0")).expect(200);
-    node.ask(&put("/v1/kv/3", "x")).expect(200);
+    let doctor = node.send(&get("/v1/cluster/doctor")).expect_status(200);
+    assert_eq!(doctor.field("findings")[0]["code"], "state_full", "{doctor}");
+    assert_eq!(doctor.field("takes_writes"), false, "{doctor}");
+    assert!(node.send(&get("/v1/cluster")).expect_status(200).field("may_fail").is_null());
+    node.send(&delete("/v1/kv/0")).expect_status(200);
+    node.send(&put("/v1/kv/3", "x")).expect_status(200);
 }
 
 #[test]
-fn a_list_is_sent_again_only_if_a_key_has_changed() {
-    let cluster = Cluster::three();
+fn a_conditional_list_returns_304_unless_a_key_has_changed() {
+    let cluster = Cluster::start_three();
     for (node, value) in cluster.nodes.iter().zip(["1", "2", "3"]) {
-        let index = node.ask(&put("/v1/kv/a", value)).expect(200).member("index");
+        let index = node.send(&put("/v1/kv/a", value)).expect_status(200).field("index");
         // Writes an entry that changes no key.
-        node.ask(&delete("/v1/kv/none")).expect(200);
+        node.send(&delete("/v1/kv/none")).expect_status(200);
         let tag = format!("W/\"{index}\"");
         for other in &cluster.nodes {
             let list = get("/v1/kv");
             let known = list.clone().header("If-None-Match", &tag);
-            assert_eq!(other.ask(&list).expect(200).header("etag"), Some(&*tag));
-            assert_eq!(other.ask(&known).expect(304).header("etag"), Some(&*tag));
+            assert_eq!(other.send(&list).expect_status(200).header("etag"), Some(&*tag));
+            assert_eq!(other.send(&known).expect_status(304).header("etag"), Some(&*tag));
         }
     }
 }

@@ -6,12 +6,12 @@ use crate::support;
 use std::time::Duration;
 
 use serde_json::json;
-use support::cluster::{CALM, Cluster, Node};
+use support::cluster::{Cluster, Node, SLOW_ELECTIONS};
 use support::http::{get, post, put};
-use support::{SOON, eventually};
+use support::{WAIT_TIMEOUT, eventually};
 
 /// Megabytes take long in a debug build on a busy machine.
-const LONG: Duration = Duration::from_mins(1);
+const LONG_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Options for a node with very small limits, and for a node with large limits.
 const SMALL: [(&str, &str); 3] = [
@@ -25,66 +25,67 @@ const LARGE: [(&str, &str); 3] = [
     ("--proposals-max-bytes", "67108864"),
 ];
 
-fn set(node: &mut Node, options: [(&str, &str); 3]) {
+fn set_limits(node: &mut Node, options: [(&str, &str); 3]) {
     for (flag, value) in options {
-        node.set(flag, value);
+        node.set_flag(flag, value);
     }
 }
 
 /// Returns an object of seven megabytes, which becomes one log entry.
 fn seven_megabytes(mark: &str) -> String {
     let value = mark.repeat(500_000 / mark.len());
-    let members = (0..14).map(|at| (format!("large/{at:02}"), json!(value)));
-    serde_json::Value::Object(members.collect()).to_string()
+    let fields = (0..14).map(|at| (format!("large/{at:02}"), json!(value)));
+    serde_json::Value::Object(fields.collect()).to_string()
 }
 
-fn lead(cluster: &Cluster, wanted: usize) {
-    eventually("the right node leads", LONG, || {
+fn transfer_leadership_to(cluster: &Cluster, wanted: usize) {
+    eventually("the right node leads", LONG_TIMEOUT, || {
         let leader = cluster.leader();
         if leader == wanted {
             return Some(());
         }
         let transfer = json!({"to": cluster.nodes[wanted].name}).to_string();
-        let _ = cluster.nodes[leader].try_ask(&post("/v1/cluster/transfer", transfer));
+        let _ = cluster.nodes[leader].try_send(&post("/v1/cluster/transfer", transfer));
         None
     });
 }
 
 /// Writes through each node, and waits until all nodes have the write on disk.
-fn all_serve(cluster: &Cluster, mark: &str) {
+fn assert_all_accept_writes(cluster: &Cluster, mark: &str) {
     for node in &cluster.nodes {
         let key = format!("/v1/kv/small-{}?acks=all&timeout=30s", node.name);
-        node.ask(&put(key, mark).within(LONG)).expect(200);
+        node.send(&put(key, mark).timeout(LONG_TIMEOUT)).expect_status(200);
     }
 }
 
 #[test]
-fn what_one_node_takes_is_taken_by_all_whoever_leads() {
-    let mut cluster = Cluster::planned(3, &CALM);
-    set(&mut cluster.nodes[0], LARGE);
-    set(&mut cluster.nodes[1], SMALL);
-    set(&mut cluster.nodes[2], SMALL);
+fn a_write_that_one_node_accepts_is_accepted_by_all_under_any_leader() {
+    let mut cluster = Cluster::unstarted(3, &SLOW_ELECTIONS);
+    set_limits(&mut cluster.nodes[0], LARGE);
+    set_limits(&mut cluster.nodes[1], SMALL);
+    set_limits(&mut cluster.nodes[2], SMALL);
     cluster.nodes.iter_mut().for_each(Node::start);
     cluster.wait_until_ready();
-    let doctor = cluster.nodes[0].ask(&get("/v1/cluster/doctor"));
+    let doctor = cluster.nodes[0].send(&get("/v1/cluster/doctor"));
     assert!(doctor.text().contains("node1 accepts bodies of up to 8388608 bytes"), "{doctor:?}");
     for (leader, mark) in [(0, "a"), (1, "b")] {
-        lead(&cluster, leader);
-        let write = post("/write?acks=all&timeout=50s", seven_megabytes(mark)).within(LONG);
-        cluster.nodes[0].ask(&write).expect(200);
-        all_serve(&cluster, mark);
+        transfer_leadership_to(&cluster, leader);
+        let write =
+            post("/write?acks=all&timeout=50s", seven_megabytes(mark)).timeout(LONG_TIMEOUT);
+        cluster.nodes[0].send(&write).expect_status(200);
+        assert_all_accept_writes(&cluster, mark);
         // The receiving node applies its own limit, whichever node leads.
-        let refused = cluster.nodes[2].ask(&put("/v1/kv/x", "x".repeat(1001))).expect(413);
+        let refused = cluster.nodes[2].send(&put("/v1/kv/x", "x".repeat(1001))).expect_status(413);
         assert_eq!(
             (refused.code().as_str(), refused.outcome().as_str()),
             ("body_too_large", "not_applied")
         );
-        let detail = refused.member("detail").to_string();
+        let detail = refused.field("detail").to_string();
         assert!(detail.contains("node3 accepts at most 1000 bytes (body_max_bytes)"), "{detail}");
     }
     cluster.wait_all_caught_up();
     for node in &cluster.nodes {
-        let read = node.ask(&get("/v1/kv/large/13?consistency=stale")).expect(200);
+        let read = node.send(&get("/v1/kv/large/13?consistency=stale")).expect_status(200);
         assert!(read.body == "b".repeat(500_000).as_bytes(), "{} has another value", node.name);
     }
 }
@@ -93,40 +94,43 @@ fn what_one_node_takes_is_taken_by_all_whoever_leads() {
 /// accepts them.
 #[test]
 fn limits_are_changed_node_by_node_while_the_cluster_serves() {
-    let mut cluster = Cluster::planned(3, &CALM);
-    cluster.nodes.iter_mut().for_each(|node| set(node, SMALL));
+    let mut cluster = Cluster::unstarted(3, &SLOW_ELECTIONS);
+    cluster.nodes.iter_mut().for_each(|node| set_limits(node, SMALL));
     cluster.nodes.iter_mut().for_each(Node::start);
     cluster.wait_until_ready();
-    for (place, options, mark) in
+    for (position, options, mark) in
         [(0, LARGE, "a"), (1, LARGE, "b"), (2, LARGE, "c"), (2, SMALL, "d"), (1, SMALL, "e")]
     {
-        let node = &mut cluster.nodes[place];
+        let node = &mut cluster.nodes[position];
         assert_eq!(node.stop(), 0);
         // This entry may be longer than the log files of the stopped node.
         if mark != "a" {
-            let write =
-                post("/write?timeout=50s", seven_megabytes(&format!("{mark}-"))).within(LONG);
-            cluster.nodes[0].ask(&write).expect(200);
+            let write = post("/write?timeout=50s", seven_megabytes(&format!("{mark}-")))
+                .timeout(LONG_TIMEOUT);
+            cluster.nodes[0].send(&write).expect_status(200);
         }
-        let node = &mut cluster.nodes[place];
-        set(node, options);
+        let node = &mut cluster.nodes[position];
+        set_limits(node, options);
         node.start();
         cluster.wait_until_ready();
-        let write = post("/write?acks=all&timeout=50s", seven_megabytes(mark)).within(LONG);
-        cluster.nodes[0].ask(&write).expect(200);
-        all_serve(&cluster, mark);
+        let write =
+            post("/write?acks=all&timeout=50s", seven_megabytes(mark)).timeout(LONG_TIMEOUT);
+        cluster.nodes[0].send(&write).expect_status(200);
+        assert_all_accept_writes(&cluster, mark);
     }
     // A new node gets entries from the log that are longer than its log files.
-    let newcomer = cluster.joining(&[0], &CALM);
-    set(&mut cluster.nodes[newcomer], SMALL);
+    let newcomer = cluster.add_joiner(&[0], &SLOW_ELECTIONS);
+    set_limits(&mut cluster.nodes[newcomer], SMALL);
     cluster.nodes[newcomer].start();
-    eventually("the newcomer serves", SOON, || cluster.nodes[newcomer].is_ready().then_some(()));
+    eventually("the newcomer serves", WAIT_TIMEOUT, || {
+        cluster.nodes[newcomer].is_ready().then_some(())
+    });
     cluster.wait_all_caught_up();
     // All nodes can read such a log after a restart.
     for node in &mut cluster.nodes {
         assert_eq!(node.stop(), 0);
     }
-    set(&mut cluster.nodes[0], SMALL);
+    set_limits(&mut cluster.nodes[0], SMALL);
     cluster.nodes.iter_mut().for_each(Node::start);
     cluster.wait_until_ready();
     cluster.wait_all_caught_up();

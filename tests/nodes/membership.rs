@@ -12,29 +12,29 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value as Json, json};
 use support::cluster::{Cluster, Node};
-use support::history::judge;
+use support::history::check_history;
 use support::http::{Request, Response, delete, get, post, put};
-use support::load::Load;
+use support::load::WriteLoad;
 use support::process::{Process, command};
-use support::{BITACORA, SOON, eventually};
+use support::{BITACORA, WAIT_TIMEOUT, eventually};
 
 const CLIENTS: usize = 32;
 /// The number of writes that must be acknowledged between two steps.
-const TRAFFIC: u64 = 300;
+const WRITES_BETWEEN_STEPS: u64 = 300;
 /// Keeps the whole log, because the test reads all of it at the end.
 const KEEP_ALL: [&str; 2] = ["--log-keep-entries", "1000000000"];
 /// The exit code of `serve` on a node that was removed.
-const REMOVED: i32 = 76;
+const EXIT_REMOVED: i32 = 76;
 
 /// Returns the name, role and raft id of each member, as the leader reports them.
 fn members(cluster: &Cluster) -> Vec<(String, String, u64)> {
     let leader = &cluster.nodes[cluster.leader()];
-    let told = leader.ask(&get("/v1/cluster/members")).expect(200).json();
+    let view = leader.send(&get("/v1/cluster/members")).expect_status(200).json();
     let member = |member: &Json| {
         let text = |name: &str| member[name].as_str().unwrap().to_owned();
         (text("name"), text("role"), member["raft_id"].as_u64().unwrap())
     };
-    told["members"].as_array().unwrap().iter().map(member).collect()
+    view["members"].as_array().unwrap().iter().map(member).collect()
 }
 
 fn voters(cluster: &Cluster) -> Vec<String> {
@@ -49,11 +49,11 @@ fn raft_id(cluster: &Cluster, name: &str) -> u64 {
 }
 
 fn wait_for_voters(cluster: &Cluster, wanted: &[&str]) {
-    eventually(&format!("the voters are {wanted:?}"), SOON, || {
+    eventually(&format!("the voters are {wanted:?}"), WAIT_TIMEOUT, || {
         let leader = cluster.find_leader()?;
-        let told = cluster.nodes[leader].try_ask(&get("/v1/cluster/members")).ok()?;
-        let told = told.json();
-        let all = told["members"].as_array()?;
+        let view = cluster.nodes[leader].try_send(&get("/v1/cluster/members")).ok()?;
+        let view = view.json();
+        let all = view["members"].as_array()?;
         let is_voter = |member: &&Json| member["role"] == "voter";
         let names: Vec<_> = all.iter().filter(is_voter).map(|m| m["name"].as_str()).collect();
         let wanted: Vec<_> = wanted.iter().map(|name| Some(*name)).collect();
@@ -62,7 +62,7 @@ fn wait_for_voters(cluster: &Cluster, wanted: &[&str]) {
 }
 
 fn change(node: &Node, request: &Request) -> Response {
-    node.ask(request)
+    node.send(request)
 }
 
 fn removal(name: &str, query: &str) -> Request {
@@ -70,34 +70,35 @@ fn removal(name: &str, query: &str) -> Request {
 }
 
 /// Waits for acknowledged writes under load.
-fn traffic(load: &Load, what: &str) {
-    load.wait_for_more(TRAFFIC, what);
+fn wait_for_traffic(load: &WriteLoad, what: &str) {
+    load.wait_for_acks(WRITES_BETWEEN_STEPS, what);
 }
 
 fn ports(nodes: usize, cluster: &Cluster) -> Vec<u16> {
-    (0..nodes).map(|place| cluster.ports.at(place)).collect()
+    (0..nodes).map(|position| cluster.ports.at(position)).collect()
 }
 
 #[test]
-fn a_node_joins_and_becomes_a_voter_by_itself_and_is_told_when_it_was_removed() {
-    let mut cluster = Cluster::three();
+fn a_node_joins_is_promoted_automatically_and_exits_when_removed() {
+    let mut cluster = Cluster::start_three();
     for key in 0..50 {
-        cluster.nodes[0].ask(&put(format!("/v1/kv/k{key}"), "v")).expect(200);
+        cluster.nodes[0].send(&put(format!("/v1/kv/k{key}"), "v")).expect_status(200);
     }
     // Join through a follower, which names the leader.
     let via = cluster.followers()[0];
-    let new = cluster.joining(&[via], &[]);
+    let new = cluster.add_joiner(&[via], &[]);
     cluster.nodes[new].start();
     wait_for_voters(&cluster, &["node1", "node2", "node3", "node4"]);
     assert!(raft_id(&cluster, "node4") > 1 << 32, "an id that no initial member has");
     cluster.wait_all_caught_up();
-    let written = cluster.nodes[new].ask(&put("/v1/kv/through/the/new", "one")).expect(200).json();
+    let written =
+        cluster.nodes[new].send(&put("/v1/kv/through/the/new", "one")).expect_status(200).json();
     assert_eq!((written["voters"].as_u64(), written["quorum"].as_u64()), (Some(4), Some(3)));
 
-    let removed = change(&cluster.nodes[via], &removal("node4", "")).expect(200).json();
+    let removed = change(&cluster.nodes[via], &removal("node4", "")).expect_status(200).json();
     let since = Instant::now();
     assert_eq!(removed["done"], json!(true), "{removed}");
-    assert_eq!(cluster.nodes[new].wait_for_end(SOON), REMOVED);
+    assert_eq!(cluster.nodes[new].wait_for_exit(WAIT_TIMEOUT), EXIT_REMOVED);
     // The removed node knows the first step of the change. It asks the other nodes before an
     // election timeout can expire.
     assert!(since.elapsed() < Duration::from_secs(6), "{:?}", since.elapsed());
@@ -106,12 +107,12 @@ fn a_node_joins_and_becomes_a_voter_by_itself_and_is_told_when_it_was_removed() 
     assert!(cluster.nodes[new].log_text().contains("was removed from cluster"));
     // The node restarts with its disk, and learns again that it was removed.
     cluster.nodes[new].start();
-    assert_eq!(cluster.nodes[new].wait_for_end(SOON), REMOVED);
+    assert_eq!(cluster.nodes[new].wait_for_exit(WAIT_TIMEOUT), EXIT_REMOVED);
     assert!(cluster.nodes[new].log_text().contains("join_ignored"), "its disk is not empty");
     // It does not rejoin as a node with corrupt data either.
     std::fs::remove_dir_all(cluster.nodes[new].data_dir.join("log")).unwrap();
     cluster.nodes[new].start();
-    assert_eq!(cluster.nodes[new].wait_for_end(SOON), REMOVED);
+    assert_eq!(cluster.nodes[new].wait_for_exit(WAIT_TIMEOUT), EXIT_REMOVED);
     // With an empty disk the node joins as a new member.
     let old = cluster.nodes[new].log_text();
     cluster.nodes[new].wipe();
@@ -134,7 +135,8 @@ fn a_node_joins_however_the_addresses_are_spelled_also_its_own() {
         let urls = [(own, port), (theirs, member)]
             .map(|(url, port)| url.replace("PORT", &port.to_string()))
             .join(",");
-        let new = cluster.joining_at(&urls, &["--advertise", &format!("http://localhost:{port}")]);
+        let new = cluster
+            .add_joiner_with_urls(&urls, &["--advertise", &format!("http://localhost:{port}")]);
         cluster.nodes[new].start();
         names.push(cluster.nodes[new].name.clone());
         wait_for_voters(&cluster, &names.iter().map(String::as_str).collect::<Vec<_>>());
@@ -142,13 +144,13 @@ fn a_node_joins_however_the_addresses_are_spelled_also_its_own() {
 }
 
 #[test]
-fn a_cluster_at_a_join_address_that_is_not_the_nodes_own_is_told_and_not_joined() {
-    let strange = Cluster::start(1, &[]);
-    let id = strange.nodes[0].beat()["cluster_id"].as_str().unwrap().to_owned();
-    let url = strange.nodes[0].url();
+fn a_foreign_cluster_at_the_join_address_is_reported_and_not_joined() {
+    let foreign = Cluster::start(1, &[]);
+    let id = foreign.nodes[0].heartbeat()["cluster_id"].as_str().unwrap().to_owned();
+    let url = foreign.nodes[0].url();
     // A member of another cluster stays in that cluster, and reports this.
     let mut cluster = Cluster::start(1, &[]);
-    let own = cluster.nodes[0].beat()["cluster_id"].clone();
+    let own = cluster.nodes[0].heartbeat()["cluster_id"].clone();
     assert_eq!(cluster.nodes[0].stop(), 0);
     let serve = |name: &str, data_dir: &Path, more: &[&str]| {
         let mut serve = command(BITACORA);
@@ -158,36 +160,36 @@ fn a_cluster_at_a_join_address_that_is_not_the_nodes_own_is_told_and_not_joined(
         Process::start(serve, &cluster.path().join("serve.log"))
     };
     let member = serve(&cluster.nodes[0].name, &cluster.nodes[0].data_dir, &[]);
-    eventually("it warns of the other cluster", SOON, || {
+    eventually("it warns of the other cluster", WAIT_TIMEOUT, || {
         let log = std::fs::read_to_string(cluster.path().join("serve.log")).ok()?;
         (log.contains("join_elsewhere") && log.contains(&id)).then_some(())
     });
-    assert_eq!(cluster.nodes[0].beat()["cluster_id"], own);
+    assert_eq!(cluster.nodes[0].heartbeat()["cluster_id"], own);
     member.kill();
 
     // A bootstrapping node waits if it finds a cluster that has none of its initial members.
     let peers = format!("lone={}", cluster.nodes[0].url());
     let _lone = serve("lone", &cluster.path().join("lone"), &["--peers", &peers]);
-    eventually("it waits and reports why", SOON, || {
-        let waits = cluster.nodes[0].heartbeat()?["waiting_for"].as_str()?.to_owned();
-        (waits.contains(&id) && waits.contains("none of them is in this node's peers"))
+    eventually("it waits and reports why", WAIT_TIMEOUT, || {
+        let waiting_for = cluster.nodes[0].try_heartbeat()?["waiting_for"].as_str()?.to_owned();
+        (waiting_for.contains(&id) && waiting_for.contains("none of them is in this node's peers"))
             .then_some(())
     });
-    let members = strange.nodes[0].ask(&get("/v1/cluster/members")).expect(200).json();
+    let members = foreign.nodes[0].send(&get("/v1/cluster/members")).expect_status(200).json();
     assert_eq!(members["members"].as_array().unwrap().len(), 1, "{members}");
 }
 
 #[test]
-fn founders_stop_joining_a_cluster_whose_last_member_has_lost_its_disk_too() {
-    let mut cluster = Cluster::three();
-    let old = cluster.nodes[0].beat()["cluster_id"].clone();
+fn initial_members_stop_joining_a_cluster_whose_last_member_was_wiped_too() {
+    let mut cluster = Cluster::start_three();
+    let old = cluster.nodes[0].heartbeat()["cluster_id"].clone();
     cluster.nodes.iter_mut().for_each(Node::kill);
     cluster.nodes[..2].iter_mut().for_each(Node::wipe);
     cluster.nodes.iter_mut().for_each(Node::start);
-    eventually("both empty nodes join the old cluster", SOON, || {
+    eventually("both empty nodes join the old cluster", WAIT_TIMEOUT, || {
         let joins = |node: &Node| {
-            let waits = node.heartbeat()?["waiting_for"].as_str()?.to_owned();
-            waits.contains("joining cluster").then_some(())
+            let waiting_for = node.try_heartbeat()?["waiting_for"].as_str()?.to_owned();
+            waiting_for.contains("joining cluster").then_some(())
         };
         joins(&cluster.nodes[0]).and(joins(&cluster.nodes[1]))
     });
@@ -195,107 +197,107 @@ fn founders_stop_joining_a_cluster_whose_last_member_has_lost_its_disk_too() {
     cluster.nodes[2].wipe();
     cluster.nodes[2].start();
     cluster.wait_until_ready();
-    assert_ne!(cluster.nodes[0].beat()["cluster_id"], old);
+    assert_ne!(cluster.nodes[0].heartbeat()["cluster_id"], old);
 }
 
 #[test]
 fn a_member_with_a_loopback_address_must_get_another_one_before_other_machines_join() {
     let mut cluster = Cluster::start(1, &[]);
-    let late = cluster.joining(&[0], &["--advertise", "http://other-machine:5000"]);
+    let late = cluster.add_joiner(&[0], &["--advertise", "http://other-machine:5000"]);
     cluster.nodes[late].start();
-    eventually("the new node names the member and the option", SOON, || {
-        let waits = cluster.nodes[late].heartbeat()?["waiting_for"].as_str()?.to_owned();
-        waits.contains("start node1 again with --advertise").then_some(())
+    eventually("the new node names the member and the option", WAIT_TIMEOUT, || {
+        let waiting_for = cluster.nodes[late].try_heartbeat()?["waiting_for"].as_str()?.to_owned();
+        waiting_for.contains("start node1 again with --advertise").then_some(())
     });
 }
 
 #[test]
-fn a_node_that_gives_the_address_of_another_one_is_not_admitted_and_told_why() {
+fn a_node_that_advertises_another_nodes_address_is_refused_with_the_reason() {
     let mut cluster = Cluster::start(1, &[]);
     let (name, url) = (cluster.nodes[0].name.clone(), cluster.nodes[0].url());
-    let late = cluster.joining(&[0], &["--advertise", &url]);
+    let late = cluster.add_joiner(&[0], &["--advertise", &url]);
     cluster.nodes[late].start();
-    eventually("the new node names the option to set", SOON, || {
-        let waits = cluster.nodes[late].heartbeat()?["waiting_for"].as_str()?.to_owned();
-        let told = format!("{name} responds at {url}, not node2; start node2 with --advertise");
-        waits.contains(&told).then_some(())
+    eventually("the new node names the option to set", WAIT_TIMEOUT, || {
+        let waiting_for = cluster.nodes[late].try_heartbeat()?["waiting_for"].as_str()?.to_owned();
+        let expected = format!("{name} responds at {url}, not node2; start node2 with --advertise");
+        waiting_for.contains(&expected).then_some(())
     });
     assert_eq!(members(&cluster).len(), 1);
 }
 
 #[test]
 #[ignore = "the load needs an optimised binary: run .ci/night load"]
-fn a_founding_member_that_lost_its_disk_comes_back_under_a_new_id_in_its_place() {
+fn a_wiped_initial_member_rejoins_under_a_new_id() {
     let mut cluster = Cluster::start(3, &KEEP_ALL);
-    let load = Load::start("wiped", &ports(3, &cluster), CLIENTS);
+    let load = WriteLoad::start("wiped", &ports(3, &cluster), CLIENTS);
     for lost in [cluster.followers()[0], cluster.leader()] {
         let name = cluster.nodes[lost].name.clone();
         let before = raft_id(&cluster, &name);
-        traffic(&load, "before a disk is lost");
+        wait_for_traffic(&load, "before a disk is lost");
         cluster.nodes[lost].kill();
         cluster.nodes[lost].wipe();
-        traffic(&load, "with a disk lost");
+        wait_for_traffic(&load, "with a disk lost");
         cluster.nodes[lost].start();
-        eventually("the new disk votes", SOON, || {
+        eventually("the new disk votes", WAIT_TIMEOUT, || {
             let leader = cluster.find_leader()?;
-            let told = cluster.nodes[leader].try_ask(&get("/v1/cluster/members")).ok()?.json();
-            let named: Vec<_> = told["members"].as_array()?.clone();
+            let view = cluster.nodes[leader].try_send(&get("/v1/cluster/members")).ok()?.json();
+            let named: Vec<_> = view["members"].as_array()?.clone();
             let named: Vec<_> = named.iter().filter(|m| m["name"] == name.as_str()).collect();
             (named.len() == 1 && named[0]["raft_id"] != before && named[0]["role"] == "voter")
                 .then_some(())
         });
         wait_for_voters(&cluster, &["node1", "node2", "node3"]);
         assert_ne!(raft_id(&cluster, &name), before, "an empty disk never votes under an old id");
-        traffic(&load, "with the new disk");
+        wait_for_traffic(&load, "with the new disk");
     }
-    judge(&cluster, load.finish());
+    check_history(&cluster, load.finish());
 }
 
 #[test]
-fn founders_that_lost_their_disks_do_not_found_again_what_others_still_have() {
-    let mut cluster = Cluster::brisk();
+fn wiped_initial_members_do_not_bootstrap_again_while_other_members_exist() {
+    let mut cluster = Cluster::start_with_fast_elections();
     for _ in 0..2 {
-        let new = cluster.joining(&[0, 1, 2], &[]);
+        let new = cluster.add_joiner(&[0, 1, 2], &[]);
         cluster.nodes[new].start();
     }
     wait_for_voters(&cluster, &["node1", "node2", "node3", "node4", "node5"]);
-    let id = cluster.nodes[4].beat()["cluster_id"].as_str().unwrap().to_owned();
+    let id = cluster.nodes[4].heartbeat()["cluster_id"].as_str().unwrap().to_owned();
     let others = format!("{},{}", cluster.nodes[3].url(), cluster.nodes[4].url());
     cluster.set_environment(&[("BITACORA_JOIN", &others)]);
-    for founder in &mut cluster.nodes[..3] {
-        founder.kill();
-        founder.wipe();
+    for initial_member in &mut cluster.nodes[..3] {
+        initial_member.kill();
+        initial_member.wipe();
     }
     cluster.nodes[..3].iter_mut().for_each(Node::start);
-    for founder in &cluster.nodes[..3] {
-        eventually("it knows of the cluster and waits for its majority", SOON, || {
-            let beat = founder.heartbeat()?;
-            let waits = beat["waiting_for"].as_str()?.contains(&id);
-            (waits && beat["cluster_id"].is_null()).then_some(())
+    for initial_member in &cluster.nodes[..3] {
+        eventually("it knows of the cluster and waits for its majority", WAIT_TIMEOUT, || {
+            let beat = initial_member.try_heartbeat()?;
+            let waiting_for = beat["waiting_for"].as_str()?.contains(&id);
+            (waiting_for && beat["cluster_id"].is_null()).then_some(())
         });
     }
 }
 
 #[test]
 #[ignore = "the load needs an optimised binary: run .ci/night load"]
-fn three_become_five_and_three_again_under_load_with_a_node_killed_in_each_step() {
+fn a_cluster_grows_to_five_and_shrinks_to_three_under_load_with_a_crash_in_each_step() {
     let mut cluster = Cluster::start(3, &KEEP_ALL);
-    let load = Load::start("grow", &ports(5, &cluster), CLIENTS);
+    let load = WriteLoad::start("grow", &ports(5, &cluster), CLIENTS);
     let all = ["node1", "node2", "node3", "node4", "node5"];
     for count in [4, 5] {
-        traffic(&load, "before a node joins");
+        wait_for_traffic(&load, "before a node joins");
         let victim = cluster.followers()[0];
-        let new = cluster.joining(&[0, 1, 2], &KEEP_ALL);
+        let new = cluster.add_joiner(&[0, 1, 2], &KEEP_ALL);
         cluster.nodes[new].start();
         // While the new node joins, an existing node dies and returns.
         cluster.nodes[victim].kill();
-        traffic(&load, "with a node missing");
+        wait_for_traffic(&load, "with a node missing");
         cluster.nodes[victim].start();
         wait_for_voters(&cluster, &all[..count]);
     }
     // Remove the leader, then its successor, each while another node is down.
     for left in [4, 3] {
-        traffic(&load, "before a node goes");
+        wait_for_traffic(&load, "before a node goes");
         let leader = cluster.leader();
         let name = cluster.nodes[leader].name.clone();
         let running = |at: &usize| cluster.nodes[*at].process.is_some();
@@ -304,28 +306,28 @@ fn three_become_five_and_three_again_under_load_with_a_node_killed_in_each_step(
         cluster.nodes[victim].kill();
         let gone = change(&cluster.nodes[others[1]], &removal(&name, "?timeout=20s"));
         assert_eq!(gone.status, 200, "{gone}");
-        traffic(&load, "with the leader removed and a node dead");
-        assert_eq!(cluster.nodes[leader].wait_for_end(SOON), REMOVED);
+        wait_for_traffic(&load, "with the leader removed and a node dead");
+        assert_eq!(cluster.nodes[leader].wait_for_exit(WAIT_TIMEOUT), EXIT_REMOVED);
         cluster.nodes[victim].start();
-        eventually("one voter less", SOON, || {
+        eventually("one voter less", WAIT_TIMEOUT, || {
             cluster.find_leader()?;
             (voters(&cluster).len() == left).then_some(())
         });
     }
-    traffic(&load, "at the end");
+    wait_for_traffic(&load, "at the end");
     assert_eq!(cluster.running().count(), 3);
     assert!(load.acked_by(3) > 0 && load.acked_by(4) > 0, "the new nodes took part in the traffic");
-    judge(&cluster, load.finish());
+    check_history(&cluster, load.finish());
 }
 
 #[test]
-fn a_change_is_shown_before_it_is_done_and_refused_when_writes_would_stop() {
-    let mut cluster = Cluster::brisk();
+fn a_change_has_a_dry_run_and_is_refused_if_it_would_lose_quorum() {
+    let mut cluster = Cluster::start_with_fast_elections();
     let leader = cluster.leader();
     let followers = cluster.followers();
     let names: Vec<String> = cluster.nodes.iter().map(|node| node.name.clone()).collect();
     let dry = change(&cluster.nodes[followers[0]], &removal(&names[followers[1]], "?dry_run"));
-    let dry = dry.expect(200).json();
+    let dry = dry.expect_status(200).json();
     assert_eq!((&dry["dry_run"], &dry["done"]), (&json!(true), &json!(false)), "{dry}");
     assert_eq!((&dry["allowed"], &dry["after"]["quorum"]), (&json!(true), &json!(2)), "{dry}");
     assert_eq!(voters(&cluster).len(), 3, "a dry run changes nothing");
@@ -344,9 +346,9 @@ fn a_change_is_shown_before_it_is_done_and_refused_when_writes_would_stop() {
     assert!(silent.text().contains("--join wait"), "{silent}");
 
     cluster.nodes[followers[1]].kill();
-    eventually("the leader misses the node that died", SOON, || {
-        let look = removal(&names[followers[0]], "?dry_run");
-        (change(&cluster.nodes[leader], &look).member("allowed") == false).then_some(())
+    eventually("the leader misses the node that died", WAIT_TIMEOUT, || {
+        let dry_run = removal(&names[followers[0]], "?dry_run");
+        (change(&cluster.nodes[leader], &dry_run).field("allowed") == false).then_some(())
     });
     let risky = change(&cluster.nodes[leader], &removal(&names[followers[0]], ""));
     assert_eq!((risky.status, risky.code().as_str()), (409, "change_refused"), "{risky}");
@@ -354,7 +356,7 @@ fn a_change_is_shown_before_it_is_done_and_refused_when_writes_would_stop() {
     assert_eq!(risky.json()["outcome"], json!("not_applied"));
     assert_eq!(voters(&cluster).len(), 3);
     // The dead node may be removed: the two remaining nodes are a majority of two.
-    change(&cluster.nodes[leader], &removal(&names[followers[1]], "")).expect(200);
+    change(&cluster.nodes[leader], &removal(&names[followers[1]], "")).expect_status(200);
     assert_eq!(voters(&cluster).len(), 2);
     let risky = change(&cluster.nodes[leader], &removal(&names[leader], "?dry_run")).json();
     assert!(risky["notes"].to_string().contains("transfers leadership first"), "{risky}");
@@ -362,26 +364,29 @@ fn a_change_is_shown_before_it_is_done_and_refused_when_writes_would_stop() {
 
 #[test]
 fn a_node_that_waits_is_invited_as_a_learner_and_replaces_a_voter_in_one_step() {
-    let mut cluster = Cluster::three();
-    cluster.nodes[0].ask(&put("/v1/kv/k", "v")).expect(200);
-    let new = cluster.joining(&[], &[]);
+    let mut cluster = Cluster::start_three();
+    cluster.nodes[0].send(&put("/v1/kv/k", "v")).expect_status(200);
+    let new = cluster.add_joiner(&[], &[]);
     cluster.nodes[new].start();
-    eventually("it waits", SOON, || {
-        cluster.nodes[new].heartbeat()?["waiting_for"]
+    eventually("it waits", WAIT_TIMEOUT, || {
+        cluster.nodes[new].try_heartbeat()?["waiting_for"]
             .as_str()?
             .contains("invitation")
             .then_some(())
     });
     let body = json!({"url": cluster.nodes[new].url(), "learner": true}).to_string();
     let leader = cluster.leader();
-    let look = post("/v1/cluster/members?dry_run=true", body.clone());
-    let look = change(&cluster.nodes[leader], &look).expect(200).json();
-    assert_eq!((&look["done"], &look["after"]["learners"]), (&json!(false), &json!(["node4"])));
+    let dry_run = post("/v1/cluster/members?dry_run=true", body.clone());
+    let dry_run = change(&cluster.nodes[leader], &dry_run).expect_status(200).json();
+    assert_eq!(
+        (&dry_run["done"], &dry_run["after"]["learners"]),
+        (&json!(false), &json!(["node4"]))
+    );
     let added = change(&cluster.nodes[leader], &post("/v1/cluster/members", body.clone()));
-    assert_eq!(added.expect(200).json()["done"], json!(true));
-    eventually("it is a learner and has caught up", SOON, || {
+    assert_eq!(added.expect_status(200).json()["done"], json!(true));
+    eventually("it is a learner and has caught up", WAIT_TIMEOUT, || {
         let learner = members(&cluster).into_iter().find(|member| member.0 == "node4")?;
-        let has = cluster.nodes[new].ask(&get("/v1/kv/k?consistency=stale"));
+        let has = cluster.nodes[new].send(&get("/v1/kv/k?consistency=stale"));
         (learner.1 == "learner" && has.status == 200).then_some(())
     });
     let twice = change(&cluster.nodes[leader], &post("/v1/cluster/members", body));
@@ -391,9 +396,10 @@ fn a_node_that_waits_is_invited_as_a_learner_and_replaces_a_voter_in_one_step() 
     let old = cluster.nodes[leader].name.clone();
     let replace = format!("/v1/cluster/members/{old}/replace");
     let replace = post(replace, json!({"with": "node4"}).to_string());
-    let replaced = change(&cluster.nodes[cluster.followers()[0]], &replace).expect(200).json();
+    let replaced =
+        change(&cluster.nodes[cluster.followers()[0]], &replace).expect_status(200).json();
     assert_eq!(replaced["done"], json!(true), "{replaced}");
-    assert_eq!(cluster.nodes[leader].wait_for_end(SOON), REMOVED);
+    assert_eq!(cluster.nodes[leader].wait_for_exit(WAIT_TIMEOUT), EXIT_REMOVED);
     assert_eq!(voters(&cluster).len(), 3);
     assert!(voters(&cluster).contains(&"node4".to_owned()) && !voters(&cluster).contains(&old));
 }
@@ -401,14 +407,14 @@ fn a_node_that_waits_is_invited_as_a_learner_and_replaces_a_voter_in_one_step() 
 #[test]
 fn a_change_whose_leader_is_killed_in_the_middle_is_finished_by_the_next() {
     let mut cluster = Cluster::start(3, &KEEP_ALL);
-    let load = Load::start("interrupted", &ports(4, &cluster), CLIENTS);
-    traffic(&load, "before the change");
-    let new = cluster.joining(&[0, 1, 2], &[KEEP_ALL[0], KEEP_ALL[1], "--join-as", "learner"]);
+    let load = WriteLoad::start("interrupted", &ports(4, &cluster), CLIENTS);
+    wait_for_traffic(&load, "before the change");
+    let new = cluster.add_joiner(&[0, 1, 2], &[KEEP_ALL[0], KEEP_ALL[1], "--join-as", "learner"]);
     cluster.nodes[new].start();
-    eventually("the learner is there and has caught up", SOON, || {
+    eventually("the learner is there and has caught up", WAIT_TIMEOUT, || {
         let leader = cluster.find_leader()?;
-        let told = cluster.nodes[leader].try_ask(&get("/v1/cluster/members")).ok()?.json();
-        let last = told["members"].as_array()?.last()?.clone();
+        let view = cluster.nodes[leader].try_send(&get("/v1/cluster/members")).ok()?.json();
+        let last = view["members"].as_array()?.last()?.clone();
         (last["role"] == "learner" && last["lag_entries"].as_u64()? < 1000).then_some(())
     });
     let leader = cluster.leader();
@@ -417,67 +423,67 @@ fn a_change_whose_leader_is_killed_in_the_middle_is_finished_by_the_next() {
     cluster.nodes[paused].pause();
     cluster.nodes[new].pause();
     let promote = post("/v1/cluster/members/node4/promote?force&timeout=1s", "");
-    let told = change(&cluster.nodes[leader], &promote);
-    assert_eq!((told.status, told.outcome().as_str()), (504, "unknown"), "{told}");
-    eventually("the witness has the joint membership", SOON, || {
+    let view = change(&cluster.nodes[leader], &promote);
+    assert_eq!((view.status, view.outcome().as_str()), (504, "unknown"), "{view}");
+    eventually("the witness has the joint membership", WAIT_TIMEOUT, || {
         let own = get("/v1/cluster/members?forward=false");
-        let told = cluster.nodes[witness].try_ask(&own).ok()?.json();
-        let voters = told["members"].as_array()?.iter().filter(|m| m["role"] == "voter").count();
+        let view = cluster.nodes[witness].try_send(&own).ok()?.json();
+        let voters = view["members"].as_array()?.iter().filter(|m| m["role"] == "voter").count();
         (voters == 4).then_some(())
     });
     cluster.nodes[leader].kill();
     cluster.nodes[paused].resume();
     cluster.nodes[new].resume();
     wait_for_voters(&cluster, &["node1", "node2", "node3", "node4"]);
-    eventually("the second step was taken by another leader", SOON, || {
+    eventually("the second step was taken by another leader", WAIT_TIMEOUT, || {
         let resumed = |node: &Node| node.log_text().contains("change_resumed");
         cluster.running().any(resumed).then_some(())
     });
     cluster.nodes[leader].start();
-    traffic(&load, "after the change");
+    wait_for_traffic(&load, "after the change");
     let next = cluster.leader();
-    change(&cluster.nodes[next], &removal("node4", "?timeout=20s")).expect(200);
+    change(&cluster.nodes[next], &removal("node4", "?timeout=20s")).expect_status(200);
     wait_for_voters(&cluster, &["node1", "node2", "node3"]);
-    assert_eq!(cluster.nodes[new].wait_for_end(SOON), REMOVED);
-    judge(&cluster, load.finish());
+    assert_eq!(cluster.nodes[new].wait_for_exit(WAIT_TIMEOUT), EXIT_REMOVED);
+    check_history(&cluster, load.finish());
 }
 
 /// Returns the addresses of the members that the leader gives to clients.
 fn urls(cluster: &Cluster) -> Option<Vec<String>> {
     let leader = cluster.find_leader()?;
-    let told = cluster.nodes[leader].try_ask(&get("/v1/cluster/members")).ok()?.json();
+    let view = cluster.nodes[leader].try_send(&get("/v1/cluster/members")).ok()?.json();
     let url = |member: &Json| member["url"].as_str().map(str::to_owned);
-    told["members"].as_array()?.iter().map(url).collect()
+    view["members"].as_array()?.iter().map(url).collect()
 }
 
-fn wait_until_all_are_known_where_they_are(cluster: &Cluster) {
+fn wait_for_updated_addresses(cluster: &Cluster) {
     let expected: Vec<_> = cluster.nodes.iter().map(Node::url).collect();
-    eventually("the membership has the new addresses", SOON, || {
+    eventually("the membership has the new addresses", WAIT_TIMEOUT, || {
         (urls(cluster)? == expected).then_some(())
     });
     cluster.wait_until_ready();
 }
 
 #[test]
-fn members_come_back_with_their_disks_at_other_addresses_one_or_all_at_once() {
-    let mut cluster = Cluster::three();
-    cluster.nodes[0].ask(&put("/v1/kv/k", "v")).expect(200);
+fn members_restart_at_new_addresses_one_or_all_at_once() {
+    let mut cluster = Cluster::start_three();
+    cluster.nodes[0].send(&put("/v1/kv/k", "v")).expect_status(200);
     let ids = members(&cluster);
     // The first node is started with its new address. The second only listens on a new port.
-    for (place, is_told) in [(3, true), (4, false)] {
+    for (position, advertises) in [(3, true), (4, false)] {
         let at = cluster.leader();
-        let port = cluster.ports.at(place);
+        let port = cluster.ports.at(position);
         cluster.nodes[at].kill();
         let url = format!("http://127.0.0.1:{port}");
         let flags = ["--advertise", &url];
-        cluster.nodes[at].move_to(port, if is_told { &flags } else { &[] });
+        cluster.nodes[at].move_to(port, if advertises { &flags } else { &[] });
         cluster.nodes[at].start();
-        wait_until_all_are_known_where_they_are(&cluster);
+        wait_for_updated_addresses(&cluster);
     }
     // Restart all nodes with new peers, which are their only way to find each other.
     cluster.nodes.iter_mut().for_each(Node::kill);
-    let port = |place: usize| cluster.ports.at(place + 5);
-    let peer = |(place, name)| format!("{name}=http://127.0.0.1:{}", port(place));
+    let port = |position: usize| cluster.ports.at(position + 5);
+    let peer = |(position, name)| format!("{name}=http://127.0.0.1:{}", port(position));
     let names = ["node1", "node2", "node3"];
     let peers = names.into_iter().enumerate().map(peer).collect::<Vec<_>>().join(",");
     let ports: Vec<_> = (0..3).map(port).collect();
@@ -485,14 +491,14 @@ fn members_come_back_with_their_disks_at_other_addresses_one_or_all_at_once() {
         node.move_to(port, &["--peers", &peers]);
         node.start();
     }
-    wait_until_all_are_known_where_they_are(&cluster);
-    assert_eq!(cluster.nodes[0].ask(&get("/v1/kv/k")).expect(200).text(), "v");
+    wait_for_updated_addresses(&cluster);
+    assert_eq!(cluster.nodes[0].send(&get("/v1/kv/k")).expect_status(200).text(), "v");
     assert_eq!(members(&cluster), ids, "the ids are unchanged");
 }
 
 #[test]
-fn a_member_that_listens_at_another_address_than_it_advertises_says_what_to_change() {
-    let mut cluster = Cluster::three();
+fn a_member_with_a_wrong_advertised_address_suggests_a_fix() {
+    let mut cluster = Cluster::start_three();
     let (leader, port) = (cluster.leader(), cluster.ports.at(3));
     let node = &mut cluster.nodes[(leader + 1) % 3];
     let old = node.url();
@@ -500,19 +506,19 @@ fn a_member_that_listens_at_another_address_than_it_advertises_says_what_to_chan
     node.move_to(port, &["--advertise", &old]);
     node.start();
     for route in ["/readyz", "/v1/cluster/doctor"] {
-        eventually(&format!("{route} names the option"), SOON, || {
-            let said = node.try_ask(&get(route)).ok()?.text();
-            said.contains("its own entry in --peers").then_some(())
+        eventually(&format!("{route} names the option"), WAIT_TIMEOUT, || {
+            let text = node.try_send(&get(route)).ok()?.text();
+            text.contains("its own entry in --peers").then_some(())
         });
     }
 }
 
 #[test]
 fn members_that_advertise_old_addresses_still_elect_a_leader_by_their_peers() {
-    let mut cluster = Cluster::three();
+    let mut cluster = Cluster::start_three();
     let old: Vec<_> = cluster.nodes.iter().map(Node::url).collect();
     cluster.nodes.iter_mut().for_each(Node::kill);
-    let ports: Vec<_> = (0..3).map(|place| cluster.ports.at(place + 5)).collect();
+    let ports: Vec<_> = (0..3).map(|position| cluster.ports.at(position + 5)).collect();
     let peers: Vec<_> =
         (1..).zip(&ports).map(|(id, port)| format!("node{id}=http://127.0.0.1:{port}")).collect();
     for ((node, port), old) in cluster.nodes.iter_mut().zip(ports).zip(&old) {
@@ -520,15 +526,15 @@ fn members_that_advertise_old_addresses_still_elect_a_leader_by_their_peers() {
         node.start();
     }
     let write = put("/v1/kv/k?timeout=1s", "v");
-    eventually("a leader accepts a write", SOON, || {
-        let mut answers = cluster.nodes.iter().filter_map(|node| node.try_ask(&write).ok());
-        answers.any(|answer| answer.status == 200).then_some(())
+    eventually("a leader accepts a write", WAIT_TIMEOUT, || {
+        let mut responses = cluster.nodes.iter().filter_map(|node| node.try_send(&write).ok());
+        responses.any(|response| response.status == 200).then_some(())
     });
 }
 
 #[test]
-fn a_copy_of_a_members_disk_is_refused_beside_the_member() {
-    let mut cluster = Cluster::three();
+fn a_clone_of_a_running_member_is_refused() {
+    let mut cluster = Cluster::start_three();
     let at = cluster.followers()[0];
     assert_eq!(cluster.nodes[at].stop(), 0);
     let copy = cluster.path().join("copy");
@@ -542,25 +548,25 @@ fn a_copy_of_a_members_disk_is_refused_beside_the_member() {
     serve.arg(&url["http://".len()..]).arg("--data-dir").arg(&copy);
     let log = cluster.path().join("copy.log");
     let mut copied = Process::start(serve, &log);
-    assert_eq!(copied.wait(SOON).code(), Some(1));
-    let said = std::fs::read_to_string(log).unwrap();
-    assert!(said.contains("another process with the identity of this node"), "{said}");
-    assert!(said.contains(&cluster.nodes[at].url()), "{said}");
+    assert_eq!(copied.wait(WAIT_TIMEOUT).code(), Some(1));
+    let text = std::fs::read_to_string(log).unwrap();
+    assert!(text.contains("another process with the identity of this node"), "{text}");
+    assert!(text.contains(&cluster.nodes[at].url()), "{text}");
     cluster.wait_until_ready();
 }
 
 #[test]
-fn clients_are_told_the_address_that_is_theirs() {
+fn clients_get_the_advertised_client_address() {
     let cluster = Cluster::start(1, &["--advertise-client", "http://public.example"]);
-    eventually("the membership has it", SOON, || {
+    eventually("the membership has it", WAIT_TIMEOUT, || {
         (urls(&cluster)? == ["http://public.example:80"]).then_some(())
     });
-    let told = cluster.nodes[0].ask(&get("/v1/cluster/members")).expect(200).json();
-    assert_eq!(told["members"][0]["peer_url"], json!(cluster.nodes[0].url()));
+    let view = cluster.nodes[0].send(&get("/v1/cluster/members")).expect_status(200).json();
+    assert_eq!(view["members"][0]["peer_url"], json!(cluster.nodes[0].url()));
 }
 
 /// Returns the port of a load balancer. Each connection goes to the port that `target` has then.
-fn balancer(target: Arc<AtomicU16>) -> u16 {
+fn start_load_balancer(target: Arc<AtomicU16>) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
     std::thread::spawn(move || {
@@ -582,28 +588,28 @@ fn balancer(target: Arc<AtomicU16>) -> u16 {
 
 #[test]
 fn the_address_of_a_load_balancer_is_never_taken_for_that_of_a_member() {
-    let mut cluster = Cluster::three();
+    let mut cluster = Cluster::start_three();
     let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
     let ports = [leader, follower].map(|at| cluster.nodes[at].port);
     let target = Arc::new(AtomicU16::new(ports[0]));
-    let service = format!("http://127.0.0.1:{}", balancer(target.clone()));
+    let service = format!("http://127.0.0.1:{}", start_load_balancer(target.clone()));
     // Chance decides which address responds first: try with three new nodes.
     for _ in 0..3 {
         target.store(ports[0], Ordering::SeqCst);
-        let new = cluster.joining_at(&service, &["--join-as", "learner"]);
+        let new = cluster.add_joiner_with_urls(&service, &["--join-as", "learner"]);
         cluster.nodes[new].start();
         cluster.wait_until_ready();
         target.store(ports[1], Ordering::SeqCst);
         for number in 0..5 {
             let write = put(format!("/v1/kv/{new}/{number}?timeout=5s"), "v");
-            cluster.nodes[new].ask(&write).expect(200);
+            cluster.nodes[new].send(&write).expect_status(200);
         }
     }
 }
 
 #[test]
-fn a_node_that_starts_again_does_not_warn_of_its_own_address() {
-    let mut cluster = Cluster::three();
+fn a_restarted_node_does_not_warn_about_its_own_address() {
+    let mut cluster = Cluster::start_three();
     let follower = cluster.followers()[0];
     for _ in 0..20 {
         cluster.nodes[follower].kill();

@@ -7,11 +7,11 @@ use bitacora_telemetry::metrics::{METRICS, MetricKind};
 use crate::support;
 use support::cluster::{Cluster, Node};
 use support::http::{delete, get, post, put};
-use support::load::Load;
-use support::{SOON, eventually};
+use support::load::WriteLoad;
+use support::{WAIT_TIMEOUT, eventually};
 
 fn text(node: &Node) -> String {
-    node.ask(&get("/metrics")).expect(200).text()
+    node.send(&get("/metrics")).expect_status(200).text()
 }
 
 fn series(text: &str) -> Vec<&str> {
@@ -19,9 +19,9 @@ fn series(text: &str) -> Vec<&str> {
 }
 
 /// Returns the full names of the metrics that have a series.
-fn shown(text: &str) -> BTreeSet<&'static str> {
+fn exported_names(text: &str) -> BTreeSet<&'static str> {
     let lines = series(text);
-    let has = |row: &&bitacora_telemetry::metrics::Row| {
+    let has = |row: &&bitacora_telemetry::metrics::MetricSpec| {
         let suffix = if matches!(row.kind, MetricKind::Histogram(_)) { "_count" } else { "" };
         let name = format!("{}{suffix}", row.name);
         lines.iter().any(|l| l.strip_prefix(&name).is_some_and(|l| l.starts_with(['{', ' '])))
@@ -29,8 +29,8 @@ fn shown(text: &str) -> BTreeSet<&'static str> {
     METRICS.iter().filter(has).map(|row| row.name).collect()
 }
 
-fn of_peers(of_peers: bool) -> BTreeSet<&'static str> {
-    let rows = METRICS.iter().filter(|row| row.labels.contains(&"peer") == of_peers);
+fn per_peer_names(per_peer: bool) -> BTreeSet<&'static str> {
+    let rows = METRICS.iter().filter(|row| row.labels.contains(&"peer") == per_peer);
     rows.map(|row| row.name).collect()
 }
 
@@ -43,92 +43,94 @@ fn value(node: &Node, name: &str, label: &str) -> f64 {
 }
 
 /// Waits until a metric exceeds the threshold.
-fn grows(node: &Node, name: &str, label: &str, over: f64) {
-    eventually(&format!("{name} {label} of {} grows over {over}", node.name), SOON, || {
-        (value(node, name, label) > over).then_some(())
-    });
+fn wait_until_above(node: &Node, name: &str, label: &str, threshold: f64) {
+    eventually(
+        &format!("{name} {label} of {} grows over {threshold}", node.name),
+        WAIT_TIMEOUT,
+        || (value(node, name, label) > threshold).then_some(()),
+    );
 }
 
 /// Sends every kind of request through every node.
-fn requests(cluster: &Cluster, round: usize) {
+fn send_all_request_kinds(cluster: &Cluster, round: usize) {
     for node in &cluster.nodes {
         let key = format!("/v1/kv/{}-{round}", node.name);
-        node.ask(&put(&key, "value")).expect(200);
-        node.ask(&put(&key, "again").header("If-None-Match", "*")).expect(412);
-        node.ask(&post("/write?acks=all", r#"{"a":"1","b":"2"}"#)).expect(200);
-        node.ask(&post("/write", "no json")).expect(400);
-        node.ask(&get(&key)).expect(200);
-        node.ask(&get(format!("{key}?consistency=stale")));
-        node.ask(&get("/v1/kv/nothing")).expect(404);
-        node.ask(&get("/v1/kv?limit=3")).expect(200);
-        node.ask(&get("/v1/log?limit=3")).expect(200);
-        node.ask(&get("/v1/cluster")).expect(200);
-        node.ask(&get("/no/such/route")).expect(404);
-        node.ask(&delete(&key)).expect(200);
+        node.send(&put(&key, "value")).expect_status(200);
+        node.send(&put(&key, "again").header("If-None-Match", "*")).expect_status(412);
+        node.send(&post("/write?acks=all", r#"{"a":"1","b":"2"}"#)).expect_status(200);
+        node.send(&post("/write", "no json")).expect_status(400);
+        node.send(&get(&key)).expect_status(200);
+        node.send(&get(format!("{key}?consistency=stale")));
+        node.send(&get("/v1/kv/nothing")).expect_status(404);
+        node.send(&get("/v1/kv?limit=3")).expect_status(200);
+        node.send(&get("/v1/log?limit=3")).expect_status(200);
+        node.send(&get("/v1/cluster")).expect_status(200);
+        node.send(&get("/no/such/route")).expect_status(404);
+        node.send(&delete(&key)).expect_status(200);
     }
 }
 
 #[test]
-fn a_leader_shows_every_row_and_a_follower_all_but_those_of_peers() {
+fn a_leader_exports_every_metric_and_a_follower_all_but_the_per_peer_ones() {
     let cluster = Cluster::start(3, &["--enable-faults"]);
-    requests(&cluster, 1);
+    send_all_request_kinds(&cluster, 1);
     let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.port).collect();
     // On a busy machine, a write may need more than the usual 2 s.
-    let load = Load::with_timeout("10s", "metrics", &ports, 16);
+    let load = WriteLoad::with_timeout("10s", "metrics", &ports, 16);
     load.wait_for_all_nodes();
     load.finish();
-    requests(&cluster, 2);
+    send_all_request_kinds(&cluster, 2);
     let leader = &cluster.nodes[cluster.leader()];
-    grows(leader, "runtime_loop_lag_seconds_count", "", 0.0);
+    wait_until_above(leader, "runtime_loop_lag_seconds_count", "", 0.0);
     let every = METRICS.iter().map(|row| row.name).collect();
-    let of_leader = text(leader);
-    assert_eq!(shown(&of_leader), every);
-    assert!(!of_leader.contains(" summary"));
-    for place in cluster.followers() {
-        let of_follower = text(&cluster.nodes[place]);
-        assert_eq!(shown(&of_follower), of_peers(false));
+    let leader_text = text(leader);
+    assert_eq!(exported_names(&leader_text), every);
+    assert!(!leader_text.contains(" summary"));
+    for position in cluster.followers() {
+        let follower_text = text(&cluster.nodes[position]);
+        assert_eq!(exported_names(&follower_text), per_peer_names(false));
     }
 }
 
 #[test]
-fn what_clients_do_is_counted_where_it_is_decided() {
-    let cluster = Cluster::three();
-    requests(&cluster, 1);
+fn requests_are_counted_on_the_node_that_decides_them() {
+    let cluster = Cluster::start_three();
+    send_all_request_kinds(&cluster, 1);
     let leader = &cluster.nodes[cluster.leader()];
     // The value is current at each scrape: the previous scrape used CPU time, too.
     let cpu: Vec<f64> = (0..5).map(|_| leader.metric("process_cpu_seconds_total", "")).collect();
     assert!(cpu.is_sorted_by(|one, next| one < next), "{cpu:?}");
-    let of = |name, label| value(leader, name, label);
-    assert_eq!(of("writes_total", "op=\"put\",result=\"ok\""), 3.0);
-    assert_eq!(of("writes_total", "op=\"put\",result=\"rejected\""), 3.0);
-    assert_eq!(of("writes_total", "op=\"delete\",result=\"ok\""), 3.0);
-    assert_eq!(of("write_bytes_total", ""), 3.0 * 5.0 + 3.0 * 17.0);
-    assert_eq!(of("reads_total", "consistency=\"linearizable\",result=\"not_found\""), 3.0);
-    assert!(of("read_barrier_duration_seconds_count", "") >= 9.0);
-    assert_eq!(of("proposals_pending", ""), 0.0);
-    assert_eq!(of("proposals_pending_bytes", ""), 0.0);
-    assert!(of("http_received_bytes_total", "") > 1000.0);
-    assert!(of("http_sent_bytes_total", "") > 1000.0);
-    assert_eq!(of("cluster_members", "role=\"voter\""), 3.0);
-    assert_eq!(of("cluster_quorum_size", ""), 2.0);
+    let metric = |name, label| value(leader, name, label);
+    assert_eq!(metric("writes_total", "op=\"put\",result=\"ok\""), 3.0);
+    assert_eq!(metric("writes_total", "op=\"put\",result=\"rejected\""), 3.0);
+    assert_eq!(metric("writes_total", "op=\"delete\",result=\"ok\""), 3.0);
+    assert_eq!(metric("write_bytes_total", ""), 3.0 * 5.0 + 3.0 * 17.0);
+    assert_eq!(metric("reads_total", "consistency=\"linearizable\",result=\"not_found\""), 3.0);
+    assert!(metric("read_barrier_duration_seconds_count", "") >= 9.0);
+    assert_eq!(metric("proposals_pending", ""), 0.0);
+    assert_eq!(metric("proposals_pending_bytes", ""), 0.0);
+    assert!(metric("http_received_bytes_total", "") > 1000.0);
+    assert!(metric("http_sent_bytes_total", "") > 1000.0);
+    assert_eq!(metric("cluster_members", "role=\"voter\""), 3.0);
+    assert_eq!(metric("cluster_quorum_size", ""), 2.0);
     let me = format!("node_id=\"{}\"", leader.name);
     assert_eq!(value(leader, "cluster_info", &me), 1.0);
-    assert!(of("wal_append_entries_total", "") >= 9.0);
-    assert!(of("applied_entries_total", "") >= 9.0);
-    grows(leader, "storage_size_bytes", "component=\"log\"", 0.0);
-    assert!(of("disk_free_bytes", "") > 0.0);
-    assert_eq!(of("raft_state", "state=\"leader\""), 1.0);
-    assert_eq!(of("raft_state", ""), 1.0, "one state at a time");
-    assert_eq!(of("raft_elections_total", "result=\"won\""), 1.0);
-    assert!(of("raft_leader_start_timestamp_seconds", "") > 1.6e9);
-    assert_eq!(of("raft_leaderless_seconds", ""), 0.0);
-    assert_eq!(of("config_heartbeat_interval_seconds", ""), 0.1);
-    assert!(of("log_events_total", "level=\"info\"") >= 1.0);
+    assert!(metric("wal_append_entries_total", "") >= 9.0);
+    assert!(metric("applied_entries_total", "") >= 9.0);
+    wait_until_above(leader, "storage_size_bytes", "component=\"log\"", 0.0);
+    assert!(metric("disk_free_bytes", "") > 0.0);
+    assert_eq!(metric("raft_state", "state=\"leader\""), 1.0);
+    assert_eq!(metric("raft_state", ""), 1.0, "one state at a time");
+    assert_eq!(metric("raft_elections_total", "result=\"won\""), 1.0);
+    assert!(metric("raft_leader_start_timestamp_seconds", "") > 1.6e9);
+    assert_eq!(metric("raft_leaderless_seconds", ""), 0.0);
+    assert_eq!(metric("config_heartbeat_interval_seconds", ""), 0.1);
+    assert!(metric("log_events_total", "level=\"info\"") >= 1.0);
     let granted: f64 = cluster
         .followers()
         .iter()
-        .map(|&place| {
-            let node = &cluster.nodes[place];
+        .map(|&position| {
+            let node = &cluster.nodes[position];
             assert!(value(node, "forwarded_requests_total", "result=\"ok\"") >= 6.0);
             assert!(value(node, "read_staleness_seconds_count", "") >= 1.0);
             value(node, "raft_votes_total", "kind=\"vote\",result=\"granted\"")
@@ -136,25 +138,25 @@ fn what_clients_do_is_counted_where_it_is_decided() {
         .sum();
     assert!(granted >= 1.0, "the leader was elected by somebody");
 
-    let mut tail = support::http::Tail::open(leader.port, 1, false).unwrap();
-    let _first = tail.next(SOON).unwrap();
-    assert_eq!(of("log_tails", ""), 1.0);
+    let mut tail = support::http::JsonStream::follow_log(leader.port, 1, false).unwrap();
+    let _first = tail.next(WAIT_TIMEOUT).unwrap();
+    assert_eq!(metric("log_tails", ""), 1.0);
     drop(tail);
-    assert!(of("log_entries_served_total", "") >= 9.0);
+    assert!(metric("log_entries_served_total", "") >= 9.0);
     let ended = || {
         // The node notices the closed connection only when it sends the next entry.
-        leader.ask(&put("/v1/kv/more", "x")).expect(200);
-        (of("log_tails", "") == 0.0).then_some(())
+        leader.send(&put("/v1/kv/more", "x")).expect_status(200);
+        (metric("log_tails", "") == 0.0).then_some(())
     };
-    eventually("the tail has ended", SOON, ended);
+    eventually("the tail has ended", WAIT_TIMEOUT, ended);
 }
 
 #[test]
-fn the_phases_of_writes_follow_each_other_and_make_up_their_duration() {
-    let cluster = Cluster::three();
+fn write_phases_add_up_to_the_write_duration() {
+    let cluster = Cluster::start_three();
     let leader = &cluster.nodes[cluster.leader()];
     for n in 0..200 {
-        leader.ask(&put(format!("/v1/kv/k{}", n % 10), "value")).expect(200);
+        leader.send(&put(format!("/v1/kv/k{}", n % 10), "value")).expect_status(200);
     }
     let phases = ["queue", "log", "replicate", "apply", "respond"];
     for phase in phases {
@@ -173,107 +175,114 @@ fn the_phases_of_writes_follow_each_other_and_make_up_their_duration() {
 }
 
 #[test]
-fn a_dead_follower_shows_on_its_leader() {
-    let mut cluster = Cluster::three();
+fn a_dead_follower_is_visible_in_the_leaders_metrics() {
+    let mut cluster = Cluster::start_three();
     let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
-    cluster.nodes[leader].ask(&put("/v1/kv/k", "v")).expect(200);
+    cluster.nodes[leader].send(&put("/v1/kv/k", "v")).expect_status(200);
     let peer = format!("peer=\"{}\"", cluster.nodes[follower].name);
     let failed = |node: &Node| {
         let all = value(node, "replication_acks_total", &peer);
         all - value(node, "replication_acks_total", &format!("{peer},result=\"success\""))
     };
-    let of = |node: &Node, name| value(node, name, &peer);
-    let acked = of(&cluster.nodes[leader], "replication_last_ack_timestamp_seconds");
+    let metric = |node: &Node, name| value(node, name, &peer);
+    let acked = metric(&cluster.nodes[leader], "replication_last_ack_timestamp_seconds");
     assert!(acked > 1.6e9, "{acked}");
     let (missed, before) = {
         let node = &cluster.nodes[leader];
-        (of(node, "heartbeat_misses_total"), failed(node))
+        (metric(node, "heartbeat_misses_total"), failed(node))
     };
     cluster.nodes[follower].kill();
     let node = &cluster.nodes[leader];
-    node.ask(&put("/v1/kv/k", vec![b'x'; 10_000])).expect(200);
-    grows(node, "heartbeat_misses_total", &peer, missed);
-    eventually("an acknowledgement fails", SOON, || (failed(node) > before).then_some(()));
-    grows(node, "replication_lag_entries", &peer, 0.0);
-    grows(node, "replication_lag_bytes", &peer, 9_999.0);
-    grows(node, "replication_lag_seconds", &peer, 0.5);
+    node.send(&put("/v1/kv/k", vec![b'x'; 10_000])).expect_status(200);
+    wait_until_above(node, "heartbeat_misses_total", &peer, missed);
+    eventually("an acknowledgement fails", WAIT_TIMEOUT, || (failed(node) > before).then_some(()));
+    wait_until_above(node, "replication_lag_entries", &peer, 0.0);
+    wait_until_above(node, "replication_lag_bytes", &peer, 9_999.0);
+    wait_until_above(node, "replication_lag_seconds", &peer, 0.5);
     cluster.nodes[follower].start();
     cluster.wait_until_ready();
     let node = &cluster.nodes[leader];
-    eventually("it has caught up", SOON, || {
-        (of(node, "replication_lag_entries") == 0.0 && of(node, "replication_lag_bytes") == 0.0)
+    eventually("it has caught up", WAIT_TIMEOUT, || {
+        (metric(node, "replication_lag_entries") == 0.0
+            && metric(node, "replication_lag_bytes") == 0.0)
             .then_some(())
     });
-    assert_eq!(of(node, "replication_lag_seconds"), 0.0);
+    assert_eq!(metric(node, "replication_lag_seconds"), 0.0);
     assert!(value(&cluster.nodes[follower], "wal_recovered_entries", "") >= 1.0);
 }
 
 #[test]
-fn followers_miss_a_leader_that_hangs_and_one_that_comes_back_shows_no_peers() {
-    let mut cluster = Cluster::brisk();
+fn followers_count_missed_heartbeats_and_a_resumed_leader_exports_no_peers() {
+    let mut cluster = Cluster::start_with_fast_elections();
     let (old, followers) = (cluster.leader(), cluster.followers());
-    eventually("the leader shows its peers", SOON, || has_peers(&cluster.nodes[old]).then_some(()));
-    let missed = |place: usize| value(&cluster.nodes[place], "leader_heartbeat_misses_total", "");
-    let before: Vec<f64> = followers.iter().map(|&place| missed(place)).collect();
-    for &place in &followers {
-        let node = &cluster.nodes[place];
-        grows(node, "leader_heartbeats_received_total", "", 3.0);
-        grows(node, "leader_heartbeat_gap_seconds_count", "", 2.0);
+    eventually("the leader shows its peers", WAIT_TIMEOUT, || {
+        has_peers(&cluster.nodes[old]).then_some(())
+    });
+    let missed =
+        |position: usize| value(&cluster.nodes[position], "leader_heartbeat_misses_total", "");
+    let before: Vec<f64> = followers.iter().map(|&position| missed(position)).collect();
+    for &position in &followers {
+        let node = &cluster.nodes[position];
+        wait_until_above(node, "leader_heartbeats_received_total", "", 3.0);
+        wait_until_above(node, "leader_heartbeat_gap_seconds_count", "", 2.0);
         assert!(value(node, "leader_last_heartbeat_timestamp_seconds", "") > 1.6e9);
         assert!(!has_peers(node), "{} follows", node.name);
     }
     cluster.nodes[old].pause();
     let new = cluster.leader();
-    for (&place, before) in followers.iter().zip(before) {
-        grows(&cluster.nodes[place], "leader_heartbeat_misses_total", "", before);
+    for (&position, before) in followers.iter().zip(before) {
+        wait_until_above(&cluster.nodes[position], "leader_heartbeat_misses_total", "", before);
         // The first period without a leader was at the start of the cluster.
-        grows(&cluster.nodes[place], "raft_election_duration_seconds_count", "", 1.0);
-        let lost = value(&cluster.nodes[place], "raft_election_duration_seconds_sum", "");
+        wait_until_above(&cluster.nodes[position], "raft_election_duration_seconds_count", "", 1.0);
+        let lost = value(&cluster.nodes[position], "raft_election_duration_seconds_sum", "");
         assert!(lost > 1.0, "an election waits at least 1.5 s, not {lost} s");
     }
-    eventually("the new one shows its peers", SOON, || {
-        let shown = shown(&text(&cluster.nodes[new]));
-        shown.is_superset(&of_peers(true)).then_some(())
+    eventually("the new one shows its peers", WAIT_TIMEOUT, || {
+        let exported_names = exported_names(&text(&cluster.nodes[new]));
+        exported_names.is_superset(&per_peer_names(true)).then_some(())
     });
     assert_eq!(value(&cluster.nodes[new], "raft_is_leader", ""), 1.0);
     cluster.nodes[old].resume();
-    eventually("it follows now", SOON, || (!has_peers(&cluster.nodes[old])).then_some(()));
+    eventually("it follows now", WAIT_TIMEOUT, || (!has_peers(&cluster.nodes[old])).then_some(()));
     cluster.wait_until_ready();
 }
 
 #[test]
 fn a_deposed_leader_hides_its_peers_and_counts_its_stepdown() {
-    let mut cluster = Cluster::brisk();
+    let mut cluster = Cluster::start_with_fast_elections();
     let old = cluster.leader();
-    eventually("the leader shows its peers", SOON, || has_peers(&cluster.nodes[old]).then_some(()));
+    eventually("the leader shows its peers", WAIT_TIMEOUT, || {
+        has_peers(&cluster.nodes[old]).then_some(())
+    });
     cluster.nodes[old].pause();
-    let others = |place: &usize| *place != old;
-    eventually("another one leads", SOON, || {
-        let leads = |place: &usize| value(&cluster.nodes[*place], "raft_is_leader", "") == 1.0;
+    let others = |position: &usize| *position != old;
+    eventually("another one leads", WAIT_TIMEOUT, || {
+        let leads =
+            |position: &usize| value(&cluster.nodes[*position], "raft_is_leader", "") == 1.0;
         (0..3).filter(others).find(leads)
     });
     cluster.nodes[old].resume();
-    eventually("it steps down", SOON, || {
+    eventually("it steps down", WAIT_TIMEOUT, || {
         (value(&cluster.nodes[old], "raft_stepdowns_total", "") == 1.0).then_some(())
     });
     let node = &cluster.nodes[old];
-    eventually("its peers are hidden", SOON, || (!has_peers(node)).then_some(()));
+    eventually("its peers are hidden", WAIT_TIMEOUT, || (!has_peers(node)).then_some(()));
     assert_eq!(value(node, "raft_leader_start_timestamp_seconds", ""), 0.0);
     assert_eq!(value(node, "raft_is_leader", ""), 0.0);
 }
 
 #[test]
-fn a_node_without_a_majority_has_no_leader_and_says_for_how_long() {
-    let mut cluster = Cluster::brisk();
+fn a_node_without_quorum_reports_its_leaderless_time() {
+    let mut cluster = Cluster::start_with_fast_elections();
     let leader = cluster.leader();
     let followers = cluster.followers();
     cluster.nodes[leader].kill();
     cluster.nodes[followers[0]].kill();
     let left = &cluster.nodes[followers[1]];
-    eventually("it has no leader", SOON, || {
+    eventually("it has no leader", WAIT_TIMEOUT, || {
         (value(left, "raft_has_leader", "") == 0.0).then_some(())
     });
-    grows(left, "raft_leaderless_seconds", "", 0.5);
+    wait_until_above(left, "raft_leaderless_seconds", "", 0.5);
 }
 
 #[test]
@@ -282,35 +291,37 @@ fn a_snapshot_is_counted_measured_and_dated() {
     let node = &cluster.nodes[0];
     assert_eq!(value(node, "snapshot_timestamp_seconds", ""), 0.0);
     for n in 0..150 {
-        node.ask(&put(format!("/v1/kv/k{n}"), "value")).expect(200);
+        node.send(&put(format!("/v1/kv/k{n}"), "value")).expect_status(200);
     }
-    grows(node, "snapshots_total", "op=\"create\",result=\"ok\"", 0.0);
-    grows(node, "snapshot_duration_seconds_count", "op=\"create\"", 0.0);
-    grows(node, "snapshot_size_bytes", "", 0.0);
-    grows(node, "snapshot_timestamp_seconds", "", 1.6e9);
-    grows(node, "storage_size_bytes", "component=\"snapshots\"", 0.0);
+    wait_until_above(node, "snapshots_total", "op=\"create\",result=\"ok\"", 0.0);
+    wait_until_above(node, "snapshot_duration_seconds_count", "op=\"create\"", 0.0);
+    wait_until_above(node, "snapshot_size_bytes", "", 0.0);
+    wait_until_above(node, "snapshot_timestamp_seconds", "", 1.6e9);
+    wait_until_above(node, "storage_size_bytes", "component=\"snapshots\"", 0.0);
 }
 
 #[test]
-fn a_leader_that_nobody_answers_has_no_leader_either() {
-    let mut cluster = Cluster::brisk();
+fn a_leader_without_quorum_reports_no_leader() {
+    let mut cluster = Cluster::start_with_fast_elections();
     let leader = cluster.leader();
     let followers = cluster.followers();
     let has_leader = |node: &Node| value(node, "raft_has_leader", "") > 0.0;
-    eventually("the leader has a quorum", SOON, || has_leader(&cluster.nodes[leader]).then_some(()));
+    eventually("the leader has a quorum", WAIT_TIMEOUT, || {
+        has_leader(&cluster.nodes[leader]).then_some(())
+    });
     for follower in &followers {
         cluster.nodes[*follower].pause();
     }
     let alone = &cluster.nodes[leader];
-    eventually("it has lost its quorum", SOON, || (!has_leader(alone)).then_some(()));
-    eventually("its time without a leader grows", SOON, || {
+    eventually("it has lost its quorum", WAIT_TIMEOUT, || (!has_leader(alone)).then_some(()));
+    eventually("its time without a leader grows", WAIT_TIMEOUT, || {
         (value(alone, "raft_leaderless_seconds", "") > 0.5).then_some(())
     });
     for follower in &followers {
         cluster.nodes[*follower].resume();
     }
     for node in &cluster.nodes {
-        eventually("all have a leader again", SOON, || {
+        eventually("all have a leader again", WAIT_TIMEOUT, || {
             let alone = value(node, "raft_leaderless_seconds", "");
             (has_leader(node) && alone == 0.0).then_some(())
         });
@@ -319,11 +330,11 @@ fn a_leader_that_nobody_answers_has_no_leader_either() {
 
 #[test]
 fn only_messages_with_entries_count_as_replication() {
-    let cluster = Cluster::three();
+    let cluster = Cluster::start_three();
     let leads = cluster.leader();
     let leader = &cluster.nodes[leads];
-    let counts = |place: usize| {
-        let follower = &cluster.nodes[place];
+    let counts = |position: usize| {
+        let follower = &cluster.nodes[position];
         let peer = format!("peer=\"{}\"", follower.name);
         [
             value(leader, "replication_entries_total", &peer),
@@ -335,18 +346,18 @@ fn only_messages_with_entries_count_as_replication() {
     // While the cluster starts, messages may fail. Those have no duration.
     let before = cluster.followers().into_iter().map(counts).collect::<Vec<_>>();
     for key in 0..50 {
-        leader.ask(&put(format!("/v1/kv/{key}"), "v")).expect(200);
+        leader.send(&put(format!("/v1/kv/{key}"), "v")).expect_status(200);
     }
     cluster.wait_all_caught_up();
     assert_eq!(cluster.leader(), leads, "the leader changed: each has a part of the counts");
-    for (place, before) in cluster.followers().into_iter().zip(before) {
+    for (position, before) in cluster.followers().into_iter().zip(before) {
         // The leader counts a response after it has arrived. The follower has the entries before.
         let new = || {
-            let now = counts(place);
+            let now = counts(position);
             std::array::from_fn(|at| now[at] - before[at])
         };
         let [entries, acks, durations, received] =
-            eventually("the last response is counted", SOON, || {
+            eventually("the last response is counted", WAIT_TIMEOUT, || {
                 Some(new()).filter(|it| it[0] >= 50.0)
             });
         assert!((50.0..=60.0).contains(&entries) && acks <= entries, "{acks} of {entries}");

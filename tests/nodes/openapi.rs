@@ -1,6 +1,6 @@
-//! Tests that `GET /openapi.json` is accurate: the parameters that endpoints take. `support::contract`
-//! checks the responses of all tests, and `.ci/openapi` sends requests that it generates from the
-//! document.
+//! Tests that `GET /openapi.json` is accurate: the parameters that endpoints take.
+//! `support::contract` checks the responses of all tests, and `.ci/openapi` sends requests that it
+//! generates from the document.
 
 use crate::support;
 
@@ -19,11 +19,11 @@ struct Operation<'a> {
 fn operations(document: &Json) -> Vec<Operation<'_>> {
     let mut operations = Vec::new();
     for (path, methods) in document["paths"].as_object().unwrap() {
-        for (method, told) in methods.as_object().unwrap() {
-            let in_query = told["parameters"].as_array().unwrap().iter();
+        for (method, spec) in methods.as_object().unwrap() {
+            let in_query = spec["parameters"].as_array().unwrap().iter();
             let in_query = in_query.filter(|parameter| parameter["in"] == "query");
-            let schema = &told["requestBody"]["content"]["application/json"]["schema"]["$ref"];
-            let schema = schema.as_str().and_then(|place| place.split('/').next_back());
+            let schema = &spec["requestBody"]["content"]["application/json"]["schema"]["$ref"];
+            let schema = schema.as_str().and_then(|reference| reference.split('/').next_back());
             let example =
                 &document["components"]["schemas"][schema.unwrap_or_default()]["examples"];
             operations.push(Operation {
@@ -45,9 +45,9 @@ fn operations(document: &Json) -> Vec<Operation<'_>> {
 fn detail(node: &Node, operation: &Operation<'_>, query: &str) -> String {
     let target = format!("{}?{query}", operation.path);
     let request = Request::new(&operation.method, target).body(operation.body.clone());
-    let response = node.ask(&request);
+    let response = node.send(&request);
     // Legacy responses have only `error`.
-    let detail = ["detail", "error"].map(|name| response.member(name));
+    let detail = ["detail", "error"].map(|name| response.field(name));
     detail.iter().find_map(Json::as_str).unwrap_or_default().to_owned()
 }
 
@@ -55,7 +55,7 @@ fn detail(node: &Node, operation: &Operation<'_>, query: &str) -> String {
 fn endpoints_take_the_parameters_that_the_document_describes_and_no_others() {
     let cluster = Cluster::start(1, &["--enable-faults"]);
     let node = &cluster.nodes[0];
-    let document = node.ask(&get("/openapi.json")).expect(200).json();
+    let document = node.send(&get("/openapi.json")).expect_status(200).json();
     let operations = operations(&document);
     assert!(operations.len() > 20, "{document}");
     for operation in operations.iter().filter(|operation| !operation.parameters.is_empty()) {
@@ -69,26 +69,26 @@ fn endpoints_take_the_parameters_that_the_document_describes_and_no_others() {
         let is_add = operation.parameters.contains(&"op");
         let query = if is_add { "op=add&nonsense=1" } else { "nonsense=1" };
         let detail = detail(node, operation, query);
-        let taken = detail.split_once("unknown parameter; this route takes ");
-        let (_, taken) = taken.unwrap_or_else(|| panic!("{method} {path}: {detail}"));
+        let accepted = detail.split_once("unknown parameter; this route takes ");
+        let (_, accepted) = accepted.unwrap_or_else(|| panic!("{method} {path}: {detail}"));
         let is_described = |name: &str| operation.parameters.contains(&name);
-        assert!(taken.split(", ").all(is_described), "{method} {path} takes {taken}");
+        assert!(accepted.split(", ").all(is_described), "{method} {path} takes {accepted}");
     }
 }
 
 #[test]
-fn events_have_the_data_that_the_document_describes_which_is_that_of_lines() {
+fn sse_events_and_ndjson_lines_have_the_same_documented_data() {
     let cluster = Cluster::start(1, &[]);
     let node = &cluster.nodes[0];
-    let document = node.ask(&get("/openapi.json")).expect(200).json();
+    let document = node.send(&get("/openapi.json")).expect_status(200).json();
     for path in ["/v1/log", "/v1/watch"] {
-        let told = &document["paths"][path]["get"]["responses"]["200"]["content"];
-        let data = |media: &str| &told[media]["schema"]["contentSchema"];
-        assert!(data("text/event-stream").is_object(), "{told}");
+        let spec = &document["paths"][path]["get"]["responses"]["200"]["content"];
+        let data = |media: &str| &spec[media]["schema"]["contentSchema"];
+        assert!(data("text/event-stream").is_object(), "{spec}");
         assert_eq!(data("text/event-stream"), data("application/x-ndjson"));
     }
     let entry = get("/v1/log?limit=1");
-    let line = node.ask(&entry).expect(200).text();
-    let event = node.ask(&entry.header("Accept", "text/event-stream")).expect(200).text();
+    let line = node.send(&entry).expect_status(200).text();
+    let event = node.send(&entry.header("Accept", "text/event-stream")).expect_status(200).text();
     assert!(event.ends_with(&format!("\ndata: {line}\n")), "{event}");
 }

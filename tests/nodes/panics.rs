@@ -5,7 +5,7 @@ use crate::support;
 use std::os::unix::process::ExitStatusExt;
 
 use serde_json::json;
-use support::SOON;
+use support::WAIT_TIMEOUT;
 use support::cluster::{Cluster, Node};
 use support::http::{delete, get, post, put};
 use support::process::Signal;
@@ -13,13 +13,13 @@ use support::process::Signal;
 fn inject(node: &Node, site: &str) {
     let fault = json!({"kind": "panic", "in": site, "for": "10m"});
     // The node may abort before it responds.
-    if let Ok(response) = node.try_ask(&post("/v1/faults", fault.to_string())) {
-        response.expect(200);
+    if let Ok(response) = node.try_send(&post("/v1/faults", fault.to_string())) {
+        response.expect_status(200);
     }
 }
 
 fn assert_aborts(node: &mut Node, site: &str) {
-    let status = node.process.take().unwrap().wait(SOON);
+    let status = node.process.take().unwrap().wait(WAIT_TIMEOUT);
     assert_eq!(status.signal(), Some(Signal::ABORT.as_raw()), "{site}: {status}");
     let log = node.log_text();
     let message = format!("injected panic in: {site}");
@@ -34,15 +34,16 @@ fn a_panic_in_a_request_gives_that_client_a_500_and_the_node_continues() {
         (&cluster.nodes[cluster.leader()], &cluster.nodes[cluster.followers()[0]]);
     inject(leader, "request");
     for node in [leader, follower] {
-        let write = node.ask(&put("/v1/kv/key", "value")).expect(500);
-        assert_eq!([write.member("code"), write.member("outcome")], ["internal", "unknown"]);
-        assert!(node.ask(&get("/v1/kv/key")).expect(500).json()["outcome"].is_null());
+        let write = node.send(&put("/v1/kv/key", "value")).expect_status(500);
+        assert_eq!([write.field("code"), write.field("outcome")], ["internal", "unknown"]);
+        assert!(node.send(&get("/v1/kv/key")).expect_status(500).json()["outcome"].is_null());
     }
-    let etcd = leader.ask(&post("/v3/kv/put", r#"{"key":"YQ==","value":"YQ=="}"#)).expect(500);
-    assert!(etcd.member("code").is_number(), "{etcd}");
+    let etcd =
+        leader.send(&post("/v3/kv/put", r#"{"key":"YQ==","value":"YQ=="}"#)).expect_status(500);
+    assert!(etcd.field("code").is_number(), "{etcd}");
     assert_eq!(leader.metric("bitacora_http_requests_total", "code=\"500\""), 5.0);
-    leader.ask(&delete("/v1/faults")).expect(200);
-    follower.ask(&put("/v1/kv/key", "value")).expect(200);
+    leader.send(&delete("/v1/faults")).expect_status(200);
+    follower.send(&put("/v1/kv/key", "value")).expect_status(200);
     assert!(leader.log_text().contains("a panic has aborted one request"));
 }
 
@@ -54,14 +55,14 @@ fn a_panic_under_a_lock_in_the_log_or_in_consensus_aborts_the_node_and_loses_no_
     {
         let at = if on_leader { cluster.leader() } else { cluster.followers()[0] };
         let node = &mut cluster.nodes[at];
-        node.ask(&put("/v1/kv/before", site)).expect(200);
+        node.send(&put("/v1/kv/before", site)).expect_status(200);
         inject(node, site);
         // The node may have aborted already.
-        let _ = node.try_ask(&put("/v1/kv/during", site));
+        let _ = node.try_send(&put("/v1/kv/during", site));
         assert_aborts(node, site);
         node.start();
-        cluster.wait_until_all_follow(SOON);
+        cluster.wait_until_all_follow(WAIT_TIMEOUT);
         cluster.wait_until_ready();
-        assert_eq!(cluster.nodes[at].ask(&get("/v1/kv/before")).expect(200).text(), site);
+        assert_eq!(cluster.nodes[at].send(&get("/v1/kv/before")).expect_status(200).text(), site);
     }
 }

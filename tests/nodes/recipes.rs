@@ -9,9 +9,9 @@ use serde_json::{Value as Json, json};
 use support::cluster::{Cluster, Node};
 use support::http::{get, post};
 use support::process::{Process, command};
-use support::{BITACORA, SOON, eventually};
+use support::{BITACORA, WAIT_TIMEOUT, eventually};
 
-const PAGE: &str = include_str!("../../docs/recipes.md");
+const RECIPES_DOC: &str = include_str!("../../docs/recipes.md");
 
 struct Recipes {
     cluster: Cluster,
@@ -21,8 +21,8 @@ struct Recipes {
 impl Recipes {
     /// Writes the programs into files, as a reader would.
     fn new() -> Self {
-        let cluster = Cluster::three();
-        for program in PAGE.split("\n```").skip(1) {
+        let cluster = Cluster::start_three();
+        for program in RECIPES_DOC.split("\n```").skip(1) {
             let (head, rest) = program.split_once('\n').unwrap();
             let Some((_, name)) = head.split_once(' ') else { continue };
             let text = rest.split("\n```").next().unwrap();
@@ -45,7 +45,7 @@ impl Recipes {
     }
 
     /// What a program has printed.
-    fn said(&self, name: &str, arguments: &[&str]) -> String {
+    fn output(&self, name: &str, arguments: &[&str]) -> String {
         let log = self.cluster.path().join(format!("{name}{}.out", arguments.join("")));
         std::fs::read_to_string(log).unwrap_or_default()
     }
@@ -59,8 +59,9 @@ impl Recipes {
     }
 
     fn items(&self, prefix: &str) -> Vec<Json> {
-        let list = self.cluster.nodes[0].ask(&get(format!("/v1/kv?prefix={prefix}"))).expect(200);
-        list.member("items").as_array().unwrap().clone()
+        let list =
+            self.cluster.nodes[0].send(&get(format!("/v1/kv?prefix={prefix}"))).expect_status(200);
+        list.field("items").as_array().unwrap().clone()
     }
 }
 
@@ -68,21 +69,22 @@ impl Recipes {
 fn each_job_is_finished_once_and_no_money_is_lost_while_leaders_and_a_worker_are_killed() {
     let mut recipes = Recipes::new();
     let jobs: Json = (0..20).map(|n| (format!("jobs/{n}"), json!(format!("job {n}")))).collect();
-    recipes.cluster.nodes[0].ask(&post("/write", jobs.to_string())).expect(200);
-    recipes.cluster.nodes[0].ask(&post("/write", r#"{"ana":100,"luis":100}"#)).expect(200);
+    recipes.cluster.nodes[0].send(&post("/write", jobs.to_string())).expect_status(200);
+    recipes.cluster.nodes[0].send(&post("/write", r#"{"ana":100,"luis":100}"#)).expect_status(200);
     let mut workers = ["1", "2", "3"].map(|name| recipes.start("worker.py", &[name]));
-    let mut moves: Vec<Process> = Vec::new();
+    let mut transfers: Vec<Process> = Vec::new();
     for (round, (from, to)) in
         [("ana", "luis"), ("luis", "ana"), ("ana", "luis")].iter().enumerate()
     {
-        moves.extend(["7", "11", "13"].map(|sum| recipes.start("transfer.py", &[from, to, sum])));
+        transfers
+            .extend(["7", "11", "13"].map(|sum| recipes.start("transfer.py", &[from, to, sum])));
         recipes.kill_leader();
         if round == 0 {
-            workers[0].strike();
+            workers[0].start_kill();
         }
     }
-    for program in moves.iter_mut().chain(&mut workers[1..]) {
-        assert_eq!(program.wait(SOON).code(), Some(0));
+    for program in transfers.iter_mut().chain(&mut workers[1..]) {
+        assert_eq!(program.wait(WAIT_TIMEOUT).code(), Some(0));
     }
     let done = recipes.items("done/");
     assert_eq!(done.len(), 20);
@@ -93,8 +95,8 @@ fn each_job_is_finished_once_and_no_money_is_lost_while_leaders_and_a_worker_are
     assert_eq!(recipes.items("taken/"), Vec::<Json>::new());
     let money = ["ana", "luis"].map(|name| recipes.items(name)[0]["value"].clone());
     assert_eq!(money, ["69", "131"]);
-    let poor = recipes.program("transfer.py", &["ana", "luis", "70"]).output().unwrap();
-    assert_eq!(String::from_utf8_lossy(&poor.stderr), "ana does not have 70\n");
+    let overdraft = recipes.program("transfer.py", &["ana", "luis", "70"]).output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&overdraft.stderr), "ana does not have 70\n");
 }
 
 #[test]
@@ -109,19 +111,21 @@ fn a_service_follows_its_configuration_and_one_of_two_leads_while_leaders_are_ki
     set(&recipes, "red");
     let _follow = recipes.start("follow.py", &[]);
     let mut first = recipes.start("lead.py", &["ana"]);
-    let says = |recipes: &Recipes, name: &str, arguments: &[&str], text: &str| {
-        eventually(text, SOON, || recipes.said(name, arguments).contains(text).then_some(()));
+    let wait_for_output = |recipes: &Recipes, name: &str, arguments: &[&str], text: &str| {
+        eventually(text, WAIT_TIMEOUT, || {
+            recipes.output(name, arguments).contains(text).then_some(())
+        });
     };
-    says(&recipes, "lead.py", &["ana"], "ana leads");
+    wait_for_output(&recipes, "lead.py", &["ana"], "ana leads");
     let _second = recipes.start("lead.py", &["luis"]);
     for colour in ["green", "blue"] {
         recipes.kill_leader();
         set(&recipes, colour);
-        says(&recipes, "follow.py", &[], colour);
+        wait_for_output(&recipes, "follow.py", &[], colour);
     }
-    assert_eq!(recipes.said("lead.py", &["luis"]), "", "one leads");
-    first.strike();
-    says(&recipes, "lead.py", &["luis"], "luis leads");
+    assert_eq!(recipes.output("lead.py", &["luis"]), "", "one leads");
+    first.start_kill();
+    wait_for_output(&recipes, "lead.py", &["luis"], "luis leads");
 }
 
 #[test]
@@ -145,7 +149,7 @@ fn a_rate_limit_lets_ten_pass_in_a_minute_and_a_counter_counts_while_a_leader_is
     assert_eq!(counts.values().sum::<usize>(), 22);
     assert_eq!(passed, counts.values().map(|count| count.min(&10)).sum::<usize>());
     // The commands on the page, with the address of a node of this test.
-    let (_, commands) = PAGE.split_once("\n## Counter\n\n").unwrap();
+    let (_, commands) = RECIPES_DOC.split_once("\n## Counter\n\n").unwrap();
     let (commands, _) = commands.split_once("\n\n").unwrap();
     let commands = commands.replace("localhost:5000", &recipes.cluster.nodes[0].url());
     let mut shell = command("sh");
@@ -156,7 +160,7 @@ fn a_rate_limit_lets_ten_pass_in_a_minute_and_a_counter_counts_while_a_leader_is
 }
 
 #[test]
-fn commands_under_the_lock_of_the_shell_script_run_one_after_the_other() {
+fn the_shell_lock_recipe_serializes_commands() {
     let mut recipes = Recipes::new();
     // A client that waits at the leader when it dies loses its queue position.
     let leader = recipes.cluster.leader();
@@ -171,7 +175,7 @@ fn commands_under_the_lock_of_the_shell_script_run_one_after_the_other() {
     });
     recipes.kill_leader();
     for lock in &mut locks {
-        assert_eq!(lock.wait(SOON).code(), Some(3));
+        assert_eq!(lock.wait(WAIT_TIMEOUT).code(), Some(3));
     }
     let log = std::fs::read_to_string(recipes.cluster.path().join("log")).unwrap();
     assert_eq!(log, "in\nout\n".repeat(4));

@@ -11,24 +11,24 @@ use crate::support;
 use support::cluster::{Cluster, Node};
 use support::http::{Connection, Request, Response, delete, get, post, put};
 use support::process::command;
-use support::{BITACORA, SOON, eventually};
+use support::{BITACORA, WAIT_TIMEOUT, eventually};
 
 const KIB: usize = 1 << 10;
 /// Time for bodies of several megabytes on a busy machine.
-const LONG: Duration = Duration::from_secs(60);
+const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[track_caller]
-fn refused(response: &Response, status: u16, code: &str) {
+fn assert_refused(response: &Response, status: u16, code: &str) {
     assert_eq!((response.status, response.code().as_str()), (status, code), "{response}");
 }
 
 /// Returns the positions of the leader and of one follower.
-fn pair(cluster: &Cluster) -> (usize, usize) {
+fn leader_and_follower(cluster: &Cluster) -> (usize, usize) {
     (cluster.leader(), cluster.followers()[0])
 }
 
 fn index(receipt: &Response) -> u64 {
-    receipt.member("index").as_u64().unwrap()
+    receipt.field("index").as_u64().unwrap()
 }
 
 /// Builds the metadata of a snapshot up to this term and index, with three voters.
@@ -56,16 +56,16 @@ fn snapshot_meta((term, index): (u64, u64)) -> Vec<u8> {
 }
 
 /// Builds messages from one member of a cluster to another.
-struct Line {
+struct PeerLink {
     cluster: ClusterId,
     from: u64,
     to: u64,
     term: u64,
 }
 
-impl Line {
+impl PeerLink {
     fn between(cluster: &Cluster, from: usize, to: usize) -> Self {
-        let beat = cluster.nodes[to].beat();
+        let beat = cluster.nodes[to].heartbeat();
         Self {
             cluster: beat["cluster_id"].as_str().unwrap().parse().unwrap(),
             // A new cluster assigns ids in the order of node names.
@@ -93,17 +93,17 @@ impl Line {
         }
         body.extend(0_u32.to_le_bytes());
         body.extend(count.to_le_bytes());
-        for place in 1..=u64::from(count) {
+        for offset in 1..=u64::from(count) {
             body.extend(18_u32.to_le_bytes());
             body.extend([1, 0]);
-            body.extend(log_id((term, before.1 + place)));
+            body.extend(log_id((term, before.1 + offset)));
         }
         self.seal(&body)
     }
 
     /// Builds a snapshot chunk that a leader of `term` sends, and that covers entries up to
     /// `last`.
-    fn snapshot(&self, term: u64, last: (u64, u64), total: u64, part: &[u8]) -> Vec<u8> {
+    fn snapshot(&self, term: u64, last: (u64, u64), total: u64, chunk: &[u8]) -> Vec<u8> {
         let meta = snapshot_meta(last);
         let mut body = vec![1];
         body.extend(term.to_le_bytes());
@@ -113,16 +113,16 @@ impl Line {
         body.extend(meta);
         body.extend(0_u64.to_le_bytes());
         body.extend(total.to_le_bytes());
-        body.extend(part);
+        body.extend(chunk);
         self.seal(&body)
     }
 
     /// Builds this node's message to a node that has just started: it reports no lost entries.
-    fn tells(&self) -> String {
+    fn acknowledged_report(&self) -> String {
         let url = "http://127.0.0.1:1";
         let known = json!({ "raft_id": self.from, "url": url, "voters": [], "acknowledged": [] });
         let cluster = self.cluster.to_string();
-        json!({ "ask": "acknowledged", "cluster_id": cluster, "known": known }).to_string()
+        json!({ "type": "acknowledged", "cluster_id": cluster, "durability": known }).to_string()
     }
 
     /// Builds a candidate's vote request.
@@ -138,23 +138,24 @@ impl Line {
 
 /// Returns the process id and the term of each node.
 fn terms(cluster: &Cluster) -> Vec<(Json, Json)> {
-    let beats = cluster.nodes.iter().map(|node| node.beat());
+    let beats = cluster.nodes.iter().map(|node| node.heartbeat());
     beats.map(|beat| (beat["pid"].clone(), beat["term"].clone())).collect()
 }
 
 /// Checks that all nodes run and take part: every node must have each write.
-fn all_serve(cluster: &Cluster) {
+fn assert_all_accept_writes(cluster: &Cluster) {
     for node in &cluster.nodes {
-        node.ask(&put("/v1/kv/all-serve?acks=all&timeout=20s", node.name.clone())).expect(200);
+        node.send(&put("/v1/kv/all-serve?acks=all&timeout=20s", node.name.clone()))
+            .expect_status(200);
     }
 }
 
 #[test]
 fn a_key_with_dot_segments_or_backslashes_is_that_key_on_every_node() {
-    let cluster = Cluster::three();
-    let (leader, follower) = pair(&cluster);
+    let cluster = Cluster::start_three();
+    let (leader, follower) = leader_and_follower(&cluster);
     let (leader, follower) = (&cluster.nodes[leader], &cluster.nodes[follower]);
-    let untouched = leader.ask(&put("/v1/kv/b", "untouched")).expect(200);
+    let untouched = leader.send(&put("/v1/kv/b", "untouched")).expect_status(200);
     // The path in the request, and the key that it means.
     let keys = [
         ("a/../b", "a/../b"),
@@ -170,14 +171,19 @@ fn a_key_with_dot_segments_or_backslashes_is_that_key_on_every_node() {
         for (path, key) in keys {
             let target = format!("/v1/kv/{path}");
             let value = format!("{key} through {}", through.name);
-            through.ask(&put(&target, value.clone())).expect(200);
+            through.send(&put(&target, value.clone())).expect_status(200);
             for reader in [back, through] {
-                let read = reader.ask(&get(&target)).expect(200);
+                let read = reader.send(&get(&target)).expect_status(200);
                 assert_eq!(read.text(), value, "{path} on {}", reader.name);
             }
         }
-        let items: Vec<Json> =
-            leader.ask(&get("/v1/kv")).expect(200).member("items").as_array().unwrap().clone();
+        let items: Vec<Json> = leader
+            .send(&get("/v1/kv"))
+            .expect_status(200)
+            .field("items")
+            .as_array()
+            .unwrap()
+            .clone();
         let mut found: Vec<_> =
             items.iter().map(|item| item["key"].as_str().unwrap().to_owned()).collect();
         let mut expected: Vec<_> = keys.iter().map(|(_, key)| (*key).to_owned()).collect();
@@ -187,27 +193,27 @@ fn a_key_with_dot_segments_or_backslashes_is_that_key_on_every_node() {
         assert_eq!(found, expected);
     }
     for (path, _) in keys {
-        let gone = follower.ask(&delete(format!("/v1/kv/{path}"))).expect(200);
-        assert_eq!(gone.member("deleted"), json!(true), "{path}");
+        let gone = follower.send(&delete(format!("/v1/kv/{path}"))).expect_status(200);
+        assert_eq!(gone.field("deleted"), json!(true), "{path}");
     }
     for node in &cluster.nodes {
-        let read = node.ask(&get("/v1/kv/b")).expect(200);
+        let read = node.send(&get("/v1/kv/b")).expect_status(200);
         assert_eq!(read.header("etag"), Some(format!("\"{}\"", index(&untouched)).as_str()));
         // A key that looks like another route is still only a key.
         for target in ["/v1/kv/../../metrics", "/v1/kv/%2e%2e/%2E%2E/metrics"] {
-            refused(&node.ask(&get(target)), 404, "key_not_found");
+            assert_refused(&node.send(&get(target)), 404, "key_not_found");
         }
         for whole in [".", "..", "%2e", "%2E%2e", ".%2e"] {
             let target = format!("/v1/kv/{whole}");
             for request in [put(&target, "v"), delete(&target), get(&target)] {
-                refused(&node.ask(&request), 400, "bad_key");
+                assert_refused(&node.send(&request), 400, "bad_key");
             }
         }
     }
 }
 
 fn hello() -> Request {
-    post("/found", r#"{"ask":"hello"}"#)
+    post("/found", r#"{"type":"hello"}"#)
 }
 
 /// Builds an invitation to another cluster that lists the right members.
@@ -217,26 +223,29 @@ fn join(cluster: &Cluster, you: usize) -> Request {
     let members: Vec<_> = members
         .map(|(id, node)| json!({"raft_id": id, "name": node.name, "url": url(node)}))
         .collect();
-    let question = json!({
-        "ask": "join",
+    let body = json!({
+        "type": "join",
         "cluster_id": ClusterId::from_bytes([7; 16]).to_string(),
-        "founder": url(&cluster.nodes[0]),
+        "bootstrap_node": url(&cluster.nodes[0]),
         "members": members,
-        "you": you + 1,
+        "assigned_id": you + 1,
     });
-    post("/found", question.to_string())
+    post("/found", body.to_string())
 }
 
 #[test]
-fn a_node_with_an_identity_never_gives_it_up_not_even_while_it_starts() {
-    let mut cluster = Cluster::three();
+fn a_node_never_replaces_its_identity_even_during_startup() {
+    let mut cluster = Cluster::start_three();
     let follower = cluster.followers()[0];
     let identity = cluster.nodes[follower].data_dir.join("identity");
     let before = std::fs::read(&identity).unwrap();
-    let id = cluster.nodes[follower].beat()["cluster_id"].clone();
-    let said = cluster.nodes[follower].ask(&hello()).expect(200);
-    assert_eq!((said.member("cluster_id"), said.member("begun")), (id.clone(), json!(true)));
-    refused(&cluster.nodes[follower].ask(&join(&cluster, follower)), 421, "wrong_cluster");
+    let id = cluster.nodes[follower].heartbeat()["cluster_id"].clone();
+    let response = cluster.nodes[follower].send(&hello()).expect_status(200);
+    assert_eq!(
+        (response.field("cluster_id"), response.field("is_initialized")),
+        (id.clone(), json!(true))
+    );
+    assert_refused(&cluster.nodes[follower].send(&join(&cluster, follower)), 421, "wrong_cluster");
     assert_eq!(std::fs::read(&identity).unwrap(), before);
 
     fill(&cluster.nodes[cluster.leader()], 1_000);
@@ -247,17 +256,17 @@ fn a_node_with_an_identity_never_gives_it_up_not_even_while_it_starts() {
         cluster.nodes[follower].start();
         let node = &cluster.nodes[follower];
         let mut starting = 0;
-        eventually("the node has started", SOON, || {
+        eventually("the node has started", WAIT_TIMEOUT, || {
             // Do not pause: the critical time is short.
             loop {
-                let joined = node.try_ask(&join).ok()?;
+                let joined = node.try_send(&join).ok()?;
                 assert_ne!(joined.status, 200, "round {round}: {joined}");
-                let said = node.try_ask(&hello()).ok()?;
-                if said.status == 200 {
-                    assert_eq!(said.member("cluster_id"), id, "round {round}");
+                let response = node.try_send(&hello()).ok()?;
+                if response.status == 200 {
+                    assert_eq!(response.field("cluster_id"), id, "round {round}");
                     return Some(());
                 }
-                refused(&said, 503, "not_ready");
+                assert_refused(&response, 503, "not_ready");
                 starting += 1;
             }
         });
@@ -265,7 +274,7 @@ fn a_node_with_an_identity_never_gives_it_up_not_even_while_it_starts() {
         assert_eq!(std::fs::read(&identity).unwrap(), before, "round {round}");
         cluster.wait_until_ready();
     }
-    all_serve(&cluster);
+    assert_all_accept_writes(&cluster);
 }
 
 /// Writes this many entries as fast as several clients can.
@@ -277,8 +286,8 @@ fn fill(leader: &Node, entries: usize) {
                 let mut connection = Connection::open(leader.port).unwrap();
                 for number in 0..entries / CLIENTS {
                     let key = format!("/v1/kv/fill/{client}/{}?timeout=20s", number % 100);
-                    let request = put(key, number.to_string()).within(SOON);
-                    connection.exchange(&request).unwrap().expect(200);
+                    let request = put(key, number.to_string()).timeout(WAIT_TIMEOUT);
+                    connection.exchange(&request).unwrap().expect_status(200);
                 }
             });
         }
@@ -286,121 +295,126 @@ fn fill(leader: &Node, entries: usize) {
 }
 
 #[test]
-fn a_received_snapshot_of_junk_is_refused_and_the_node_goes_on() {
-    let cluster = Cluster::three();
-    let (leader, follower) = pair(&cluster);
+fn a_garbage_snapshot_is_refused_and_the_node_continues() {
+    let cluster = Cluster::start_three();
+    let (leader, follower) = leader_and_follower(&cluster);
     let before = terms(&cluster);
     let node = &cluster.nodes[follower];
     let other = cluster.followers()[1];
     // The senders are the leader in its term, and nodes that claim to lead the next term.
     for (from, later) in [(leader, 0), (other, 1), (leader, 1)] {
-        let line = Line::between(&cluster, from, follower);
-        let term = line.term + later;
+        let link = PeerLink::between(&cluster, from, follower);
+        let term = link.term + later;
         for junk in [vec![0xa5; 100], vec![0; 100], b"BSN".repeat(40)] {
             let total = junk.len() as u64;
-            let message = line.snapshot(term, (term, 1_000_000), total, &junk);
-            refused(&send_snapshot(node, &message), 400, "bad_peer_message");
+            let message = link.snapshot(term, (term, 1_000_000), total, &junk);
+            assert_refused(&send_snapshot(node, &message), 400, "bad_peer_message");
             assert!(node.is_live());
         }
     }
-    all_serve(&cluster);
+    assert_all_accept_writes(&cluster);
     assert_eq!(terms(&cluster), before, "a node exited or an election began");
     let kept: Vec<_> = std::fs::read_dir(node.data_dir.join("snapshots")).unwrap().collect();
     assert!(kept.is_empty(), "left behind: {kept:?}");
 }
 
 #[test]
-fn a_snapshot_of_less_than_a_follower_has_in_its_log_does_not_end_it() {
-    let mut cluster = Cluster::brisk();
-    let (leader, follower) = pair(&cluster);
+fn a_snapshot_behind_the_followers_log_does_not_crash_it() {
+    let mut cluster = Cluster::start_with_fast_elections();
+    let (leader, follower) = leader_and_follower(&cluster);
     let other = cluster.followers()[1];
-    let written = cluster.nodes[leader].ask(&put("/v1/kv/colour?acks=all", "blue")).expect(200);
-    let last = (written.member("term").as_u64().unwrap(), index(&written));
-    let line = Line::between(&cluster, other, follower);
-    let term = line.term + 1;
+    let written =
+        cluster.nodes[leader].send(&put("/v1/kv/colour?acks=all", "blue")).expect_status(200);
+    let last = (written.field("term").as_u64().unwrap(), index(&written));
+    let link = PeerLink::between(&cluster, other, follower);
+    let term = link.term + 1;
     // Without a majority no later term begins while this term's leader sends messages.
     cluster.nodes[leader].kill();
     cluster.nodes[other].kill();
     let node = &cluster.nodes[follower];
-    let answer = node.ask(&post("/replicate", line.entries(term, last, 3))).expect(200);
-    assert_eq!(answer.body, [1, 0], "all of it is on disk");
+    let response = node.send(&post("/replicate", link.entries(term, last, 3))).expect_status(200);
+    assert_eq!(response.body, [1, 0], "all of it is on disk");
 
     // The first two of these three entries are now committed and in a snapshot.
-    take_snapshot(node, &line, term, (term, last.1 + 2));
+    install_snapshot(node, &link, term, (term, last.1 + 2));
 }
 
 /// Sends a snapshot chunk as a leader does: again, while the node is still decoding, or has not
 /// yet synced its log.
 fn send_snapshot(node: &Node, message: &[u8]) -> Response {
     const STILL_DECODING: u8 = 1;
-    eventually("the snapshot is decoded", SOON, || {
-        let answer = node.ask(&post("/snapshot", message.to_vec()));
-        let ask_again = answer.status == 200 && answer.body.get(1) == Some(&STILL_DECODING);
-        (!ask_again).then_some(answer)
+    eventually("the snapshot is decoded", WAIT_TIMEOUT, || {
+        let response = node.send(&post("/snapshot", message.to_vec()));
+        let should_retry = response.status == 200 && response.body.get(1) == Some(&STILL_DECODING);
+        (!should_retry).then_some(response)
     })
 }
 
 /// Sends a snapshot of an empty state that ends at `covered`, and waits until the node has applied
 /// it.
-fn take_snapshot(node: &Node, line: &Line, term: u64, covered: (u64, u64)) {
+fn install_snapshot(node: &Node, link: &PeerLink, term: u64, covered: (u64, u64)) {
     let mut state = State::new();
     state.apply(Position { term: Term::new(covered.0), index: Index::new(covered.1) }, None);
     let meta = snapshot_meta(covered);
     let bytes = snapshot::encode(state.current(), &meta).collect::<Vec<_>>().concat();
     let total = bytes.len() as u64;
-    let message = line.snapshot(term, covered, total, &bytes);
-    let answer = send_snapshot(node, &message).expect(200);
-    let next = answer.body.last_chunk::<8>().map(|next| u64::from_le_bytes(*next));
+    let message = link.snapshot(term, covered, total, &bytes);
+    let response = send_snapshot(node, &message).expect_status(200);
+    let next = response.body.last_chunk::<8>().map(|next| u64::from_le_bytes(*next));
     assert_eq!(next, Some(total));
-    let applied = || node.heartbeat().filter(|beat| beat["applied_index"] == covered.1);
-    eventually("what the snapshot covers is applied", SOON, applied);
+    let applied = || node.try_heartbeat().filter(|beat| beat["applied_index"] == covered.1);
+    eventually("what the snapshot covers is applied", WAIT_TIMEOUT, applied);
 }
 
 #[test]
-fn entries_that_were_never_committed_go_when_a_snapshot_ends_behind_them() {
-    let mut cluster = Cluster::three();
-    let (leader, follower) = pair(&cluster);
+fn uncommitted_entries_are_discarded_when_a_snapshot_extends_past_them() {
+    let mut cluster = Cluster::start_three();
+    let (leader, follower) = leader_and_follower(&cluster);
     let other = cluster.followers()[1];
-    let written = cluster.nodes[leader].ask(&put("/v1/kv/colour?acks=all", "blue")).expect(200);
-    let last = (written.member("term").as_u64().unwrap(), index(&written));
-    let second = Line::between(&cluster, other, follower);
-    let third = Line::between(&cluster, leader, follower);
+    let written =
+        cluster.nodes[leader].send(&put("/v1/kv/colour?acks=all", "blue")).expect_status(200);
+    let last = (written.field("term").as_u64().unwrap(), index(&written));
+    let second = PeerLink::between(&cluster, other, follower);
+    let third = PeerLink::between(&cluster, leader, follower);
     let term = second.term;
     cluster.nodes[leader].kill();
     cluster.nodes[other].kill();
     let node = &cluster.nodes[follower];
     // A second leader sent three entries to this node only. Then a third leader was elected without
     // these entries. Its log has entries of the first term in their place, and more.
-    let answer = node.ask(&post("/replicate", second.entries(term + 1, last, 3))).expect(200);
-    assert_eq!(answer.body, [1, 0], "all of it is on disk");
+    let response =
+        node.send(&post("/replicate", second.entries(term + 1, last, 3))).expect_status(200);
+    assert_eq!(response.body, [1, 0], "all of it is on disk");
     let covered = (last.0, last.1 + 10);
-    take_snapshot(node, &third, term + 2, covered);
+    install_snapshot(node, &third, term + 2, covered);
     let next = third.entries(term + 2, covered, 1);
-    assert_eq!(node.ask(&post("/replicate", next.clone())).expect(200).body, [1, 0]);
+    assert_eq!(node.send(&post("/replicate", next.clone())).expect_status(200).body, [1, 0]);
 
     cluster.nodes[follower].kill();
     cluster.nodes[follower].start();
     let node = &cluster.nodes[follower];
-    eventually("it is told what it has acknowledged", SOON, || {
-        node.try_ask(&post("/found", third.tells())).ok().filter(|it| it.status == 200)
+    eventually("it is told what it has acknowledged", WAIT_TIMEOUT, || {
+        node.try_send(&post("/found", third.acknowledged_report()))
+            .ok()
+            .filter(|it| it.status == 200)
     });
-    let goes_on =
-        || node.try_ask(&post("/replicate", next.clone())).ok().filter(|it| it.status == 200);
-    let answer = eventually("it accepts entries again", SOON, goes_on);
-    assert_eq!(answer.body, [1, 0]);
+    let replicate =
+        || node.try_send(&post("/replicate", next.clone())).ok().filter(|it| it.status == 200);
+    let response = eventually("it accepts entries again", WAIT_TIMEOUT, replicate);
+    assert_eq!(response.body, [1, 0]);
 }
 
 #[test]
-fn a_snapshot_whose_sender_goes_away_does_not_block_the_next_one() {
-    let cluster = Cluster::three();
-    let (leader, follower) = pair(&cluster);
+fn an_aborted_snapshot_transfer_does_not_block_the_next_one() {
+    let cluster = Cluster::start_three();
+    let (leader, follower) = leader_and_follower(&cluster);
     let before = terms(&cluster);
     let node = &cluster.nodes[follower];
-    let line = Line::between(&cluster, leader, follower);
-    let part = vec![0x5a; 512 * KIB];
-    let total = 4 * part.len() as u64;
-    let message = line.snapshot(line.term, (line.term, 1_000_000), total, &part);
-    let sent = post("/snapshot", message).bytes();
+    let link = PeerLink::between(&cluster, leader, follower);
+    let chunk = vec![0x5a; 512 * KIB];
+    let total = 4 * chunk.len() as u64;
+    let message = link.snapshot(link.term, (link.term, 1_000_000), total, &chunk);
+    let sent = post("/snapshot", message).encode();
     // Disconnect in the middle of the chunk, and between the chunk and its response.
     for length in [sent.len() / 2, sent.len()] {
         for _ in 0..20 {
@@ -410,49 +424,49 @@ fn a_snapshot_whose_sender_goes_away_does_not_block_the_next_one() {
         }
     }
     // Send a larger snapshot later.
-    let message = line.snapshot(line.term, (line.term, 2_000_000), 2 * total, &part);
-    let answer = send_snapshot(node, &message).expect(200);
-    let next = answer.body.last_chunk::<8>().map(|next| u64::from_le_bytes(*next));
-    assert_eq!(next, Some(part.len() as u64));
-    all_serve(&cluster);
+    let message = link.snapshot(link.term, (link.term, 2_000_000), 2 * total, &chunk);
+    let response = send_snapshot(node, &message).expect_status(200);
+    let next = response.body.last_chunk::<8>().map(|next| u64::from_le_bytes(*next));
+    assert_eq!(next, Some(chunk.len() as u64));
+    assert_all_accept_writes(&cluster);
     assert_eq!(terms(&cluster), before, "a node exited or an election began");
 }
 
 #[test]
 fn a_vote_of_an_absurd_term_or_in_the_name_of_another_node_changes_no_term() {
-    let cluster = Cluster::three();
+    let cluster = Cluster::start_three();
     let before = terms(&cluster);
     for to in 0..3 {
         let from = (to + 1) % 3;
-        let line = Line::between(&cluster, from, to);
+        let link = PeerLink::between(&cluster, from, to);
         let third = (to as u64 + 2) % 3 + 1;
-        let next = line.term + 1;
+        let next = link.term + 1;
         let cases = [
-            (u64::MAX, line.from),
-            (u64::MAX - 1, line.from),
-            (1 << 48, line.from),
+            (u64::MAX, link.from),
+            (u64::MAX - 1, link.from),
+            (1 << 48, link.from),
             (next, third),
-            (next, line.to),
+            (next, link.to),
             (next, 9),
         ];
         for (term, candidate) in cases {
             for route in ["/vote", "/pre-vote"] {
-                let said = cluster.nodes[to].ask(&post(route, line.vote(term, candidate)));
-                assert_eq!(said.status, 400, "{route} {term} {candidate}: {said}");
-                refused(&said, 400, "bad_peer_message");
+                let response = cluster.nodes[to].send(&post(route, link.vote(term, candidate)));
+                assert_eq!(response.status, 400, "{route} {term} {candidate}: {response}");
+                assert_refused(&response, 400, "bad_peer_message");
             }
         }
     }
-    all_serve(&cluster);
+    assert_all_accept_writes(&cluster);
     assert_eq!(terms(&cluster), before);
 }
 
 #[test]
-fn a_body_as_large_as_it_may_be_set_to_is_replicated() {
+fn a_body_at_the_largest_configurable_limit_is_replicated() {
     const BODY_MAX: usize = 16 << 20;
     let flags = ["--body-max-bytes", &BODY_MAX.to_string(), "--segment-size-bytes", "67108864"];
     let cluster = Cluster::start(3, &flags);
-    let (leader, follower) = pair(&cluster);
+    let (leader, follower) = leader_and_follower(&cluster);
     for (round, (through, members)) in
         [(leader, 24), (follower, 24), (leader, 36)].into_iter().enumerate()
     {
@@ -461,23 +475,24 @@ fn a_body_as_large_as_it_may_be_set_to_is_replicated() {
             (0..members).map(|at| (format!("large/{at:02}"), json!(value))).collect();
         let body = Json::Object(members).to_string();
         assert!(body.len() > 10 << 20 && body.len() <= BODY_MAX, "{}", body.len());
-        let request = post("/write?acks=all&timeout=50s", body).within(LONG);
-        cluster.nodes[through].ask(&request).expect(200);
+        let request = post("/write?acks=all&timeout=50s", body).timeout(LONG_TIMEOUT);
+        cluster.nodes[through].send(&request).expect_status(200);
         for node in &cluster.nodes {
-            let small = put("/v1/kv/small?acks=all&timeout=20s", round.to_string()).within(SOON);
-            node.ask(&small).expect(200);
+            let small =
+                put("/v1/kv/small?acks=all&timeout=20s", round.to_string()).timeout(WAIT_TIMEOUT);
+            node.send(&small).expect_status(200);
         }
         for node in &cluster.nodes {
-            let read = node.ask(&get("/v1/kv/large/23?consistency=stale")).expect(200);
+            let read = node.send(&get("/v1/kv/large/23?consistency=stale")).expect_status(200);
             assert!(read.body == value.as_bytes(), "{} has another value", node.name);
         }
     }
 }
 
 #[test]
-fn numbers_keep_their_digits_and_take_no_more_room_than_they_came_with() {
-    let cluster = Cluster::three();
-    let (leader, follower) = pair(&cluster);
+fn json_numbers_are_stored_verbatim() {
+    let cluster = Cluster::start_three();
+    let (leader, follower) = leader_and_follower(&cluster);
     let node = &cluster.nodes[follower];
     let numbers = [
         ("n", "12345678901234567890123"),
@@ -488,10 +503,10 @@ fn numbers_keep_their_digits_and_take_no_more_room_than_they_came_with() {
         ("l", "[1.0,1e15,{\"a\":100000000000000000000}]"),
     ];
     let members: Vec<_> = numbers.iter().map(|(key, text)| format!("\"{key}\":{text}")).collect();
-    node.ask(&post("/write", format!("{{{}}}", members.join(", ")))).expect(200);
+    node.send(&post("/write", format!("{{{}}}", members.join(", ")))).expect_status(200);
     for (key, text) in numbers {
         for node in &cluster.nodes {
-            let read = node.ask(&get(format!("/v1/kv/{key}"))).expect(200);
+            let read = node.send(&get(format!("/v1/kv/{key}"))).expect_status(200);
             assert_eq!(read.text(), text, "{key} on {}", node.name);
         }
     }
@@ -504,11 +519,11 @@ fn numbers_keep_their_digits_and_take_no_more_room_than_they_came_with() {
     let node = &cluster.nodes[leader];
     let written = || node.metric("bitacora_wal_append_bytes_total", "");
     let (already, length) = (written(), body.len() as f64);
-    node.ask(&post("/write?acks=all&timeout=20s", body).within(SOON)).expect(200);
+    node.send(&post("/write?acks=all&timeout=20s", body).timeout(WAIT_TIMEOUT)).expect_status(200);
     let grown = written() - already;
     assert!((length * 0.9..length * 1.5).contains(&grown), "{length} bytes became {grown}");
     for node in &cluster.nodes {
-        let read = node.ask(&get("/v1/kv/list/4")).expect(200);
+        let read = node.send(&get("/v1/kv/list/4")).expect_status(200);
         assert!(read.body == list.as_bytes());
     }
     let pids = |terms: Vec<(Json, Json)>| terms.into_iter().map(|(pid, _)| pid).collect::<Vec<_>>();
@@ -521,7 +536,7 @@ fn numbers_keep_their_digits_and_take_no_more_room_than_they_came_with() {
 fn a_leader_that_was_killed_leads_again_only_in_a_new_term() {
     let mut cluster = Cluster::start(1, &[]);
     let term = |cluster: &Cluster| {
-        let receipt = cluster.nodes[0].ask(&put("/v1/kv/k", "v")).expect(200);
+        let receipt = cluster.nodes[0].send(&put("/v1/kv/k", "v")).expect_status(200);
         receipt.json()["term"].as_u64().unwrap()
     };
     for _ in 0..3 {
@@ -534,28 +549,28 @@ fn a_leader_that_was_killed_leads_again_only_in_a_new_term() {
 }
 
 #[test]
-fn an_idle_node_that_is_asked_to_stop_does_so_at_once() {
-    let mut cluster = Cluster::three();
-    let (leader, follower) = pair(&cluster);
-    stops_at_once(&mut cluster.nodes[follower]);
-    stops_at_once(&mut cluster.nodes[leader]);
-    stops_at_once(&mut Cluster::start(1, &[]).nodes[0]);
+fn an_idle_node_shuts_down_promptly() {
+    let mut cluster = Cluster::start_three();
+    let (leader, follower) = leader_and_follower(&cluster);
+    assert_stops_promptly(&mut cluster.nodes[follower]);
+    assert_stops_promptly(&mut cluster.nodes[leader]);
+    assert_stops_promptly(&mut Cluster::start(1, &[]).nodes[0]);
 }
 
-fn stops_at_once(node: &mut Node) {
-    let asked = Instant::now();
+fn assert_stops_promptly(node: &mut Node) {
+    let started = Instant::now();
     let code = node.stop();
-    let took = asked.elapsed();
-    let said = node.log_text();
-    assert_eq!(code, 0, "{said}");
-    assert!(took < Duration::from_secs(5), "the stop took {took:?}: {said}");
-    assert!(said.contains("\"event\":\"stopped\"") && !said.contains("hand_over_failed"), "{said}");
+    let elapsed = started.elapsed();
+    let log = node.log_text();
+    assert_eq!(code, 0, "{log}");
+    assert!(elapsed < Duration::from_secs(5), "the stop took {elapsed:?}: {log}");
+    assert!(log.contains("\"event\":\"stopped\"") && !log.contains("hand_over_failed"), "{log}");
 }
 
 // macOS has no `/proc`.
 #[cfg(target_os = "linux")]
 #[test]
-fn unfinished_heads_take_no_more_connections_than_there_may_be() {
+fn connections_with_incomplete_headers_count_toward_the_limit() {
     const MAX: usize = 50;
     let cluster = Cluster::start(1, &["--connections-max", &MAX.to_string()]);
     let node = &cluster.nodes[0];
@@ -566,7 +581,7 @@ fn unfinished_heads_take_no_more_connections_than_there_may_be() {
     };
     // The sockets without clients: the listener, and those for signals. One client asks for the
     // metric.
-    let own = eventually("no client is left", SOON, || {
+    let own = eventually("no client is left", WAIT_TIMEOUT, || {
         (node.metric("bitacora_http_connections", "") <= 1.0).then(sockets)
     });
     let mut unfinished = Vec::new();
@@ -576,26 +591,26 @@ fn unfinished_heads_take_no_more_connections_than_there_may_be() {
         let _ = connection.send(b"GET /heartbeat HTTP/1.1\r\nHost: x\r\nX-Un");
         unfinished.push(connection);
         if number % 20 == 0 {
-            node.ask(&put("/v1/kv/k", number.to_string())).expect(200);
+            node.send(&put("/v1/kv/k", number.to_string())).expect_status(200);
             let open = sockets();
             assert!(open <= MAX + own + 5, "{open} sockets after {number} connections");
             let counted = node.metric("bitacora_http_connections", "");
             assert!(counted <= MAX as f64 + 10.0, "{counted} after {number} connections");
         }
     }
-    assert!(unfinished[0].is_closed_within(SOON), "the first one is still open");
+    assert!(unfinished[0].is_closed_within(WAIT_TIMEOUT), "the first one is still open");
     let counted = node.metric("bitacora_http_connections", "");
     assert!(counted <= MAX as f64 && counted > 10.0, "{counted} connections");
 }
 
 #[test]
-fn preconditions_that_cannot_be_kept_are_refused_and_not_left_out() {
-    let cluster = Cluster::three();
-    let (leader, _) = pair(&cluster);
-    let first = cluster.nodes[leader].ask(&put("/v1/kv/k", "first")).expect(200);
+fn unsupported_preconditions_are_refused_and_not_ignored() {
+    let cluster = Cluster::start_three();
+    let (leader, _) = leader_and_follower(&cluster);
+    let first = cluster.nodes[leader].send(&put("/v1/kv/k", "first")).expect_status(200);
     let tag = format!("\"{}\"", index(&first));
     let plus = format!("\"+{}\"", index(&first));
-    let keys = || cluster.nodes[leader].ask(&get("/v1/kv")).expect(200).member("items");
+    let keys = || cluster.nodes[leader].send(&get("/v1/kv")).expect_status(200).field("items");
     let before = keys();
     let write = || post("/write", r#"{"k":"changed","other":"made"}"#);
     let change = || put("/v1/kv/k", "changed");
@@ -614,36 +629,37 @@ fn preconditions_that_cannot_be_kept_are_refused_and_not_left_out() {
     ];
     for node in &cluster.nodes {
         for (number, request) in cases.iter().enumerate() {
-            let said = node.ask(request);
-            assert_eq!(said.status, 400, "case {number}: {said}");
-            refused(&said, 400, "bad_parameter");
-            assert_eq!(said.outcome(), "not_applied", "{said}");
+            let response = node.send(request);
+            assert_eq!(response.status, 400, "case {number}: {response}");
+            assert_refused(&response, 400, "bad_parameter");
+            assert_eq!(response.outcome(), "not_applied", "{response}");
         }
     }
     assert_eq!(keys(), before);
     // The precondition itself is valid.
-    cluster.nodes[leader].ask(&change().header("If-Match", &tag)).expect(200);
+    cluster.nodes[leader].send(&change().header("If-Match", &tag)).expect_status(200);
 }
 
 #[test]
-fn the_verb_log_prints_every_entry_also_when_pages_end_by_their_size() {
+fn the_log_subcommand_prints_every_entry_when_pages_hit_the_size_limit() {
     let cluster = Cluster::start(1, &[]);
     let node = &cluster.nodes[0];
     for number in 0..10 {
         let value = number.to_string().repeat(400 * KIB);
-        node.ask(&put(format!("/v1/kv/large/{number}"), value)).expect(200);
+        node.send(&put(format!("/v1/kv/large/{number}"), value)).expect_status(200);
     }
-    let whole: Vec<_> = node.whole_log(0).iter().map(|entry| entry["index"].clone()).collect();
+    let whole: Vec<_> = node.read_log(0).iter().map(|entry| entry["index"].clone()).collect();
     assert!(whole.len() > 10);
-    let page = node.ask(&get("/v1/log?limit=100")).expect(200);
-    let lines = page.body.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()).count();
+    let page = node.send(&get("/v1/log?limit=100")).expect_status(200);
+    let lines =
+        page.body.split(|byte| *byte == b'\n').filter(|log_line| !log_line.is_empty()).count();
     assert!(lines < whole.len(), "the test is about pages that are cut, this one was whole");
     let mut log = command(BITACORA);
     log.args(["log", "--output", "json", "--url", &format!("http://127.0.0.1:{}", node.port)]);
     let printed = log.output().unwrap();
     assert!(printed.status.success(), "{}", String::from_utf8_lossy(&printed.stderr));
     let printed = String::from_utf8(printed.stdout).unwrap();
-    let indexes = printed.lines().map(|line| serde_json::from_str::<Json>(line).unwrap());
+    let indexes = printed.lines().map(|log_line| serde_json::from_str::<Json>(log_line).unwrap());
     let indexes: Vec<_> = indexes.map(|entry| entry["index"].clone()).collect();
     assert_eq!(indexes, whole);
 }
@@ -651,19 +667,20 @@ fn the_verb_log_prints_every_entry_also_when_pages_end_by_their_size() {
 #[test]
 fn a_list_of_values_that_grow_as_json_can_be_paged_through_a_follower() {
     const KEYS: usize = 12;
-    let cluster = Cluster::three();
-    let (leader, follower) = pair(&cluster);
+    let cluster = Cluster::start_three();
+    let (leader, follower) = leader_and_follower(&cluster);
     // In JSON each byte of this value becomes six.
     let value = vec![1_u8; 512 * KIB];
     for number in 0..KEYS {
         let request = put(format!("/v1/kv/c/{number:02}?timeout=20s"), value.clone());
-        cluster.nodes[leader].ask(&request.within(SOON)).expect(200);
+        cluster.nodes[leader].send(&request.timeout(WAIT_TIMEOUT)).expect_status(200);
     }
     let mut found = Vec::new();
     let mut cursor = String::new();
     loop {
         let target = format!("/v1/kv?prefix=c/&limit=1000&timeout=30s&cursor={cursor}");
-        let page = cluster.nodes[follower].ask(&get(target).within(LONG)).expect(200);
+        let page =
+            cluster.nodes[follower].send(&get(target).timeout(LONG_TIMEOUT)).expect_status(200);
         // The leader served the read.
         assert_eq!(page.header("bitacora-node"), Some(cluster.nodes[leader].name.as_str()));
         let page = page.json();
@@ -684,10 +701,10 @@ fn a_list_of_values_that_grow_as_json_can_be_paged_through_a_follower() {
 
 #[test]
 fn the_log_shows_the_condition_of_a_write_that_it_refused() {
-    let cluster = Cluster::three();
-    let (leader, follower) = pair(&cluster);
+    let cluster = Cluster::start_three();
+    let (leader, follower) = leader_and_follower(&cluster);
     let node = &cluster.nodes[follower];
-    let first = node.ask(&put("/v1/kv/k", "first")).expect(200);
+    let first = node.send(&put("/v1/kv/k", "first")).expect_status(200);
     let wrong = index(&first) + 1000;
     let tag = format!("\"{wrong}\"");
     let cases = [
@@ -697,9 +714,9 @@ fn the_log_shows_the_condition_of_a_write_that_it_refused() {
         (delete("/v1/kv/k").header("If-Match", &tag), "if_match", json!(wrong)),
     ];
     for (request, _, _) in &cases {
-        refused(&node.ask(request), 412, "precondition_failed");
+        assert_refused(&node.send(request), 412, "precondition_failed");
     }
-    let last = cluster.nodes[leader].ask(&put("/v1/kv/k", "last")).expect(200);
+    let last = cluster.nodes[leader].send(&put("/v1/kv/k", "last")).expect_status(200);
     cluster.wait_all_caught_up();
     let condition = |entry: &Json| {
         let named = ["if_match", "if_none_match"].into_iter();
@@ -707,15 +724,15 @@ fn the_log_shows_the_condition_of_a_write_that_it_refused() {
         named.next()
     };
     for node in &cluster.nodes {
-        let log = node.whole_log(index(&first));
-        let of = |kinds: &[&str]| {
+        let log = node.read_log(index(&first));
+        let conditions = |kinds: &[&str]| {
             let some = |entry: &&Json| kinds.contains(&entry["kind"].as_str().unwrap());
             log.iter().filter(some).map(condition).collect::<Vec<_>>()
         };
         let mut expected = vec![None];
         expected.extend(cases.iter().map(|(_, name, value)| Some((*name, value.clone()))));
         expected.push(None);
-        assert_eq!(of(&["put", "delete"]), expected, "on {}", node.name);
-        assert_eq!(log.last().unwrap()["index"], last.member("index"));
+        assert_eq!(conditions(&["put", "delete"]), expected, "on {}", node.name);
+        assert_eq!(log.last().unwrap()["index"], last.field("index"));
     }
 }

@@ -8,27 +8,28 @@ use std::time::Duration;
 
 use crate::support::cluster::{Cluster, Node};
 use crate::support::http::{get, put};
-use crate::support::{SOON, eventually, throughout};
+use crate::support::{WAIT_TIMEOUT, consistently, eventually};
 
 /// How long messages are counted.
-const WATCHED: Duration = Duration::from_secs(2);
+const OBSERVATION_PERIOD: Duration = Duration::from_secs(2);
 /// The limit for each kind of message except heartbeats. The pauses of openraft begin shorter and
 /// grow to half a second. A leader without pauses sends thousands of messages a second.
 const MESSAGES_MAX: u64 = 60;
 
 /// Takes the place of a node, gives the same response to every message, and counts the messages.
 #[derive(Clone)]
-struct Impostor {
-    answer: Arc<Mutex<(u16, Vec<u8>)>>,
+struct FakeFollower {
+    response: Arc<Mutex<(u16, Vec<u8>)>>,
     counts: Arc<Mutex<BTreeMap<String, u64>>>,
 }
 
-impl Impostor {
-    fn at(port: u16) -> Self {
-        let impostor = Self { answer: Arc::default(), counts: Arc::default() };
-        let listener =
-            eventually("the port is free", SOON, || TcpListener::bind(("127.0.0.1", port)).ok());
-        let server = impostor.clone();
+impl FakeFollower {
+    fn bind(port: u16) -> Self {
+        let fake = Self { response: Arc::default(), counts: Arc::default() };
+        let listener = eventually("the port is free", WAIT_TIMEOUT, || {
+            TcpListener::bind(("127.0.0.1", port)).ok()
+        });
+        let server = fake.clone();
         // The threads end with the test process.
         std::thread::spawn(move || {
             for connection in listener.incoming() {
@@ -36,7 +37,7 @@ impl Impostor {
                 std::thread::spawn(move || server.serve(connection.unwrap()));
             }
         });
-        impostor
+        fake
     }
 
     /// Serves until the client closes the connection.
@@ -58,7 +59,7 @@ impl Impostor {
             reader.read_exact(&mut vec![0; length]).ok()?;
             let path = head.split(' ').nth(1)?.to_owned();
             *self.counts.lock().unwrap().entry(path).or_default() += 1;
-            let (status, body) = self.answer.lock().unwrap().clone();
+            let (status, body) = self.response.lock().unwrap().clone();
             let head = format!("HTTP/1.1 {status} It\r\nContent-Length: {}\r\n\r\n", body.len());
             connection.write_all(&[head.as_bytes(), &body].concat()).ok()?;
         }
@@ -66,19 +67,19 @@ impl Impostor {
 }
 
 #[test]
-fn no_answer_of_a_follower_makes_its_leader_send_the_same_again_without_a_pause() {
+fn the_leader_backs_off_whatever_the_follower_responds() {
     // The log begins with a snapshot: a follower without entries must get the snapshot.
     let flags = ["--snapshot-entries", "50", "--log-keep-entries", "0"];
     let flags = [&flags[..], &["--segment-size-bytes", "4194304"]].concat();
     let mut cluster = Cluster::start(3, &flags);
     for number in 0..200 {
         let leader = &cluster.nodes[cluster.leader()];
-        leader.ask(&put(format!("/v1/kv/k{number}"), "v")).expect(200);
+        leader.send(&put(format!("/v1/kv/k{number}"), "v")).expect_status(200);
     }
     let gone = cluster.followers()[0];
     cluster.nodes[gone].stop();
-    let impostor = Impostor::at(cluster.nodes[gone].port);
-    let answers: [(&str, u16, &[u8]); 6] = [
+    let fake = FakeFollower::bind(cluster.nodes[gone].port);
+    let responses: [(&str, u16, &[u8]); 6] = [
         ("log conflict", 200, &[1, 2]),
         ("nothing appended", 200, &[1, 1, 0]),
         ("garbage", 200, b"hello"),
@@ -86,17 +87,17 @@ fn no_answer_of_a_follower_makes_its_leader_send_the_same_again_without_a_pause(
         ("unavailable", 503, b"{}"),
         ("wrong node", 421, b"{}"),
     ];
-    for (what, status, body) in answers {
-        *impostor.answer.lock().unwrap() = (status, body.to_vec());
+    for (what, status, body) in responses {
+        *fake.response.lock().unwrap() = (status, body.to_vec());
         // The next leader does not know what that follower has.
         let leader = cluster.leader();
         cluster.nodes[leader].stop();
         cluster.nodes[leader].start();
         cluster.wait_until_ready();
-        impostor.counts.lock().unwrap().clear();
+        fake.counts.lock().unwrap().clear();
         let are_live = || cluster.running().all(Node::is_live);
-        throughout("the nodes live", WATCHED, are_live);
-        let counts = impostor.counts.lock().unwrap().clone();
+        consistently("the nodes live", OBSERVATION_PERIOD, are_live);
+        let counts = fake.counts.lock().unwrap().clone();
         eprintln!("{what}: {counts:?}");
         let beats = ["/heartbeat", "/vote", "/pre-vote"];
         let too_many = |(path, count): &(&String, &u64)| {
@@ -104,6 +105,6 @@ fn no_answer_of_a_follower_makes_its_leader_send_the_same_again_without_a_pause(
         };
         assert!(counts.iter().find(too_many).is_none(), "{what}: {counts:?}");
         let leader = &cluster.nodes[cluster.leader()];
-        leader.ask(&get("/v1/kv/k7")).expect(200);
+        leader.send(&get("/v1/kv/k7")).expect_status(200);
     }
 }

@@ -3,8 +3,8 @@
 use crate::support;
 
 use serde_json::{Value as Json, json};
-use support::cluster::{CALM, Cluster, Node};
-use support::http::{PATIENCE, Request, get, post, put};
+use support::cluster::{Cluster, Node, SLOW_ELECTIONS};
+use support::http::{DEFAULT_TIMEOUT, Request, get, post, put};
 use support::process::command;
 use support::{BITACORA, eventually};
 
@@ -13,47 +13,45 @@ fn with_id(request: Request, id: &str) -> Request {
 }
 
 #[test]
-fn a_write_that_comes_again_is_done_once_and_answered_as_the_first_time_by_every_node() {
+fn a_retried_write_is_applied_once_and_every_node_returns_the_original_response() {
     let mut cluster = Cluster::start(3, &["--snapshot-entries", "5", "--log-keep-entries", "0"]);
     let add = || with_id(post("/v1/kv/count?op=add", "5"), "pay-1");
     let create = || with_id(put("/v1/kv/a", "1").header("If-None-Match", "*"), "create-1");
     let leader = cluster.leader();
-    let first = cluster.nodes[leader].ask(&add()).expect(200);
-    assert_eq!((first.member("value"), first.member("repeated")), (json!(5), json!(null)));
-    let created = cluster.nodes[leader].ask(&create()).expect(200);
+    let first = cluster.nodes[leader].send(&add()).expect_status(200);
+    assert_eq!((first.field("value"), first.field("repeated")), (json!(5), json!(null)));
+    let created = cluster.nodes[leader].send(&create()).expect_status(200);
     for value in 0..10 {
-        cluster.nodes[leader].ask(&put("/v1/kv/b", value.to_string())).expect(200);
+        cluster.nodes[leader].send(&put("/v1/kv/b", value.to_string())).expect_status(200);
     }
     cluster.wait_all_caught_up();
     cluster.nodes[leader].kill();
-    eventually("another node leads", PATIENCE, || {
+    eventually("another node leads", DEFAULT_TIMEOUT, || {
         cluster.find_leader().filter(|now| *now != leader)
     });
     cluster.nodes[leader].start();
     cluster.wait_all_caught_up();
     for node in &cluster.nodes {
-        let again = node.ask(&add()).expect(200);
-        assert_eq!(
-            (again.member("index"), again.member("value")),
-            (first.member("index"), json!(5))
-        );
-        assert_eq!(again.member("repeated"), json!(true));
-        let again = node.ask(&create()).expect(200);
-        assert_eq!(again.member("index"), created.member("index"));
-        assert_eq!(again.member("created"), json!(true), "it did not fail because of itself");
+        let again = node.send(&add()).expect_status(200);
+        assert_eq!((again.field("index"), again.field("value")), (first.field("index"), json!(5)));
+        assert_eq!(again.field("repeated"), json!(true));
+        let again = node.send(&create()).expect_status(200);
+        assert_eq!(again.field("index"), created.field("index"));
+        assert_eq!(again.field("created"), json!(true), "it did not fail because of itself");
 
-        let other = node.ask(&with_id(post("/v1/kv/count?op=add", "6"), "pay-1")).expect(422);
+        let other =
+            node.send(&with_id(post("/v1/kv/count?op=add", "6"), "pay-1")).expect_status(422);
         assert_eq!(
             (other.code().as_str(), other.outcome().as_str()),
             ("other_write", "not_applied")
         );
-        let known = node.ask(&get("/v1/writes/pay-1")).expect(200);
+        let known = node.send(&get("/v1/writes/pay-1")).expect_status(200);
         assert_eq!(
-            (known.member("state"), known.member("index")),
-            (json!("applied"), first.member("index"))
+            (known.field("state"), known.field("index")),
+            (json!("applied"), first.field("index"))
         );
     }
-    assert_eq!(cluster.nodes[0].ask(&get("/v1/kv/count")).expect(200).text(), "5");
+    assert_eq!(cluster.nodes[0].send(&get("/v1/kv/count")).expect_status(200).text(), "5");
 }
 
 /// Waits until the leader reports that these nodes have the write `w` on disk, and no others.
@@ -66,31 +64,31 @@ fn wait_until_durable_on(cluster: &Cluster, leader: usize, durable: &[usize]) {
         })
     };
     let acks: Json = cluster.nodes.iter().enumerate().map(ack).collect();
-    eventually(&format!("the response has {acks}"), PATIENCE, || {
-        let found = cluster.nodes[leader].try_ask(&get("/v1/writes/w")).ok()?;
-        (found.member("acks") == acks).then_some(())
+    eventually(&format!("the response has {acks}"), DEFAULT_TIMEOUT, || {
+        let found = cluster.nodes[leader].try_send(&get("/v1/writes/w")).ok()?;
+        (found.field("acks") == acks).then_some(())
     });
 }
 
 #[test]
 fn a_write_that_is_looked_up_shows_which_nodes_have_it_on_disk_also_after_an_election() {
-    let mut cluster = Cluster::three();
+    let mut cluster = Cluster::start_three();
     let (leader, followers) = (cluster.leader(), cluster.followers());
     let (awake, frozen) = (followers[0], followers[1]);
     cluster.nodes[frozen].pause();
-    let done = cluster.nodes[leader].ask(&with_id(put("/v1/kv/a", "1"), "w")).expect(200);
+    let done = cluster.nodes[leader].send(&with_id(put("/v1/kv/a", "1"), "w")).expect_status(200);
     wait_until_durable_on(&cluster, leader, &[leader, awake]);
     cluster.nodes[frozen].resume();
     wait_until_durable_on(&cluster, leader, &[0, 1, 2]);
 
     let follower = &cluster.nodes[awake];
-    let found = follower.ask(&get("/v1/writes/w")).expect(200);
-    assert_eq!((found.member("quorum"), found.member("voters")), (json!(2), json!(3)));
-    let too_late = follower.ask(&post("/v1/writes/w/cancel", "")).expect(200);
+    let found = follower.send(&get("/v1/writes/w")).expect_status(200);
+    assert_eq!((found.field("quorum"), found.field("voters")), (json!(2), json!(3)));
+    let too_late = follower.send(&post("/v1/writes/w/cancel", "")).expect_status(200);
     assert_eq!(too_late.json(), found.json());
-    let stale = format!("/v1/writes/w?consistency=stale&min_index={}", done.member("index"));
-    let stale = follower.ask(&get(stale)).expect(200);
-    assert_eq!((stale.member("state"), stale.member("acks")), (json!("applied"), json!(null)));
+    let stale = format!("/v1/writes/w?consistency=stale&min_index={}", done.field("index"));
+    let stale = follower.send(&get(stale)).expect_status(200);
+    assert_eq!((stale.field("state"), stale.field("acks")), (json!("applied"), json!(null)));
 
     // The old leader has the write, but has not acknowledged it to the new one.
     cluster.nodes[leader].kill();
@@ -101,65 +99,73 @@ fn a_write_that_is_looked_up_shows_which_nodes_have_it_on_disk_also_after_an_ele
 }
 
 #[test]
-fn a_write_in_the_log_that_no_majority_has_is_under_way() {
-    let mut cluster = Cluster::start(3, &CALM);
+fn an_uncommitted_write_is_reported_as_in_flight() {
+    let mut cluster = Cluster::start(3, &SLOW_ELECTIONS);
     let (leader, followers) = (cluster.leader(), cluster.followers());
     followers.iter().for_each(|at| cluster.nodes[*at].pause());
     let late = with_id(put("/v1/kv/a?timeout=300ms", "1"), "late");
-    assert_eq!(cluster.nodes[leader].ask(&late).expect(504).outcome(), "unknown");
+    assert_eq!(cluster.nodes[leader].send(&late).expect_status(504).outcome(), "unknown");
     // The leader knows that it has no majority, so only a stale read is served.
     let found = get("/v1/writes/late?consistency=stale");
-    let found = cluster.nodes[leader].ask(&found).expect(200);
+    let found = cluster.nodes[leader].send(&found).expect_status(200);
     assert_eq!(found.json(), json!({"state": "under_way"}));
     // `bitacora put` names the command that shows this.
     let url = cluster.nodes[leader].url();
-    let mut verb = command(BITACORA);
-    let output = verb.args(["put", "b", "1", "--timeout", "1s", "--url", &url]).output().unwrap();
+    let mut cli = command(BITACORA);
+    let output = cli.args(["put", "b", "1", "--timeout", "1s", "--url", &url]).output().unwrap();
     assert_eq!(output.status.code(), Some(2), "{output:?}");
-    let said = String::from_utf8(output.stderr).unwrap();
-    let shows = format!("{}?consistency=stale", said.rsplit('`').nth(1).unwrap());
-    let shown = command("sh").args(["-c", &shows]).output().unwrap();
-    assert!(String::from_utf8_lossy(&shown.stdout).contains("under_way"), "{said}{shown:?}");
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    let lookup = format!("{}?consistency=stale", stderr.rsplit('`').nth(1).unwrap());
+    let lookup_output = command("sh").args(["-c", &lookup]).output().unwrap();
+    assert!(
+        String::from_utf8_lossy(&lookup_output.stdout).contains("under_way"),
+        "{stderr}{lookup_output:?}"
+    );
     followers.iter().for_each(|at| cluster.nodes[*at].resume());
-    eventually("its outcome is known", PATIENCE, || {
-        let found = cluster.nodes[leader].try_ask(&get("/v1/writes/late")).ok()?;
-        (found.status != 200 || found.member("state") == "applied").then_some(())
+    eventually("its outcome is known", DEFAULT_TIMEOUT, || {
+        let found = cluster.nodes[leader].try_send(&get("/v1/writes/late")).ok()?;
+        (found.status != 200 || found.field("state") == "applied").then_some(())
     });
 }
 
 #[test]
-fn a_cancelled_write_never_happens_and_one_that_has_happened_says_so() {
-    let cluster = Cluster::three();
+fn a_cancelled_write_is_never_applied_and_a_late_cancel_reports_the_outcome() {
+    let cluster = Cluster::start_three();
     let [leader, follower] =
         [cluster.leader(), cluster.followers()[0]].map(|at| &cluster.nodes[at]);
-    let unknown = leader.ask(&get("/v1/writes/late")).expect(404);
+    let unknown = leader.send(&get("/v1/writes/late")).expect_status(404);
     assert!(unknown.text().contains("/v1/writes/late/cancel"), "{unknown}");
-    let cancelled = follower.ask(&with_id(post("/v1/writes/late/cancel", ""), "x")).expect(200);
-    assert_eq!(cancelled.member("state"), json!("cancelled"));
-    let late = follower.ask(&with_id(put("/v1/kv/a", "1"), "late")).expect(409);
+    let cancelled =
+        follower.send(&with_id(post("/v1/writes/late/cancel", ""), "x")).expect_status(200);
+    assert_eq!(cancelled.field("state"), json!("cancelled"));
+    let late = follower.send(&with_id(put("/v1/kv/a", "1"), "late")).expect_status(409);
     assert_eq!((late.code().as_str(), late.outcome().as_str()), ("write_cancelled", "not_applied"));
-    leader.ask(&get("/v1/kv/a")).expect(404);
+    leader.send(&get("/v1/kv/a")).expect_status(404);
 
-    let done = leader.ask(&with_id(put("/v1/kv/a", "1"), "early")).expect(200);
-    leader.ask(&get("/v1/writes/%65arly")).expect(200);
-    let too_late = follower.ask(&post("/v1/writes/early/cancel", "")).expect(200);
+    let done = leader.send(&with_id(put("/v1/kv/a", "1"), "early")).expect_status(200);
+    leader.send(&get("/v1/writes/%65arly")).expect_status(200);
+    let too_late = follower.send(&post("/v1/writes/early/cancel", "")).expect_status(200);
     assert_eq!(
-        (too_late.member("state"), too_late.member("index")),
-        (json!("applied"), done.member("index"))
+        (too_late.field("state"), too_late.field("index")),
+        (json!("applied"), done.field("index"))
     );
-    leader.ask(&with_id(put("/v1/kv/a", "2").header("If-Match", "\"0\""), "no")).expect(412);
-    leader.ask(&with_id(put("/v1/kv/a", "2").header("If-Match", "\"0\""), "no")).expect(412);
-    let rejected = follower.ask(&get("/v1/writes/no")).expect(200);
+    leader
+        .send(&with_id(put("/v1/kv/a", "2").header("If-Match", "\"0\""), "no"))
+        .expect_status(412);
+    leader
+        .send(&with_id(put("/v1/kv/a", "2").header("If-Match", "\"0\""), "no"))
+        .expect_status(412);
+    let rejected = follower.send(&get("/v1/writes/no")).expect_status(200);
     assert_eq!(
-        (rejected.member("state"), rejected.member("error")),
+        (rejected.field("state"), rejected.field("error")),
         (json!("rejected"), json!("precondition_failed"))
     );
 
-    let log = leader.whole_log(done.member("index").as_u64().unwrap());
+    let log = leader.read_log(done.field("index").as_u64().unwrap());
     assert_eq!((&log[0]["kind"], &log[0]["idempotency_key"]), (&json!("put"), &json!("early")));
-    leader.ask(&with_id(post("/v1/stream", "{}"), "x")).expect(400);
-    leader.ask(&get("/v1/writes/early?at=1")).expect(400);
+    leader.send(&with_id(post("/v1/stream", "{}"), "x")).expect_status(400);
+    leader.send(&get("/v1/writes/early?at=1")).expect_status(400);
     for wrong in ["", "a b", "a/b", "é", "..", &"x".repeat(129)] {
-        leader.ask(&with_id(put("/v1/kv/a", "1"), wrong)).expect(400);
+        leader.send(&with_id(put("/v1/kv/a", "1"), wrong)).expect_status(400);
     }
 }

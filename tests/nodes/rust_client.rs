@@ -4,13 +4,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use bitacora_client::answers::Outcome;
+use bitacora_client::responses::Outcome;
 use bitacora_client::{Client, Error};
 use serde_json::json;
 
 use crate::support;
 use support::cluster::{Cluster, Node};
-use support::{SOON, eventually};
+use support::{WAIT_TIMEOUT, eventually};
 
 /// How many writes are done before the leader is killed, and after it.
 const WRITES: u64 = 20;
@@ -20,15 +20,15 @@ fn run<T>(program: impl Future<Output = T>) -> T {
 }
 
 #[test]
-fn no_write_is_done_twice_and_no_change_is_left_out_when_the_leader_is_killed() {
-    let mut cluster = Cluster::brisk();
+fn no_write_is_duplicated_and_no_change_is_missed_when_the_leader_is_killed() {
+    let mut cluster = Cluster::start_with_fast_elections();
     let leader = cluster.leader();
     let mut urls: Vec<String> = cluster.nodes.iter().map(Node::url).collect();
     // The client tries this node first, and watches the keys there.
     urls.rotate_left(leader);
     let (written, is_killed) = (AtomicU64::new(0), AtomicBool::new(false));
     let program = async {
-        let kv = Client::new(urls, SOON).unwrap();
+        let kv = Client::new(urls, WAIT_TIMEOUT).unwrap();
         kv.put("ship/name", "Pequod").await.unwrap();
         let mut changes = kv.watch("ship/");
         let name = changes.next().await.unwrap();
@@ -52,7 +52,7 @@ fn no_write_is_done_twice_and_no_change_is_left_out_when_the_leader_is_killed() 
     };
     thread::scope(|scope| {
         scope.spawn(|| {
-            eventually("the program writes", SOON, || {
+            eventually("the program writes", WAIT_TIMEOUT, || {
                 (written.load(Ordering::Relaxed) >= WRITES).then_some(())
             });
             cluster.nodes[leader].kill();
@@ -65,7 +65,7 @@ fn no_write_is_done_twice_and_no_change_is_left_out_when_the_leader_is_killed() 
 #[test]
 fn a_lock_has_one_owner_until_its_work_is_done() {
     let cluster = Cluster::start(1, &[]);
-    let kv = Client::new([cluster.nodes[0].url()], SOON).unwrap();
+    let kv = Client::new([cluster.nodes[0].url()], WAIT_TIMEOUT).unwrap();
     let lock = || kv.lock("deploy").unwrap().wait(Duration::ZERO);
     run(async {
         let first = lock().run(async |token| {
@@ -83,7 +83,7 @@ fn a_lock_has_one_owner_until_its_work_is_done() {
 }
 
 #[test]
-fn an_error_says_whether_the_write_may_have_happened() {
+fn an_error_reports_whether_the_write_may_have_been_applied() {
     let mut cluster = Cluster::start(1, &[]);
     let kv = Client::new([cluster.nodes[0].url()], Duration::from_secs(1)).unwrap();
     run(async {

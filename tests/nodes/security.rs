@@ -7,16 +7,17 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bitacora::api;
 use bitacora_os::Os;
 use bitacora_peer::Rpc;
-use bitacora_security::keyring::{Files, Keyring};
+use bitacora_security::keyring::{KeyFiles, Keyring};
 use bitacora_security::token::TokenText;
 use serde_json::{Value as Json, json};
 
 use crate::support;
-use support::cluster::{CALM, Cluster, Node};
+use support::cluster::{Cluster, Node, SLOW_ELECTIONS};
 use support::http::{
-    self, Connection, Next, PATIENCE, Request, Response, Tail, delete, get, post, put,
+    self, Connection, DEFAULT_TIMEOUT, JsonStream, Request, Response, StreamItem, delete, get,
+    post, put,
 };
-use support::{SOON, eventually, secret};
+use support::{WAIT_TIMEOUT, eventually, secret};
 
 /// The rights of some tokens. The examples of requests are about the keys `a` and `clave`.
 const TOKENS: [(&str, &str); 7] = [
@@ -29,7 +30,7 @@ const TOKENS: [(&str, &str); 7] = [
     ("administrator", r#""admin":true"#),
 ];
 /// Which of these tokens an endpoint accepts. An endpoint that is not here is for administrators.
-const LETS_IN: [(&str, &[&str]); 7] = [
+const ALLOWED_TOKENS: [(&str, &[&str]); 7] = [
     (
         "reader both all",
         &[
@@ -98,20 +99,20 @@ const EXAMPLES: [(&str, &str, &str); 7] = [
 struct Endpoint {
     name: String,
     request: Request,
-    is_open: bool,
+    is_public: bool,
 }
 
 /// All endpoints of the description.
 fn endpoints() -> Vec<Endpoint> {
-    let document = api::description();
+    let document = api::openapi_document();
     let mut endpoints = Vec::new();
     for (path, methods) in document["paths"].as_object().unwrap() {
-        for (method, told) in methods.as_object().unwrap() {
+        for (method, spec) in methods.as_object().unwrap() {
             let method = method.to_uppercase();
             let name = format!("{method} {path}");
             let example = EXAMPLES.iter().find(|(known, ..)| *known == name);
             let (_, query, body) = example.copied().unwrap_or_default();
-            let parameters = told["parameters"].as_array().unwrap();
+            let parameters = spec["parameters"].as_array().unwrap();
             let takes = |name: &str| parameters.iter().any(|parameter| parameter["name"] == name);
             let more = [("timeout", "20s"), ("dry_run", "true")].into_iter();
             let more = more.filter(|(name, _)| takes(name) && !query.contains(name));
@@ -119,26 +120,26 @@ fn endpoints() -> Vec<Endpoint> {
             let path = path.replace("{key}", "a").replace("{name}", "nobody");
             let path = path.replace("{id}", "w1").replace("{lease}", "1");
             let path = path.replace("{call}", "kv/range");
-            let schema = &told["requestBody"]["content"]["application/json"]["schema"]["$ref"];
-            let schema = schema.as_str().and_then(|place| place.rsplit('/').next());
+            let schema = &spec["requestBody"]["content"]["application/json"]["schema"]["$ref"];
+            let schema = schema.as_str().and_then(|reference| reference.rsplit('/').next());
             let schema = &document["components"]["schemas"][schema.unwrap_or_default()];
             let given = schema["examples"].get(0).map(Json::to_string).unwrap_or_default();
             let body = if body.is_empty() { given } else { body.to_owned() };
             let request = Request::new(&method, format!("{path}?{query}{more}"));
-            let request = request.body(body).within(SOON);
-            endpoints.push(Endpoint { name, request, is_open: told["security"] == json!([]) });
+            let request = request.body(body).timeout(WAIT_TIMEOUT);
+            endpoints.push(Endpoint { name, request, is_public: spec["security"] == json!([]) });
         }
     }
     endpoints
 }
 
 /// The status with which an endpoint must refuse a token. `None`: it must not refuse it.
-fn refusal(endpoint: &Endpoint, token: &str) -> Option<u16> {
-    let lets_in = LETS_IN.iter().any(|(tokens, endpoints)| {
+fn expected_refusal(endpoint: &Endpoint, token: &str) -> Option<u16> {
+    let is_allowed = ALLOWED_TOKENS.iter().any(|(tokens, endpoints)| {
         endpoints.contains(&endpoint.name.as_str()) && tokens.split(' ').any(|it| it == token)
     });
     match token {
-        _ if endpoint.is_open || lets_in => None,
+        _ if endpoint.is_public || is_allowed => None,
         "of the secret" | "administrator" => None,
         "none" | "wrong" | "expired" | "revoked" => Some(401),
         _ => Some(403),
@@ -146,23 +147,23 @@ fn refusal(endpoint: &Endpoint, token: &str) -> Option<u16> {
 }
 
 /// Creates a token, and returns its text.
-fn create(node: &Node, name: &str, rights: &str) -> String {
-    let created = node.ask(&post("/v1/tokens", format!(r#"{{"name":"{name}",{rights}}}"#)));
-    created.expect(200).member("token").as_str().unwrap().to_owned()
+fn create_token(node: &Node, name: &str, rights: &str) -> String {
+    let created = node.send(&post("/v1/tokens", format!(r#"{{"name":"{name}",{rights}}}"#)));
+    created.expect_status(200).field("token").as_str().unwrap().to_owned()
 }
 
 fn revoke(node: &Node, name: &str) -> Response {
-    node.ask(&delete(format!("/v1/tokens/{name}"))).expect(200)
+    node.send(&delete(format!("/v1/tokens/{name}"))).expect_status(200)
 }
 
 /// Every kind of token, with its text.
 fn tokens(node: &Node, secret: &str) -> Vec<(&'static str, Option<String>)> {
-    let of_rights = TOKENS.map(|(name, rights)| (name, Some(create(node, name, rights))));
-    let expired = create(node, "expired", r#""admin":true,"ttl":"1s""#);
-    let revoked = create(node, "revoked", r#""admin":true"#);
+    let scoped = TOKENS.map(|(name, rights)| (name, Some(create_token(node, name, rights))));
+    let expired = create_token(node, "expired", r#""admin":true,"ttl":"1s""#);
+    let revoked = create_token(node, "revoked", r#""admin":true"#);
     revoke(node, "revoked");
-    eventually("a token expires", SOON, || {
-        let left = node.ask(&get("/v1/tokens")).expect(200).text();
+    eventually("a token expires", WAIT_TIMEOUT, || {
+        let left = node.send(&get("/v1/tokens")).expect_status(200).text();
         (!left.contains(r#""expired""#)).then_some(())
     });
     let others = [
@@ -172,47 +173,47 @@ fn tokens(node: &Node, secret: &str) -> Vec<(&'static str, Option<String>)> {
         ("revoked", Some(revoked)),
         ("of the secret", Some(secret::admin_token(secret))),
     ];
-    of_rights.into_iter().chain(others).collect()
+    scoped.into_iter().chain(others).collect()
 }
 
 #[test]
 fn every_endpoint_refuses_every_token_that_may_not_use_it_on_every_node() {
     let secret = secret::new();
-    let flags = [&CALM[..], &["--enable-faults"]].concat();
-    let cluster = Cluster::secured(3, &flags, &secret);
+    let flags = [&SLOW_ELECTIONS[..], &["--enable-faults"]].concat();
+    let cluster = Cluster::start_secured(3, &flags, &secret);
     let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
     let (tokens, endpoints) = (tokens(&cluster.nodes[leader], &secret), endpoints());
-    let (trust, tried) = (secret::trust(&secret), AtomicUsize::new(0));
-    let ask = |at: usize, (name, text): &(&str, Option<String>), is_refused: bool| {
+    let (trust, tried) = (secret::tls_client_config(&secret), AtomicUsize::new(0));
+    let try_endpoints = |at: usize, (name, text): &(&str, Option<String>), is_refused: bool| {
         for endpoint in &endpoints {
-            let expected = refusal(endpoint, name);
+            let expected = expected_refusal(endpoint, name);
             // In the legacy API, only the leader accepts writes.
-            let is_seeds = endpoint.name == "POST /escribir" && at == follower;
+            let is_legacy_write = endpoint.name == "POST /escribir" && at == follower;
             // A public endpoint need not check the token.
-            let is_moot = endpoint.is_open && ["wrong", "expired", "revoked"].contains(name);
-            if expected.is_some() != is_refused || is_moot || (is_seeds && !is_refused) {
+            let is_moot = endpoint.is_public && ["wrong", "expired", "revoked"].contains(name);
+            if expected.is_some() != is_refused || is_moot || (is_legacy_write && !is_refused) {
                 continue;
             }
             let request = endpoint.request.clone();
             let request = text.iter().fold(request, |request, text| request.token(text));
-            let mut connection = Connection::encrypted(cluster.nodes[at].port, &trust).unwrap();
-            let answer = connection.exchange(&request).unwrap();
-            let refused = Some(answer.status).filter(|status| [401, 403].contains(status));
+            let mut connection = Connection::open_tls(cluster.nodes[at].port, &trust).unwrap();
+            let response = connection.exchange(&request).unwrap();
+            let refused = Some(response.status).filter(|status| [401, 403].contains(status));
             let what = format!("{} with the token {name:?} on node {at}", endpoint.name);
-            assert_eq!(refused, expected, "{what}: {answer}");
+            assert_eq!(refused, expected, "{what}: {response}");
             tried.fetch_add(1, Ordering::Relaxed);
         }
     };
     let keys = || {
         cluster.wait_all_caught_up();
-        cluster.nodes[follower].whole_kv()
+        cluster.nodes[follower].scan_keys()
     };
     let before = keys();
     // One at a time: a node that is saturated with TLS handshakes cannot confirm before its
     // deadline that a token is unknown.
     for at in [leader, follower] {
         for token in &tokens {
-            ask(at, token, true);
+            try_endpoints(at, token, true);
         }
     }
     assert!(keys() == before, "a request was refused, and has written");
@@ -220,7 +221,7 @@ fn every_endpoint_refuses_every_token_that_may_not_use_it_on_every_node() {
     std::thread::scope(|scope| {
         for at in [leader, follower] {
             for token in &tokens {
-                scope.spawn(move || ask(at, token, false));
+                scope.spawn(move || try_endpoints(at, token, false));
             }
         }
     });
@@ -230,13 +231,13 @@ fn every_endpoint_refuses_every_token_that_may_not_use_it_on_every_node() {
 }
 
 #[test]
-fn a_refusal_does_not_say_whether_a_key_exists() {
-    let cluster = Cluster::secured(3, &CALM, &secret::new());
+fn a_refusal_does_not_reveal_whether_a_key_exists() {
+    let cluster = Cluster::start_secured(3, &SLOW_ELECTIONS, &secret::new());
     let node = &cluster.nodes[cluster.leader()];
-    node.ask(&put("/v1/kv/there", "1")).expect(200);
+    node.send(&put("/v1/kv/there", "1")).expect_status(200);
     // The second token may write the keys, but a condition reveals something about them.
-    let other = create(node, "other", r#""read":["other/"],"write":["other/"]"#);
-    let writer = create(node, "writer", r#""write":[""]"#);
+    let other = create_token(node, "other", r#""read":["other/"],"write":["other/"]"#);
+    let writer = create_token(node, "writer", r#""write":[""]"#);
     let requests = |key: &str| {
         let (path, line) = (format!("/v1/kv/{key}"), json!({"key": key, "value": "2"}));
         [
@@ -258,60 +259,66 @@ fn a_refusal_does_not_say_whether_a_key_exists() {
         let refused = |key: &str| {
             requests(key).map(|(token, request)| {
                 let is_stream = request.target == "/v1/stream";
-                let answer = node.ask(&request.token(token));
-                assert_eq!(answer.status, if is_stream { 200 } else { 403 }, "{answer}");
-                let (answer, code) = (answer.json(), if is_stream { "error" } else { "code" });
-                assert_eq!(answer[code], "not_allowed", "{answer}");
-                answer["detail"].as_str().unwrap().replace(key, "KEY")
+                let response = node.send(&request.token(token));
+                assert_eq!(response.status, if is_stream { 200 } else { 403 }, "{response}");
+                let (response, code) = (response.json(), if is_stream { "error" } else { "code" });
+                assert_eq!(response[code], "not_allowed", "{response}");
+                response["detail"].as_str().unwrap().replace(key, "KEY")
             })
         };
         assert_eq!(refused("there"), refused("empty"));
     }
-    assert_eq!(node.ask(&get("/v1/kv/there")).expect(200).text(), "1");
-    node.ask(&get("/v1/kv/empty")).expect(404);
+    assert_eq!(node.send(&get("/v1/kv/there")).expect_status(200).text(), "1");
+    node.send(&get("/v1/kv/empty")).expect_status(404);
 }
 
 #[test]
 fn a_revoked_token_ends_its_streams_and_writes_nothing_more_on_any_node() {
-    let cluster = Cluster::secured(3, &CALM, &secret::new());
+    let cluster = Cluster::start_secured(3, &SLOW_ELECTIONS, &secret::new());
     let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
-    let token = create(&cluster.nodes[leader], "ci", r#""read":[""],"write":["a"]"#);
+    let token = create_token(&cluster.nodes[leader], "ci", r#""read":[""],"write":["a"]"#);
     let write = put("/v1/kv/a", "1").token(&token);
-    cluster.nodes[follower].ask(&write).expect(200);
+    cluster.nodes[follower].send(&write).expect_status(200);
     let mut streams = Vec::new();
     for port in [leader, follower].map(|at| cluster.nodes[at].port) {
         for target in ["/v1/watch?from=0", "/v1/log?follow=true"] {
-            let mut stream = Tail::answering(port, get(target).token(&token), false).unwrap();
-            assert!(matches!(stream.next(PATIENCE).unwrap(), Next::Entry(_)), "{target}");
+            let mut stream =
+                JsonStream::from_request(port, get(target).token(&token), false).unwrap();
+            assert!(
+                matches!(stream.next(DEFAULT_TIMEOUT).unwrap(), StreamItem::Entry(_)),
+                "{target}"
+            );
             streams.push(stream);
         }
     }
     revoke(&cluster.nodes[follower], "ci");
     for node in &cluster.nodes {
-        let refused = node.ask(&write).expect(401);
+        let refused = node.send(&write).expect_status(401);
         assert_eq!(refused.outcome(), "not_applied", "{refused}");
     }
     for stream in &mut streams {
-        let last = eventually("the stream reports why it ends", SOON, || {
-            match stream.next(PATIENCE).unwrap() {
-                Next::Entry(line) => line["error"].is_string().then_some(line),
-                Next::End => panic!("the stream has ended without a reason"),
+        let last = eventually("the stream reports why it ends", WAIT_TIMEOUT, || {
+            match stream.next(DEFAULT_TIMEOUT).unwrap() {
+                StreamItem::Entry(line) => line["error"].is_string().then_some(line),
+                StreamItem::End => panic!("the stream has ended without a reason"),
             }
         });
         assert_eq!(last["error"], "token_needed", "{last}");
-        assert_eq!(stream.next(PATIENCE).unwrap(), Next::End);
+        assert_eq!(stream.next(DEFAULT_TIMEOUT).unwrap(), StreamItem::End);
     }
 }
 
 #[test]
-fn a_node_that_is_cut_off_ends_the_streams_of_a_token_whatever_age_the_client_accepts() {
-    let mut cluster = Cluster::secured(3, &CALM, &secret::new());
-    let token = create(&cluster.nodes[0], "ci", r#""read":[""]"#);
+fn an_isolated_node_ends_authenticated_streams_regardless_of_max_staleness() {
+    let mut cluster = Cluster::start_secured(3, &SLOW_ELECTIONS, &secret::new());
+    let token = create_token(&cluster.nodes[0], "ci", r#""read":[""]"#);
     let watch = get("/v1/watch?from=0&max_staleness=1h").token(&token);
-    let mut stream = Tail::answering(cluster.nodes[0].port, watch, false).unwrap();
+    let mut stream = JsonStream::from_request(cluster.nodes[0].port, watch, false).unwrap();
     cluster.nodes[1..].iter_mut().for_each(Node::kill);
-    let last = eventually("the stream reports why it ends", SOON, || {
-        let Next::Entry(line) = stream.next(PATIENCE).unwrap() else { panic!("without a reason") };
+    let last = eventually("the stream reports why it ends", WAIT_TIMEOUT, || {
+        let StreamItem::Entry(line) = stream.next(DEFAULT_TIMEOUT).unwrap() else {
+            panic!("without a reason")
+        };
         line["error"].is_string().then_some(line)
     });
     assert_eq!(last["error"], "not_ready", "{last}");
@@ -319,69 +326,71 @@ fn a_node_that_is_cut_off_ends_the_streams_of_a_token_whatever_age_the_client_ac
 
 #[test]
 fn a_new_token_is_valid_at_once_on_every_node() {
-    let cluster = Cluster::secured(3, &CALM, &secret::new());
+    let cluster = Cluster::start_secured(3, &SLOW_ELECTIONS, &secret::new());
     for round in 0..10 {
-        let (name, maker) = (format!("ci-{round}"), &cluster.nodes[round % 3]);
-        let token = create(maker, &name, r#""write":["a"]"#);
+        let (name, issuer) = (format!("ci-{round}"), &cluster.nodes[round % 3]);
+        let token = create_token(issuer, &name, r#""write":["a"]"#);
         for node in &cluster.nodes {
-            node.ask(&put("/v1/kv/a", "1").token(&token)).expect(200);
-            let own = node.ask(&get("/v1/token").token(&token)).expect(200);
-            assert_eq!(own.member("name"), json!(name));
+            node.send(&put("/v1/kv/a", "1").token(&token)).expect_status(200);
+            let own = node.send(&get("/v1/token").token(&token)).expect_status(200);
+            assert_eq!(own.field("name"), json!(name));
         }
     }
 }
 
 /// Connects like a node that has this secret.
-fn of_node(cluster: &Cluster, secret: &str) -> Arc<rustls::ClientConfig> {
+fn peer_tls_config(cluster: &Cluster, secret: &str) -> Arc<rustls::ClientConfig> {
     let file = cluster.path().join("peer.secret");
     std::fs::write(&file, secret).unwrap();
-    let files = Files { secret: file, own: None };
+    let files = KeyFiles { secret: file, custom_certificate: None };
     let keyring = Keyring::open(files, Vec::new(), false, Os::system()).unwrap();
-    Arc::new(keyring.current().to_nodes())
+    Arc::new(keyring.current().peer_client_config())
 }
 
 #[test]
 fn only_nodes_with_the_secret_can_send_messages_to_nodes() {
     let (ours, other) = (secret::new(), secret::new());
-    let cluster = Cluster::secured(3, &CALM, &ours);
-    let client = secret::trust(&ours);
+    let cluster = Cluster::start_secured(3, &SLOW_ELECTIONS, &ours);
+    let client = secret::tls_client_config(&ours);
     let mut impostor = (*client).clone();
     impostor.alpn_protocols = vec![b"bitacora-node".to_vec()];
     // This node trusts both secrets, and presents the other one.
-    let (impostor, stranger) = (Arc::new(impostor), of_node(&cluster, &format!("{other}{ours}")));
-    let node = of_node(&cluster, &ours);
-    let before = cluster.reign();
+    let (impostor, foreign) =
+        (Arc::new(impostor), peer_tls_config(&cluster, &format!("{other}{ours}")));
+    let node = peer_tls_config(&cluster, &ours);
+    let before = cluster.agreed_leadership();
     for receiver in &cluster.nodes {
         let routes = Rpc::ALL.map(|rpc| (rpc.path(), 404));
         // A legacy route. It is no secret that this path exists, but it needs a token.
         for (route, refused) in routes.into_iter().chain([("/replicar", 401)]) {
             let message = post(route, "no message");
             let encrypted = |config| {
-                let connection = Connection::encrypted(receiver.port, config);
+                let connection = Connection::open_tls(receiver.port, config);
                 connection.and_then(|mut connection| connection.exchange(&message))
             };
-            http::ask(receiver.port, &message).unwrap().expect(refused);
-            encrypted(&client).unwrap().expect(refused);
-            for config in [&impostor, &stranger] {
-                let answer = encrypted(config);
-                assert!(answer.is_err(), "{route}: {}", answer.unwrap());
+            http::send_request(receiver.port, &message).unwrap().expect_status(refused);
+            encrypted(&client).unwrap().expect_status(refused);
+            for config in [&impostor, &foreign] {
+                let response = encrypted(config);
+                assert!(response.is_err(), "{route}: {}", response.unwrap());
             }
         }
         // The messages of a real node are read.
         for rpc in Rpc::ALL {
-            let mut connection = Connection::encrypted(receiver.port, &node).unwrap();
+            let mut connection = Connection::open_tls(receiver.port, &node).unwrap();
             let message = post(rpc.path(), "no message");
-            connection.exchange(&message).unwrap().expect(400);
+            connection.exchange(&message).unwrap().expect_status(400);
         }
     }
     for node in &cluster.nodes {
-        node.ask(&put("/v1/kv/a?acks=all&timeout=20s", "1").within(SOON)).expect(200);
+        node.send(&put("/v1/kv/a?acks=all&timeout=20s", "1").timeout(WAIT_TIMEOUT))
+            .expect_status(200);
     }
-    assert_eq!(cluster.reign(), before, "the messages have disturbed the cluster");
+    assert_eq!(cluster.agreed_leadership(), before, "the messages have disturbed the cluster");
 }
 
 #[test]
-fn a_name_that_a_web_page_can_give_a_node_is_refused() {
+fn an_unknown_host_is_refused_to_prevent_dns_rebinding() {
     let cluster = Cluster::start(1, &[]);
     let node = &cluster.nodes[0];
     let requests = |host: &str| {
@@ -390,9 +399,9 @@ fn a_name_that_a_web_page_can_give_a_node_is_refused() {
         [get("/v1/kv"), write].map(|request| request.header("Host", &host))
     };
     for request in requests("evil.example") {
-        assert_eq!(node.ask(&request).expect(421).code(), "unknown_host");
+        assert_eq!(node.send(&request).expect_status(421).code(), "unknown_host");
     }
     for request in ["localhost", "127.0.0.1"].into_iter().flat_map(requests) {
-        node.ask(&request).expect(200);
+        node.send(&request).expect_status(200);
     }
 }

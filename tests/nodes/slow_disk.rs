@@ -19,20 +19,20 @@ use tokio::sync::oneshot;
 
 use crate::support;
 use support::http::{self, get, put};
-use support::load::Load;
+use support::load::WriteLoad;
 use support::ports::Ports;
-use support::{SOON, eventually};
+use support::{WAIT_TIMEOUT, eventually};
 
 /// The limit of each node.
 const IN_FLIGHT_MAX_BYTES: u64 = 8 << 20;
 /// A disk with this delay completes nothing until it gets another delay.
 const HANGS: u64 = u64::MAX;
 /// Timers that are long enough to avoid elections on a busy machine.
-const CALM_MS: [u64; 2] = [3000, 6000];
+const SLOW_ELECTIONS_MS: [u64; 2] = [3000, 6000];
 
 /// The extra time for disk operations, in milliseconds.
 #[derive(Clone, Default)]
-struct Pace {
+struct DiskDelays {
     sync: Arc<AtomicU64>,
     /// The delay of each read from a snapshot that another node sent.
     decoding: Arc<AtomicU64>,
@@ -50,15 +50,15 @@ fn wait(delay_ms: &AtomicU64) {
 }
 
 /// The machine's disk, with extra delays.
-struct Slowed(Pace);
+struct SlowDisk(DiskDelays);
 
-struct SlowedFile {
+struct SlowFile {
     file: Arc<dyn DiskFile>,
-    pace: Pace,
-    has_come: bool,
+    delays: DiskDelays,
+    is_incoming_snapshot: bool,
 }
 
-impl Disk for Slowed {
+impl Disk for SlowDisk {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         SystemDisk.create_dir_all(dir)
     }
@@ -67,10 +67,11 @@ impl Disk for Slowed {
         SystemDisk.list(dir)
     }
 
-    fn open(&self, path: &Path, how: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let name = path.file_name().unwrap().to_str().unwrap();
-        let (file, has_come) = (SystemDisk.open(path, how)?, name.starts_with("incoming"));
-        Ok(Arc::new(SlowedFile { file, pace: self.0.clone(), has_come }))
+        let (file, is_incoming_snapshot) =
+            (SystemDisk.open(path, mode)?, name.starts_with("incoming"));
+        Ok(Arc::new(SlowFile { file, delays: self.0.clone(), is_incoming_snapshot }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -89,8 +90,8 @@ impl Disk for Slowed {
         SystemDisk.space(dir)
     }
 
-    fn about(&self, path: &Path) -> io::Result<FileMetadata> {
-        SystemDisk.about(path)
+    fn metadata(&self, path: &Path) -> io::Result<FileMetadata> {
+        SystemDisk.metadata(path)
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
@@ -98,10 +99,10 @@ impl Disk for Slowed {
     }
 }
 
-impl DiskFile for SlowedFile {
+impl DiskFile for SlowFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        if self.has_come {
-            wait(&self.pace.decoding);
+        if self.is_incoming_snapshot {
+            wait(&self.delays.decoding);
         }
         self.file.read_at(buffer, offset)
     }
@@ -111,7 +112,7 @@ impl DiskFile for SlowedFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        wait(&self.pace.sync);
+        wait(&self.delays.sync);
         self.file.sync_data()
     }
 
@@ -124,47 +125,49 @@ impl DiskFile for SlowedFile {
     }
 }
 
-struct Here {
+struct InProcessNode {
     config: Config,
     port: u16,
-    pace: Pace,
+    delays: DiskDelays,
     stop: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Here {
+impl InProcessNode {
     fn new(config: Config) -> Self {
-        let (port, pace) = (config.node.listen.port(), Pace::default());
-        let mut node = Self { config, port, pace, stop: None, thread: None };
+        let (port, delays) = (config.node.listen.port(), DiskDelays::default());
+        let mut node = Self { config, port, delays, stop: None, thread: None };
         node.start();
         node
     }
 
     fn start(&mut self) {
-        let (config, pace) = (self.config.clone(), self.pace.clone());
-        let os = Os { disk: Arc::new(Slowed(pace)), ..Os::system() };
+        let (config, delays) = (self.config.clone(), self.delays.clone());
+        let os = Os { disk: Arc::new(SlowDisk(delays)), ..Os::system() };
         let (stop, stopped) = oneshot::channel::<()>();
         let run = move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            let telemetry = Telemetry { metrics: Arc::new(Metrics::new()), traces: Traces::off() };
+            let telemetry =
+                Telemetry { metrics: Arc::new(Metrics::new()), traces: Traces::disabled() };
             let stopped = async { drop(stopped.await) };
             runtime.unwrap().block_on(node::run(config, os, telemetry, stopped)).unwrap();
         };
         (self.stop, self.thread) = (Some(stop), Some(std::thread::spawn(run)));
     }
 
-    fn end(&mut self) {
+    fn shut_down(&mut self) {
         self.stop.take().unwrap().send(()).unwrap();
         self.thread.take().unwrap().join().unwrap();
     }
 
-    fn slow_syncs_down(&self, by_ms: u64) {
-        self.pace.sync.store(by_ms, Ordering::SeqCst);
+    fn set_sync_delay(&self, delay_ms: u64) {
+        self.delays.sync.store(delay_ms, Ordering::SeqCst);
     }
 
     fn heartbeat(&self) -> Option<serde_json::Value> {
-        let answer = http::ask(self.port, &get("/heartbeat").within(SOON)).ok()?;
-        (answer.status == 200).then(|| answer.json())
+        let response =
+            http::send_request(self.port, &get("/heartbeat").timeout(WAIT_TIMEOUT)).ok()?;
+        (response.status == 200).then(|| response.json())
     }
 
     fn is_leader(&self) -> bool {
@@ -172,30 +175,30 @@ impl Here {
     }
 
     /// Returns a counter or gauge, summed over its labels.
-    fn sum(&self, name: &str) -> f64 {
-        let text = http::ask(self.port, &get("/metrics")).unwrap().text();
+    fn metric(&self, name: &str) -> f64 {
+        let text = http::send_request(self.port, &get("/metrics")).unwrap().text();
         let name = format!("bitacora_{name}");
-        let is_it =
+        let is_match =
             |line: &&str| line.strip_prefix(&name).is_some_and(|rest| rest.starts_with(['{', ' ']));
         let value = |line: &str| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap();
-        text.lines().filter(is_it).map(value).sum()
+        text.lines().filter(is_match).map(value).sum()
     }
 
     fn elections(&self) -> f64 {
-        self.sum("raft_elections_total")
+        self.metric("raft_elections_total")
     }
 }
 
-fn three(dir: &Path, ports: &Ports, timers: [u64; 2]) -> Vec<Here> {
-    three_with(dir, ports, timers, |_| {})
+fn start_three(dir: &Path, ports: &Ports, timers: [u64; 2]) -> Vec<InProcessNode> {
+    start_three_with(dir, ports, timers, |_| {})
 }
 
-fn three_with(
+fn start_three_with(
     dir: &Path,
     ports: &Ports,
     [min, max]: [u64; 2],
     change: impl Fn(&mut Config),
-) -> Vec<Here> {
+) -> Vec<InProcessNode> {
     let url = |n: usize| format!("http://127.0.0.1:{}", ports.at(n)).parse().unwrap();
     let name = |n: usize| format!("node{}", n + 1);
     let peers = (0..3).map(|n| Peer { name: name(n).parse().unwrap(), url: url(n) });
@@ -208,7 +211,7 @@ fn three_with(
             is_advertised: true,
             advertise_client: None,
             data_dir: dir.join(name(n)),
-            founding: Bootstrap::Static { members: peers.clone(), ask: Vec::new() },
+            bootstrap: Bootstrap::Static { members: peers.clone(), join_urls: Vec::new() },
             join_as: JoinAs::Voter,
         };
         let mut config = Config::new(node);
@@ -218,12 +221,12 @@ fn three_with(
         change(&mut config);
         config
     };
-    (0..3).map(|n| Here::new(config(n))).collect()
+    (0..3).map(|n| InProcessNode::new(config(n))).collect()
 }
 
-fn stop(mut nodes: Vec<Here>) {
+fn stop(mut nodes: Vec<InProcessNode>) {
     for node in &mut nodes {
-        node.slow_syncs_down(0);
+        node.set_sync_delay(0);
         node.stop.take().unwrap().send(()).unwrap();
     }
     for node in nodes {
@@ -232,217 +235,239 @@ fn stop(mut nodes: Vec<Here>) {
 }
 
 /// Waits until each follower has received several more heartbeats.
-fn heartbeats_go_on(followers: &[&Here]) {
+fn wait_for_heartbeats(followers: &[&InProcessNode]) {
     for follower in followers {
-        let heard = || follower.sum("leader_heartbeats_received_total");
-        let goal = heard() + 40.0;
-        eventually("heartbeats arrive", SOON, || (heard() >= goal).then_some(()));
+        let received = || follower.metric("leader_heartbeats_received_total");
+        let goal = received() + 40.0;
+        eventually("heartbeats arrive", WAIT_TIMEOUT, || (received() >= goal).then_some(()));
     }
 }
 
 #[test]
-fn a_disk_that_hangs_makes_no_node_look_silent_and_no_read_wait() {
-    let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::take());
-    let nodes = three(dir.path(), &ports, CALM_MS);
-    let leader = eventually("a node leads", SOON, || nodes.iter().position(Here::is_leader));
-    let leads = &nodes[leader];
-    http::ask(leads.port, &put("/v1/kv/k", "1")).unwrap().expect(200);
-    let elections = || nodes.iter().map(Here::elections).sum::<f64>();
+fn a_hung_disk_blocks_neither_heartbeats_nor_reads() {
+    let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
+    let nodes = start_three(dir.path(), &ports, SLOW_ELECTIONS_MS);
+    let leader = eventually("a node leads", WAIT_TIMEOUT, || {
+        nodes.iter().position(InProcessNode::is_leader)
+    });
+    let leader_node = &nodes[leader];
+    http::send_request(leader_node.port, &put("/v1/kv/k", "1")).unwrap().expect_status(200);
+    let elections = || nodes.iter().map(InProcessNode::elections).sum::<f64>();
     let before = elections();
-    nodes.iter().for_each(|node| node.slow_syncs_down(HANGS));
+    nodes.iter().for_each(|node| node.set_sync_delay(HANGS));
     let addresses: Vec<u16> = nodes.iter().map(|node| node.port).collect();
-    let load = Load::start("busy", &addresses, 8);
-    eventually("the disks are busy", SOON, || (leads.sum("proposals_pending") > 4.0).then_some(()));
+    let load = WriteLoad::start("busy", &addresses, 8);
+    eventually("the disks are busy", WAIT_TIMEOUT, || {
+        (leader_node.metric("proposals_pending") > 4.0).then_some(())
+    });
     // Each read needs responses from a majority, and all disks hang.
     for _ in 0..50 {
-        let read = get("/v1/kv/k?timeout=20s").within(SOON);
-        assert_eq!(http::ask(leads.port, &read).unwrap().expect(200).text(), "1");
+        let read = get("/v1/kv/k?timeout=20s").timeout(WAIT_TIMEOUT);
+        assert_eq!(
+            http::send_request(leader_node.port, &read).unwrap().expect_status(200).text(),
+            "1"
+        );
     }
-    let followers: Vec<_> = nodes.iter().filter(|node| node.port != leads.port).collect();
-    heartbeats_go_on(&followers);
-    assert!(leads.is_leader() && elections() == before, "an election started");
-    nodes.iter().for_each(|node| node.slow_syncs_down(0));
+    let followers: Vec<_> = nodes.iter().filter(|node| node.port != leader_node.port).collect();
+    wait_for_heartbeats(&followers);
+    assert!(leader_node.is_leader() && elections() == before, "an election started");
+    nodes.iter().for_each(|node| node.set_sync_delay(0));
     load.finish();
     stop(nodes);
 }
 
 #[test]
 fn leadership_leaves_a_slow_disk_once_and_a_follower_whose_disk_hangs_costs_no_election() {
-    let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::take());
-    let nodes = three(dir.path(), &ports, CALM_MS);
-    let slow = eventually("a node leads", SOON, || nodes.iter().position(Here::is_leader));
+    let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
+    let nodes = start_three(dir.path(), &ports, SLOW_ELECTIONS_MS);
+    let slow = eventually("a node leads", WAIT_TIMEOUT, || {
+        nodes.iter().position(InProcessNode::is_leader)
+    });
     let addresses: Vec<u16> = nodes.iter().map(|node| node.port).collect();
     // On a busy machine, a write may need more than the usual 2 s.
-    let load = Load::with_timeout("10s", "slow", &addresses, 8);
-    eventually("writes continue", SOON, || (load.acked() > 100).then_some(()));
+    let load = WriteLoad::with_timeout("10s", "slow", &addresses, 8);
+    eventually("writes continue", WAIT_TIMEOUT, || (load.acked() > 100).then_some(()));
     let term = nodes[slow].heartbeat().unwrap()["term"].as_u64().unwrap();
-    let began = Instant::now();
+    let started = Instant::now();
     // The followers must be clearly faster. On a busy machine, they are slow too.
-    let of_acks = |what| nodes[slow].sum(&format!("replication_ack_duration_seconds_{what}"));
-    let ack_ms = 1000.0 * of_acks("sum") / of_acks("count");
-    nodes[slow].slow_syncs_down(1050 + 8 * ack_ms as u64);
-    let next = eventually("another node leads", SOON, || {
-        (0..nodes.len()).find(|at| *at != slow && nodes[*at].sum("raft_is_leader") > 0.0)
+    let ack_metric = |what| nodes[slow].metric(&format!("replication_ack_duration_seconds_{what}"));
+    let ack_ms = 1000.0 * ack_metric("sum") / ack_metric("count");
+    nodes[slow].set_sync_delay(1050 + 8 * ack_ms as u64);
+    let next = eventually("another node leads", WAIT_TIMEOUT, || {
+        (0..nodes.len()).find(|at| *at != slow && nodes[*at].metric("raft_is_leader") > 0.0)
     });
-    eprintln!("leadership left the slow disk after {:.1?}", began.elapsed());
+    eprintln!("leadership left the slow disk after {:.1?}", started.elapsed());
     let after = nodes[next].heartbeat().unwrap()["term"].as_u64().unwrap();
     assert_eq!(after, term + 1, "a transfer takes exactly one term");
     // A node responds to its new leader only when its vote is on its disk.
-    nodes[slow].slow_syncs_down(0);
-    eventually("the old leader follows", SOON, || {
+    nodes[slow].set_sync_delay(0);
+    eventually("the old leader follows", WAIT_TIMEOUT, || {
         let leader = nodes[slow].heartbeat()?["leader"].clone();
         (leader == nodes[next].config.node.name.as_str()).then_some(())
     });
     // From here on no node starts an election.
-    let elections = || nodes.iter().map(Here::elections).sum::<f64>();
+    let elections = || nodes.iter().map(InProcessNode::elections).sum::<f64>();
     let (before, acked) = (elections(), load.acked());
-    nodes[slow].slow_syncs_down(HANGS);
-    heartbeats_go_on(&[&nodes[slow]]);
-    eventually("writes do not wait for that disk", SOON, || {
+    nodes[slow].set_sync_delay(HANGS);
+    wait_for_heartbeats(&[&nodes[slow]]);
+    eventually("writes do not wait for that disk", WAIT_TIMEOUT, || {
         (load.acked() > acked + 100).then_some(())
     });
     assert!(nodes[next].is_leader() && elections() == before, "an election started");
-    assert_eq!(load.why_refused(), std::collections::BTreeMap::new());
+    assert_eq!(load.refusal_reasons(), std::collections::BTreeMap::new());
     load.finish();
     stop(nodes);
 }
 
 #[test]
-fn a_leader_whose_disk_hangs_takes_in_no_more_bytes_than_may_be_in_flight() {
-    let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::take());
-    let nodes = three_with(dir.path(), &ports, CALM_MS, |config| {
+fn a_leader_with_a_hung_disk_enforces_the_in_flight_byte_limit() {
+    let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
+    let nodes = start_three_with(dir.path(), &ports, SLOW_ELECTIONS_MS, |config| {
         // The leader must not transfer leadership because of its disk.
-        config.timing.slow_disk = Duration::ZERO;
+        config.timing.slow_disk_threshold = Duration::ZERO;
     });
-    let leader = eventually("a node leads", SOON, || nodes.iter().position(Here::is_leader));
-    let leads = &nodes[leader];
-    http::ask(leads.port, &put("/v1/kv/k", "small")).unwrap().expect(200);
-    leads.slow_syncs_down(HANGS);
+    let leader = eventually("a node leads", WAIT_TIMEOUT, || {
+        nodes.iter().position(InProcessNode::is_leader)
+    });
+    let leader_node = &nodes[leader];
+    http::send_request(leader_node.port, &put("/v1/kv/k", "small")).unwrap().expect_status(200);
+    leader_node.set_sync_delay(HANGS);
     // The followers are a majority: each write is acknowledged. The leader holds all writes in
     // memory.
     let value = vec![b'v'; 512 << 10];
     let most = (IN_FLIGHT_MAX_BYTES as usize).div_ceil(value.len());
-    let write = || http::ask(leads.port, &put("/v1/kv/k", value.clone()).within(SOON)).unwrap();
-    let taken = (0..=most).take_while(|_| write().status == 200).count();
-    assert!((1..=most).contains(&taken), "{taken} of at most {most} writes were accepted");
+    let write = || {
+        http::send_request(leader_node.port, &put("/v1/kv/k", value.clone()).timeout(WAIT_TIMEOUT))
+            .unwrap()
+    };
+    let accepted = (0..=most).take_while(|_| write().status == 200).count();
+    assert!((1..=most).contains(&accepted), "{accepted} of at most {most} writes were accepted");
     let refused = write();
     assert_eq!((refused.status, refused.code().as_str()), (503, "overloaded"), "{refused}");
-    leads.slow_syncs_down(0);
-    eventually("writes are accepted again", SOON, || (write().status == 200).then_some(()));
+    leader_node.set_sync_delay(0);
+    eventually("writes are accepted again", WAIT_TIMEOUT, || (write().status == 200).then_some(()));
     stop(nodes);
 }
 
 #[test]
 fn a_follower_whose_own_disk_is_behind_still_forwards_writes() {
     const LIMIT: usize = 1 << 20;
-    let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::take());
-    let nodes = three_with(dir.path(), &ports, CALM_MS, |config| {
+    let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
+    let nodes = start_three_with(dir.path(), &ports, SLOW_ELECTIONS_MS, |config| {
         config.limits.proposals_max_bytes = LIMIT as u64;
     });
-    let leader = eventually("a node leads", SOON, || nodes.iter().position(Here::is_leader));
-    let (leads, follows) = (&nodes[leader], &nodes[(leader + 1) % 3]);
-    let write = |node: &Here, query: &str, bytes: usize| {
-        let request = put(format!("/v1/kv/k?timeout=30s{query}"), vec![b'v'; bytes]);
-        http::ask(node.port, &request.within(SOON)).unwrap()
-    };
-    write(leads, "&acks=all", 1).expect(200);
-    follows.slow_syncs_down(HANGS);
-    write(leads, "", LIMIT).expect(200);
-    eventually("the leader's own disk has it", SOON, || {
-        (write(leads, "", 1).status == 200).then_some(())
+    let leader = eventually("a node leads", WAIT_TIMEOUT, || {
+        nodes.iter().position(InProcessNode::is_leader)
     });
-    let answer = write(follows, "", 1);
-    follows.slow_syncs_down(0);
-    answer.expect(200);
+    let (leader_node, follower_node) = (&nodes[leader], &nodes[(leader + 1) % 3]);
+    let write = |node: &InProcessNode, query: &str, bytes: usize| {
+        let request = put(format!("/v1/kv/k?timeout=30s{query}"), vec![b'v'; bytes]);
+        http::send_request(node.port, &request.timeout(WAIT_TIMEOUT)).unwrap()
+    };
+    write(leader_node, "&acks=all", 1).expect_status(200);
+    follower_node.set_sync_delay(HANGS);
+    write(leader_node, "", LIMIT).expect_status(200);
+    eventually("the leader's own disk has it", WAIT_TIMEOUT, || {
+        (write(leader_node, "", 1).status == 200).then_some(())
+    });
+    let response = write(follower_node, "", 1);
+    follower_node.set_sync_delay(0);
+    response.expect_status(200);
     stop(nodes);
 }
 
 #[test]
-fn a_leader_whose_followers_disks_hang_takes_in_no_more_bytes_than_may_be_in_flight() {
-    let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::take());
-    let nodes = three(dir.path(), &ports, CALM_MS);
-    let leader = eventually("a node leads", SOON, || nodes.iter().position(Here::is_leader));
+fn a_leader_enforces_the_in_flight_byte_limit_when_follower_disks_hang() {
+    let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
+    let nodes = start_three(dir.path(), &ports, SLOW_ELECTIONS_MS);
+    let leader = eventually("a node leads", WAIT_TIMEOUT, || {
+        nodes.iter().position(InProcessNode::is_leader)
+    });
     let followers = || nodes.iter().enumerate().filter(|(at, _)| *at != leader);
     let port = nodes[leader].port;
-    http::ask(port, &put("/v1/kv/k", "small")).unwrap().expect(200);
-    followers().for_each(|(_, node)| node.slow_syncs_down(HANGS));
+    http::send_request(port, &put("/v1/kv/k", "small")).unwrap().expect_status(200);
+    followers().for_each(|(_, node)| node.set_sync_delay(HANGS));
     // The followers respond to heartbeats, so the leader stays. Each write has an unknown outcome.
     let value = vec![b'v'; 512 << 10];
     let most = (IN_FLIGHT_MAX_BYTES as usize).div_ceil(value.len());
     let write = |timeout: &str| {
         let request = put(format!("/v1/kv/k?timeout={timeout}"), value.clone());
-        http::ask(port, &request.within(SOON)).unwrap()
+        http::send_request(port, &request.timeout(WAIT_TIMEOUT)).unwrap()
     };
-    let mut taken = 0;
-    let refused = eventually("writes are refused", SOON, || {
-        let answer = write("100ms");
-        // On a busy machine, the timeout may expire before the leader has read or proposed the write.
-        taken += usize::from(answer.outcome() == "unknown");
-        (answer.status == 503).then_some(answer)
+    let mut accepted = 0;
+    let refused = eventually("writes are refused", WAIT_TIMEOUT, || {
+        let response = write("100ms");
+        // On a busy machine, the timeout may expire before the leader has read or proposed the
+        // write.
+        accepted += usize::from(response.outcome() == "unknown");
+        (response.status == 503).then_some(response)
     });
     assert_eq!(refused.code(), "overloaded", "{refused}");
-    assert!((1..=most).contains(&taken), "{taken} of at most {most} writes were accepted");
-    followers().for_each(|(_, node)| node.slow_syncs_down(0));
-    eventually("writes are accepted again", SOON, || (write("5s").status == 200).then_some(()));
+    assert!((1..=most).contains(&accepted), "{accepted} of at most {most} writes were accepted");
+    followers().for_each(|(_, node)| node.set_sync_delay(0));
+    eventually("writes are accepted again", WAIT_TIMEOUT, || {
+        (write("5s").status == 200).then_some(())
+    });
     stop(nodes);
 }
 
 #[test]
-fn a_follower_may_decode_a_snapshot_for_longer_than_any_answer_may_take() {
-    let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::take());
+fn decoding_a_snapshot_may_take_longer_than_the_rpc_timeout() {
+    let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
     // A response may take four times the upper election timeout, 2.4 s. On a busy machine, such
     // short timers would lead to elections. So only the first node votes, and the others follow it.
-    let mut nodes = three_with(dir.path(), &ports, [400, 600], |config| {
+    let mut nodes = start_three_with(dir.path(), &ports, [400, 600], |config| {
         (config.log.snapshot_entries, config.log.keep_entries) = (20, 0);
-        let Bootstrap::Static { members, .. } = &mut config.node.founding else { unreachable!() };
+        let Bootstrap::Static { members, .. } = &mut config.node.bootstrap else { unreachable!() };
         members.truncate(1);
         let voter = members[0].clone();
         if config.node.name != voter.name {
-            config.node.founding = Bootstrap::Join(vec![voter.url]);
+            config.node.bootstrap = Bootstrap::Join(vec![voter.url]);
             config.node.join_as = JoinAs::Learner;
         }
     });
-    let (leader, away) = (0, 1);
-    let (served, follower) = (nodes[leader].port, nodes[away].port);
+    let (leader, lagging) = (0, 1);
+    let (served, follower) = (nodes[leader].port, nodes[lagging].port);
     let write = |key: u64| {
-        let one = put(format!("/v1/kv/{key}?timeout=20s"), "v").within(SOON);
-        http::ask(served, &one).unwrap().expect(200);
+        let one = put(format!("/v1/kv/{key}?timeout=20s"), "v").timeout(WAIT_TIMEOUT);
+        http::send_request(served, &one).unwrap().expect_status(200);
     };
     let has = |key: u64| {
         let read = get(format!("/v1/kv/{key}?consistency=stale"));
-        (http::ask(follower, &read).ok()?.status == 200).then_some(())
+        (http::send_request(follower, &read).ok()?.status == 200).then_some(())
     };
-    eventually("the first node leads", SOON, || nodes[leader].is_leader().then_some(()));
+    eventually("the first node leads", WAIT_TIMEOUT, || nodes[leader].is_leader().then_some(()));
     write(0);
-    eventually("the other one follows", SOON, || has(0));
-    nodes[away].end();
+    eventually("the other one follows", WAIT_TIMEOUT, || has(0));
+    nodes[lagging].shut_down();
     let last = nodes[leader].heartbeat().unwrap()["commit_index"].as_f64().unwrap();
     // Write until the log begins after the next entry that the stopped node needs.
     let mut written = 0;
-    eventually("a snapshot covers what it lacks", SOON, || {
+    eventually("a snapshot covers what it lacks", WAIT_TIMEOUT, || {
         written += 1;
         write(written);
-        (nodes[leader].sum("raft_first_log_index") > last + 1.0).then_some(())
+        (nodes[leader].metric("raft_first_log_index") > last + 1.0).then_some(())
     });
-    nodes[away].pace.decoding.store(HANGS, Ordering::SeqCst);
-    nodes[away].start();
-    let name = nodes[away].config.node.name.to_string();
-    let (mut leader_tells, mut it_tells) = (false, false);
-    eventually("both report the decoding", SOON, || {
-        let ask = |target| http::ask(served, &get(target)).unwrap().json();
-        let view = ask("/v1/cluster");
+    nodes[lagging].delays.decoding.store(HANGS, Ordering::SeqCst);
+    nodes[lagging].start();
+    let name = nodes[lagging].config.node.name.to_string();
+    let (mut leader_reports, mut follower_reports) = (false, false);
+    eventually("both report the decoding", WAIT_TIMEOUT, || {
+        let get_json = |target| http::send_request(served, &get(target)).unwrap().json();
+        let view = get_json("/v1/cluster");
         let mut members = view["members"].as_array()?.iter();
         let snapshot = &members.find(|member| member["name"] == name)?["snapshot"];
-        leader_tells |= !snapshot.is_null() && snapshot["received_bytes"] == snapshot["size_bytes"];
-        let found = ask("/v1/cluster/doctor");
-        it_tells |= found["findings"].as_array()?.iter().any(|one| {
+        leader_reports |=
+            !snapshot.is_null() && snapshot["received_bytes"] == snapshot["size_bytes"];
+        let found = get_json("/v1/cluster/doctor");
+        follower_reports |= found["findings"].as_array()?.iter().any(|one| {
             let what = one["what"].as_str().unwrap();
             one["node"] == name && one["code"] == "snapshot" && what.contains("decoded")
         });
-        (leader_tells && it_tells).then_some(())
+        (leader_reports && follower_reports).then_some(())
     });
     // The node reads twice: the content, and the end of the file.
-    nodes[away].pace.decoding.store(3_000, Ordering::SeqCst);
-    eventually("the snapshot is installed", SOON, || has(written));
+    nodes[lagging].delays.decoding.store(3_000, Ordering::SeqCst);
+    eventually("the snapshot is installed", WAIT_TIMEOUT, || has(written));
     stop(nodes);
 }

@@ -8,28 +8,28 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use serde_json::{Value as Json, json};
-use support::cluster::{BRISK, Cluster, Node};
+use support::cluster::{Cluster, FAST_ELECTIONS, Node};
 use support::http::{Connection, get, post, put};
-use support::{SOON, eventually, throughout};
+use support::{WAIT_TIMEOUT, consistently, eventually};
 
 /// An open stream: the client sends lines and reads responses.
-struct Stream {
+struct WriteStream {
     connection: Connection,
     unread: Vec<u8>,
     /// The response ended normally.
-    is_over: bool,
+    is_finished: bool,
 }
 
-impl Stream {
+impl WriteStream {
     fn open(node: &Node, query: &str) -> Self {
         let mut connection = Connection::open(node.port).unwrap();
         let head = format!(
             "POST /v1/stream{query} HTTP/1.1\r\nHost: test\r\nTransfer-Encoding: chunked\r\n\r\n"
         );
         connection.send(head.as_bytes()).unwrap();
-        let head = connection.read_head().unwrap().expect(200);
+        let head = connection.read_head().unwrap().expect_status(200);
         assert_eq!(head.header("content-type"), Some("application/x-ndjson"), "{head}");
-        Self { connection, unread: Vec::new(), is_over: false }
+        Self { connection, unread: Vec::new(), is_finished: false }
     }
 
     /// Returns an error if the node has closed the connection.
@@ -43,18 +43,18 @@ impl Stream {
     }
 
     /// Returns the next response, or `None` at the end, normal or not.
-    fn answer(&mut self) -> Option<Json> {
+    fn next_response(&mut self) -> Option<Json> {
         loop {
             if let Some(end) = self.unread.iter().position(|byte| *byte == b'\n') {
                 let rest = self.unread.split_off(end + 1);
                 let line = std::mem::replace(&mut self.unread, rest);
                 return Some(serde_json::from_slice(&line).unwrap());
             }
-            self.connection.patience(SOON);
-            match self.connection.chunk() {
+            self.connection.set_timeout(WAIT_TIMEOUT);
+            match self.connection.read_chunk() {
                 Ok(Some(chunk)) => self.unread.extend(chunk),
                 Ok(None) => {
-                    self.is_over = true;
+                    self.is_finished = true;
                     return None;
                 }
                 Err(error) if error.kind() == std::io::ErrorKind::TimedOut => panic!("no response"),
@@ -69,43 +69,40 @@ fn line(key: &str, value: &str) -> String {
 }
 
 #[test]
-fn a_batch_does_all_or_nothing_whichever_node_is_asked() {
-    let cluster = Cluster::three();
+fn a_batch_is_atomic_on_every_node() {
+    let cluster = Cluster::start_three();
     let leader = cluster.leader();
     for (number, node) in cluster.nodes.iter().enumerate() {
         let (a, b, c) = (format!("a{number}"), format!("b{number}"), format!("c{number}"));
-        node.ask(&put(format!("/v1/kv/{b}"), "old")).expect(200);
+        node.send(&put(format!("/v1/kv/{b}"), "old")).expect_status(200);
         let batch = json!([
             {"key": a, "value": "1", "if_none_match": "*"},
             {"op": "delete", "key": b, "if_match": "*"},
             {"key": c, "value_base64": "/w=="},
         ]);
-        let done = node.ask(&post("/v1/batch", batch.to_string())).expect(200);
-        assert_eq!(done.member("acks").as_array().map(Vec::len), Some(3), "{done}");
-        let index = done.member("index").as_u64();
-        assert_eq!(done.number("bitacora-index"), index);
+        let done = node.send(&post("/v1/batch", batch.to_string())).expect_status(200);
+        assert_eq!(done.field("acks").as_array().map(Vec::len), Some(3), "{done}");
+        let index = done.field("index").as_u64();
+        assert_eq!(done.header_u64("bitacora-index"), index);
 
         // The second time, the condition of the first operation fails. The last operation is not
         // applied either.
         let again = batch.to_string().replace("/w==", "AAAA");
-        let refused = node.ask(&post("/v1/batch", again)).expect(412);
+        let refused = node.send(&post("/v1/batch", again)).expect_status(412);
         assert_eq!((refused.code(), refused.outcome()), pair("precondition_failed", "not_applied"));
+        assert_eq!((refused.field("operation"), refused.field("actual")), (json!(1), json!(index)));
+        assert_eq!(node.send(&get(format!("/v1/kv/{a}"))).expect_status(200).text(), "1");
+        node.send(&get(format!("/v1/kv/{b}"))).expect_status(404);
+        let last = node.send(&get(format!("/v1/kv/{c}"))).expect_status(200);
         assert_eq!(
-            (refused.member("operation"), refused.member("actual")),
-            (json!(1), json!(index))
-        );
-        assert_eq!(node.ask(&get(format!("/v1/kv/{a}"))).expect(200).text(), "1");
-        node.ask(&get(format!("/v1/kv/{b}"))).expect(404);
-        let last = node.ask(&get(format!("/v1/kv/{c}"))).expect(200);
-        assert_eq!(
-            (last.body.as_slice(), last.number("bitacora-index") > index),
+            (last.body.as_slice(), last.header_u64("bitacora-index") > index),
             (&b"\xff"[..], true)
         );
 
-        let log = cluster.nodes[leader].whole_log(index.unwrap());
+        let log = cluster.nodes[leader].read_log(index.unwrap());
         assert_eq!(
             (&log[0]["kind"], &log[0]["operations"]),
-            (&json!("batch"), &spelled_out(&batch))
+            (&json!("batch"), &with_explicit_ops(&batch))
         );
     }
 }
@@ -115,7 +112,7 @@ fn pair(code: &str, outcome: &str) -> (String, String) {
 }
 
 /// Adds `"op":"put"` where the client omitted it, as the log does.
-fn spelled_out(batch: &Json) -> Json {
+fn with_explicit_ops(batch: &Json) -> Json {
     let mut batch = batch.clone();
     for operation in batch.as_array_mut().unwrap() {
         operation.as_object_mut().unwrap().entry("op").or_insert(json!("put"));
@@ -124,18 +121,21 @@ fn spelled_out(batch: &Json) -> Json {
 }
 
 #[test]
-fn a_stream_answers_each_line_while_the_next_ones_are_not_written_yet() {
-    let cluster = Cluster::three();
+fn a_stream_responds_to_each_line_before_the_next_is_sent() {
+    let cluster = Cluster::start_three();
     for (number, node) in cluster.nodes.iter().enumerate() {
-        let mut stream = Stream::open(node, "?first_line=10");
+        let mut stream = WriteStream::open(node, "?first_line=10");
         let key = format!("k{number}");
         let mut last = 0;
         for round in 10..14 {
             stream.send(&line(&key, &round.to_string())).unwrap();
-            let answer = stream.answer().unwrap();
-            assert_eq!(answer["line"], round, "{answer}");
-            assert!(answer["index"].as_u64() > Some(last) && answer["term"].is_u64(), "{answer}");
-            last = answer["index"].as_u64().unwrap();
+            let response = stream.next_response().unwrap();
+            assert_eq!(response["line"], round, "{response}");
+            assert!(
+                response["index"].as_u64() > Some(last) && response["term"].is_u64(),
+                "{response}"
+            );
+            last = response["index"].as_u64().unwrap();
         }
         // An invalid line affects no other line. The last line needs no line end.
         let absent = json!({"key": key, "value": "no", "if_none_match": "*"});
@@ -144,38 +144,38 @@ fn a_stream_answers_each_line_while_the_next_ones_are_not_written_yet() {
             .send(&format!("{{\"op\":\"delete\",\"key\":\"{key}\",\"if_match\":{last}}}"))
             .unwrap();
         stream.finish();
-        let answers: Vec<Json> = std::iter::from_fn(|| stream.answer()).collect();
-        let said = |answer: &Json| (answer["line"].clone(), answer["error"].clone());
+        let responses: Vec<Json> = std::iter::from_fn(|| stream.next_response()).collect();
+        let summary = |response: &Json| (response["line"].clone(), response["error"].clone());
         let expected = [
             (json!(14), json!("precondition_failed")),
             (json!(16), json!("bad_json")),
             (json!(17), Json::Null),
         ];
-        assert_eq!(answers.iter().map(said).collect::<Vec<_>>(), expected);
-        assert_eq!(answers[0]["actual"], last);
-        assert!(answers[..2].iter().all(|answer| answer["outcome"] == "not_applied"));
-        assert!(stream.is_over, "the stream ends cleanly");
-        node.ask(&get(format!("/v1/kv/{key}"))).expect(404);
+        assert_eq!(responses.iter().map(summary).collect::<Vec<_>>(), expected);
+        assert_eq!(responses[0]["actual"], last);
+        assert!(responses[..2].iter().all(|response| response["outcome"] == "not_applied"));
+        assert!(stream.is_finished, "the stream ends cleanly");
+        node.send(&get(format!("/v1/kv/{key}"))).expect_status(404);
     }
 }
 
 #[test]
-fn many_lines_are_done_in_their_order_each_as_an_entry_of_its_own() {
-    let cluster = Cluster::three();
+fn lines_are_applied_in_order_as_separate_entries() {
+    let cluster = Cluster::start_three();
     let node = &cluster.nodes[cluster.followers()[0]];
     let lines: String = (0..20_000)
         .map(|number| line(&format!("k{}", number % 100), &number.to_string()))
         .collect();
-    let body = post("/v1/stream", lines).within(SOON);
-    let answers = node.ask(&body).expect(200).text();
-    let answers: Vec<Json> =
-        answers.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    assert_eq!(answers.len(), 20_000);
+    let body = post("/v1/stream", lines).timeout(WAIT_TIMEOUT);
+    let responses = node.send(&body).expect_status(200).text();
+    let responses: Vec<Json> =
+        responses.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    assert_eq!(responses.len(), 20_000);
     let indexes: Vec<u64> =
-        answers.iter().map(|answer| answer["index"].as_u64().unwrap()).collect();
+        responses.iter().map(|response| response["index"].as_u64().unwrap()).collect();
     assert!(indexes.is_sorted_by(|one, next| one < next));
-    assert!(answers.iter().zip(1_u64..).all(|(answer, number)| answer["line"] == number));
-    let log = node.whole_log(indexes[0]);
+    assert!(responses.iter().zip(1_u64..).all(|(response, number)| response["line"] == number));
+    let log = node.read_log(indexes[0]);
     let at: BTreeMap<u64, &Json> =
         log.iter().map(|entry| (entry["index"].as_u64().unwrap(), entry)).collect();
     for (number, index) in indexes.iter().enumerate() {
@@ -184,9 +184,9 @@ fn many_lines_are_done_in_their_order_each_as_an_entry_of_its_own() {
 }
 
 #[test]
-fn a_stream_that_sends_all_it_can_keeps_no_other_write_out_and_is_not_kept_out_by_them() {
+fn a_saturating_stream_and_other_writes_do_not_starve_each_other() {
     const LINES: usize = 40_000;
-    let cluster = Cluster::three();
+    let cluster = Cluster::start_three();
     let node = &cluster.nodes[cluster.leader()];
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -198,7 +198,7 @@ fn a_stream_that_sends_all_it_can_keeps_no_other_write_out_and_is_not_kept_out_b
                     let mut written = 0;
                     while !done.load(Ordering::Relaxed) {
                         let write = put(format!("/v1/kv/w{writer}"), "x");
-                        connection.exchange(&write).unwrap().expect(200);
+                        connection.exchange(&write).unwrap().expect_status(200);
                         written += 1;
                     }
                     written
@@ -207,11 +207,14 @@ fn a_stream_that_sends_all_it_can_keeps_no_other_write_out_and_is_not_kept_out_b
             .collect();
         // Short lines: as many as may be in flight arrive at once.
         let lines = "{\"key\":\"k\",\"value\":\"\"}\n".repeat(LINES);
-        let answers = node.try_ask(&post("/v1/stream", lines).within(SOON * 4));
+        let responses = node.try_send(&post("/v1/stream", lines).timeout(WAIT_TIMEOUT * 4));
         // Also if that has failed: the writers would never end.
         done.store(true, Ordering::Relaxed);
-        let answers = answers.unwrap().expect(200).text();
-        assert_eq!(answers.lines().filter(|answer| answer.contains("\"index\"")).count(), LINES);
+        let responses = responses.unwrap().expect_status(200).text();
+        assert_eq!(
+            responses.lines().filter(|response| response.contains("\"index\"")).count(),
+            LINES
+        );
         for writer in writers {
             assert!(writer.join().unwrap() > 0);
         }
@@ -219,47 +222,49 @@ fn a_stream_that_sends_all_it_can_keeps_no_other_write_out_and_is_not_kept_out_b
 }
 
 #[test]
-fn a_leader_that_hangs_takes_the_lines_of_a_few_streams_with_it_and_the_others_go_on() {
+fn a_hung_leader_leaves_only_a_few_streams_with_unknown_outcomes() {
     const STREAMS: usize = 16;
     const AT_THE_LEADER: usize = 4;
-    let mut cluster = Cluster::start(3, &[&["--connections-max", "64"], &BRISK[..]].concat());
+    let mut cluster =
+        Cluster::start(3, &[&["--connections-max", "64"], &FAST_ELECTIONS[..]].concat());
     let leader = cluster.leader();
     // One follower becomes the leader, the other forwards to it.
     let followers = cluster.followers();
-    let mut streams: Vec<Vec<Stream>> = followers
+    let mut streams: Vec<Vec<WriteStream>> = followers
         .iter()
         .map(|node| {
-            let open = |_| Stream::open(&cluster.nodes[*node], "?timeout=10s");
+            let open = |_| WriteStream::open(&cluster.nodes[*node], "?timeout=10s");
             (0..STREAMS).map(open).collect()
         })
         .collect();
     for stream in streams.iter_mut().flatten() {
         stream.send(&line("before", "x")).unwrap();
-        assert!(stream.answer().unwrap()["index"].is_u64());
+        assert!(stream.next_response().unwrap()["index"].is_u64());
     }
     cluster.nodes[leader].pause();
     for stream in streams.iter_mut().flatten() {
         stream.send(&line("after", "x")).unwrap();
     }
-    for of_node in &mut streams {
-        let answers: Vec<Json> = of_node.iter_mut().map(|it| it.answer().unwrap()).collect();
-        let unknown = answers.iter().filter(|answer| answer["outcome"] == "unknown").count();
-        let done = answers.iter().filter(|answer| answer["index"].is_u64()).count();
-        assert!(unknown <= AT_THE_LEADER, "{answers:?}");
-        assert_eq!(done + unknown, STREAMS, "{answers:?}");
+    for node_streams in &mut streams {
+        let responses: Vec<Json> =
+            node_streams.iter_mut().map(|it| it.next_response().unwrap()).collect();
+        let unknown = responses.iter().filter(|response| response["outcome"] == "unknown").count();
+        let done = responses.iter().filter(|response| response["index"].is_u64()).count();
+        assert!(unknown <= AT_THE_LEADER, "{responses:?}");
+        assert_eq!(done + unknown, STREAMS, "{responses:?}");
     }
     cluster.nodes[leader].resume();
 }
 
 #[test]
-fn a_leader_that_dies_leaves_no_doubt_which_lines_of_a_stream_are_done() {
-    let mut cluster = Cluster::three();
+fn stream_responses_are_accurate_across_a_leader_crash() {
+    let mut cluster = Cluster::start_three();
     let leader = cluster.leader();
     let follower = cluster.followers()[0];
     // The leader's own connection breaks. A follower ends its response normally.
-    for asked in [follower, leader] {
-        let mut stream = Stream::open(&cluster.nodes[asked], "?timeout=20s");
-        let name = |number: u64| format!("{asked}-{number}");
+    for target in [follower, leader] {
+        let mut stream = WriteStream::open(&cluster.nodes[target], "?timeout=20s");
+        let name = |number: u64| format!("{target}-{number}");
         let mut sent = 0_u64;
         let mut done = Vec::new();
         let mut unknown = Vec::new();
@@ -272,15 +277,16 @@ fn a_leader_that_dies_leaves_no_doubt_which_lines_of_a_stream_are_done() {
             if sent == 500 {
                 cluster.nodes[leader].kill();
             }
-            let answers: Vec<Json> = std::iter::from_fn(|| stream.answer()).take(50).collect();
-            let is_end = answers.len() < 50;
-            for answer in answers {
-                let number = answer["line"].as_u64().unwrap() - 1;
-                assert_eq!(number, (done.len() + unknown.len()) as u64, "{answer}");
-                match answer["outcome"].as_str() {
-                    None => done.push((number, answer["index"].as_u64().unwrap())),
+            let responses: Vec<Json> =
+                std::iter::from_fn(|| stream.next_response()).take(50).collect();
+            let is_end = responses.len() < 50;
+            for response in responses {
+                let number = response["line"].as_u64().unwrap() - 1;
+                assert_eq!(number, (done.len() + unknown.len()) as u64, "{response}");
+                match response["outcome"].as_str() {
+                    None => done.push((number, response["index"].as_u64().unwrap())),
                     Some("unknown") => unknown.push(number),
-                    Some(_) => panic!("a new leader was there in time: {answer}"),
+                    Some(_) => panic!("a new leader was there in time: {response}"),
                 }
             }
             if is_end || sent >= 1_000 {
@@ -289,86 +295,89 @@ fn a_leader_that_dies_leaves_no_doubt_which_lines_of_a_stream_are_done() {
         }
         assert!(done.len() >= 400, "{} of {sent}", done.len());
         let survivor = &cluster.nodes[follower];
-        let find = |number| survivor.ask(&get(format!("/v1/kv/{}?timeout=20s", name(number))));
+        let find = |number| survivor.send(&get(format!("/v1/kv/{}?timeout=20s", name(number))));
         for (number, index) in &done {
-            let read = find(*number).expect(200);
+            let read = find(*number).expect_status(200);
             assert_eq!(read.header("etag"), Some(&*format!("\"{index}\"")), "{read}");
         }
-        if stream.is_over {
+        if stream.is_finished {
             for number in (done.len() + unknown.len()) as u64..sent {
-                find(number).expect(404);
+                find(number).expect_status(404);
             }
         }
         assert!(
-            asked == leader || stream.is_over || sent >= 1_000,
+            target == leader || stream.is_finished || sent >= 1_000,
             "a follower ends the stream cleanly"
         );
         cluster.nodes[leader].start();
         cluster.wait_until_ready();
         if cluster.leader() != leader {
             let to = json!({"to": cluster.nodes[leader].name}).to_string();
-            eventually("the first leader leads again", SOON, || {
-                let asked = cluster.nodes[follower].ask(&post("/v1/cluster/transfer", to.clone()));
-                (asked.status == 200 && cluster.find_leader() == Some(leader)).then_some(())
+            eventually("the first leader leads again", WAIT_TIMEOUT, || {
+                let target =
+                    cluster.nodes[follower].send(&post("/v1/cluster/transfer", to.clone()));
+                (target.status == 200 && cluster.find_leader() == Some(leader)).then_some(())
             });
         }
     }
 }
 
 #[test]
-fn a_node_that_is_asked_to_stop_says_which_lines_it_takes_no_more() {
-    let mut cluster = Cluster::three();
+fn shutdown_reports_the_first_line_that_was_not_applied() {
+    let mut cluster = Cluster::start_three();
     let leader = cluster.leader();
-    let mut stream = Stream::open(&cluster.nodes[leader], "");
-    let (tell, told) = std::sync::mpsc::channel();
+    let mut stream = WriteStream::open(&cluster.nodes[leader], "");
+    let (progress_tx, progress_rx) = std::sync::mpsc::channel();
     let client = std::thread::spawn(move || {
-        let mut answers = Vec::new();
-        while !stream.is_over {
+        let mut responses = Vec::new();
+        while !stream.is_finished {
             // An error means that the node has closed the connection. Its responses can still be
             // read.
             let _ = stream.send(&line("busy", "x").repeat(50));
-            let some = std::iter::from_fn(|| stream.answer()).take(50);
-            answers.extend(some);
-            let _ = tell.send(());
+            let some = std::iter::from_fn(|| stream.next_response()).take(50);
+            responses.extend(some);
+            let _ = progress_tx.send(());
         }
-        answers
+        responses
     });
-    (0..20).for_each(|_| told.recv().unwrap());
+    (0..20).for_each(|_| progress_rx.recv().unwrap());
     assert_eq!(cluster.nodes[leader].stop(), 0);
-    let answers = client.join().unwrap();
-    let (last, done) = answers.split_last().unwrap();
+    let responses = client.join().unwrap();
+    let (last, done) = responses.split_last().unwrap();
     assert_eq!(
         (&last["error"], &last["outcome"]),
         (&json!("shutting_down"), &json!("not_applied"))
     );
     assert_eq!(last["line"], done.len() + 1);
-    assert!(done.len() >= 1000 && done.iter().all(|answer| answer["index"].is_u64()));
+    assert!(done.len() >= 1000 && done.iter().all(|response| response["index"].is_u64()));
 }
 
 #[test]
-fn numbers_of_lines_have_an_end_and_nodes_survive_it() {
-    let cluster = Cluster::three();
+fn line_numbers_saturate_instead_of_overflowing() {
+    let cluster = Cluster::start_three();
     for node in &cluster.nodes {
         let path = format!("/v1/stream?first_line={}", u64::MAX);
-        let answers = node.ask(&post(path, line("a", "1") + &line("b", "2"))).expect(200).text();
+        let responses =
+            node.send(&post(path, line("a", "1") + &line("b", "2"))).expect_status(200).text();
         assert_eq!(
-            answers.matches(&format!("{{\"line\":{},\"index\":", u64::MAX)).count(),
+            responses.matches(&format!("{{\"line\":{},\"index\":", u64::MAX)).count(),
             2,
-            "{answers}"
+            "{responses}"
         );
     }
 }
 
 #[test]
-fn half_a_line_is_no_line() {
-    let cluster = Cluster::three();
+fn a_truncated_line_is_not_applied() {
+    let cluster = Cluster::start_three();
     let node = &cluster.nodes[cluster.leader()];
-    let mut stream = Stream::open(node, "");
+    let mut stream = WriteStream::open(node, "");
     stream.send(&line("whole", "1")).unwrap();
     stream.send(r#"{"key":"half","value":"1"}"#).unwrap();
-    assert_eq!(stream.answer().unwrap()["line"], 1);
+    assert_eq!(stream.next_response().unwrap()["line"], 1);
     drop(stream);
-    throughout("half a line does nothing", Duration::from_millis(300), || {
-        node.ask(&get("/v1/kv/whole")).status == 200 && node.ask(&get("/v1/kv/half")).status == 404
+    consistently("half a line does nothing", Duration::from_millis(300), || {
+        node.send(&get("/v1/kv/whole")).status == 200
+            && node.send(&get("/v1/kv/half")).status == 404
     });
 }

@@ -6,17 +6,17 @@ use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
-use support::cluster::{CALM, Cluster};
+use support::cluster::{Cluster, SLOW_ELECTIONS};
 use support::collector::{Collector, Span};
 use support::http::{get, post, put};
-use support::{SOON, eventually};
+use support::{WAIT_TIMEOUT, eventually};
 
-const CLIENT: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
-const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
+const TRACEPARENT: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
+const TRACE_ID: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 
 /// Starts three nodes that send their spans to `endpoint`.
-fn traced(endpoint: &str, more: &[(&str, &str)]) -> Cluster {
-    let mut cluster = Cluster::planned(3, &CALM);
+fn start_traced(endpoint: &str, more: &[(&str, &str)]) -> Cluster {
+    let mut cluster = Cluster::unstarted(3, &SLOW_ELECTIONS);
     cluster.set_environment(&[
         ("OTEL_EXPORTER_OTLP_ENDPOINT", endpoint),
         ("OTEL_BSP_SCHEDULE_DELAY", "20"),
@@ -33,7 +33,7 @@ fn named<'a>(spans: &'a [Span], name: &str) -> Vec<&'a Span> {
     spans.iter().filter(|span| span.name == name).collect()
 }
 
-fn only<'a>(spans: &'a [Span], what: &str, is: impl Fn(&Span) -> bool) -> &'a Span {
+fn find_one<'a>(spans: &'a [Span], what: &str, is: impl Fn(&Span) -> bool) -> &'a Span {
     let found: Vec<_> = spans.iter().filter(|span| is(span)).collect();
     assert_eq!(found.len(), 1, "{what} in {spans:#?}");
     found[0]
@@ -42,54 +42,57 @@ fn only<'a>(spans: &'a [Span], what: &str, is: impl Fn(&Span) -> bool) -> &'a Sp
 #[test]
 fn one_write_is_one_tree_from_the_client_over_the_leader_to_every_followers_disk() {
     let collector = Collector::start();
-    let cluster = traced(&collector.url(), &[("OTEL_SERVICE_NAME", "logbook")]);
+    let cluster = start_traced(&collector.url(), &[("OTEL_SERVICE_NAME", "logbook")]);
     let leader = cluster.leader();
     let followers = cluster.followers();
-    let door = &cluster.nodes[followers[0]];
+    let gateway = &cluster.nodes[followers[0]];
     // Two followers are a majority too. Only `acks=all` ensures that the leader also has the entry
     // on disk.
-    let write = put("/v1/kv/k?acks=all", "v").header("traceparent", CLIENT);
-    let receipt = door.ask(&write).expect(200);
-    assert_eq!(receipt.member("trace_id"), TRACE);
-    assert_eq!(receipt.header("trace-id"), Some(TRACE));
+    let write = put("/v1/kv/k?acks=all", "v").header("traceparent", TRACEPARENT);
+    let receipt = gateway.send(&write).expect_status(200);
+    assert_eq!(receipt.field("trace_id"), TRACE_ID);
+    assert_eq!(receipt.header("trace-id"), Some(TRACE_ID));
 
-    let is_whole = |spans: &[Span]| {
+    let is_complete = |spans: &[Span]| {
         named(spans, "wal.fsync").len() == 3
             && named(spans, "PUT /v1/kv/{key}").len() == 2
             // For each follower, one span of the leader and one of the follower.
             && named(spans, "POST /replicate").len() == 4
             && named(spans, "raft.apply").len() == 3
     };
-    let spans = collector.trace(TRACE, is_whole);
+    let spans = collector.wait_for_trace(TRACE_ID, is_complete);
     assert!(spans.iter().all(|span| span.service == "logbook" && !span.is_error), "{spans:#?}");
 
     // The request goes from the client to a follower, then to the leader.
-    let (asked, leads) = (&door.name, &cluster.nodes[leader].name);
-    let entry = only(&spans, "the request", |s| s.parent == "00f067aa0ba902b7");
-    assert_eq!((&entry.node, entry.kind), (asked, SpanKind::Server));
-    let forward = only(&spans, "the way to the leader", |s| s.parent == entry.id);
+    let (gateway_name, leader_name) = (&gateway.name, &cluster.nodes[leader].name);
+    let entry = find_one(&spans, "the request", |s| s.parent == "00f067aa0ba902b7");
+    assert_eq!((&entry.node, entry.kind), (gateway_name, SpanKind::Server));
+    let forward = find_one(&spans, "the way to the leader", |s| s.parent == entry.id);
     assert_eq!((forward.name.as_str(), forward.kind), ("forward", SpanKind::Client));
-    let served = only(&spans, "the leader's request", |s| s.parent == forward.id);
-    assert_eq!((&served.node, served.kind), (leads, SpanKind::Server));
-    let write = only(&spans, "the write", |s| s.parent == served.id);
+    let served = find_one(&spans, "the leader's request", |s| s.parent == forward.id);
+    assert_eq!((&served.node, served.kind), (leader_name, SpanKind::Server));
+    let write = find_one(&spans, "the write", |s| s.parent == served.id);
     assert_eq!(write.name, "kv.write");
-    let index = receipt.member("index").to_string();
+    let index = receipt.field("index").to_string();
     assert_eq!(write.attributes["bitacora.raft.index"], index);
-    assert!(write.events.contains(&format!("durable on {leads}")), "{write:?}");
+    assert!(write.events.contains(&format!("durable on {leader_name}")), "{write:?}");
 
     // The leader's log.
     let append = |parent: &str| {
-        only(&spans, "a batch", |s| s.parent == parent && s.name == "raft.append").clone()
+        find_one(&spans, "a batch", |s| s.parent == parent && s.name == "raft.append").clone()
     };
     let batch = append(&write.id);
     let disk = |batch: &Span| {
-        let fsync = only(&spans, "a sync", |s| s.parent == batch.id && s.name == "wal.fsync");
-        only(&spans, "an append", |s| s.parent == batch.id && s.name == "wal.append");
-        assert!(fsync.began >= batch.began && fsync.ended <= batch.ended, "{fsync:?} {batch:?}");
+        let fsync = find_one(&spans, "a sync", |s| s.parent == batch.id && s.name == "wal.fsync");
+        find_one(&spans, "an append", |s| s.parent == batch.id && s.name == "wal.append");
+        assert!(
+            fsync.start_ns >= batch.start_ns && fsync.end_ns <= batch.end_ns,
+            "{fsync:?} {batch:?}"
+        );
         assert_eq!(fsync.node, batch.node);
     };
     disk(&batch);
-    assert_eq!(batch.links, vec![(TRACE.to_owned(), write.id.clone())]);
+    assert_eq!(batch.links, vec![(TRACE_ID.to_owned(), write.id.clone())]);
 
     // For each follower: the message, the node that received it, and that node's disk.
     let messages = named(&spans, "POST /replicate");
@@ -98,9 +101,9 @@ fn one_write_is_one_tree_from_the_client_over_the_leader_to_every_followers_disk
     let others: BTreeSet<_> = followers.iter().map(|at| cluster.nodes[*at].name.clone()).collect();
     assert_eq!(peers, others);
     for message in sent {
-        assert_eq!((&message.parent, &message.node), (&write.id, leads));
+        assert_eq!((&message.parent, &message.node), (&write.id, leader_name));
         assert_eq!(message.attributes["bitacora.replication.result"], "success");
-        let received = only(&spans, "the message", |s| s.parent == message.id);
+        let received = find_one(&spans, "the message", |s| s.parent == message.id);
         assert_eq!(received.kind, SpanKind::Server);
         assert_eq!(received.node, message.attributes["bitacora.peer"]);
         disk(&append(&received.id));
@@ -114,7 +117,7 @@ fn one_write_is_one_tree_from_the_client_over_the_leader_to_every_followers_disk
 #[test]
 fn a_batch_links_the_writes_it_carries_and_they_link_it() {
     let collector = Collector::start();
-    let cluster = traced(&collector.url(), &[]);
+    let cluster = start_traced(&collector.url(), &[]);
     let leader = &cluster.nodes[cluster.leader()];
     // Write until a batch carries two writes, which depends on the machine's timing. A write that
     // two followers' disks committed may be acknowledged before its batch is on the leader's disk.
@@ -123,19 +126,19 @@ fn a_batch_links_the_writes_it_carries_and_they_link_it() {
         std::thread::scope(|scope| {
             for writer in 0..32 {
                 scope.spawn(move || {
-                    leader.ask(&put(format!("/v1/kv/{round}-{writer}"), "v")).expect(200)
+                    leader.send(&put(format!("/v1/kv/{round}-{writer}"), "v")).expect_status(200)
                 });
             }
         });
     };
     let mut round = 0;
-    let batch = eventually("a batch with several writes", SOON, || {
+    let batch = eventually("a batch with several writes", WAIT_TIMEOUT, || {
         writes(round);
         round += 1;
         let spans = collector.spans();
         let came_after = |(_, id): &(String, String)| {
-            let of_write = |span: &&Span| span.id == *id && span.name == "kv.write";
-            spans.iter().find(of_write).is_some_and(|write| write.events.contains(&on_leader))
+            let is_write_span = |span: &&Span| span.id == *id && span.name == "kv.write";
+            spans.iter().find(is_write_span).is_some_and(|write| write.events.contains(&on_leader))
         };
         let several = |s: &&Span| {
             s.name == "raft.append" && s.links.len() > 1 && s.links.iter().all(came_after)
@@ -146,9 +149,9 @@ fn a_batch_links_the_writes_it_carries_and_they_link_it() {
         span.links.iter().any(|(trace, id)| *trace == to.trace && *id == to.id)
     };
     for (trace, id) in &batch.links {
-        let of_write = |span: &Span| span.id == *id && span.name == "kv.write";
-        let spans = collector.trace(trace, |spans| spans.iter().any(of_write));
-        let write = only(&spans, "the write of a link", of_write);
+        let is_write_span = |span: &Span| span.id == *id && span.name == "kv.write";
+        let spans = collector.wait_for_trace(trace, |spans| spans.iter().any(is_write_span));
+        let write = find_one(&spans, "the write of a link", is_write_span);
         let is_child = batch.parent == write.id && batch.trace == write.trace;
         assert!(is_child || linked(write, &batch), "{write:#?} knows nothing of {batch:#?}");
     }
@@ -157,15 +160,15 @@ fn a_batch_links_the_writes_it_carries_and_they_link_it() {
 #[test]
 fn heartbeats_votes_probes_and_scrapes_have_no_spans() {
     let collector = Collector::start();
-    let cluster = traced(&collector.url(), &[("OTEL_TRACES_SAMPLER", "always_on")]);
+    let cluster = start_traced(&collector.url(), &[("OTEL_TRACES_SAMPLER", "always_on")]);
     for target in ["/metrics", "/livez", "/readyz", "/heartbeat", "/", "/v1/cluster", "/nothing"] {
-        let request = get(target).header("traceparent", CLIENT);
-        cluster.nodes[0].ask(&request);
+        let request = get(target).header("traceparent", TRACEPARENT);
+        cluster.nodes[0].send(&request);
     }
     // The spans of this later write have arrived. Spans of the earlier requests would have arrived
     // too.
-    cluster.nodes[0].ask(&put("/v1/kv/last", "v")).expect(200);
-    let all = eventually("the write's spans", SOON, || {
+    cluster.nodes[0].send(&put("/v1/kv/last", "v")).expect_status(200);
+    let all = eventually("the write's spans", WAIT_TIMEOUT, || {
         let spans = collector.spans();
         spans.iter().any(|span| span.name == "raft.apply").then_some(spans)
     });
@@ -182,113 +185,125 @@ fn heartbeats_votes_probes_and_scrapes_have_no_spans() {
     ]
     .into();
     assert!(names.is_subset(&known), "{names:?}");
-    assert!(all.iter().all(|span| span.trace != TRACE), "{all:#?}");
+    assert!(all.iter().all(|span| span.trace != TRACE_ID), "{all:#?}");
 }
 
 #[test]
 fn a_linearizable_read_shows_its_barrier_and_a_stale_one_has_none() {
     let collector = Collector::start();
-    let cluster = traced(&collector.url(), &[]);
+    let cluster = start_traced(&collector.url(), &[]);
     let leader = &cluster.nodes[cluster.leader()];
-    leader.ask(&get("/v1/kv/none").header("traceparent", CLIENT)).expect(404);
-    let stale = CLIENT.replace("4bf9", "5bf9");
-    leader.ask(&get("/v1/kv/none?consistency=stale").header("traceparent", stale)).expect(404);
-    let spans = collector.trace(TRACE, |spans| spans.len() >= 2);
-    let request = only(&spans, "the request", |s| s.kind == SpanKind::Server);
-    let barrier = only(&spans, "the barrier", |s| s.name == "raft.read_barrier");
+    leader.send(&get("/v1/kv/none").header("traceparent", TRACEPARENT)).expect_status(404);
+    let stale = TRACEPARENT.replace("4bf9", "5bf9");
+    leader
+        .send(&get("/v1/kv/none?consistency=stale").header("traceparent", stale))
+        .expect_status(404);
+    let spans = collector.wait_for_trace(TRACE_ID, |spans| spans.len() >= 2);
+    let request = find_one(&spans, "the request", |s| s.kind == SpanKind::Server);
+    let barrier = find_one(&spans, "the barrier", |s| s.name == "raft.read_barrier");
     assert_eq!(barrier.parent, request.id);
     assert_eq!(request.attributes["error.type"], "key_not_found");
     assert!(!request.is_error, "a missing key is not the server's failure");
-    let spans = collector.trace(&TRACE.replace("4bf9", "5bf9"), |spans| !spans.is_empty());
+    let spans =
+        collector.wait_for_trace(&TRACE_ID.replace("4bf9", "5bf9"), |spans| !spans.is_empty());
     assert_eq!(spans.len(), 1, "{spans:#?}");
 }
 
 #[test]
-fn a_trace_that_its_client_does_not_record_is_told_and_not_recorded() {
+fn an_unsampled_trace_id_is_echoed_but_not_recorded() {
     let collector = Collector::start();
-    let cluster = traced(&collector.url(), &[]);
+    let cluster = start_traced(&collector.url(), &[]);
     let leader = &cluster.nodes[cluster.leader()];
-    let unsampled = CLIENT.replace("-01", "-00");
-    let receipt = leader.ask(&put("/v1/kv/k", "v").header("traceparent", &unsampled)).expect(200);
-    assert_eq!(receipt.member("trace_id"), TRACE);
-    let problem = leader.ask(&post("/write", "no json").header("traceparent", &unsampled));
-    let problem = problem.expect(400);
-    assert_eq!(problem.member("trace_id"), TRACE);
-    assert_eq!(problem.header("trace-id"), Some(TRACE));
-    let recorded = leader.ask(&put("/v1/kv/k", "v")).expect(200);
-    let recorded = recorded.member("trace_id");
-    let spans = collector.trace(recorded.as_str().unwrap(), |s| named(s, "raft.apply").len() == 3);
+    let unsampled = TRACEPARENT.replace("-01", "-00");
+    let receipt =
+        leader.send(&put("/v1/kv/k", "v").header("traceparent", &unsampled)).expect_status(200);
+    assert_eq!(receipt.field("trace_id"), TRACE_ID);
+    let problem = leader.send(&post("/write", "no json").header("traceparent", &unsampled));
+    let problem = problem.expect_status(400);
+    assert_eq!(problem.field("trace_id"), TRACE_ID);
+    assert_eq!(problem.header("trace-id"), Some(TRACE_ID));
+    let recorded = leader.send(&put("/v1/kv/k", "v")).expect_status(200);
+    let recorded = recorded.field("trace_id");
+    let spans =
+        collector.wait_for_trace(recorded.as_str().unwrap(), |s| named(s, "raft.apply").len() == 3);
     assert!(!spans.is_empty());
-    assert!(collector.spans().iter().all(|span| span.trace != TRACE));
+    assert!(collector.spans().iter().all(|span| span.trace != TRACE_ID));
 }
 
 #[test]
-fn latencies_link_to_traces_for_those_who_ask_for_open_metrics() {
+fn open_metrics_histograms_have_trace_exemplars() {
     let collector = Collector::start();
-    let cluster = traced(&collector.url(), &[]);
+    let cluster = start_traced(&collector.url(), &[]);
     let leader = &cluster.nodes[cluster.leader()];
-    leader.ask(&put("/v1/kv/k", "v").header("traceparent", CLIENT)).expect(200);
-    leader.ask(&get("/v1/kv/k").header("traceparent", CLIENT)).expect(200);
-    let ask = get("/metrics").header("accept", "application/openmetrics-text;version=1.0.0;q=0.9");
-    let of = |text: &str, metric: &str| {
-        let exemplar = format!(" # {{trace_id=\"{TRACE}\"}} ");
+    leader.send(&put("/v1/kv/k", "v").header("traceparent", TRACEPARENT)).expect_status(200);
+    leader.send(&get("/v1/kv/k").header("traceparent", TRACEPARENT)).expect_status(200);
+    let scrape =
+        get("/metrics").header("accept", "application/openmetrics-text;version=1.0.0;q=0.9");
+    let has_exemplar = |text: &str, metric: &str| {
+        let exemplar = format!(" # {{trace_id=\"{TRACE_ID}\"}} ");
         text.lines().any(|line| line.starts_with(metric) && line.contains(&exemplar))
     };
-    let text = eventually("both followers' acknowledgements", SOON, || {
-        let answer = leader.ask(&ask).expect(200);
-        let media = answer.header("content-type").unwrap().to_owned();
+    let text = eventually("both followers' acknowledgements", WAIT_TIMEOUT, || {
+        let response = leader.send(&scrape).expect_status(200);
+        let media = response.header("content-type").unwrap().to_owned();
         assert_eq!(media, "application/openmetrics-text; version=1.0.0; charset=utf-8");
-        let text = answer.text();
-        of(&text, "bitacora_replication_ack_duration_seconds_bucket").then_some(text)
+        let text = response.text();
+        has_exemplar(&text, "bitacora_replication_ack_duration_seconds_bucket").then_some(text)
     });
     for metric in ["http_request", "write", "read"] {
-        assert!(of(&text, &format!("bitacora_{metric}_duration_seconds_bucket")), "{text}");
+        assert!(
+            has_exemplar(&text, &format!("bitacora_{metric}_duration_seconds_bucket")),
+            "{text}"
+        );
     }
     assert!(text.ends_with("\n# EOF\n") && !text.contains("\n\n"), "{text}");
-    let plain = leader.ask(&get("/metrics")).expect(200);
+    let plain = leader.send(&get("/metrics")).expect_status(200);
     assert_eq!(plain.header("content-type").unwrap(), "text/plain; version=0.0.4; charset=utf-8");
     assert!(!plain.text().contains("trace_id") && !plain.text().contains("# EOF"));
 }
 
 #[test]
 fn without_a_collector_there_are_no_traces_and_a_clients_own_trace_still_comes_back() {
-    let cluster = Cluster::three();
+    let cluster = Cluster::start_three();
     let follower = &cluster.nodes[cluster.followers()[0]];
-    let receipt = follower.ask(&put("/v1/kv/k", "v").header("traceparent", CLIENT)).expect(200);
-    assert_eq!(receipt.member("trace_id"), TRACE, "through the leader, too");
-    let receipt = follower.ask(&put("/v1/kv/k", "v")).expect(200);
-    assert_eq!(receipt.member("trace_id"), serde_json::Value::Null);
+    let receipt =
+        follower.send(&put("/v1/kv/k", "v").header("traceparent", TRACEPARENT)).expect_status(200);
+    assert_eq!(receipt.field("trace_id"), TRACE_ID, "through the leader, too");
+    let receipt = follower.send(&put("/v1/kv/k", "v")).expect_status(200);
+    assert_eq!(receipt.field("trace_id"), serde_json::Value::Null);
     let broken = put("/v1/kv/k", "v").header("traceparent", "00-zz-zz-01");
-    assert_eq!(follower.ask(&broken).expect(200).header("trace-id"), None);
+    assert_eq!(follower.send(&broken).expect_status(200).header("trace-id"), None);
 }
 
 #[test]
-fn a_collector_that_is_not_there_costs_spans_and_nothing_else() {
+fn an_unreachable_collector_only_drops_spans() {
     // A port without a listener.
-    let nobody = Collector::start().port;
+    let live = Collector::start().port;
     let dead = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-    assert_ne!(nobody, dead);
-    let mut cluster = traced(&format!("http://127.0.0.1:{dead}"), &[]);
+    assert_ne!(live, dead);
+    let mut cluster = start_traced(&format!("http://127.0.0.1:{dead}"), &[]);
     let leader = cluster.leader();
     for key in 0..50 {
-        cluster.nodes[leader].ask(&put(format!("/v1/kv/{key}"), "v")).expect(200);
+        cluster.nodes[leader].send(&put(format!("/v1/kv/{key}"), "v")).expect_status(200);
     }
     let dropped =
         |cluster: &Cluster| cluster.nodes[leader].metric("bitacora_trace_spans_dropped_total", "");
-    eventually("spans are dropped and counted", SOON, || (dropped(&cluster) > 0.0).then_some(()));
-    // The node counts the loss first, then logs it.
-    let (told, lines) = eventually("the loss is logged", SOON, || {
-        let lines = cluster.nodes[leader].log_text();
-        let told = lines.lines().filter(|line| line.contains("traces_lost")).count();
-        (told > 0).then_some((told, lines))
+    eventually("spans are dropped and counted", WAIT_TIMEOUT, || {
+        (dropped(&cluster) > 0.0).then_some(())
     });
-    assert_eq!(told, 1, "logged once, not with every batch: {lines}");
+    // The node counts the loss first, then logs it.
+    let (logged, lines) = eventually("the loss is logged", WAIT_TIMEOUT, || {
+        let lines = cluster.nodes[leader].log_text();
+        let logged = lines.lines().filter(|line| line.contains("traces_lost")).count();
+        (logged > 0).then_some((logged, lines))
+    });
+    assert_eq!(logged, 1, "logged once, not with every batch: {lines}");
     assert_eq!(cluster.nodes[leader].stop(), 0, "and it still stops cleanly");
 }
 
 #[test]
-fn a_setting_that_cannot_be_followed_is_told_and_keeps_no_node_from_starting() {
-    let cluster = traced("http://127.0.0.1:9", &[("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc")]);
+fn an_unsupported_setting_is_logged_and_does_not_prevent_startup() {
+    let cluster = start_traced("http://127.0.0.1:9", &[("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc")]);
     let by_node: HashMap<_, _> =
         cluster.nodes.iter().map(|node| (&node.name, node.log_text())).collect();
     for (name, text) in by_node {
@@ -297,12 +312,14 @@ fn a_setting_that_cannot_be_followed_is_told_and_keeps_no_node_from_starting() {
 }
 
 #[test]
-fn a_write_that_waits_for_all_shows_when_all_had_it() {
+fn a_write_with_acks_all_has_a_durability_event_per_node() {
     let collector = Collector::start();
-    let cluster = traced(&collector.url(), &[]);
+    let cluster = start_traced(&collector.url(), &[]);
     let leader = &cluster.nodes[cluster.leader()];
-    leader.ask(&put("/v1/kv/k?acks=all", "v").header("traceparent", CLIENT)).expect(200);
-    let spans = collector.trace(TRACE, |spans| !named(spans, "kv.write").is_empty());
+    leader
+        .send(&put("/v1/kv/k?acks=all", "v").header("traceparent", TRACEPARENT))
+        .expect_status(200);
+    let spans = collector.wait_for_trace(TRACE_ID, |spans| !named(spans, "kv.write").is_empty());
     let write = named(&spans, "kv.write")[0];
     for node in &cluster.nodes {
         let event = format!("durable on {}", node.name);
@@ -311,72 +328,73 @@ fn a_write_that_waits_for_all_shows_when_all_had_it() {
 }
 
 #[test]
-fn a_forwarded_request_is_recorded_as_the_node_decided_that_was_asked() {
+fn a_forwarded_request_inherits_the_sampling_decision() {
     let collector = Collector::start();
     let half =
         [("OTEL_TRACES_SAMPLER", "parentbased_traceidratio"), ("OTEL_TRACES_SAMPLER_ARG", "0.5")];
-    let cluster = traced(&collector.url(), &half);
+    let cluster = start_traced(&collector.url(), &half);
     let leader = cluster.nodes[cluster.leader()].name.clone();
     let follower = &cluster.nodes[cluster.followers()[0]];
     for key in 0..60 {
-        follower.ask(&put(format!("/v1/kv/{key}"), "v")).expect(200);
+        follower.send(&put(format!("/v1/kv/{key}"), "v")).expect_status(200);
     }
-    let of_leader = |span: &Span| span.kind == SpanKind::Server && span.node == leader;
-    let served = eventually("some of sixty writes are recorded", SOON, || {
-        let spans: Vec<_> = collector.spans().into_iter().filter(of_leader).collect();
+    let is_leader_span = |span: &Span| span.kind == SpanKind::Server && span.node == leader;
+    let served = eventually("some of sixty writes are recorded", WAIT_TIMEOUT, || {
+        let spans: Vec<_> = collector.spans().into_iter().filter(is_leader_span).collect();
         (spans.len() >= 10).then_some(spans)
     });
     assert!(served.iter().all(|span| !span.parent.is_empty()), "{served:#?}");
 }
 
 #[test]
-fn a_strangers_message_makes_no_span() {
+fn an_invalid_peer_message_creates_no_span() {
     let collector = Collector::start();
-    let cluster = traced(&collector.url(), &[]);
+    let cluster = start_traced(&collector.url(), &[]);
     for route in ["/replicate", "/replicar", "/snapshot"] {
-        let junk = post(route, "junk").header("traceparent", CLIENT);
-        let answer = cluster.nodes[0].ask(&junk);
-        assert!(answer.status >= 400, "{answer}");
+        let junk = post(route, "junk").header("traceparent", TRACEPARENT);
+        let response = cluster.nodes[0].send(&junk);
+        assert!(response.status >= 400, "{response}");
     }
-    cluster.nodes[0].ask(&put("/v1/kv/last", "v")).expect(200);
-    eventually("what came after it", SOON, || {
+    cluster.nodes[0].send(&put("/v1/kv/last", "v")).expect_status(200);
+    eventually("what came after it", WAIT_TIMEOUT, || {
         collector.spans().iter().any(|span| span.name == "raft.apply").then_some(())
     });
-    assert!(collector.spans().iter().all(|span| span.trace != TRACE));
+    assert!(collector.spans().iter().all(|span| span.trace != TRACE_ID));
 }
 
 #[test]
-fn a_client_that_goes_away_leaves_a_failed_span_and_is_counted() {
+fn a_client_disconnect_leaves_a_failed_span_and_is_counted() {
     let collector = Collector::start();
-    let mut cluster = traced(&collector.url(), &[]);
+    let mut cluster = start_traced(&collector.url(), &[]);
     let leader = cluster.leader();
     for follower in cluster.followers() {
         cluster.nodes[follower].pause();
     }
     let node = &cluster.nodes[leader];
-    let asked = put("/v1/kv/k", "v").header("traceparent", CLIENT);
-    node.try_ask(&asked.within(Duration::from_millis(500))).unwrap_err();
-    let spans = collector.trace(TRACE, |spans| !named(spans, "PUT /v1/kv/{key}").is_empty());
+    let request = put("/v1/kv/k", "v").header("traceparent", TRACEPARENT);
+    node.try_send(&request.timeout(Duration::from_millis(500))).unwrap_err();
+    let spans =
+        collector.wait_for_trace(TRACE_ID, |spans| !named(spans, "PUT /v1/kv/{key}").is_empty());
     assert!(named(&spans, "PUT /v1/kv/{key}")[0].is_error, "{spans:#?}");
     assert_eq!(node.metric("bitacora_http_requests_total", "code=\"499\""), 1.0);
     assert_eq!(node.metric("bitacora_writes_total", "op=\"put\",result=\"unknown\""), 1.0);
 }
 
 #[test]
-fn a_follower_that_is_gone_does_not_make_a_trace_grow() {
+fn retries_to_a_dead_follower_add_a_bounded_number_of_spans() {
     let collector = Collector::start();
-    let mut cluster = traced(&collector.url(), &[]);
+    let mut cluster = start_traced(&collector.url(), &[]);
     let (leader, gone) = (cluster.leader(), cluster.followers()[0]);
     cluster.nodes[gone].kill();
     let leader = &cluster.nodes[leader];
-    leader.ask(&put("/v1/kv/k", "v").header("traceparent", CLIENT)).expect(200);
+    leader.send(&put("/v1/kv/k", "v").header("traceparent", TRACEPARENT)).expect_status(200);
     let peer = format!("peer=\"{}\"", cluster.nodes[gone].name);
     let failed = || leader.metric("bitacora_replication_acks_total", &peer);
     let before = failed();
-    eventually("many more attempts", SOON, || (failed() >= before + 12.0).then_some(()));
+    eventually("many more attempts", WAIT_TIMEOUT, || (failed() >= before + 12.0).then_some(()));
     let tries = collector.spans();
     let tries =
-        tries.iter().filter(|s| s.trace == TRACE && s.name == "POST /replicate" && s.is_error);
+        tries.iter().filter(|s| s.trace == TRACE_ID && s.name == "POST /replicate" && s.is_error);
     assert!((1..=8).contains(&tries.count()), "of a dozen attempts those of the first two seconds");
 }
 
@@ -387,7 +405,8 @@ fn spans_reach_a_collector_over_tls() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, certificate).unwrap();
     let url = collector.url().replace("http:", "https:");
-    let cluster = traced(&url, &[("SSL_CERT_FILE", file.path().to_str().unwrap())]);
-    let written = cluster.nodes[0].ask(&put("/v1/kv/colour", "blue")).expect(200);
-    collector.trace(written.member("trace_id").as_str().unwrap(), |spans| !spans.is_empty());
+    let cluster = start_traced(&url, &[("SSL_CERT_FILE", file.path().to_str().unwrap())]);
+    let written = cluster.nodes[0].send(&put("/v1/kv/colour", "blue")).expect_status(200);
+    collector
+        .wait_for_trace(written.field("trace_id").as_str().unwrap(), |spans| !spans.is_empty());
 }

@@ -7,15 +7,15 @@ use support::cluster::Cluster;
 use support::http::{Response, get, post, put};
 
 fn results(response: &Response) -> Json {
-    response.member("results")
+    response.field("results")
 }
 
 #[test]
-fn a_transaction_does_one_branch_and_says_which_whichever_node_is_asked() {
-    let cluster = Cluster::three();
+fn a_transaction_runs_one_branch_and_reports_which_on_every_node() {
+    let cluster = Cluster::start_three();
     for (number, node) in cluster.nodes.iter().enumerate() {
         let (from, to) = (format!("bank/{number}/ana"), format!("bank/{number}/luis"));
-        node.ask(&put(format!("/v1/kv/{from}"), "100")).expect(200);
+        node.send(&put(format!("/v1/kv/{from}"), "100")).expect_status(200);
         let transfer = json!({
             "if": [{"key": from, "value": "100"}, {"key": to, "exists": false}],
             "then": [
@@ -26,24 +26,24 @@ fn a_transaction_does_one_branch_and_says_which_whichever_node_is_asked() {
             ],
             "else": [{"op": "get", "key": from}],
         });
-        let done = node.ask(&post("/v1/txn", transfer.to_string())).expect(200);
-        let index = done.member("index");
-        assert_eq!(done.member("succeeded"), json!(true));
-        assert_eq!(done.member("acks").as_array().map(Vec::len), Some(3), "{done}");
-        let told = results(&done);
-        assert_eq!((&told[0], &told[1]), (&json!({"value": 70}), &json!({"value": 30})));
+        let done = node.send(&post("/v1/txn", transfer.to_string())).expect_status(200);
+        let index = done.field("index");
+        assert_eq!(done.field("succeeded"), json!(true));
+        assert_eq!(done.field("acks").as_array().map(Vec::len), Some(3), "{done}");
+        let returned = results(&done);
+        assert_eq!((&returned[0], &returned[1]), (&json!({"value": 70}), &json!({"value": 30})));
         let item = json!({"key": to, "value": "30", "create_index": index, "modify_index": index,
             "version": 1});
-        assert_eq!(told[2], json!({"item": item}));
-        assert_eq!(told[3]["items"][0]["value"], "70");
-        assert_eq!(told[3]["next_cursor"], json!(to));
+        assert_eq!(returned[2], json!({"item": item}));
+        assert_eq!(returned[3]["items"][0]["value"], "70");
+        assert_eq!(returned[3]["next_cursor"], json!(to));
 
         // An unmet condition is a response, not an error.
-        let again = node.ask(&post("/v1/txn", transfer.to_string())).expect(200);
-        assert_eq!(again.member("succeeded"), json!(false));
+        let again = node.send(&post("/v1/txn", transfer.to_string())).expect_status(200);
+        assert_eq!(again.field("succeeded"), json!(false));
         assert_eq!(results(&again)[0]["item"]["value"], "70");
 
-        let entry = &cluster.nodes[cluster.leader()].whole_log(index.as_u64().unwrap())[0];
+        let entry = &cluster.nodes[cluster.leader()].read_log(index.as_u64().unwrap())[0];
         assert_eq!(
             (&entry["kind"], &entry["if"]),
             (
@@ -61,26 +61,26 @@ fn a_transaction_does_one_branch_and_says_which_whichever_node_is_asked() {
 fn a_transaction_that_fails_in_the_middle_changes_nothing() {
     let cluster = Cluster::start(1, &[]);
     let node = &cluster.nodes[0];
-    node.ask(&put("/v1/kv/name", "Ana")).expect(200);
+    node.send(&put("/v1/kv/name", "Ana")).expect_status(200);
     let txn = json!({"then": [
         {"key": "new", "value": "1"}, {"op": "delete", "prefix": ""}, {"key": "name", "value": "x"},
         {"op": "add", "key": "name"},
     ]});
-    let failed = node.ask(&post("/v1/txn", txn.to_string())).expect(409);
+    let failed = node.send(&post("/v1/txn", txn.to_string())).expect_status(409);
     assert_eq!((failed.code().as_str(), failed.outcome().as_str()), ("txn_failed", "not_applied"));
-    let detail = failed.member("detail");
+    let detail = failed.field("detail");
     let expected = "the value of \"name\" is not a whole number";
     assert!(detail.as_str().unwrap().starts_with(expected), "{failed}");
-    node.ask(&get("/v1/kv/new")).expect(404);
-    assert_eq!(node.ask(&get("/v1/kv/name")).expect(200).text(), "Ana");
+    node.send(&get("/v1/kv/new")).expect_status(404);
+    assert_eq!(node.send(&get("/v1/kv/name")).expect_status(200).text(), "Ana");
 }
 
 #[test]
 fn a_range_may_begin_and_end_with_any_bytes() {
-    let cluster = Cluster::three();
+    let cluster = Cluster::start_three();
     for node in &cluster.nodes {
         for key in ["z", "%FE", "%FF%01", "%FF%02", "%FF%03"] {
-            node.ask(&put(format!("/v1/kv/{key}"), "v")).expect(200);
+            node.send(&put(format!("/v1/kv/{key}"), "v")).expect_status(200);
         }
         let txn = json!({
             "if": [{"prefix_base64": "/w==", "value": "v"}],
@@ -90,38 +90,42 @@ fn a_range_may_begin_and_end_with_any_bytes() {
                 {"op": "list", "prefix_base64": "/w==", "limit": 9},
             ],
         });
-        let done = node.ask(&post("/v1/txn", txn.to_string())).expect(200);
-        let told = results(&done);
-        assert_eq!((&told[0], &told[1]), (&json!({"deleted": 2}), &json!({"deleted": 2})));
-        let left = told[2]["items"].as_array().unwrap();
+        let done = node.send(&post("/v1/txn", txn.to_string())).expect_status(200);
+        let returned = results(&done);
+        assert_eq!((&returned[0], &returned[1]), (&json!({"deleted": 2}), &json!({"deleted": 2})));
+        let left = returned[2]["items"].as_array().unwrap();
         assert_eq!((left.len(), &left[0]["key_base64"]), (1, &json!("/wM=")), "{done}");
         // The log shows a transaction as it can be sent.
-        let index = done.member("index").as_u64().unwrap();
-        let entry = &cluster.nodes[cluster.leader()].whole_log(index)[0];
+        let index = done.field("index").as_u64().unwrap();
+        let entry = &cluster.nodes[cluster.leader()].read_log(index)[0];
         assert_eq!((&entry["if"], &entry["then"]), (&txn["if"], &txn["then"]));
     }
 }
 
 #[test]
 fn a_counter_counts_every_request_once() {
-    let cluster = Cluster::three();
+    let cluster = Cluster::start_three();
     let add = &|at: usize| {
         let node = &cluster.nodes[at % 3];
-        node.ask(&post("/v1/kv/visits?op=add", "")).expect(200).member("value").as_i64().unwrap()
+        node.send(&post("/v1/kv/visits?op=add", ""))
+            .expect_status(200)
+            .field("value")
+            .as_i64()
+            .unwrap()
     };
-    let mut told: Vec<i64> = std::thread::scope(|scope| {
+    let mut returned: Vec<i64> = std::thread::scope(|scope| {
         let client = |at| scope.spawn(move || (0..10).map(|_| add(at)).collect::<Vec<_>>());
         let clients: Vec<_> = (0..6).map(client).collect();
         clients.into_iter().flat_map(|client| client.join().unwrap()).collect()
     });
-    told.sort_unstable();
-    assert_eq!(told, (1..=60).collect::<Vec<_>>());
-    let less = cluster.nodes[0].ask(&post("/v1/kv/visits?op=add", "-10")).expect(200);
-    assert_eq!(less.member("value"), json!(50));
+    returned.sort_unstable();
+    assert_eq!(returned, (1..=60).collect::<Vec<_>>());
+    let less = cluster.nodes[0].send(&post("/v1/kv/visits?op=add", "-10")).expect_status(200);
+    assert_eq!(less.field("value"), json!(50));
 }
 
 #[test]
-fn what_is_no_transaction_is_refused_and_the_place_is_named() {
+fn an_invalid_transaction_is_refused_with_the_error_location() {
     let cluster = Cluster::start(1, &[]);
     let node = &cluster.nodes[0];
     let nested = (0..12).fold(
@@ -168,28 +172,28 @@ fn what_is_no_transaction_is_refused_and_the_place_is_named() {
         (r#"{"then":[{"op":"add","key":"a","amount":1.5}]}"#, "then[0]: invalid type"),
         (&nested.to_string(), "inside each other"),
     ];
-    let keys = || node.ask(&get("/v1/kv")).expect(200).member("items");
+    let keys = || node.send(&get("/v1/kv")).expect_status(200).field("items");
     let before = keys();
-    for (body, says) in cases {
-        let refused = node.ask(&post("/v1/txn", body)).expect(400);
+    for (body, expected) in cases {
+        let refused = node.send(&post("/v1/txn", body)).expect_status(400);
         assert_eq!(refused.outcome(), "not_applied", "{body}");
-        assert!(refused.text().contains(says), "{body}: {refused}");
+        assert!(refused.text().contains(expected), "{body}: {refused}");
     }
     assert_eq!(keys(), before);
-    for (path, body, says) in [
+    for (path, body, expected) in [
         ("/v1/kv/n", "1", "needs op=add"),
         ("/v1/kv/n?op=sub", "1", "needs op=add"),
         ("/v1/kv/n?op=add", "many", "must be a whole number"),
         ("/v1/kv/n?op=add&by=1", "1", "unknown parameter"),
     ] {
-        let refused = node.ask(&post(path, body)).expect(400);
-        assert!(refused.text().contains(says), "{path}: {refused}");
+        let refused = node.send(&post(path, body)).expect_status(400);
+        assert!(refused.text().contains(expected), "{path}: {refused}");
     }
-    node.ask(&get("/v1/kv/n")).expect(404);
+    node.send(&get("/v1/kv/n")).expect_status(404);
 }
 
 #[test]
-fn a_condition_compares_numbers_as_numbers_and_nobody_spends_what_is_not_there() {
+fn a_number_condition_compares_numerically_and_prevents_an_overdraft() {
     let cluster = Cluster::start(1, &[]);
     let node = &cluster.nodes[0];
     let spend = json!({
@@ -197,9 +201,9 @@ fn a_condition_compares_numbers_as_numbers_and_nobody_spends_what_is_not_there()
         "then": [{"op": "add", "key": "ana", "amount": -30}],
     });
     let mut spent = |has: &str| {
-        node.ask(&put("/v1/kv/ana", has)).expect(200);
-        let done = node.ask(&post("/v1/txn", spend.to_string())).expect(200);
-        done.member("succeeded") == json!(true)
+        node.send(&put("/v1/kv/ana", has)).expect_status(200);
+        let done = node.send(&post("/v1/txn", spend.to_string())).expect_status(200);
+        done.field("succeeded") == json!(true)
     };
     assert_eq!(
         ["9", "29", "30", "100", "-5", "much"].map(&mut spent),

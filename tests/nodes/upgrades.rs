@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use support::cluster::Cluster;
 use support::http::{get, put};
 use support::process::command;
-use support::{BITACORA, SOON};
+use support::{BITACORA, WAIT_TIMEOUT};
 
 /// The checksum of each file below `dir`.
 fn checksums(dir: &Path) -> BTreeMap<PathBuf, u32> {
@@ -29,7 +29,7 @@ fn checksums(dir: &Path) -> BTreeMap<PathBuf, u32> {
 fn a_directory_in_an_unsupported_format_is_refused_and_left_untouched() {
     let mut cluster = Cluster::start(1, &[]);
     let node = &mut cluster.nodes[0];
-    node.ask(&put("/v1/kv/colour", "blue")).expect(200);
+    node.send(&put("/v1/kv/colour", "blue")).expect_status(200);
     node.stop();
     let identity = node.data_dir.join("identity");
     let original = fs::read(&identity).unwrap();
@@ -38,7 +38,7 @@ fn a_directory_in_an_unsupported_format_is_refused_and_left_untouched() {
         fs::write(&identity, format!("{line}\n{:08x}\n", crc32c::crc32c(line.as_bytes()))).unwrap();
         let before = checksums(&node.data_dir);
         node.start();
-        assert_eq!(node.wait_for_end(SOON), 1);
+        assert_eq!(node.wait_for_exit(WAIT_TIMEOUT), 1);
         let check = command(BITACORA).arg("check").arg(&node.data_dir).output().unwrap();
         assert_eq!(check.status.code(), Some(1));
         for output in [node.log_text(), String::from_utf8(check.stderr).unwrap()] {
@@ -50,5 +50,5 @@ fn a_directory_in_an_unsupported_format_is_refused_and_left_untouched() {
     fs::write(&identity, original).unwrap();
     node.start();
     cluster.wait_until_ready();
-    assert_eq!(cluster.nodes[0].ask(&get("/v1/kv/colour")).expect(200).text(), "blue");
+    assert_eq!(cluster.nodes[0].send(&get("/v1/kv/colour")).expect_status(200).text(), "blue");
 }

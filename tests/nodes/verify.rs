@@ -8,10 +8,10 @@ use std::path::Path;
 use std::process::Output;
 
 use serde_json::{Value as Json, json};
-use support::cluster::{BRISK, Cluster};
-use support::load::Load;
+use support::cluster::{Cluster, FAST_ELECTIONS};
+use support::load::WriteLoad;
 use support::process::Signal;
-use support::{BITACORA, SOON, eventually, process};
+use support::{BITACORA, WAIT_TIMEOUT, eventually, process};
 
 fn verify(cluster: &Cluster, arguments: &[&str]) -> Output {
     let url = cluster.nodes[0].url();
@@ -20,13 +20,13 @@ fn verify(cluster: &Cluster, arguments: &[&str]) -> Output {
     command.current_dir(cluster.path()).output().unwrap()
 }
 
-fn judge(file: &Path) -> Output {
+fn check_history_file(file: &Path) -> Output {
     let mut command = process::command(BITACORA);
     command.args(["verify", "-o", "json", "--judge"]).arg(file).output().unwrap()
 }
 
 #[track_caller]
-fn ends(output: &Output, code: i32) -> (String, String) {
+fn expect_exit(output: &Output, code: i32) -> (String, String) {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let (out, err) = (text(&output.stdout), text(&output.stderr));
     assert_eq!(output.status.code(), Some(code), "{out}{err}");
@@ -34,8 +34,8 @@ fn ends(output: &Output, code: i32) -> (String, String) {
 }
 
 #[track_caller]
-fn json_of(output: &Output, code: i32) -> Json {
-    let (out, err) = ends(output, code);
+fn parse_report(output: &Output, code: i32) -> Json {
+    let (out, err) = expect_exit(output, code);
     serde_json::from_str(&out).unwrap_or_else(|error| panic!("{error}: {out}{err}"))
 }
 
@@ -43,13 +43,13 @@ fn number(json: &Json, path: &str) -> u64 {
     json.pointer(path).and_then(Json::as_u64).unwrap_or_else(|| panic!("{path} of {json}"))
 }
 
-fn rules(report: &Json) -> Vec<String> {
+fn violated_rules(report: &Json) -> Vec<String> {
     let violations = report["verdict"]["violations"].as_array().unwrap();
     violations.iter().map(|one| one["rule"].as_str().unwrap().to_owned()).collect()
 }
 
 /// Returns the history with one changed line: the first that `change` accepts.
-fn planted(text: &str, mut change: impl FnMut(&mut Json) -> bool) -> String {
+fn mutate_history(text: &str, mut change: impl FnMut(&mut Json) -> bool) -> String {
     let mut is_done = false;
     let mut out = Vec::new();
     for line in text.lines() {
@@ -64,20 +64,20 @@ fn planted(text: &str, mut change: impl FnMut(&mut Json) -> bool) -> String {
 }
 
 #[test]
-fn a_cluster_that_is_well_holds_and_a_fault_planted_into_its_history_is_found() {
-    let cluster = Cluster::three();
+fn a_healthy_cluster_passes_and_a_tampered_history_fails() {
+    let cluster = Cluster::start_three();
     let file = cluster.path().join("run.jsonl");
     let name = file.to_str().unwrap();
-    let said = ends(&verify(&cluster, &["--for", "4s", "--history", name]), 0).0;
+    let printed = expect_exit(&verify(&cluster, &["--for", "4s", "--history", name]), 0).0;
     for part in ["All checks passed", "of 3 nodes", "conditional puts", "stale gets", "run.jsonl"] {
-        assert!(said.contains(part), "{part:?} is not in\n{said}");
+        assert!(printed.contains(part), "{part:?} is not in\n{printed}");
     }
-    assert!(!said.contains("replayed  not"), "{said}");
-    assert_eq!(cluster.nodes[0].whole_kv(), [] as [Json; 0], "its keys are gone");
-    let (_, err) = ends(&verify(&cluster, &["--history", name]), 64);
+    assert!(!printed.contains("replayed  not"), "{printed}");
+    assert_eq!(cluster.nodes[0].scan_keys(), [] as [Json; 0], "its keys are gone");
+    let (_, err) = expect_exit(&verify(&cluster, &["--history", name]), 64);
     assert!(err.contains("already exists"), "{err}");
 
-    let report = json_of(&judge(&file), 0);
+    let report = parse_report(&check_history_file(&file), 0);
     assert_eq!(report["result"], "holds");
     assert!(number(&report, "/verdict/counts/acknowledged") >= 100, "{report}");
     assert!(number(&report, "/verdict/log/reads") >= 100, "{report}");
@@ -91,27 +91,32 @@ fn a_cluster_that_is_well_holds_and_a_fault_planted_into_its_history_is_found() 
         let value = line.pointer_mut("/operation/outcome/read/found/value");
         value.map(|value| *value = json!("never written")).is_some()
     };
-    fs::write(&bad, planted(&text, phantom)).unwrap();
-    let report = json_of(&judge(&bad), 2);
+    fs::write(&bad, mutate_history(&text, phantom)).unwrap();
+    let report = parse_report(&check_history_file(&bad), 2);
     assert_eq!(report["result"], "violated");
-    assert!(rules(&report).contains(&"phantom".to_owned()), "{report}");
+    assert!(violated_rules(&report).contains(&"phantom".to_owned()), "{report}");
     // An acknowledged write that is missing in one node's log.
     let lost = |line: &mut Json| {
         let entry = line.pointer_mut("/log/entry").and_then(Json::as_object_mut);
         entry.is_some_and(|entry| entry.remove("change").is_some())
     };
-    fs::write(&bad, planted(&text, lost)).unwrap();
-    let rules = rules(&json_of(&judge(&bad), 2));
-    assert!(rules.contains(&"logs_differ".to_owned()), "{rules:?}");
+    fs::write(&bad, mutate_history(&text, lost)).unwrap();
+    let violated_rules = violated_rules(&parse_report(&check_history_file(&bad), 2));
+    assert!(violated_rules.contains(&"logs_differ".to_owned()), "{violated_rules:?}");
     fs::write(&bad, "{}\n").unwrap();
-    assert!(json_of(&judge(&bad), 1)["detail"].as_str().unwrap().contains("is not a history"));
+    assert!(
+        parse_report(&check_history_file(&bad), 1)["detail"]
+            .as_str()
+            .unwrap()
+            .contains("is not a history")
+    );
 }
 
 #[test]
-fn faults_are_played_and_seen_and_everything_holds() {
-    let cluster = Cluster::start(3, &[&["--enable-faults"], &BRISK[..]].concat());
+fn faults_are_injected_and_observed_and_all_checks_pass() {
+    let cluster = Cluster::start(3, &[&["--enable-faults"], &FAST_ELECTIONS[..]].concat());
     let output = verify(&cluster, &["--for", "12s", "--faults", "-o", "json", "--keep"]);
-    let report = json_of(&output, 0);
+    let report = parse_report(&output, 0);
     assert_eq!((&report["result"], &report["void"]), (&json!("holds"), &json!([])), "{report}");
     let events: Vec<&str> =
         report["events"].as_array().unwrap().iter().map(|e| e["what"].as_str().unwrap()).collect();
@@ -119,20 +124,20 @@ fn faults_are_played_and_seen_and_everything_holds() {
         assert!(events.iter().any(|event| event.starts_with(kind)), "{kind} in {events:?}");
     }
     assert!(events.iter().any(|event| event.ends_with("is back")), "{events:?}");
-    let kept = cluster.nodes[0].whole_kv();
+    let kept = cluster.nodes[0].scan_keys();
     assert!(!kept.is_empty(), "--keep leaves the keys");
     assert!(kept.iter().all(|item| item["key"].as_str().unwrap().starts_with("bitacora-verify/")));
     assert_eq!(report["history"], Json::Null, "a history is kept only if it was asked for");
 }
 
 #[test]
-fn a_cluster_that_trims_its_logs_all_the_time_is_judged_by_what_is_left() {
+fn a_cluster_that_keeps_trimming_is_checked_against_the_retained_log() {
     let flags = ["--snapshot-entries", "20", "--log-keep-entries", "20"];
     let cluster = Cluster::start(3, &flags);
     let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.port).collect();
     // Other clients write while the logs are read.
-    let load = Load::start("others", &ports, 1);
-    let report = json_of(&verify(&cluster, &["--for", "6s", "-o", "json"]), 0);
+    let load = WriteLoad::start("others", &ports, 1);
+    let report = parse_report(&verify(&cluster, &["--for", "6s", "-o", "json"]), 0);
     load.finish();
     assert_eq!(report["result"], "holds", "{report}");
     assert!(number(&report, "/verdict/log/trimmed") > 0, "{report}");
@@ -140,44 +145,47 @@ fn a_cluster_that_trims_its_logs_all_the_time_is_judged_by_what_is_left() {
 }
 
 #[test]
-fn the_second_signal_ends_it_at_once() {
-    let cluster = Cluster::three();
-    let said = cluster.path().join("verify.out");
+fn a_second_signal_terminates_verify_immediately() {
+    let cluster = Cluster::start_three();
+    let printed = cluster.path().join("verify.out");
     let mut command = process::command(BITACORA);
     command.args(["verify", "--url", &cluster.nodes[0].url(), "--for", "10m"]);
     command.current_dir(cluster.path());
-    let mut verify = process::Process::start(command, &said);
-    let says = |text: &str| {
-        let said = || fs::read_to_string(&said).unwrap_or_default();
-        eventually(text, SOON, || said().contains(text).then_some(()));
+    let mut verify = process::Process::start(command, &printed);
+    let wait_for_output = |text: &str| {
+        let printed = || fs::read_to_string(&printed).unwrap_or_default();
+        eventually(text, WAIT_TIMEOUT, || printed().contains(text).then_some(()));
     };
-    says("s of traffic to");
+    wait_for_output("s of traffic to");
     // The traffic cannot end now.
     cluster.nodes.iter().for_each(|node| node.process.as_ref().unwrap().signal(Signal::STOP));
-    eventually("the first signal is noticed", SOON, || {
+    eventually("the first signal is noticed", WAIT_TIMEOUT, || {
         verify.signal(Signal::INT);
-        fs::read_to_string(&said).unwrap_or_default().contains("press Ctrl-C again").then_some(())
+        fs::read_to_string(&printed)
+            .unwrap_or_default()
+            .contains("press Ctrl-C again")
+            .then_some(())
     });
     verify.signal(Signal::INT);
-    assert_eq!(verify.wait(SOON).code(), Some(130));
+    assert_eq!(verify.wait(WAIT_TIMEOUT).code(), Some(130));
     cluster.nodes.iter().for_each(|node| node.process.as_ref().unwrap().signal(Signal::CONT));
 }
 
 #[test]
-fn what_proves_nothing_is_void_and_what_cannot_run_says_why() {
-    let cluster = Cluster::three();
+fn an_inconclusive_run_is_void_and_setup_errors_are_explained() {
+    let cluster = Cluster::start_three();
     let output = verify(&cluster, &["--for", "1s", "--rate", "5", "-o", "json"]);
-    let report = json_of(&output, 1);
+    let report = parse_report(&output, 1);
     assert_eq!(report["result"], "void");
     assert!(report["void"][0].as_str().unwrap().contains("too little traffic"), "{report}");
-    let (_, err) = ends(&verify(&cluster, &["--faults"]), 1);
+    let (_, err) = expect_exit(&verify(&cluster, &["--faults"]), 1);
     assert!(err.contains("was not started with --enable-faults"), "{err}");
-    let (_, err) = ends(&verify(&cluster, &["--faults=pause", "--for", "2s"]), 64);
+    let (_, err) = expect_exit(&verify(&cluster, &["--faults=pause", "--for", "2s"]), 64);
     assert!(err.contains("5 s or more"), "{err}");
-    let (_, err) = ends(&verify(&cluster, &["--for", "60m"]), 64);
+    let (_, err) = expect_exit(&verify(&cluster, &["--for", "60m"]), 64);
     assert!(err.contains("3600000 requests"), "{err}");
-    let mut nobody = process::command(BITACORA);
+    let mut unreachable = process::command(BITACORA);
     // No process listens on port 1 here.
-    let nobody = nobody.args(["verify", "--url", "http://127.0.0.1:1"]).output().unwrap();
-    assert!(ends(&nobody, 1).1.contains("cannot connect"));
+    let unreachable = unreachable.args(["verify", "--url", "http://127.0.0.1:1"]).output().unwrap();
+    assert!(expect_exit(&unreachable, 1).1.contains("cannot connect"));
 }

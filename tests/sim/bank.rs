@@ -14,38 +14,44 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 
-use crate::client::Clients;
-use crate::host::mix;
+use crate::client::ClientContext;
+use crate::host::derive_seed;
 
 /// The key prefix of all accounts. No other client changes them.
 pub const PREFIX: &str = "account-";
 const ACCOUNTS: usize = 4;
 /// The initial balance of each account.
-const EACH: i64 = 100;
+const INITIAL_BALANCE: i64 = 100;
 /// A balance this high resets all accounts.
-const RICH: i64 = 150;
+const RESET_THRESHOLD: i64 = 150;
 
 /// The balance of each account.
-pub type Money = [i64; ACCOUNTS];
+pub type Balances = [i64; ACCOUNTS];
 
 /// The client.
-pub struct Bank {
-    clients: Clients,
+pub struct BankClient {
+    clients: ClientContext,
     random: StdRng,
-    money: Money,
+    balances: Balances,
     /// Number of transactions so far.
-    done: u64,
+    txn_count: u64,
 }
 
-impl Bank {
-    pub fn new(clients: &Clients) -> Self {
-        let random = StdRng::seed_from_u64(mix(clients.plan.seed, 0x6261_6e6b));
-        Self { clients: clients.clone(), random, money: [EACH; ACCOUNTS], done: 0 }
+impl BankClient {
+    pub fn new(clients: &ClientContext) -> Self {
+        let random = StdRng::seed_from_u64(derive_seed(clients.plan.seed, 0x6261_6e6b));
+        Self {
+            clients: clients.clone(),
+            random,
+            balances: [INITIAL_BALANCE; ACCOUNTS],
+            txn_count: 0,
+        }
     }
 
-    /// Moves money until the clients must stop, and finishes the last transfer. Returns the expected balances.
-    pub async fn run(mut self) -> Money {
-        self.txn(&json!({"then": open()})).await;
+    /// Moves money until the clients must stop, and finishes the last transfer. Returns the
+    /// expected balances.
+    pub async fn run(mut self) -> Balances {
+        self.txn(&json!({"then": deposit_ops()})).await;
         let audit = audit(self.clients.clone());
         let moves = async {
             while *self.clients.running.borrow() {
@@ -55,63 +61,64 @@ impl Bank {
             }
         };
         tokio::join!(moves, audit);
-        self.money
+        self.balances
     }
 
     async fn transfer(&mut self) {
         let [from, to] = [(); 2].map(|()| self.random.random_range(0..ACCOUNTS));
-        let amount = self.random.random_range(1..=2 * EACH);
-        let most = self.random.random_range(EACH..=RICH);
+        let amount = self.random.random_range(1..=2 * INITIAL_BALANCE);
+        let max = self.random.random_range(INITIAL_BALANCE..=RESET_THRESHOLD);
         let list = json!({"op": "list", "prefix": PREFIX});
-        let mut open_again = vec![json!({"op": "delete", "prefix": PREFIX})];
-        open_again.extend(open());
-        let nobody_is_rich = json!([{"prefix": PREFIX, "op": "<", "number": RICH}]);
-        let answer = self
+        let mut reset = vec![json!({"op": "delete", "prefix": PREFIX})];
+        reset.extend(deposit_ops());
+        let all_below_threshold = json!([{"prefix": PREFIX, "op": "<", "number": RESET_THRESHOLD}]);
+        let response = self
             .txn(&json!({
                 "if": [
                     {"key": key(from), "op": ">", "number": amount - 1},
-                    {"key": key(to), "op": "<", "number": most},
+                    {"key": key(to), "op": "<", "number": max},
                 ],
                 "then": [
                     {"op": "add", "key": key(from), "amount": -amount},
                     {"op": "add", "key": key(to), "amount": amount},
-                    {"op": "txn", "txn": {"if": nobody_is_rich, "else": open_again}},
+                    {"op": "txn", "txn": {"if": all_below_threshold, "else": reset}},
                     list,
                 ],
                 "else": [list],
             }))
             .await;
-        let may_move = self.money[from] >= amount && self.money[to] < most;
+        let may_move = self.balances[from] >= amount && self.balances[to] < max;
         if may_move {
-            self.money[from] -= amount;
-            self.money[to] += amount;
+            self.balances[from] -= amount;
+            self.balances[to] += amount;
         }
-        if self.money.iter().any(|money| *money >= RICH) {
-            self.money = [EACH; ACCOUNTS];
+        if self.balances.iter().any(|balances| *balances >= RESET_THRESHOLD) {
+            self.balances = [INITIAL_BALANCE; ACCOUNTS];
             self.clients.net.count("accounts_reset");
         }
-        let listed = answer["results"].as_array().and_then(|results| Some(money(results.last()?)));
-        if answer["succeeded"] != may_move || listed.as_deref() != Some(&self.money[..]) {
-            let what = format!("bank: {:?} and {may_move}, not {answer}", self.money);
-            self.clients.broken.lock().unwrap().push(what);
+        let listed =
+            response["results"].as_array().and_then(|results| Some(balances(results.last()?)));
+        if response["succeeded"] != may_move || listed.as_deref() != Some(&self.balances[..]) {
+            let message = format!("bank: {:?} and {may_move}, not {response}", self.balances);
+            self.clients.violations.lock().unwrap().push(message);
         }
         self.clients.net.count("transfers");
     }
 
     /// Executes a transaction exactly once, and returns the response.
     async fn txn(&mut self, txn: &Value) -> Value {
-        self.done += 1;
+        self.txn_count += 1;
         let request = Request::post("/v1/txn?timeout=900ms")
-            .header("idempotency-key", format!("bank-{}", self.done))
+            .header("idempotency-key", format!("bank-{}", self.txn_count))
             .body(Bytes::from(txn.to_string()))
             .unwrap();
-        self.clients.insist(&mut self.random, &request).await.1
+        self.clients.send_with_retry(&mut self.random, &request).await.1
     }
 }
 
 /// Lists the accounts at random nodes. The total must be constant.
-async fn audit(clients: Clients) {
-    let mut random = StdRng::seed_from_u64(mix(clients.plan.seed, 0x0061_7564_6974));
+async fn audit(clients: ClientContext) {
+    let mut random = StdRng::seed_from_u64(derive_seed(clients.plan.seed, 0x0061_7564_6974));
     while *clients.running.borrow() {
         tokio::time::sleep(Duration::from_millis(random.random_range(0..=4000))).await;
         let node = random.random_range(0..clients.plan.nodes());
@@ -120,43 +127,49 @@ async fn audit(clients: Clients) {
             continue;
         }
         let list = Request::get(format!("/v1/kv?prefix={PREFIX}&timeout=900ms"));
-        let Some(answer) = clients.ask(node, list.body(Bytes::new()).unwrap()).await else {
+        let Some(response) = clients.send_once(node, list.body(Bytes::new()).unwrap()).await else {
             continue;
         };
-        let told: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
-        let sum: i64 = money(&told).iter().sum();
-        if answer.status == 200 && sum != EACH * ACCOUNTS as i64 {
-            clients.broken.lock().unwrap().push(format!("bank: {node} has {sum} in {told}"));
+        let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+        let sum: i64 = balances(&body).iter().sum();
+        if response.status == 200 && sum != INITIAL_BALANCE * ACCOUNTS as i64 {
+            clients.violations.lock().unwrap().push(format!("bank: {node} has {sum} in {body}"));
         }
     }
 }
 
 /// Reads the accounts as two ranges, in a transaction of etcd's API.
-async fn audit_by_ranges(clients: &Clients, node: usize) -> Option<()> {
+async fn audit_by_ranges(clients: &ClientContext, node: usize) -> Option<()> {
     let range = |start, end| {
         let [start, end] = [start, end].map(|account| BASE64.encode(key(account)));
         json!({"request_range": {"key": start, "range_end": end}})
     };
     let txn = json!({"success": [range(0, 2), range(2, ACCOUNTS)]}).to_string();
     let txn = Request::post("/v3/kv/txn?timeout=900ms").body(txn.into()).unwrap();
-    let answer = clients.ask(node, txn).await.filter(|answer| answer.status == 200)?;
-    let told: TxnResponse = serde_json::from_slice(&answer.body).unwrap();
-    let accounts = told.responses.iter().flat_map(|one| match &one.response {
+    let response = clients.send_once(node, txn).await.filter(|response| response.status == 200)?;
+    let body: TxnResponse = serde_json::from_slice(&response.body).unwrap();
+    let accounts = body.responses.iter().flat_map(|one| match &one.response {
         Some(ResponseRange(range)) => &range.kvs[..],
         _ => &[],
     });
-    let money = |value: &[u8]| String::from_utf8_lossy(value).parse::<i64>().unwrap();
-    if accounts.map(|account| money(&account.value)).sum::<i64>() != EACH * ACCOUNTS as i64 {
-        clients.broken.lock().unwrap().push(format!("bank: {node} has a wrong total in {told:?}"));
+    let parse_balance = |value: &[u8]| String::from_utf8_lossy(value).parse::<i64>().unwrap();
+    if accounts.map(|account| parse_balance(&account.value)).sum::<i64>()
+        != INITIAL_BALANCE * ACCOUNTS as i64
+    {
+        clients
+            .violations
+            .lock()
+            .unwrap()
+            .push(format!("bank: {node} has a wrong total in {body:?}"));
     }
     clients.net.count("etcd_audits");
     Some(())
 }
 
 /// The operations that deposit the initial balances.
-fn open() -> Vec<Value> {
-    let open = |at| json!({"op": "add", "key": key(at), "amount": EACH});
-    (0..ACCOUNTS).map(open).collect()
+fn deposit_ops() -> Vec<Value> {
+    let deposit_ops = |at| json!({"op": "add", "key": key(at), "amount": INITIAL_BALANCE});
+    (0..ACCOUNTS).map(deposit_ops).collect()
 }
 
 fn key(account: usize) -> String {
@@ -164,7 +177,7 @@ fn key(account: usize) -> String {
 }
 
 /// The values of a list.
-fn money(list: &Value) -> Vec<i64> {
+fn balances(list: &Value) -> Vec<i64> {
     let items = list["items"].as_array().into_iter().flatten();
     items.map(|item| item["value"].as_str().unwrap().parse().unwrap()).collect()
 }

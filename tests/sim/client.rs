@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use axum::http::{Method, Request, header};
 use bitacora_types::NodeUrl;
-use bitacora_verify::{Action, Change, Condition, Consistency, Found, History, Operation, Outcome};
+use bitacora_verify::{
+    Action, Change, Condition, Consistency, History, Operation, Outcome, VersionedValue,
+};
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -13,8 +15,8 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use crate::etcd;
-use crate::host::mix;
-use crate::net::{Answer, Net, NoAnswer, OUTSIDE};
+use crate::host::derive_seed;
+use crate::net::{ConnectionError, EXTERNAL, Net, SimResponse};
 use crate::plan::Plan;
 
 /// Clients use new keys after this time, because short histories of a key are quick to check.
@@ -26,34 +28,42 @@ const WAIT_MS: u64 = 200;
 
 /// State shared by all clients.
 #[derive(Clone)]
-pub struct Clients {
+pub struct ClientContext {
     pub net: Net,
     pub plan: Arc<Plan>,
     pub history: Arc<Mutex<History>>,
     /// Responses that break the API's contract.
-    pub broken: Arc<Mutex<Vec<String>>>,
+    pub violations: Arc<Mutex<Vec<String>>>,
     pub running: watch::Receiver<bool>,
     /// The last key that this client has read. If the client reads it again, it waits for a change.
-    pub known: Option<(String, Found)>,
+    pub last_read: Option<(String, VersionedValue)>,
 }
 
-impl Clients {
-    /// Sends a request to `node` from outside the cluster. `None`: no response came within a second.
-    pub async fn ask(&self, node: usize, request: Request<Bytes>) -> Option<Answer> {
-        let exchange = self.net.exchange((OUTSIDE, node), request);
+impl ClientContext {
+    /// Sends a request to `node` from outside the cluster. `None`: no response came within a
+    /// second.
+    pub async fn send_once(&self, node: usize, request: Request<Bytes>) -> Option<SimResponse> {
+        let exchange = self.net.exchange((EXTERNAL, node), request);
         tokio::time::timeout(Duration::from_secs(1), exchange).await.ok()?.ok()
     }
 
     /// Retries an idempotent request at random nodes until its outcome is known. Returns the status
     /// and the body.
-    pub async fn insist(&self, random: &mut StdRng, request: &Request<Bytes>) -> (u16, Value) {
+    pub async fn send_with_retry(
+        &self,
+        random: &mut StdRng,
+        request: &Request<Bytes>,
+    ) -> (u16, Value) {
         loop {
             let node = random.random_range(0..self.plan.nodes());
-            if let Some(answer) = self.ask(node, request.clone()).await
+            if let Some(response) = self.send_once(node, request.clone()).await
                 // No leader, no space, or a timeout.
-                && !matches!(answer.status, 500 | 503 | 504 | 507)
+                && !matches!(response.status, 500 | 503 | 504 | 507)
             {
-                return (answer.status, serde_json::from_slice(&answer.body).unwrap_or_default());
+                return (
+                    response.status,
+                    serde_json::from_slice(&response.body).unwrap_or_default(),
+                );
             }
             let is_read = request.method() == Method::GET;
             self.net.count(if is_read { "reads_retried" } else { "writes_retried" });
@@ -63,15 +73,15 @@ impl Clients {
 
     /// Writes and reads until `running` is false.
     pub async fn run(mut self, number: u64) {
-        let seed = mix(self.plan.seed, 0xc11e_0000 + number);
+        let seed = derive_seed(self.plan.seed, 0xc11e_0000 + number);
         let mut random = StdRng::seed_from_u64(seed);
-        let (mut sequence, mut favourite) = (0_u64, 0);
+        let (mut sequence, mut preferred_node) = (0_u64, 0);
         let mut last_seen = None;
         while *self.running.borrow() {
-            let think = u64::try_from(self.plan.think.as_micros()).unwrap();
+            let think = u64::try_from(self.plan.think_time.as_micros()).unwrap();
             tokio::time::sleep(Duration::from_micros(random.random_range(0..=2 * think))).await;
             if random.random_range(0..4) == 0 {
-                favourite = random.random_range(0..self.plan.nodes());
+                preferred_node = random.random_range(0..self.plan.nodes());
             }
             sequence += 1;
             let action = self.next_action(&mut random, (number, sequence), last_seen);
@@ -79,13 +89,13 @@ impl Clients {
                 Action::Get { key, .. } => Some(key.clone()),
                 Action::Change(_) => None,
             };
-            let (outcome, answered_by) = self.one(number, favourite, action).await;
+            let (outcome, served_by) = self.execute(number, preferred_node, action).await;
             match outcome {
                 Outcome::Changed { index, .. } => last_seen = Some(index),
-                Outcome::Read { found: Some(found), .. } => self.known = read.zip(Some(found)),
+                Outcome::Read { found: Some(found), .. } => self.last_read = read.zip(Some(found)),
                 _ => {}
             }
-            favourite = answered_by.unwrap_or_else(|| random.random_range(0..self.plan.nodes()));
+            preferred_node = served_by.unwrap_or_else(|| random.random_range(0..self.plan.nodes()));
         }
     }
 
@@ -118,28 +128,36 @@ impl Clients {
     }
 
     /// Sends one request and records its outcome. Also returns the node that served the request.
-    pub async fn one(&self, client: u64, node: usize, action: Action) -> (Outcome, Option<usize>) {
+    pub async fn execute(
+        &self,
+        client: u64,
+        node: usize,
+        action: Action,
+    ) -> (Outcome, Option<usize>) {
         let call_ns = self.net.now_us() * 1000;
         let timeout = self.plan.request_timeout + GRACE;
-        let mut asked = node;
-        let exchange = tokio::time::timeout(timeout, self.send(&mut asked, client, &action));
+        let mut target = node;
+        let exchange = tokio::time::timeout(
+            timeout,
+            self.send_following_redirect(&mut target, client, &action),
+        );
         let outcome = match exchange.await {
-            Ok(Ok(answer)) if client % 6 == 4 => {
-                etcd::outcome(&action, &answer).unwrap_or_else(|| self.complain(&action, &answer))
-            }
-            Ok(Ok(answer)) => self.read(&action, &answer),
-            Ok(Err(NoAnswer::Refused)) => Outcome::NotApplied,
-            Ok(Err(NoAnswer::Broken)) | Err(_) => Outcome::Unknown,
+            Ok(Ok(response)) if client % 6 == 4 => etcd::parse_outcome(&action, &response)
+                .unwrap_or_else(|| self.report_violation(&action, &response)),
+            Ok(Ok(response)) => self.parse_outcome(&action, &response),
+            Ok(Err(ConnectionError::Refused)) => Outcome::NotApplied,
+            Ok(Err(ConnectionError::Reset)) | Err(_) => Outcome::Unknown,
         };
         if let Action::Get { key, .. } = &action
-            && let Some(known) = self.known(key)
+            && let Some(known) = self.last_read(key)
             && let Outcome::Read { found: Some(found), .. } = &outcome
         {
-            // A node that does not wait responds sooner, and one that is not woken up responds later.
-            let took_ms = (self.net.now_us() * 1000 - call_ns) / 1_000_000;
+            // A node that does not wait responds sooner, and one that is not woken up responds
+            // later.
+            let elapsed_ms = (self.net.now_us() * 1000 - call_ns) / 1_000_000;
             match found.modify_index == known.modify_index {
-                true if took_ms >= WAIT_MS => self.net.count("waits_timed_out"),
-                false if (WAIT_MS / 4..WAIT_MS).contains(&took_ms) => {
+                true if elapsed_ms >= WAIT_MS => self.net.count("waits_timed_out"),
+                false if (WAIT_MS / 4..WAIT_MS).contains(&elapsed_ms) => {
                     self.net.count("changes_waited_for");
                 }
                 _ => {}
@@ -161,48 +179,48 @@ impl Clients {
             (Outcome::Unknown, true) => "unanswered",
             (Outcome::Unknown, false) => "unknown",
         });
-        let node = Some(Plan::name(asked).to_string());
+        let node = Some(Plan::name(target).to_string());
         let recorded = outcome.clone();
         let operation = Operation { client, node, call_ns, return_ns, action, outcome: recorded };
         self.history.lock().unwrap().operations.push(operation);
-        (outcome, served.then_some(asked))
+        (outcome, served.then_some(target))
     }
 
     /// Sends a request to a node, and follows one redirect to the leader. Every second client asks
     /// the nodes to forward requests instead.
-    async fn send(
+    async fn send_following_redirect(
         &self,
-        asked: &mut usize,
+        target: &mut usize,
         client: u64,
         action: &Action,
-    ) -> Result<Answer, NoAnswer> {
+    ) -> Result<SimResponse, ConnectionError> {
         for _ in 0..2 {
             let forward = client % 2 == 1;
             let request = match client % 6 {
-                0..=1 => self.request_for_many(action, forward),
-                2..=3 => self.txn(action, forward),
+                0..=1 => self.bulk_request(action, forward),
+                2..=3 => self.txn_request(action, forward),
                 4 => Some(etcd::request(action, self.plan.request_timeout.as_millis())),
                 _ => None,
             };
             let request = request.unwrap_or_else(|| self.request(action, forward));
-            let answer = self.net.exchange((OUTSIDE, *asked), request).await?;
-            let leader = (answer.status == 307).then(|| location(&answer)).flatten();
-            match leader.and_then(|url| self.place(&url)) {
-                Some(leader) => *asked = leader,
-                None => return Ok(answer),
+            let response = self.net.exchange((EXTERNAL, *target), request).await?;
+            let leader = (response.status == 307).then(|| location(&response)).flatten();
+            match leader.and_then(|url| self.find_node(&url)) {
+                Some(leader) => *target = leader,
+                None => return Ok(response),
             }
         }
         // Two nodes redirected the request, so no node has accepted it.
-        Err(NoAnswer::Refused)
+        Err(ConnectionError::Refused)
     }
 
-    fn place(&self, location: &str) -> Option<usize> {
-        let is_here = |url: &NodeUrl| location.starts_with(&format!("{url}/"));
-        self.plan.urls().iter().position(is_here)
+    fn find_node(&self, location: &str) -> Option<usize> {
+        let is_match = |url: &NodeUrl| location.starts_with(&format!("{url}/"));
+        self.plan.urls().iter().position(is_match)
     }
 
     /// The same change, for the routes that take many changes. `None` for a read.
-    fn request_for_many(&self, action: &Action, forward: bool) -> Option<Request<Bytes>> {
+    fn bulk_request(&self, action: &Action, forward: bool) -> Option<Request<Bytes>> {
         let operation = |key: &String, value: Option<&String>, condition: Condition| {
             let mut operation = json!({"key": key});
             match value {
@@ -237,7 +255,7 @@ impl Clients {
     }
 
     /// The same change as a transaction. `None` for a read.
-    fn txn(&self, action: &Action, forward: bool) -> Option<Request<Bytes>> {
+    fn txn_request(&self, action: &Action, forward: bool) -> Option<Request<Bytes>> {
         let Action::Change(change) = action else { return None };
         let (key, _) = change.effects().next()?;
         // No other key begins with this one, so a range is the same as the key.
@@ -288,12 +306,12 @@ impl Clients {
                 (builder.header(header::CONTENT_TYPE, "application/json"), body.into())
             }
             Action::Get { key, consistency } => {
-                let how = match consistency {
+                let level = match consistency {
                     Consistency::Linearizable => "linearizable",
                     Consistency::Stale => "stale",
                 };
-                let path = format!("/v1/kv/{key}?consistency={how}&{timeout}");
-                let builder = match self.known(key) {
+                let path = format!("/v1/kv/{key}?consistency={level}&{timeout}");
+                let builder = match self.last_read(key) {
                     None => Request::get(path),
                     Some(known) => Request::get(format!("{path}&wait={WAIT_MS}ms"))
                         .header(header::IF_NONE_MATCH, format!("\"{}\"", known.modify_index)),
@@ -304,18 +322,18 @@ impl Clients {
         builder.body(body).unwrap()
     }
 
-    fn known(&self, key: &str) -> Option<&Found> {
-        self.known.as_ref().filter(|(of, _)| of == key).map(|(_, found)| found)
+    fn last_read(&self, key: &str) -> Option<&VersionedValue> {
+        self.last_read.as_ref().filter(|(read_key, _)| read_key == key).map(|(_, found)| found)
     }
 
-    fn read(&self, action: &Action, answer: &Answer) -> Outcome {
+    fn parse_outcome(&self, action: &Action, response: &SimResponse) -> Outcome {
         if let Action::Get { key, .. } = action {
-            return self.read_get(self.known(key), answer);
+            return self.parse_get_outcome(self.last_read(key), response);
         }
-        let json: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
+        let json: Value = serde_json::from_slice(&response.body).unwrap_or_default();
         // A stream reports errors in its lines, other routes by their HTTP status.
         let status = match json["error"].as_str() {
-            None => answer.status,
+            None => response.status,
             Some("precondition_failed") => 412,
             Some("disk_full" | "state_full") => 507,
             Some(_) => 503,
@@ -336,7 +354,7 @@ impl Clients {
                     (Some(index), Some(term)) => {
                         Outcome::Changed { index, term, existed: existed.filter(|_| is_one) }
                     }
-                    _ => self.complain(action, answer),
+                    _ => self.report_violation(action, response),
                 }
             }
             (200, None) => {
@@ -344,7 +362,7 @@ impl Clients {
                 let existed = existed.or_else(|| json["deleted"].as_bool());
                 match (json["index"].as_u64(), json["term"].as_u64()) {
                     (Some(index), Some(term)) => Outcome::Changed { index, term, existed },
-                    _ => self.complain(action, answer),
+                    _ => self.report_violation(action, response),
                 }
             }
             (507, Some("not_applied")) if code == Some("disk_full") => {
@@ -359,29 +377,29 @@ impl Clients {
             (412, _) => Outcome::PreconditionFailed { actual: json["actual"].as_u64() },
             (307 | 408 | 421 | 429 | 503, Some("not_applied") | None) => Outcome::NotApplied,
             (504 | 503 | 500, Some("unknown")) => Outcome::Unknown,
-            _ => self.complain(action, answer),
+            _ => self.report_violation(action, response),
         }
     }
 
     /// `known` is what the client had read before, if it waited for a change.
-    fn read_get(&self, known: Option<&Found>, answer: &Answer) -> Outcome {
+    fn parse_get_outcome(&self, known: Option<&VersionedValue>, response: &SimResponse) -> Outcome {
         let number =
-            |name: &str| answer.headers.get(name)?.to_str().ok()?.trim_matches('"').parse().ok();
-        let json = || serde_json::from_slice::<Value>(&answer.body).unwrap_or_default();
+            |name: &str| response.headers.get(name)?.to_str().ok()?.trim_matches('"').parse().ok();
+        let json = || serde_json::from_slice::<Value>(&response.body).unwrap_or_default();
         let known_index = known.map(|known| known.modify_index);
-        match answer.status {
+        match response.status {
             200 => match (number("bitacora-index"), number("etag")) {
                 (Some(index), Some(modify_index)) if known_index != Some(modify_index) => {
-                    let value = String::from_utf8_lossy(&answer.body).into_owned();
-                    Outcome::Read { index, found: Some(Found { value, modify_index }) }
+                    let value = String::from_utf8_lossy(&response.body).into_owned();
+                    Outcome::Read { index, found: Some(VersionedValue { value, modify_index }) }
                 }
-                _ => self.complain(&"get", answer),
+                _ => self.report_violation(&"get", response),
             },
             304 => match (number("bitacora-index"), known) {
                 (Some(index), Some(known)) if number("etag") == known_index => {
                     Outcome::Read { index, found: Some(known.clone()) }
                 }
-                _ => self.complain(&"get", answer),
+                _ => self.report_violation(&"get", response),
             },
             404 if json()["code"] == "key_not_found" => match number("bitacora-index") {
                 Some(index) => Outcome::Read { index, found: None },
@@ -390,19 +408,19 @@ impl Clients {
             },
             // 500: the node's disk has failed, and the node is about to exit.
             307 | 408 | 421 | 429 | 500 | 503 | 504 => Outcome::Unknown,
-            _ => self.complain(&"get", answer),
+            _ => self.report_violation(&"get", response),
         }
     }
 
-    fn complain(&self, what: &dyn std::fmt::Debug, answer: &Answer) -> Outcome {
-        let body = String::from_utf8_lossy(&answer.body);
-        let text = format!("{what:?} got status {}: {body}", answer.status);
-        self.broken.lock().unwrap().push(text);
+    fn report_violation(&self, request: &dyn std::fmt::Debug, response: &SimResponse) -> Outcome {
+        let body = String::from_utf8_lossy(&response.body);
+        let text = format!("{request:?} got status {}: {body}", response.status);
+        self.violations.lock().unwrap().push(text);
         Outcome::Unknown
     }
 }
 
-fn location(answer: &Answer) -> Option<String> {
+fn location(response: &SimResponse) -> Option<String> {
     // The simulated network has no TLS. A node with a secret names an `https` URL.
-    Some(answer.headers.get(header::LOCATION)?.to_str().ok()?.replacen("https:", "http:", 1))
+    Some(response.headers.get(header::LOCATION)?.to_str().ok()?.replacen("https:", "http:", 1))
 }

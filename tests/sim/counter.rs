@@ -10,26 +10,26 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::Value;
 
-use crate::client::Clients;
-use crate::host::mix;
+use crate::client::ClientContext;
+use crate::host::derive_seed;
 
 /// The key of the counter. No other client changes it.
 pub const KEY: &str = "count";
 
 /// A client that counts.
-pub struct Counter {
-    clients: Clients,
+pub struct CounterClient {
+    clients: ClientContext,
     random: StdRng,
     /// The id of the last addition.
     id: u64,
     /// The number of additions that were done.
-    done: u64,
+    applied: u64,
 }
 
-impl Counter {
-    pub fn new(clients: &Clients) -> Self {
-        let random = StdRng::seed_from_u64(mix(clients.plan.seed, 0x636f_756e_7400));
-        Self { clients: clients.clone(), random, id: 0, done: 0 }
+impl CounterClient {
+    pub fn new(clients: &ClientContext) -> Self {
+        let random = StdRng::seed_from_u64(derive_seed(clients.plan.seed, 0x636f_756e_7400));
+        Self { clients: clients.clone(), random, id: 0, applied: 0 }
     }
 
     /// Counts until the clients must stop, and finishes the last addition. Returns the number that
@@ -40,7 +40,7 @@ impl Counter {
             tokio::time::sleep(Duration::from_millis(pause)).await;
             self.add().await;
         }
-        self.done
+        self.applied
     }
 
     async fn add(&mut self) {
@@ -53,27 +53,27 @@ impl Counter {
             let cancel = Request::post(format!("/v1/writes/{}/cancel?timeout=900ms", self.id));
             let cancel = cancel.body(Bytes::new()).unwrap();
             let node = self.random.random_range(0..self.clients.plan.nodes());
-            self.clients.ask(node, add.clone()).await;
-            let (status, told) = self.clients.insist(&mut self.random, &cancel).await;
-            if status == 200 && told["state"] == "cancelled" {
+            self.clients.send_once(node, add.clone()).await;
+            let (status, body) = self.clients.send_with_retry(&mut self.random, &cancel).await;
+            if status == 200 && body["state"] == "cancelled" {
                 self.clients.net.count("writes_cancelled");
-                let (status, told) = self.clients.insist(&mut self.random, &add).await;
+                let (status, body) = self.clients.send_with_retry(&mut self.random, &add).await;
                 if status != 409 {
-                    self.complain(status, &told);
+                    self.report_violation(status, &body);
                 }
                 return;
             }
         }
-        let (status, receipt) = self.clients.insist(&mut self.random, &add).await;
-        if status == 200 && receipt["value"] == self.done + 1 {
-            self.done += 1;
+        let (status, receipt) = self.clients.send_with_retry(&mut self.random, &add).await;
+        if status == 200 && receipt["value"] == self.applied + 1 {
+            self.applied += 1;
         } else {
-            self.complain(status, &receipt);
+            self.report_violation(status, &receipt);
         }
     }
 
-    fn complain(&self, status: u16, told: &Value) {
-        let text = format!("counter: addition {} got {status} {told}", self.id);
-        self.clients.broken.lock().unwrap().push(text);
+    fn report_violation(&self, status: u16, body: &Value) {
+        let text = format!("counter: addition {} got {status} {body}", self.id);
+        self.clients.violations.lock().unwrap().push(text);
     }
 }

@@ -9,15 +9,15 @@ use bitacora::api::etcd::proto::{
     Empty, Event, KeyValue, WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use bitacora_types::LeaseId;
-use bitacora_verify::{Action, Change, Condition, Consistency, Found, Outcome};
+use bitacora_verify::{Action, Change, Condition, Consistency, Outcome, VersionedValue};
 use bytes::{BufMut, Bytes};
 use prost::Message;
 use serde_json::{Value, json};
 
-use crate::net::Answer;
+use crate::net::SimResponse;
 
 /// Placeholder for a previous value that a compaction may have removed.
-pub const PERHAPS_COMPACTED: &str = "perhaps compacted";
+pub const MAYBE_COMPACTED: &str = "perhaps compacted";
 
 /// The request for an action.
 pub fn request(action: &Action, timeout_ms: u128) -> Request<Bytes> {
@@ -55,10 +55,10 @@ fn txn(change: &Change) -> Value {
 }
 
 /// The outcome of an action. `None`: the response breaks the contract.
-pub fn outcome(action: &Action, answer: &Answer) -> Option<Outcome> {
-    let json: Value = serde_json::from_slice(&answer.body).ok()?;
+pub fn parse_outcome(action: &Action, response: &SimResponse) -> Option<Outcome> {
+    let json: Value = serde_json::from_slice(&response.body).ok()?;
     let problem = &json["details"][0];
-    if answer.status != 200 {
+    if response.status != 200 {
         let is_delete = matches!(action, Action::Change(Change::Delete { .. }));
         return match problem["metadata"]["outcome"].as_str() {
             _ if matches!(action, Action::Get { .. }) => Some(Outcome::Unknown),
@@ -69,13 +69,13 @@ pub fn outcome(action: &Action, answer: &Answer) -> Option<Outcome> {
             _ => None,
         };
     }
-    let number = |name: &str| answer.headers.get(name)?.to_str().ok()?.parse().ok();
+    let number = |name: &str| response.headers.get(name)?.to_str().ok()?.parse().ok();
     let revision = |kv: &Value| kv["mod_revision"].as_str()?.parse().ok();
     if let Action::Get { .. } = action {
         let kv = &json["kvs"][0];
         let value = BASE64.decode(kv["value"].as_str().unwrap_or_default()).ok()?;
         let value = String::from_utf8(value).ok()?;
-        let found = revision(kv).map(|modify_index| Found { value, modify_index });
+        let found = revision(kv).map(|modify_index| VersionedValue { value, modify_index });
         return Some(Outcome::Read { index: number("bitacora-index").unwrap_or(0), found });
     }
     let first = &json["responses"][0];
@@ -95,13 +95,13 @@ pub fn outcome(action: &Action, answer: &Answer) -> Option<Outcome> {
 }
 
 /// Compacts the history before a revision.
-pub fn compact(revision: u64) -> Request<Bytes> {
+pub fn compact_request(revision: u64) -> Request<Bytes> {
     let body = json!({"revision": revision}).to_string();
     Request::post("/v3/kv/compaction").body(body.into()).unwrap()
 }
 
 /// Watches all keys over gRPC, and requests a progress notification.
-pub fn watch(from: u64) -> Request<Bytes> {
+pub fn watch_request(from: u64) -> Request<Bytes> {
     let create = WatchCreateRequest {
         key: vec![0],
         range_end: vec![0],
@@ -122,28 +122,28 @@ pub fn watch(from: u64) -> Request<Bytes> {
 }
 
 /// The responses to a watch as lines of `GET /v1/watch`, without times. The watch began at `from`.
-pub fn lines(mut frames: &[u8], from: u64) -> Bytes {
-    let mut lines = String::new();
+pub fn to_watch_lines(mut frames: &[u8], from: u64) -> Bytes {
+    let mut out = String::new();
     // The connection may have ended within a frame.
     while let Some(([_, length @ ..], rest)) = frames.split_first_chunk::<5>()
         && let Some((message, rest)) = rest.split_at_checked(u32::from_be_bytes(*length) as usize)
     {
         frames = rest;
-        let answer = WatchResponse::decode(message).unwrap();
+        let response = WatchResponse::decode(message).unwrap();
         let revision = |event: &Event| event.kv.as_ref().map(|key| key.mod_revision);
-        for events in answer.events.chunk_by(|one, other| revision(one) == revision(other)) {
+        for events in response.events.chunk_by(|one, other| revision(one) == revision(other)) {
             let changes: Vec<_> = events.iter().map(|event| change(event, from)).collect();
             let line = json!({"index": revision(&events[0]), "changes": changes});
-            lines.push_str(&format!("{line}\n"));
+            out.push_str(&format!("{line}\n"));
         }
-        if answer.compact_revision > 0 {
-            lines.push_str("{\"error\":\"changes_forgotten\"}\n");
-        } else if answer.events.is_empty() && !answer.created {
-            let line = json!({"index": answer.header.map(|header| header.revision)});
-            lines.push_str(&format!("{line}\n"));
+        if response.compact_revision > 0 {
+            out.push_str("{\"error\":\"changes_forgotten\"}\n");
+        } else if response.events.is_empty() && !response.created {
+            let line = json!({"index": response.header.map(|header| header.revision)});
+            out.push_str(&format!("{line}\n"));
         }
     }
-    lines.into()
+    out.into()
 }
 
 fn change(event: &Event, from: u64) -> Value {
@@ -156,7 +156,7 @@ fn change(event: &Event, from: u64) -> Value {
     if let Some(before) = &event.prev_kv {
         change["prev"] = item(before);
     } else if key.mod_revision.unsigned_abs() == from {
-        change["prev"] = json!(PERHAPS_COMPACTED);
+        change["prev"] = json!(MAYBE_COMPACTED);
     }
     change
 }

@@ -12,7 +12,7 @@ use bitacora::node::{self, NodeError};
 use bitacora_consensus::{Consensus, identity};
 use bitacora_os::Os;
 use bitacora_os::clock::Clock;
-use bitacora_os::fake::{MemDisk, Tear};
+use bitacora_os::fake::{MemDisk, TearPolicy};
 use bitacora_os::random::Random;
 use bitacora_os::scope::Scope;
 use bitacora_peer::proxy::Forwarder;
@@ -25,23 +25,23 @@ use rand::{RngExt, SeedableRng};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::log::{self, Disk};
 use crate::net::{Net, SimTransport};
 use crate::plan::Plan;
-use crate::secrets;
+use crate::secret_rotation;
+use crate::wal_driver::{self, WalDisk};
 
 /// After this many turns of the runtime, the tasks of a crashed node must be gone.
 const TURNS_MAX: u32 = 100;
 
 /// The time to write a batch to a disk. Changes while nodes run.
-pub struct Pace(Mutex<(StdRng, (u64, u64))>);
+pub struct DiskLatency(Mutex<(StdRng, (u64, u64))>);
 
-impl Pace {
+impl DiskLatency {
     pub fn set(&self, microseconds: (u64, u64)) {
         self.0.lock().unwrap().1 = microseconds;
     }
 
-    fn next(&self) -> Duration {
+    fn sample(&self) -> Duration {
         let (random, (min, max)) = &mut *self.0.lock().unwrap();
         Duration::from_micros(random.random_range(*min..=*max))
     }
@@ -62,32 +62,32 @@ impl Clock for SimClock {
         if tokio::runtime::Handle::try_current().is_err() {
             return Duration::from_micros(self.last_us.load(Ordering::Relaxed));
         }
-        let passed = i64::try_from((Instant::now() - self.start).as_micros()).unwrap();
-        let passed = u64::try_from(passed + passed * self.drift / 1_000_000).unwrap();
-        self.last_us.store(passed, Ordering::Relaxed);
-        Duration::from_micros(passed)
+        let elapsed = i64::try_from((Instant::now() - self.start).as_micros()).unwrap();
+        let elapsed = u64::try_from(elapsed + elapsed * self.drift / 1_000_000).unwrap();
+        self.last_us.store(elapsed, Ordering::Relaxed);
+        Duration::from_micros(elapsed)
     }
 
     fn wall_unix(&self) -> Duration {
-        let passed = i64::try_from(self.monotonic().as_millis()).unwrap();
+        let elapsed = i64::try_from(self.monotonic().as_millis()).unwrap();
         let offset = self.wall_offset_ms.load(Ordering::Relaxed);
-        Duration::from_millis(u64::try_from(1_800_000_000_000 + passed + offset).unwrap())
+        Duration::from_millis(u64::try_from(1_800_000_000_000 + elapsed + offset).unwrap())
     }
 }
 
 /// The parts of a node that the checks can see.
 #[derive(Default)]
-pub struct Inside {
+pub struct NodeInternals {
     pub consensus: Option<Consensus>,
     pub log: Option<bitacora_wal::Handle>,
-    /// See [`Disk::synced_term`].
+    /// See [`WalDisk::synced_term`].
     pub synced_term: Arc<AtomicU64>,
 }
 
 /// A running process.
 pub struct Process {
     pub scope: Scope,
-    pub inside: Arc<Mutex<Inside>>,
+    pub internals: Arc<Mutex<NodeInternals>>,
     stop: Option<oneshot::Sender<()>>,
     exit: Arc<Mutex<Option<Result<(), NodeError>>>>,
 }
@@ -99,7 +99,7 @@ impl Process {
     }
 
     /// Asks the node to stop, like SIGTERM.
-    pub fn ask_to_stop(&mut self) {
+    pub fn request_stop(&mut self) {
         if let Some(stop) = self.stop.take() {
             let _ = stop.send(());
         }
@@ -107,12 +107,12 @@ impl Process {
 }
 
 pub struct Host {
-    pub at: usize,
+    pub index: usize,
     pub disk: MemDisk,
-    pub pace: Arc<Pace>,
+    pub disk_latency: Arc<DiskLatency>,
     pub process: Option<Process>,
     /// Number of starts.
-    pub life: u64,
+    pub incarnation: u64,
     /// The file with the cluster secret, also if the disk was lost.
     secret: Option<String>,
     net: Net,
@@ -120,30 +120,30 @@ pub struct Host {
     metrics: Arc<Metrics>,
     wall_offset_ms: Arc<AtomicI64>,
     drift: i64,
-    began: Instant,
+    started: Instant,
 }
 
-pub fn mix(seed: u64, more: u64) -> u64 {
-    xxhash_rust::xxh3::xxh3_64_with_seed(&more.to_le_bytes(), seed)
+pub fn derive_seed(seed: u64, salt: u64) -> u64 {
+    xxhash_rust::xxh3::xxh3_64_with_seed(&salt.to_le_bytes(), seed)
 }
 
 impl Host {
-    pub fn new(at: usize, plan: &Arc<Plan>, net: &Net, metrics: &Arc<Metrics>) -> Self {
-        let seed = mix(plan.seed, 0xd15c_0000 + at as u64);
+    pub fn new(index: usize, plan: &Arc<Plan>, net: &Net, metrics: &Arc<Metrics>) -> Self {
+        let seed = derive_seed(plan.seed, 0xd15c_0000 + index as u64);
         let mut random = StdRng::seed_from_u64(seed);
         Self {
-            at,
+            index,
             disk: MemDisk::new(),
             drift: random.random_range(-200..=200),
-            pace: Arc::new(Pace(Mutex::new((random, plan.disk_us)))),
+            disk_latency: Arc::new(DiskLatency(Mutex::new((random, plan.disk_latency_us)))),
             process: None,
-            life: 0,
+            incarnation: 0,
             secret: None,
             net: net.clone(),
             plan: plan.clone(),
             metrics: metrics.clone(),
             wall_offset_ms: Arc::default(),
-            began: Instant::now(),
+            started: Instant::now(),
         }
     }
 
@@ -159,7 +159,7 @@ impl Host {
 
     fn write_secret(&self) {
         if let Some(text) = &self.secret {
-            self.disk.put(Path::new(secrets::FILE), text.as_bytes());
+            self.disk.put(Path::new(secret_rotation::FILE), text.as_bytes());
         }
     }
 
@@ -171,35 +171,35 @@ impl Host {
     /// Starts a node with the current disk. With `joins`, an initial member joins instead of
     /// bootstrapping a cluster.
     pub fn start(&mut self, joins: bool) {
-        self.life += 1;
+        self.incarnation += 1;
         self.write_secret();
-        let seed = mix(self.plan.seed, (self.at as u64) << 32 | self.life);
+        let seed = derive_seed(self.plan.seed, (self.index as u64) << 32 | self.incarnation);
         let scope = Scope::new(seed);
-        scope.set_work("snapshot-decode", self.plan.decoding);
+        scope.set_blocking_duration("snapshot-decode", self.plan.snapshot_decode_time);
         let os = Os {
             clock: Arc::new(SimClock {
-                start: self.began,
+                start: self.started,
                 drift: self.drift,
                 wall_offset_ms: self.wall_offset_ms.clone(),
                 last_us: AtomicU64::new(0),
             }),
             disk: Arc::new(self.disk.clone()),
-            random: Random::from_seed(mix(seed, 1)),
+            random: Random::from_seed(derive_seed(seed, 1)),
         };
-        let inside = Arc::new(Mutex::new(Inside::default()));
-        let outside = Arc::new(SimEnvironment {
+        let internals = Arc::new(Mutex::new(NodeInternals::default()));
+        let environment = Arc::new(SimEnvironment {
             net: self.net.clone(),
-            me: self.at,
-            pace: self.pace.clone(),
+            me: self.index,
+            disk_latency: self.disk_latency.clone(),
             disk: self.disk.clone(),
             segment_bytes: self.plan.segment_bytes,
-            inside: inside.clone(),
+            internals: internals.clone(),
         });
         let (stop, stopped) = oneshot::channel();
         let exit = Arc::new(Mutex::new(None));
-        let (config, exited) = (self.plan.config(self.at, joins), exit.clone());
-        let telemetry = Telemetry { metrics: self.metrics.clone(), traces: Traces::off() };
-        let (net, me) = (self.net.clone(), self.at);
+        let (config, exited) = (self.plan.config(self.index, joins), exit.clone());
+        let telemetry = Telemetry { metrics: self.metrics.clone(), traces: Traces::disabled() };
+        let (net, me) = (self.net.clone(), self.index);
         let _main = scope.spawn(async move {
             let stop = async {
                 // A dropped sender is not a request to stop.
@@ -207,39 +207,40 @@ impl Host {
                     std::future::pending().await
                 }
             };
-            let result = node::run_in(config, os, outside, telemetry, stop).await;
-            net.event(&format!("{me} exits: {result:?}"));
+            let result = node::run_with_environment(config, os, environment, telemetry, stop).await;
+            net.record_event(&format!("{me} exits: {result:?}"));
             *exited.lock().unwrap() = Some(result);
         });
-        self.net.event(&format!("{} starts", self.at));
-        self.process = Some(Process { scope, inside, stop: Some(stop), exit });
+        self.net.record_event(&format!("{} starts", self.index));
+        self.process = Some(Process { scope, internals, stop: Some(stop), exit });
     }
 
     /// Kills the process, like `kill -9` or a power loss.
-    pub async fn end(&mut self, tear: Tear) {
+    pub async fn kill(&mut self, tear: TearPolicy) {
         let Some(process) = self.process.take() else { return };
-        let has_power = tear == Tear::Everything;
-        self.net.event(&format!("{} killed with {tear:?}", self.at));
-        process.scope.end();
-        self.net.silence(self.at, has_power);
-        self.disk = self.disk.after_crash(tear, mix(self.plan.seed, self.life << 8 | 7));
-        drop(process.inside);
+        let has_power = tear == TearPolicy::Everything;
+        self.net.record_event(&format!("{} killed with {tear:?}", self.index));
+        process.scope.kill();
+        self.net.on_process_exit(self.index, has_power);
+        self.disk =
+            self.disk.after_crash(tear, derive_seed(self.plan.seed, self.incarnation << 8 | 7));
+        drop(process.internals);
         // Let the runtime drop the aborted tasks. It polls a limited number of tasks per turn.
-        let is_clean = |turn| turn >= 4 && process.scope.alive() == 0;
+        let is_clean = |turn| turn >= 4 && process.scope.live_tasks() == 0;
         for _ in (0..TURNS_MAX).take_while(|turn| !is_clean(*turn)) {
             tokio::task::yield_now().await;
         }
-        assert_eq!(process.scope.alive(), 0, "nothing of a crashed node runs");
+        assert_eq!(process.scope.live_tasks(), 0, "nothing of a crashed node runs");
     }
 }
 
 struct SimEnvironment {
     net: Net,
     me: usize,
-    pace: Arc<Pace>,
+    disk_latency: Arc<DiskLatency>,
     disk: MemDisk,
     segment_bytes: u64,
-    inside: Arc<Mutex<Inside>>,
+    internals: Arc<Mutex<NodeInternals>>,
 }
 
 impl Environment for SimEnvironment {
@@ -248,7 +249,7 @@ impl Environment for SimEnvironment {
         Arc::new(SimTransport { net: self.net.clone(), me: self.me })
     }
 
-    fn passage(&self, _: Option<&Keyring>) -> Arc<dyn Forwarder> {
+    fn forwarder(&self, _: Option<&Keyring>) -> Arc<dyn Forwarder> {
         Arc::new(SimTransport { net: self.net.clone(), me: self.me })
     }
 
@@ -259,21 +260,22 @@ impl Environment for SimEnvironment {
         Box::pin(std::future::ready(Ok(Listener::Simulated(Box::new(serve)))))
     }
 
-    fn drive_log(
+    fn start_log_writer(
         &self,
-        opened: bitacora_wal::Opened,
+        opened: bitacora_wal::OpenedLog,
     ) -> io::Result<(bitacora_wal::Handle, Box<dyn bitacora_wal::Driver>)> {
-        let pace = self.pace.clone();
+        let disk_latency = self.disk_latency.clone();
         let process = Scope::current().unwrap();
-        let synced_term = self.inside.lock().unwrap().synced_term.clone();
+        let synced_term = self.internals.lock().unwrap().synced_term.clone();
         let disk =
-            Disk { files: self.disk.clone(), segment_bytes: self.segment_bytes, synced_term };
-        let (handle, task) = log::spawn(opened, &process, disk, move || pace.next());
-        self.inside.lock().unwrap().log = Some(handle.clone());
+            WalDisk { files: self.disk.clone(), segment_bytes: self.segment_bytes, synced_term };
+        let (handle, task) =
+            wal_driver::spawn(opened, &process, disk, move || disk_latency.sample());
+        self.internals.lock().unwrap().log = Some(handle.clone());
         Ok((handle, Box::new(task)))
     }
 
-    fn show(&self, consensus: &Consensus) {
-        self.inside.lock().unwrap().consensus = Some(consensus.clone());
+    fn observe_consensus(&self, consensus: &Consensus) {
+        self.internals.lock().unwrap().consensus = Some(consensus.clone());
     }
 }

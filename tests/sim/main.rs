@@ -21,26 +21,26 @@
 compile_error!("the simulator needs tokio's seeded scheduler: run it with `just sim`");
 
 mod bank;
-mod checks;
 mod client;
 mod counter;
-mod disks;
-mod es_lider;
+mod disk_faults;
+mod disk_rollback;
 mod etcd;
-mod filler;
-mod forgetting;
-mod holder;
 mod host;
-mod locker;
-mod log;
+mod invariants;
+mod lease_client;
+mod legacy_mode;
+mod lock_client;
+mod log_reader;
 mod net;
 mod operator;
 mod plan;
-mod reader;
+mod quota_client;
 mod run;
-mod secrets;
+mod secret_rotation;
+mod token_client;
 mod upgrade;
-mod visitor;
+mod wal_driver;
 mod watcher;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,7 +51,7 @@ use std::time::{Duration, Instant};
 
 use bitacora_os::process;
 
-use plan::{Fault, Plan, Weights};
+use plan::{Fault, FaultWeights, Plan};
 use run::Report;
 
 /// The same allocator as in the binary.
@@ -60,7 +60,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Counters that must not be zero if `floors` is set, besides those of the faults. Otherwise the
 /// faults had no effect.
-const SEEN: [&str; 37] = [
+const REQUIRED_COUNTERS: [&str; 37] = [
     "accounts_reset",
     "changes_waited_for",
     "compactions",
@@ -101,34 +101,34 @@ const SEEN: [&str; 37] = [
 ];
 
 /// The command line arguments.
-struct Asked {
+struct Args {
     first: u64,
     count: u64,
-    faults_for: Duration,
+    fault_duration: Duration,
     jobs: usize,
     /// Number of seeds that are run twice and compared.
-    gate: u64,
+    determinism_seeds: u64,
     verbose: bool,
     /// Whether to fail also if too little happened.
-    has_floors: bool,
+    checks_coverage: bool,
     /// Whether to stop at the first seed that fails.
-    stops: bool,
+    fail_fast: bool,
     /// Only these faults. If empty, the seed chooses.
     faults: Vec<Fault>,
 }
 
-impl Asked {
-    fn read() -> Result<Self, String> {
+impl Args {
+    fn parse() -> Result<Self, String> {
         let jobs = std::thread::available_parallelism().map_or(1, usize::from);
-        let mut asked = Self {
+        let mut args = Self {
             first: 1,
             count: 24,
-            faults_for: Duration::from_secs(300),
+            fault_duration: Duration::from_secs(300),
             jobs,
-            gate: 0,
+            determinism_seeds: 0,
             verbose: false,
-            has_floors: false,
-            stops: false,
+            checks_coverage: false,
+            fail_fast: false,
             faults: Vec::new(),
         };
         for argument in std::env::args().skip(1) {
@@ -136,34 +136,34 @@ impl Asked {
                 return Err(format!("{argument}: expected name=value"));
             };
             if name == "faults" {
-                asked.faults = value.split(',').map(Fault::named).collect::<Result<_, _>>()?;
+                args.faults = value.split(',').map(Fault::from_name).collect::<Result<_, _>>()?;
                 continue;
             }
             let number: u64 = value.parse().map_err(|_| format!("{argument}: not a number"))?;
             match name {
                 "seed" => {
-                    (asked.first, asked.count, asked.verbose) = (number, 1, true);
+                    (args.first, args.count, args.verbose) = (number, 1, true);
                 }
-                "first" => asked.first = number,
-                "seeds" => asked.count = number,
-                "seconds" => asked.faults_for = Duration::from_secs(number),
-                "jobs" => asked.jobs = usize::try_from(number).unwrap_or(1).max(1),
-                "gate" => asked.gate = number,
-                "floors" => asked.has_floors = number > 0,
-                "stop" => asked.stops = number > 0,
+                "first" => args.first = number,
+                "seeds" => args.count = number,
+                "seconds" => args.fault_duration = Duration::from_secs(number),
+                "jobs" => args.jobs = usize::try_from(number).unwrap_or(1).max(1),
+                "gate" => args.determinism_seeds = number,
+                "floors" => args.checks_coverage = number > 0,
+                "stop" => args.fail_fast = number > 0,
                 _ => {
                     let known = "seed, first, seeds, seconds, jobs, gate, floors, stop, faults";
                     return Err(format!("{name}: not one of {known}"));
                 }
             }
         }
-        Ok(asked)
+        Ok(args)
     }
 
     fn plan(&self, seed: u64) -> Plan {
-        let mut plan = Plan::of(seed, self.faults_for);
+        let mut plan = Plan::from_seed(seed, self.fault_duration);
         if !self.faults.is_empty() {
-            plan.faults = Weights(self.faults.iter().map(|fault| (*fault, 1)).collect());
+            plan.faults = FaultWeights(self.faults.iter().map(|fault| (*fault, 1)).collect());
         }
         plan
     }
@@ -199,45 +199,45 @@ fn simulate(plan: Plan) -> Report {
 
 fn main() -> ExitCode {
     record_panics();
-    let asked = match Asked::read() {
-        Ok(asked) => asked,
+    let args = match Args::parse() {
+        Ok(args) => args,
         Err(error) => {
             eprintln!("{error}");
             return ExitCode::from(64);
         }
     };
-    if asked.verbose {
-        println!("{:#?}", asked.plan(asked.first));
+    if args.verbose {
+        println!("{:#?}", args.plan(args.first));
     }
-    let began = Instant::now();
-    let total = Mutex::new(Total::default());
-    let next = AtomicU64::new(asked.first);
+    let started = Instant::now();
+    let total = Mutex::new(Totals::default());
+    let next = AtomicU64::new(args.first);
     std::thread::scope(|scope| {
-        for _ in 0..asked.jobs {
+        for _ in 0..args.jobs {
             scope.spawn(|| {
                 loop {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if seed >= asked.first + asked.count {
+                    if seed >= args.first + args.count {
                         return;
                     }
                     // Each run has its own thread, so that it leaves no state for the next run.
-                    let twice = seed < asked.first + asked.gate;
-                    one(seed, &asked, twice, &total);
-                    if asked.stops && !total.lock().unwrap().red.is_empty() {
+                    let twice = seed < args.first + args.determinism_seeds;
+                    run_seed(seed, &args, twice, &total);
+                    if args.fail_fast && !total.lock().unwrap().failed.is_empty() {
                         std::process::exit(1);
                     }
                 }
             });
         }
     });
-    total.into_inner().unwrap().tell(began.elapsed(), &asked)
+    total.into_inner().unwrap().print_summary(started.elapsed(), &args)
 }
 
-fn one(seed: u64, asked: &Asked, twice: bool, total: &Mutex<Total>) {
-    let began = Instant::now();
-    let run = || std::thread::scope(|scope| scope.spawn(|| simulate(asked.plan(seed))).join());
+fn run_seed(seed: u64, args: &Args, twice: bool, total: &Mutex<Totals>) {
+    let started = Instant::now();
+    let run = || std::thread::scope(|scope| scope.spawn(|| simulate(args.plan(seed))).join());
     let Ok(report) = run() else {
-        total.lock().unwrap().red.insert(seed);
+        total.lock().unwrap().failed.insert(seed);
         println!("seed {seed}: the run panicked; again: just sim seed={seed}");
         return;
     };
@@ -246,19 +246,24 @@ fn one(seed: u64, asked: &Asked, twice: bool, total: &Mutex<Total>) {
         let mut total = total.lock().unwrap();
         if let Some(again) = again {
             total.compared += 1;
-            total.again += report.simulated;
+            total.rerun_simulated += report.simulated;
             if again.as_ref().map(|again| again.0) != Some(report.digest) {
-                println!("seed {seed}: two runs of this seed differ: the simulator is not deterministic");
-                if let (Some(one), Some(Some(other))) = (&report.trace, again.map(|a| a.1)) {
-                    let differs = one.iter().zip(&other).position(|(one, other)| one != other);
+                println!(
+                    "seed {seed}: two runs of this seed differ: the simulator is not deterministic"
+                );
+                if let (Some(first_run), Some(Some(other))) = (&report.trace, again.map(|a| a.1)) {
+                    let differs = first_run
+                        .iter()
+                        .zip(&other)
+                        .position(|(first_run, other)| first_run != other);
                     if let Some(at) = differs {
-                        for line in &one[at.saturating_sub(10)..at] {
+                        for line in &first_run[at.saturating_sub(10)..at] {
                             println!("        {line}");
                         }
-                        println!("   one: {}\n other: {}", one[at], other[at]);
+                        println!("   one: {}\n other: {}", first_run[at], other[at]);
                     }
                 }
-                total.red.insert(seed);
+                total.failed.insert(seed);
             }
         }
         total
@@ -269,7 +274,7 @@ fn one(seed: u64, asked: &Asked, twice: bool, total: &Mutex<Total>) {
         "seed {seed}: {:.0} s in {:.1} s, {} acknowledged, {} read, {} unknown, {} faults, {} \
          crashes, {} changes of voters, {} installs, {:016x}{}",
         report.simulated.as_secs_f64(),
-        began.elapsed().as_secs_f64(),
+        started.elapsed().as_secs_f64(),
         count("acknowledged"),
         count("read"),
         count("unknown"),
@@ -283,7 +288,7 @@ fn one(seed: u64, asked: &Asked, twice: bool, total: &Mutex<Total>) {
     for violation in &report.violations {
         println!("  {violation}");
     }
-    if asked.verbose {
+    if args.verbose {
         for (name, count) in &report.counts {
             println!("  {count:>9} {name}");
         }
@@ -299,17 +304,17 @@ fn one(seed: u64, asked: &Asked, twice: bool, total: &Mutex<Total>) {
 
 /// Totals of all seeds.
 #[derive(Default)]
-struct Total {
+struct Totals {
     runs: u64,
     compared: u64,
     simulated: Duration,
     /// Simulated time of the second runs of the same seeds.
-    again: Duration,
+    rerun_simulated: Duration,
     counts: BTreeMap<&'static str, u64>,
-    red: BTreeSet<u64>,
+    failed: BTreeSet<u64>,
 }
 
-impl Total {
+impl Totals {
     fn add(&mut self, seed: u64, report: &Report) {
         self.runs += 1;
         self.simulated += report.simulated;
@@ -317,11 +322,11 @@ impl Total {
             *self.counts.entry(name).or_default() += count;
         }
         if !report.violations.is_empty() {
-            self.red.insert(seed);
+            self.failed.insert(seed);
         }
     }
 
-    fn tell(&self, took: Duration, asked: &Asked) -> ExitCode {
+    fn print_summary(&self, elapsed: Duration, args: &Args) -> ExitCode {
         println!();
         for (name, count) in &self.counts {
             println!("{count:>12} {name}");
@@ -329,28 +334,28 @@ impl Total {
         let hours = self.simulated.as_secs_f64() / 3600.0;
         let cpu = process::usage().unwrap().cpu.as_secs_f64();
         println!(
-            "{} seeds, {} of them twice; {hours:.2} cluster-hours in {:.0} s and {cpu:.0} s of CPU: \
-             {:.1} in a minute of CPU",
+            "{} seeds, {} of them twice; {hours:.2} cluster-hours in {:.0} s and {cpu:.0} s of \
+             CPU: {:.1} in a minute of CPU",
             self.runs,
             self.compared,
-            took.as_secs_f64(),
-            (self.simulated + self.again).as_secs_f64() / 60.0 / cpu,
+            elapsed.as_secs_f64(),
+            (self.simulated + self.rerun_simulated).as_secs_f64() / 60.0 / cpu,
         );
-        let missing = if asked.has_floors { self.missing(hours) } else { Vec::new() };
+        let missing = if args.checks_coverage { self.coverage_gaps(hours) } else { Vec::new() };
         for missing in &missing {
             println!("RED: {missing}");
         }
-        if !self.red.is_empty() {
-            println!("RED: {:?}; again: just sim seed=N", self.red);
+        if !self.failed.is_empty() {
+            println!("RED: {:?}; again: just sim seed=N", self.failed);
         }
-        if self.red.is_empty() && missing.is_empty() {
+        if self.failed.is_empty() && missing.is_empty() {
             return ExitCode::SUCCESS;
         }
         ExitCode::FAILURE
     }
 
     /// Lists what happened too rarely for a meaningful result.
-    fn missing(&self, hours: f64) -> Vec<String> {
+    fn coverage_gaps(&self, hours: f64) -> Vec<String> {
         let count = |names: &[&str]| -> u64 {
             names.iter().map(|name| self.counts.get(name).copied().unwrap_or(0)).sum()
         };
@@ -368,11 +373,11 @@ impl Total {
             ("requests", count(&requests), 1_000_000),
         ];
         let kinds = Fault::ALL.iter().filter(|fault| **fault != Fault::Heal);
-        let kinds = kinds.map(|fault| fault.name()).chain(SEEN);
+        let kinds = kinds.map(|fault| fault.name()).chain(REQUIRED_COUNTERS);
         let never = kinds.filter(|name| count(&[name]) == 0);
         let never = never.map(|name| format!("{name}: never"));
-        let low = floors.iter().filter(|(_, was, floor)| was < floor);
-        low.map(|(what, was, floor)| format!("{was} {what}, expected at least {floor}"))
+        let low = floors.iter().filter(|(_, actual, floor)| actual < floor);
+        low.map(|(what, actual, floor)| format!("{actual} {what}, expected at least {floor}"))
             .chain(never)
             .collect()
     }

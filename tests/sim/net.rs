@@ -22,25 +22,25 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::checks::Checks;
+use crate::invariants::InvariantChecker;
 
 /// Stands for clients and the operator, which are not nodes. Partitions do not affect them.
-pub const OUTSIDE: usize = usize::MAX;
-const ANSWER_MAX_BYTES: usize = 32 << 20;
+pub const EXTERNAL: usize = usize::MAX;
+const RESPONSE_MAX_BYTES: usize = 32 << 20;
 /// How long a client keeps a streaming response open.
-pub const WATCHED_FOR: Duration = Duration::from_secs(1);
+pub const WATCH_DURATION: Duration = Duration::from_secs(1);
 
 /// Delay, loss and duplication of messages.
 #[derive(Debug, Clone, Copy)]
-pub struct Weather {
+pub struct NetworkConditions {
     pub delay_min_us: u64,
     pub delay_max_us: u64,
     /// One message in this many takes 50 times as long. 0 means none.
     pub slow_one_in: u32,
     /// Lost messages per thousand, in each direction.
-    pub loss: u32,
+    pub loss_per_mille: u32,
     /// Requests per thousand that arrive twice.
-    pub doubled: u32,
+    pub duplicates_per_mille: u32,
 }
 
 /// A machine, as the network sees it.
@@ -49,7 +49,7 @@ struct Host {
     routes: Option<watch::Receiver<Routes>>,
     process: Option<Scope>,
     /// Notifies the node that a peer has closed a connection.
-    lost: Option<watch::Sender<u64>>,
+    disconnects: Option<watch::Sender<u64>>,
     /// A machine without power does not even refuse connections.
     has_power: bool,
     /// The keys of the running node, if the cluster has a secret.
@@ -60,16 +60,16 @@ struct Inner {
     start: Instant,
     random: StdRng,
     hosts: Vec<Host>,
-    places: BTreeMap<String, usize>,
+    hosts_by_url: BTreeMap<String, usize>,
     cuts: BTreeSet<(usize, usize)>,
-    weather: Weather,
+    conditions: NetworkConditions,
     events: Xxh3,
     /// All events, if `BITACORA_SIM_TRACE` is set. Shows where two runs of a seed differ.
     trace: Option<Vec<String>>,
     pub messages: u64,
     counts: BTreeMap<&'static str, u64>,
     /// Checks every response when a node sends it.
-    checks: Checks,
+    checks: InvariantChecker,
     /// The default token of clients and the operator.
     token: Option<HeaderValue>,
 }
@@ -80,7 +80,7 @@ pub struct Net(Arc<Mutex<Inner>>);
 
 /// A response with any status.
 #[derive(Debug, Clone)]
-pub struct Answer {
+pub struct SimResponse {
     pub status: u16,
     pub headers: HeaderMap,
     pub body: Bytes,
@@ -88,23 +88,28 @@ pub struct Answer {
 
 /// Why there is no response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum NoAnswer {
+pub enum ConnectionError {
     /// No process listens there, so no node has received the request.
     Refused,
     /// The receiver exited before it responded.
-    Broken,
+    Reset,
 }
 
 impl Net {
-    pub fn new(seed: u64, weather: Weather, urls: &[NodeUrl], checks: &Checks) -> Self {
-        let places = urls.iter().enumerate().map(|(at, url)| (url.to_string(), at)).collect();
+    pub fn new(
+        seed: u64,
+        conditions: NetworkConditions,
+        urls: &[NodeUrl],
+        checks: &InvariantChecker,
+    ) -> Self {
+        let hosts_by_url = urls.iter().enumerate().map(|(at, url)| (url.to_string(), at)).collect();
         Self(Arc::new(Mutex::new(Inner {
             start: Instant::now(),
             random: StdRng::seed_from_u64(seed),
             hosts: urls.iter().map(|_| Host::default()).collect(),
-            places,
+            hosts_by_url,
             cuts: BTreeSet::new(),
-            weather,
+            conditions,
             events: Xxh3::new(),
             trace: std::env::var_os("BITACORA_SIM_TRACE").map(|_| Vec::new()),
             messages: 0,
@@ -125,7 +130,7 @@ impl Net {
     }
 
     /// Records an event. Every run of the same seed must have the same events.
-    pub fn event(&self, text: &str) {
+    pub fn record_event(&self, text: &str) {
         let now = self.now_us();
         let mut inner = self.inner();
         inner.events.update(&now.to_le_bytes());
@@ -135,12 +140,12 @@ impl Net {
         }
     }
 
-    pub fn count(&self, what: &'static str) {
-        self.count_many(what, 1);
+    pub fn count(&self, name: &'static str) {
+        self.count_many(name, 1);
     }
 
-    pub fn count_many(&self, what: &'static str, times: u64) {
-        *self.inner().counts.entry(what).or_default() += times;
+    pub fn count_many(&self, name: &'static str, times: u64) {
+        *self.inner().counts.entry(name).or_default() += times;
     }
 
     pub fn counts(&self) -> BTreeMap<&'static str, u64> {
@@ -156,11 +161,11 @@ impl Net {
         (inner.events.digest(), inner.trace.take())
     }
 
-    pub fn set_weather(&self, weather: Weather) {
-        self.inner().weather = weather;
+    pub fn set_conditions(&self, conditions: NetworkConditions) {
+        self.inner().conditions = conditions;
     }
 
-    pub fn cut(&self, cuts: impl IntoIterator<Item = (usize, usize)>) {
+    pub fn cut_links(&self, cuts: impl IntoIterator<Item = (usize, usize)>) {
         self.inner().cuts.extend(cuts);
     }
 
@@ -175,12 +180,13 @@ impl Net {
         process: Scope,
         routes: watch::Receiver<Routes>,
     ) -> watch::Receiver<u64> {
-        let (lost, told) = watch::channel(0);
+        let (disconnects, receiver) = watch::channel(0);
         let mut inner = self.inner();
         let host = &mut inner.hosts[node];
-        (host.routes, host.process, host.lost) = (Some(routes), Some(process), Some(lost));
+        (host.routes, host.process, host.disconnects) =
+            (Some(routes), Some(process), Some(disconnects));
         host.has_power = true;
-        told
+        receiver
     }
 
     /// Called when a process has read its keys.
@@ -200,12 +206,12 @@ impl Net {
     }
 
     /// Called when a process has exited.
-    pub fn silence(&self, node: usize, has_power: bool) {
+    pub fn on_process_exit(&self, node: usize, has_power: bool) {
         let mut inner = self.inner();
         inner.hosts[node] = Host { has_power, ..Host::default() };
         if has_power {
             // The machine closes the connections of a process that has exited.
-            for lost in inner.hosts.iter().filter_map(|host| host.lost.as_ref()) {
+            for lost in inner.hosts.iter().filter_map(|host| host.disconnects.as_ref()) {
                 lost.send_modify(|count| *count += 1);
             }
         }
@@ -214,25 +220,25 @@ impl Net {
     /// Simulates a TLS handshake: each node must trust the key that the other one presents. Records
     /// the result in the request. `sender` has the keys that the sender trusted when it sent the
     /// request, because its process may have exited since.
-    fn shake_hands(
+    fn handshake(
         &self,
         (from, to): (usize, usize),
         sender: &[KeyId],
         request: &mut Request<Bytes>,
     ) -> bool {
         let receiver = self.keys(to);
-        let Some(of_receiver) = receiver.first() else { return true };
-        let via = if from == OUTSIDE {
+        let Some(receiver_key) = receiver.first() else { return true };
+        let via = if from == EXTERNAL {
             if let Some(token) = self.inner().token.clone() {
                 request.headers_mut().entry(header::AUTHORIZATION).or_insert(token);
             }
             ConnectionTrust::Private
         } else {
             let key = sender.first().filter(|key| receiver.contains(key));
-            let Some(key) = key.filter(|_| sender.contains(of_receiver)) else {
+            let Some(key) = key.filter(|_| sender.contains(receiver_key)) else {
                 // The operator rotates the secret so that this never happens.
-                let what = format!("{from} and {to} do not trust each other");
-                self.inner().checks.violated(what);
+                let message = format!("{from} and {to} do not trust each other");
+                self.inner().checks.report_violation(message);
                 return false;
             };
             ConnectionTrust::Node(*key)
@@ -242,16 +248,18 @@ impl Net {
     }
 
     /// Waits until a message arrives. Returns false if the message is lost.
-    async fn hop(&self, from: usize, to: usize) -> bool {
+    async fn transmit(&self, from: usize, to: usize) -> bool {
         let delay = {
             let mut inner = self.inner();
             inner.messages += 1;
-            let weather = inner.weather;
+            let conditions = inner.conditions;
             let lost = inner.cuts.contains(&(from, to))
-                || (weather.loss > 0 && inner.random.random_range(0..1000) < weather.loss);
-            let delay = inner.random.random_range(weather.delay_min_us..=weather.delay_max_us);
-            let is_slow =
-                weather.slow_one_in > 0 && inner.random.random_range(0..weather.slow_one_in) == 0;
+                || (conditions.loss_per_mille > 0
+                    && inner.random.random_range(0..1000) < conditions.loss_per_mille);
+            let delay =
+                inner.random.random_range(conditions.delay_min_us..=conditions.delay_max_us);
+            let is_slow = conditions.slow_one_in > 0
+                && inner.random.random_range(0..conditions.slow_one_in) == 0;
             if lost { None } else { Some(if is_slow { delay * 50 } else { delay }) }
         };
         let Some(delay) = delay else { return false };
@@ -264,14 +272,14 @@ impl Net {
         &self,
         (from, to): (usize, usize),
         mut request: Request<Bytes>,
-    ) -> Result<Answer, NoAnswer> {
+    ) -> Result<SimResponse, ConnectionError> {
         let name = request.uri().path().to_owned();
         // A request that was dropped with its process may still try to leave the queue of a lock.
-        if from != OUTSIDE && self.inner().hosts[from].process.is_none() {
+        if from != EXTERNAL && self.inner().hosts[from].process.is_none() {
             return std::future::pending().await;
         }
-        let sender = if from == OUTSIDE { Vec::new() } else { self.keys(from) };
-        if !self.hop(from, to).await {
+        let sender = if from == EXTERNAL { Vec::new() } else { self.keys(from) };
+        if !self.transmit(from, to).await {
             return std::future::pending().await;
         }
         let receiver = {
@@ -283,19 +291,19 @@ impl Net {
                 None => Err(host.has_power),
             }
         };
-        self.event(&format!("{from}>{to} {name} {}", request.body().len()));
+        self.record_event(&format!("{from}>{to} {name} {}", request.body().len()));
         let receiver = match receiver {
-            Ok(_) if !self.shake_hands((from, to), &sender, &mut request) => Err(true),
+            Ok(_) if !self.handshake((from, to), &sender, &mut request) => Err(true),
             receiver => receiver,
         };
-        let answer = match receiver {
+        let response = match receiver {
             Ok((routes, process)) => {
                 let checks = self.inner().checks.clone();
                 process.spawn(serve(routes, request, (to, checks))).await
             }
             Err(true) => {
-                return if self.hop(to, from).await {
-                    Err(NoAnswer::Refused)
+                return if self.transmit(to, from).await {
+                    Err(ConnectionError::Refused)
                 } else {
                     std::future::pending().await
                 };
@@ -303,55 +311,63 @@ impl Net {
             Err(false) => return std::future::pending().await,
         };
         let has_power = self.inner().hosts[to].has_power;
-        let is_back = self.hop(to, from).await;
-        match answer {
-            Ok(answer) if is_back => {
-                self.event(&format!("{to}>{from} {name} {} {}", answer.status, answer.body.len()));
-                Ok(answer)
+        let is_back = self.transmit(to, from).await;
+        match response {
+            Ok(response) if is_back => {
+                self.record_event(&format!(
+                    "{to}>{from} {name} {} {}",
+                    response.status,
+                    response.body.len()
+                ));
+                Ok(response)
             }
-            Err(_) if is_back && has_power => Err(NoAnswer::Broken),
+            Err(_) if is_back && has_power => Err(ConnectionError::Reset),
             Ok(_) | Err(_) => std::future::pending().await,
         }
     }
 
-    fn is_doubled(&self) -> bool {
+    fn should_duplicate(&self) -> bool {
         let mut inner = self.inner();
-        let doubled = inner.weather.doubled;
-        doubled > 0 && inner.random.random_range(0..1000) < doubled
+        let duplicates_per_mille = inner.conditions.duplicates_per_mille;
+        duplicates_per_mille > 0 && inner.random.random_range(0..1000) < duplicates_per_mille
     }
 
-    fn place(&self, url: &NodeUrl) -> Option<usize> {
-        self.inner().places.get(url.as_str()).copied()
+    fn find_host(&self, url: &NodeUrl) -> Option<usize> {
+        self.inner().hosts_by_url.get(url.as_str()).copied()
     }
 }
 
-async fn serve(routes: Routes, request: Request<Bytes>, (node, checks): (usize, Checks)) -> Answer {
+async fn serve(
+    routes: Routes,
+    request: Request<Bytes>,
+    (node, checks): (usize, InvariantChecker),
+) -> SimResponse {
     let is_write = request.method() != Method::GET && request.uri().query().is_some();
-    let is_endless = ["/v1/watch", "/v3/watch"].contains(&request.uri().path());
+    let is_stream = ["/v1/watch", "/v3/watch"].contains(&request.uri().path());
     let is_vote = request.uri().path() == Rpc::Vote.path();
-    let response = routes.answer(request.map(Body::from)).await;
+    let response = routes.serve(request.map(Body::from)).await;
     let (parts, body) = response.into_parts();
-    let body = if is_endless {
-        watched(body).await
+    let body = if is_stream {
+        collect_stream(body).await
     } else {
-        axum::body::to_bytes(body, ANSWER_MAX_BYTES).await.unwrap_or_default()
+        axum::body::to_bytes(body, RESPONSE_MAX_BYTES).await.unwrap_or_default()
     };
-    let answer = Answer { status: parts.status.as_u16(), headers: parts.headers, body };
-    checks.answered(node, is_write, &answer);
+    let response = SimResponse { status: parts.status.as_u16(), headers: parts.headers, body };
+    checks.check_response(node, is_write, &response);
     if is_vote {
-        checks.voted(node, &answer);
+        checks.check_vote(node, &response);
     }
-    answer
+    response
 }
 
 /// Collects a streaming response until the client closes the connection.
-async fn watched(body: Body) -> Bytes {
-    let (mut body, mut read) = (body.into_data_stream(), Vec::new());
-    let deadline = Instant::now() + WATCHED_FOR;
+async fn collect_stream(body: Body) -> Bytes {
+    let (mut body, mut received) = (body.into_data_stream(), Vec::new());
+    let deadline = Instant::now() + WATCH_DURATION;
     while let Ok(Some(Ok(chunk))) = tokio::time::timeout_at(deadline, body.next()).await {
-        read.extend_from_slice(&chunk);
+        received.extend_from_slice(&chunk);
     }
-    read.into()
+    received.into()
 }
 
 /// The connection of one node to the others.
@@ -367,7 +383,7 @@ impl Transport for SimTransport {
         message: Message,
         timeout: Duration,
     ) -> BoxFuture<Result<Bytes, PeerError>> {
-        let (net, me, to) = (self.net.clone(), self.me, self.net.place(to));
+        let (net, me, to) = (self.net.clone(), self.me, self.net.find_host(to));
         let Some(to) = to else {
             let unknown = Err(PeerError::Unreachable("no such host".to_owned()));
             return Box::pin(std::future::ready(unknown));
@@ -376,33 +392,35 @@ impl Transport for SimTransport {
             let request = Request::post(message.rpc.path());
             request.body(message.body.clone()).unwrap()
         };
-        if net.is_doubled() && message_may_double(message.rpc) {
+        if net.should_duplicate() && may_duplicate(message.rpc) {
             let (net, request) = (net.clone(), request());
             let process = Scope::current();
-            let twin = async move {
+            let duplicate = async move {
                 let once = Duration::from_secs(5);
                 let _ = tokio::time::timeout(once, net.exchange((me, to), request)).await;
             };
             if let Some(process) = process {
-                let _twin = process.spawn(twin);
+                let _task = process.spawn(duplicate);
             }
         }
         Box::pin(async move {
             match tokio::time::timeout(timeout, net.exchange((me, to), request())).await {
-                Ok(Ok(answer)) => read(answer),
-                Ok(Err(NoAnswer::Refused)) => Err(PeerError::Unreachable("refused".to_owned())),
-                Ok(Err(NoAnswer::Broken)) => Err(PeerError::Broken("reset".to_owned())),
+                Ok(Ok(response)) => into_peer_result(response),
+                Ok(Err(ConnectionError::Refused)) => {
+                    Err(PeerError::Unreachable("refused".to_owned()))
+                }
+                Ok(Err(ConnectionError::Reset)) => Err(PeerError::Broken("reset".to_owned())),
                 Err(_) => Err(PeerError::Timeout(timeout)),
             }
         })
     }
 
-    fn is_refused(&self, to: &NodeUrl, timeout: Duration) -> BoxFuture<bool> {
-        let (net, me, to) = (self.net.clone(), self.me, self.net.place(to));
+    fn refuses_connections(&self, to: &NodeUrl, timeout: Duration) -> BoxFuture<bool> {
+        let (net, me, to) = (self.net.clone(), self.me, self.net.find_host(to));
         Box::pin(async move {
             let Some(to) = to else { return false };
             let probe = async {
-                if !net.hop(me, to).await {
+                if !net.transmit(me, to).await {
                     return false;
                 }
                 let is_refused = {
@@ -410,7 +428,7 @@ impl Transport for SimTransport {
                     let host = &inner.hosts[to];
                     host.has_power && host.routes.is_none()
                 };
-                is_refused && net.hop(to, me).await
+                is_refused && net.transmit(to, me).await
             };
             tokio::time::timeout(timeout, probe).await.unwrap_or(false)
         })
@@ -418,12 +436,12 @@ impl Transport for SimTransport {
 }
 
 impl Forwarder for SimTransport {
-    fn pass(
+    fn forward(
         &self,
         leader: &NodeUrl,
         request: HttpRequest,
     ) -> BoxFuture<Result<HttpResponse, PeerError>> {
-        let (net, me, to) = (self.net.clone(), self.me, self.net.place(leader));
+        let (net, me, to) = (self.net.clone(), self.me, self.net.find_host(leader));
         Box::pin(async move {
             let to = to.ok_or_else(|| PeerError::Unreachable("no such host".to_owned()))?;
             let HttpRequest { method, path_and_query, headers, body } = request;
@@ -431,24 +449,26 @@ impl Forwarder for SimTransport {
             *request.headers_mut().unwrap() = headers;
             net.count("forwarded");
             match net.exchange((me, to), request.body(body).unwrap()).await {
-                Ok(Answer { status, headers, body }) => Ok(HttpResponse { status, headers, body }),
-                Err(NoAnswer::Refused) => Err(PeerError::Unreachable("refused".to_owned())),
-                Err(NoAnswer::Broken) => Err(PeerError::Broken("reset".to_owned())),
+                Ok(SimResponse { status, headers, body }) => {
+                    Ok(HttpResponse { status, headers, body })
+                }
+                Err(ConnectionError::Refused) => Err(PeerError::Unreachable("refused".to_owned())),
+                Err(ConnectionError::Reset) => Err(PeerError::Broken("reset".to_owned())),
             }
         })
     }
 }
 
-const fn message_may_double(rpc: Rpc) -> bool {
-    !matches!(rpc, Rpc::Found)
+const fn may_duplicate(rpc: Rpc) -> bool {
+    !matches!(rpc, Rpc::Control)
 }
 
-fn read(answer: Answer) -> Result<Bytes, PeerError> {
-    if (200..300).contains(&answer.status) {
-        return Ok(answer.body);
+fn into_peer_result(response: SimResponse) -> Result<Bytes, PeerError> {
+    if (200..300).contains(&response.status) {
+        return Ok(response.body);
     }
-    let problem: serde_json::Value = serde_json::from_slice(&answer.body).unwrap_or_default();
+    let problem: serde_json::Value = serde_json::from_slice(&response.body).unwrap_or_default();
     let text = |name: &str| problem[name].as_str().unwrap_or_default().to_owned();
     let (code, detail) = (text("code"), text("detail"));
-    Err(PeerError::Refused { status: answer.status, code, detail })
+    Err(PeerError::Refused { status: response.status, code, detail })
 }

@@ -7,28 +7,28 @@ use bitacora_types::{NodeName, NodeUrl};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::net::Weather;
-use crate::secrets;
+use crate::net::NetworkConditions;
+use crate::secret_rotation;
 
 /// Number of nodes that may join later.
-pub const SPARES: usize = 2;
+pub const SPARE_NODES: usize = 2;
 
 /// The settings of a run. They do not change during the run.
 #[derive(Debug, Clone)]
 pub struct Plan {
     pub seed: u64,
-    pub founders: usize,
+    pub initial_members: usize,
     pub heartbeat: Duration,
     pub election: Duration,
     pub segment_bytes: u64,
     pub snapshot_entries: u64,
     pub keep_entries: u64,
     pub cache_bytes: u64,
-    pub weather: Weather,
+    pub network: NetworkConditions,
     /// Minimum and maximum time to write a batch to disk, in microseconds.
-    pub disk_us: (u64, u64),
+    pub disk_latency_us: (u64, u64),
     /// Time that a follower needs to decode a snapshot, as if the state were large.
-    pub decoding: Duration,
+    pub snapshot_decode_time: Duration,
     /// Memory for recent changes.
     pub changes_max_bytes: u64,
     /// Maximum size of the state. 0: no client fills it.
@@ -36,21 +36,21 @@ pub struct Plan {
     /// Whether nodes and clients must authenticate.
     pub has_secret: bool,
     /// Whether nodes write a journal, and the first node is the preferred leader.
-    pub has_es_lider: bool,
+    pub is_legacy_mode: bool,
     pub clients: usize,
     pub keys: u64,
     /// Mean pause of a client between two requests.
-    pub think: Duration,
+    pub think_time: Duration,
     pub request_timeout: Duration,
     /// Minimum and maximum time between two faults.
-    pub calm: (Duration, Duration),
-    pub faults_for: Duration,
-    pub faults: Weights,
+    pub fault_interval: (Duration, Duration),
+    pub fault_duration: Duration,
+    pub faults: FaultWeights,
 }
 
 /// How often each fault is chosen, relative to the others. Some are never chosen (swarm testing).
 #[derive(Debug, Clone)]
-pub struct Weights(pub Vec<(Fault, u32)>);
+pub struct FaultWeights(pub Vec<(Fault, u32)>);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
@@ -59,23 +59,23 @@ pub enum Fault {
     PowerLossMidWrite,
     PowerLossOfAll,
     Pause,
-    CutOff,
-    CutOneWay,
-    Bridge,
-    Split,
+    Isolate,
+    IsolateOneWay,
+    BridgePartition,
+    RandomPartition,
     Heal,
-    Weather,
+    LossyNetwork,
     SlowDisk,
     DiskError,
     FullDisk,
-    Rot,
-    LosesDisk,
-    Forgets,
+    BitFlip,
+    DiskLoss,
+    DiskRollback,
     Stop,
     Transfer,
     Join,
     Remove,
-    Hurry,
+    MembershipChurn,
     ClockJump,
 }
 
@@ -86,23 +86,23 @@ impl Fault {
         Self::PowerLossMidWrite,
         Self::PowerLossOfAll,
         Self::Pause,
-        Self::CutOff,
-        Self::CutOneWay,
-        Self::Bridge,
-        Self::Split,
+        Self::Isolate,
+        Self::IsolateOneWay,
+        Self::BridgePartition,
+        Self::RandomPartition,
         Self::Heal,
-        Self::Weather,
+        Self::LossyNetwork,
         Self::SlowDisk,
         Self::DiskError,
         Self::FullDisk,
-        Self::Rot,
-        Self::LosesDisk,
-        Self::Forgets,
+        Self::BitFlip,
+        Self::DiskLoss,
+        Self::DiskRollback,
         Self::Stop,
         Self::Transfer,
         Self::Join,
         Self::Remove,
-        Self::Hurry,
+        Self::MembershipChurn,
         Self::ClockJump,
     ];
 
@@ -114,52 +114,52 @@ impl Fault {
             Self::PowerLossMidWrite => "fault: power loss in the middle of a write",
             Self::PowerLossOfAll => "fault: power loss of all",
             Self::Pause => "fault: pause",
-            Self::CutOff => "fault: cut off",
-            Self::CutOneWay => "fault: cut one way",
-            Self::Bridge => "fault: bridge",
-            Self::Split => "fault: split",
+            Self::Isolate => "fault: cut off",
+            Self::IsolateOneWay => "fault: cut one way",
+            Self::BridgePartition => "fault: bridge",
+            Self::RandomPartition => "fault: split",
             Self::Heal => "fault: none",
-            Self::Weather => "fault: loss and delay",
+            Self::LossyNetwork => "fault: loss and delay",
             Self::SlowDisk => "fault: slow disk",
             Self::DiskError => "fault: disk error",
             Self::FullDisk => "fault: full disk",
-            Self::Rot => "fault: rot",
-            Self::LosesDisk => "fault: lost disk",
-            Self::Forgets => "fault: forgetful disk",
+            Self::BitFlip => "fault: rot",
+            Self::DiskLoss => "fault: lost disk",
+            Self::DiskRollback => "fault: forgetful disk",
             Self::Stop => "fault: stop",
             Self::Transfer => "fault: transfer",
             Self::Join => "fault: join",
             Self::Remove => "fault: remove",
-            Self::Hurry => "fault: hurry",
+            Self::MembershipChurn => "fault: hurry",
             Self::ClockJump => "fault: clock jump",
         }
     }
 
     /// Finds a fault by the name of its counter, without `fault: ` and with `-` for spaces.
-    pub fn named(name: &str) -> Result<Self, String> {
+    pub fn from_name(name: &str) -> Result<Self, String> {
         let wanted = format!("fault: {}", name.replace('-', " "));
-        let is_it = |fault: &&Self| fault.name() == wanted;
-        Self::ALL.iter().find(is_it).copied().ok_or_else(|| format!("{name}: no such fault"))
+        let is_match = |fault: &&Self| fault.name() == wanted;
+        Self::ALL.iter().find(is_match).copied().ok_or_else(|| format!("{name}: no such fault"))
     }
 
-    const fn usual_weight(self) -> u32 {
+    const fn default_weight(self) -> u32 {
         match self {
             Self::Kill => 14,
             Self::PowerLoss | Self::PowerLossMidWrite | Self::Heal => 8,
             Self::PowerLossOfAll => 2,
-            Self::Pause | Self::CutOff | Self::Join => 5,
-            Self::CutOneWay | Self::Remove => 4,
-            Self::Bridge
-            | Self::Split
-            | Self::Weather
+            Self::Pause | Self::Isolate | Self::Join => 5,
+            Self::IsolateOneWay | Self::Remove => 4,
+            Self::BridgePartition
+            | Self::RandomPartition
+            | Self::LossyNetwork
             | Self::SlowDisk
             | Self::DiskError
             | Self::FullDisk
-            | Self::Rot
-            | Self::LosesDisk
-            | Self::Forgets
+            | Self::BitFlip
+            | Self::DiskLoss
+            | Self::DiskRollback
             | Self::Stop
-            | Self::Hurry
+            | Self::MembershipChurn
             | Self::Transfer => 3,
             Self::ClockJump => 1,
         }
@@ -171,21 +171,21 @@ const fn ms(ms: u64) -> Duration {
 }
 
 impl Plan {
-    pub fn of(seed: u64, faults_for: Duration) -> Self {
+    pub fn from_seed(seed: u64, fault_duration: Duration) -> Self {
         let mut random = StdRng::seed_from_u64(seed ^ 0x0070_6c61_6e00);
-        let founders = [3, 3, 5, 5, 7][random.random_range(0..5)];
+        let initial_members = [3, 3, 5, 5, 7][random.random_range(0..5)];
         let heartbeat = [100, 200][random.random_range(0..2)];
         let slow_net = random.random_range(0..4) == 0;
-        let weather = Weather {
+        let network = NetworkConditions {
             delay_min_us: 100,
             delay_max_us: if slow_net { heartbeat * 200 } else { 2_000 },
             slow_one_in: [0, 0, 500, 50][random.random_range(0..4)],
-            loss: [0, 0, 5, 30][random.random_range(0..4)],
-            doubled: [0, 10, 50][random.random_range(0..3)],
+            loss_per_mille: [0, 0, 5, 30][random.random_range(0..4)],
+            duplicates_per_mille: [0, 10, 50][random.random_range(0..3)],
         };
         let snapshot_entries = [25, 100, 400, 2_000][random.random_range(0..4)];
         let mut faults: Vec<_> =
-            Fault::ALL.iter().map(|fault| (*fault, fault.usual_weight())).collect();
+            Fault::ALL.iter().map(|fault| (*fault, fault.default_weight())).collect();
         // Leave out some faults, because they could hide the effects of others.
         for (fault, weight) in &mut faults {
             if *fault != Fault::Heal && random.random_range(0..5) == 0 {
@@ -194,38 +194,38 @@ impl Plan {
         }
         Self {
             seed,
-            founders,
+            initial_members,
             heartbeat: ms(heartbeat),
             election: ms(heartbeat * random.random_range(5..10)),
             segment_bytes: [8, 16, 64][random.random_range(0..3)] * 1024,
             snapshot_entries,
             keep_entries: [0, 20, snapshot_entries][random.random_range(0..3)],
             cache_bytes: [1_000, 100_000][random.random_range(0..2)],
-            weather,
-            disk_us: [(50, 500), (200, 3_000), (1_000, 20_000)][random.random_range(0..3)],
+            network,
+            disk_latency_us: [(50, 500), (200, 3_000), (1_000, 20_000)][random.random_range(0..3)],
             clients: random.random_range(3..7),
             keys: random.random_range(2..6),
-            think: ms([25, 80, 250][random.random_range(0..3)]),
+            think_time: ms([25, 80, 250][random.random_range(0..3)]),
             request_timeout: ms([200, 500, 2_000][random.random_range(0..3)]),
-            calm: [(ms(100), ms(1_500)), (ms(500), ms(4_000)), (ms(1_000), ms(8_000))]
+            fault_interval: [(ms(100), ms(1_500)), (ms(500), ms(4_000)), (ms(1_000), ms(8_000))]
                 [random.random_range(0..3)],
-            faults_for,
-            faults: Weights(faults),
-            decoding: ms([0, 0, 2_000, 30_000][random.random_range(0..4)]),
+            fault_duration,
+            faults: FaultWeights(faults),
+            snapshot_decode_time: ms([0, 0, 2_000, 30_000][random.random_range(0..4)]),
             changes_max_bytes: [10_000, 100_000, 1 << 28][random.random_range(0..3)],
             // Enough for the other clients: their keys grow by less than 200 bytes per second.
             state_max_bytes: match seed % 4 {
-                0 => 20_000 + 250 * faults_for.as_secs(),
+                0 => 20_000 + 250 * fault_duration.as_secs(),
                 _ => 0,
             },
             has_secret: seed % 3 == 1,
-            has_es_lider: seed % 5 == 2,
+            is_legacy_mode: seed % 5 == 2,
         }
     }
 
     /// Maximum number of nodes.
     pub fn nodes(&self) -> usize {
-        self.founders + SPARES
+        self.initial_members + SPARE_NODES
     }
 
     pub fn name(at: usize) -> NodeName {
@@ -244,8 +244,11 @@ impl Plan {
     pub fn config(&self, at: usize, joins: bool) -> Config {
         let member = |at| Peer { name: Self::name(at), url: Self::url(at) };
         let others = (0..self.nodes()).filter(|other| *other != at).map(Self::url).collect();
-        let founding = if at < self.founders && !joins {
-            Bootstrap::Static { members: (0..self.founders).map(member).collect(), ask: others }
+        let bootstrap = if at < self.initial_members && !joins {
+            Bootstrap::Static {
+                members: (0..self.initial_members).map(member).collect(),
+                join_urls: others,
+            }
         } else {
             Bootstrap::Join(others)
         };
@@ -256,7 +259,7 @@ impl Plan {
             is_advertised: true,
             advertise_client: None,
             data_dir: "/data".into(),
-            founding,
+            bootstrap,
             join_as: JoinAs::Voter,
         });
         config.timing.heartbeat_interval = self.heartbeat;
@@ -271,9 +274,9 @@ impl Plan {
         config.limits.body_max_bytes = 1024;
         config.limits.state_max_bytes = self.state_max_bytes;
         config.limits.drain_timeout = ms(500);
-        config.security.secret_file = self.has_secret.then(|| secrets::FILE.into());
-        config.journal = self.has_es_lider.then(|| crate::es_lider::JOURNAL.into());
-        config.is_preferred_leader = self.has_es_lider && at == 0;
+        config.security.secret_file = self.has_secret.then(|| secret_rotation::FILE.into());
+        config.journal = self.is_legacy_mode.then(|| crate::legacy_mode::JOURNAL_PATH.into());
+        config.is_preferred_leader = self.is_legacy_mode && at == 0;
         config
     }
 }

@@ -7,20 +7,20 @@ use bitacora_consensus::error::ProposeError;
 use bitacora_state::command::Format;
 use tokio::time::Instant;
 
-use crate::run::Run;
+use crate::run::Simulation;
 
-impl Run {
+impl Simulation {
     pub async fn check_upgrade_gate(&mut self) {
         let Some(leader) = self.leader().and_then(|at| self.consensus(at)) else { return };
         if leader.raft.status().members.len() == 1 {
             return;
         }
         let next = Format::new(Format::NEWEST.get() + 1);
-        match leader.upgrade(next, Instant::now() + Duration::from_secs(1)).await {
+        match leader.ensure_format(next, Instant::now() + Duration::from_secs(1)).await {
             Err(ProposeError::NotUpgraded { .. }) => self.net.count("upgrades_refused"),
             // Leadership has changed while the leader waited for the formats of its followers.
             Err(ProposeError::NotProposed(reason)) if reason.contains("does not lead") => {}
-            other => self.wrong(format!("an upgrade that no follower reads: {other:?}")),
+            other => self.report_violation(format!("an upgrade that no follower reads: {other:?}")),
         }
     }
 }

@@ -12,15 +12,15 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::Value;
 
-use crate::client::Clients;
+use crate::client::ClientContext;
 use crate::etcd;
-use crate::host::mix;
-use crate::net::{Answer, OUTSIDE, WATCHED_FOR};
+use crate::host::derive_seed;
+use crate::net::{EXTERNAL, SimResponse, WATCH_DURATION};
 
 /// How long a watcher waits for the end of a watch.
-const PATIENCE: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of watches at the end.
-const LAST_WATCHES_MAX: usize = 1_000;
+const FINAL_WATCHES_MAX: usize = 1_000;
 /// How many lines with changes a watcher remembers.
 const LINES_MAX: usize = 1_000;
 
@@ -29,21 +29,27 @@ pub type Keys = BTreeMap<String, Value>;
 
 /// A client that watches all keys.
 pub struct Watcher {
-    clients: Clients,
+    clients: ClientContext,
     random: StdRng,
     /// The next index, and the keys before it. `None` before the first watch, and after changes
     /// were compacted before this client saw them.
-    copy: Option<(u64, Keys)>,
+    mirror: Option<(u64, Keys)>,
     /// An older copy, and the index that it belongs to.
-    old: Option<(u64, Keys)>,
+    old_mirror: Option<(u64, Keys)>,
     /// The newest lines with changes. No change between them is missing.
     lines: VecDeque<Value>,
 }
 
 impl Watcher {
-    pub fn new(clients: &Clients) -> Self {
-        let random = StdRng::seed_from_u64(mix(clients.plan.seed, 0x0077_6174_6368));
-        Self { clients: clients.clone(), random, copy: None, old: None, lines: VecDeque::new() }
+    pub fn new(clients: &ClientContext) -> Self {
+        let random = StdRng::seed_from_u64(derive_seed(clients.plan.seed, 0x0077_6174_6368));
+        Self {
+            clients: clients.clone(),
+            random,
+            mirror: None,
+            old_mirror: None,
+            lines: VecDeque::new(),
+        }
     }
 
     /// Watches until the clients must stop.
@@ -55,8 +61,8 @@ impl Watcher {
             self.watch(node).await;
             let node = self.random.random_range(0..self.clients.plan.nodes());
             match self.random.random_range(0..40) {
-                0..10 => self.read_old(node).await,
-                10..20 => self.read_history(node).await,
+                0..10 => self.check_past_read(node).await,
+                10..20 => self.check_key_history(node).await,
                 20 => self.compact(node).await,
                 _ => {}
             }
@@ -66,96 +72,104 @@ impl Watcher {
 
     /// Watches until the copy has the entry `last`, and returns the copy.
     pub async fn read_to(mut self, last: u64, members: &[usize]) -> Keys {
-        for attempt in 0..LAST_WATCHES_MAX {
-            match &self.copy {
+        for attempt in 0..FINAL_WATCHES_MAX {
+            match &self.mirror {
                 Some((next, keys)) if *next > last => return keys.clone(),
                 _ if members.is_empty() => break,
                 _ => self.watch(members[attempt % members.len()]).await,
             }
         }
-        let next = self.copy.as_ref().map(|(next, _)| next);
-        self.complain(&format!("it never got past {next:?}, the log ends at {last}"));
+        let next = self.mirror.as_ref().map(|(next, _)| next);
+        self.report_violation(&format!("it never got past {next:?}, the log ends at {last}"));
         Keys::new()
     }
 
-    async fn watch_as_etcds_clients(&mut self, node: usize, next: u64) {
-        let Some(answer) = self.ask(node, etcd::watch(next)).await else { return };
+    async fn watch_via_etcd(&mut self, node: usize, next: u64) {
+        let Some(response) = self.send_once(node, etcd::watch_request(next)).await else { return };
         self.clients.net.count("etcd_watches");
         // The lines lack the times of the changes.
         self.lines.clear();
-        self.take(&Answer { body: etcd::lines(&answer.body, next), ..answer });
+        self.process_events(&SimResponse {
+            body: etcd::to_watch_lines(&response.body, next),
+            ..response
+        });
         self.lines.clear();
     }
 
     /// Compacts the history up to the older copy. Afterwards no node may serve it.
     async fn compact(&mut self, node: usize) {
-        let Some((index, _)) = self.old.take() else { return };
-        let Some(answer) = self.ask(node, etcd::compact(index + 1)).await else { return };
-        let applied = answer.headers.get("bitacora-index").filter(|_| answer.status == 200);
+        let Some((index, _)) = self.old_mirror.take() else { return };
+        let Some(response) = self.send_once(node, etcd::compact_request(index + 1)).await else {
+            return;
+        };
+        let applied = response.headers.get("bitacora-index").filter(|_| response.status == 200);
         let Some(applied) = applied.map(|index| index.to_str().unwrap()) else { return };
         self.clients.net.count("compactions");
         let node = self.random.random_range(0..self.clients.plan.nodes());
         let target = format!("/v1/kv?limit=1&at={index}&min_index={applied}");
-        if self.get(node, &target).await.is_some_and(|answer| answer.status == 200) {
-            self.complain(&format!("node {node} still serves {index}, compacted at {applied}"));
+        if self.get(node, &target).await.is_some_and(|response| response.status == 200) {
+            self.report_violation(&format!(
+                "node {node} still serves {index}, compacted at {applied}"
+            ));
         }
     }
 
-    async fn get(&self, node: usize, target: &str) -> Option<Answer> {
-        self.ask(node, Request::get(target).body(Bytes::new()).unwrap()).await
+    async fn get(&self, node: usize, target: &str) -> Option<SimResponse> {
+        self.send_once(node, Request::get(target).body(Bytes::new()).unwrap()).await
     }
 
-    async fn ask(&self, node: usize, request: Request<Bytes>) -> Option<Answer> {
-        let exchange = self.clients.net.exchange((OUTSIDE, node), request);
-        tokio::time::timeout(PATIENCE + WATCHED_FOR, exchange).await.ok()?.ok()
+    async fn send_once(&self, node: usize, request: Request<Bytes>) -> Option<SimResponse> {
+        let exchange = self.clients.net.exchange((EXTERNAL, node), request);
+        tokio::time::timeout(RESPONSE_TIMEOUT + WATCH_DURATION, exchange).await.ok()?.ok()
     }
 
     async fn watch(&mut self, node: usize) {
-        if let Some((next, _)) = self.copy
+        if let Some((next, _)) = self.mirror
             && self.random.random_range(0..4) == 0
         {
-            return self.watch_as_etcds_clients(node, next).await;
+            return self.watch_via_etcd(node, next).await;
         }
-        let from = match &self.copy {
+        let from = match &self.mirror {
             Some((next, _)) => format!("from={next}"),
             None => "state=true".to_owned(),
         };
-        let Some(answer) = self.get(node, &format!("/v1/watch?prev=true&{from}")).await else {
+        let Some(response) = self.get(node, &format!("/v1/watch?prev=true&{from}")).await else {
             return;
         };
-        match answer.status {
-            200 => self.take(&answer),
-            410 => self.forget(),
+        match response.status {
+            200 => self.process_events(&response),
+            410 => self.reset_after_compaction(),
             // The node starts or stops, or its disk has failed.
             500 | 503 => {}
-            status => self.complain(&format!("unexpected status {status}")),
+            status => self.report_violation(&format!("unexpected status {status}")),
         }
     }
 
-    fn forget(&mut self) {
+    fn reset_after_compaction(&mut self) {
         self.clients.net.count("watches_compacted");
-        self.copy = None;
+        self.mirror = None;
         self.lines.clear();
     }
 
-    fn take(&mut self, answer: &Answer) {
+    fn process_events(&mut self, response: &SimResponse) {
         // The state is complete when the first line with an index follows it.
         let mut state = Keys::new();
-        for line in answer.body.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
+        for line in response.body.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
             // The connection may have ended within a line.
             let Ok(line) = serde_json::from_slice::<Value>(line) else { return };
             if let Some(items) = line["state"].as_array() {
                 state.extend(items.iter().map(|item| (key(item), item.clone())));
             } else if let Some(index) = line["index"].as_u64() {
-                let (next, keys) = self.copy.get_or_insert_with(|| (0, std::mem::take(&mut state)));
-                let wrong = match line["changes"].as_array() {
+                let (next, keys) =
+                    self.mirror.get_or_insert_with(|| (0, std::mem::take(&mut state)));
+                let mismatch = match line["changes"].as_array() {
                     Some(changes) if index >= *next => change(keys, changes, index),
                     None if index + 1 >= *next => None,
                     _ => Some("it is too old".to_owned()),
                 };
                 let expected = std::mem::replace(next, index + 1);
-                if let Some(wrong) = wrong {
-                    self.complain(&format!("from {expected} came {line}: {wrong}"));
+                if let Some(mismatch) = mismatch {
+                    self.report_violation(&format!("from {expected} came {line}: {mismatch}"));
                     return;
                 }
                 self.clients.net.count("watch_lines");
@@ -166,51 +180,55 @@ impl Watcher {
                     self.lines.pop_front();
                 }
             } else if line["error"] == "changes_forgotten" {
-                self.forget();
+                self.reset_after_compaction();
             }
         }
     }
 
     /// Reads the keys at an old index, then remembers the newest copy for the next time.
-    async fn read_old(&mut self, node: usize) {
-        if let Some((index, keys)) = &self.old
-            && let Some(answer) = self.get(node, &format!("/v1/kv?limit=1000&at={index}")).await
-            && answer.status == 200
+    async fn check_past_read(&mut self, node: usize) {
+        if let Some((index, keys)) = &self.old_mirror
+            && let Some(response) = self.get(node, &format!("/v1/kv?limit=1000&at={index}")).await
+            && response.status == 200
         {
-            let list: Value = serde_json::from_slice(&answer.body).unwrap();
+            let list: Value = serde_json::from_slice(&response.body).unwrap();
             let items = list["items"].as_array().unwrap();
             let then: Keys = items.iter().map(|item| (key(item), item.clone())).collect();
             if then != *keys {
-                self.complain(&format!("at {index} it saw {keys:?}, and now {then:?}"));
+                self.report_violation(&format!("at {index} it saw {keys:?}, and now {then:?}"));
             }
             self.clients.net.count("past_reads");
         }
-        let newest = self.copy.as_ref().filter(|(next, _)| *next > 0);
-        self.old = newest.map(|(next, keys)| (next - 1, keys.clone()));
+        let newest = self.mirror.as_ref().filter(|(next, _)| *next > 0);
+        self.old_mirror = newest.map(|(next, keys)| (next - 1, keys.clone()));
     }
 
     /// Reads one of the changes again, and all changes of its key.
-    async fn read_history(&mut self, node: usize) {
+    async fn check_key_history(&mut self, node: usize) {
         let (Some(first), Some(last)) = (self.lines.front(), self.lines.back()) else { return };
         let (first, last) = (first["index"].as_u64(), last["index"].as_u64());
         let line = &self.lines[self.random.random_range(0..self.lines.len())];
         let (index, change) = (&line["index"], &line["changes"][0]);
         let key = key(change);
         let at = format!("/v1/kv/{key}?at={index}");
-        let Some(Answer { status, body, .. }) = self.get(node, &at).await else { return };
+        let Some(SimResponse { status, body, .. }) = self.get(node, &at).await else { return };
         let value = Some(String::from_utf8_lossy(&body)).filter(|_| status == 200);
         if matches!(status, 200 | 404) && value.as_deref() != change["value"].as_str() {
-            self.complain(&format!("at {index} {key} had {value:?}, but the watch said {change}"));
+            self.report_violation(&format!(
+                "at {index} {key} had {value:?}, but the watch said {change}"
+            ));
         }
         // Every node gives the same response up to the index that it has applied.
         let query = format!("limit=1000&consistency=stale&min_index={}", last.unwrap());
-        let answer = self.get(node, &format!("/v1/history/{key}?{query}")).await;
-        let Some(answer) = answer.filter(|answer| answer.status == 200) else { return };
-        let told: Value = serde_json::from_slice(&answer.body).unwrap();
+        let response = self.get(node, &format!("/v1/history/{key}?{query}")).await;
+        let Some(response) = response.filter(|response| response.status == 200) else { return };
+        let reported: Value = serde_json::from_slice(&response.body).unwrap();
         // Older changes are compacted, or on the next page.
-        let first = first.max(told["complete_from"].as_u64()).max(told["next_before"].as_u64());
+        let first =
+            first.max(reported["complete_from"].as_u64()).max(reported["next_before"].as_u64());
         let is_known = |it: &&Value| (first..=last).contains(&it["index"].as_u64());
-        let told: Vec<_> = told["changes"].as_array().unwrap().iter().filter(is_known).collect();
+        let reported: Vec<_> =
+            reported["changes"].as_array().unwrap().iter().filter(is_known).collect();
         let mut seen = Vec::new();
         for line in self.lines.iter().rev().filter(is_known) {
             let changes = line["changes"].as_array().unwrap().iter();
@@ -221,14 +239,16 @@ impl Watcher {
                 seen.push(change);
             }
         }
-        if !told.iter().copied().eq(&seen) {
-            self.complain(&format!("the changes of {key} were {seen:?}, and now {told:?}"));
+        if !reported.iter().copied().eq(&seen) {
+            self.report_violation(&format!(
+                "the changes of {key} were {seen:?}, and now {reported:?}"
+            ));
         }
         self.clients.net.count("histories_read");
     }
 
-    fn complain(&self, what: &str) {
-        self.clients.broken.lock().unwrap().push(format!("watcher: {what}"));
+    fn report_violation(&self, message: &str) {
+        self.clients.violations.lock().unwrap().push(format!("watcher: {message}"));
     }
 }
 
@@ -250,7 +270,7 @@ fn change(keys: &mut Keys, changes: &[Value], index: u64) -> Option<String> {
         } else {
             keys.remove(&key)
         };
-        if prev != before && prev != Some(etcd::PERHAPS_COMPACTED.into()) {
+        if prev != before && prev != Some(etcd::MAYBE_COMPACTED.into()) {
             return Some(format!("before it was {before:?}"));
         }
     }

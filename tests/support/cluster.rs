@@ -6,20 +6,20 @@ use std::time::Duration;
 use serde_json::Value as Json;
 use tempfile::TempDir;
 
-use super::http::{self, NoAnswer, Request, Response, get};
+use super::http::{self, Request, Response, TransportError, get};
 use super::netns::Network;
 use super::ports::Ports;
 use super::process::{self, Process, Signal};
-use super::{BITACORA, SOON, eventually};
+use super::{BITACORA, WAIT_TIMEOUT, eventually};
 
 /// Long election timeouts: followers do not start an election while the leader runs, even on a busy
 /// machine. Every test cluster uses these timeouts unless its flags set others.
-pub const CALM: [&str; 4] =
+pub const SLOW_ELECTIONS: [&str; 4] =
     ["--election-timeout-min-ms", "3000", "--election-timeout-max-ms", "6000"];
 /// The default election timeouts, for tests in which the leader hangs, is partitioned or loses its
 /// majority, and the cluster must notice soon. If the machine pauses for a second, an election may
 /// start.
-pub const BRISK: [&str; 4] =
+pub const FAST_ELECTIONS: [&str; 4] =
     ["--election-timeout-min-ms", "500", "--election-timeout-max-ms", "1000"];
 
 /// A node's paths and address, and its process while it runs.
@@ -54,21 +54,21 @@ impl Node {
     }
 
     /// Starts the node through a program that replaces itself with the node.
-    pub fn start_by(&mut self, wrapper: &[&str]) {
+    pub fn start_with_wrapper(&mut self, wrapper: &[&str]) {
         self.wrapper = wrapper.iter().map(|word| (*word).to_owned()).collect();
         self.start();
     }
 
     /// Sets the data directory. Call this before the node starts.
     pub fn set_data_dir(&mut self, dir: &Path) {
-        self.set("--data-dir", dir.to_str().unwrap());
+        self.set_flag("--data-dir", dir.to_str().unwrap());
         self.data_dir = dir.to_owned();
     }
 
     /// Gives an option another value than on the other nodes. Call this before the node starts.
-    pub fn set(&mut self, flag: &str, value: &str) {
+    pub fn set_flag(&mut self, flag: &str, value: &str) {
         match self.arguments.iter().position(|argument| argument == flag) {
-            Some(place) => value.clone_into(&mut self.arguments[place + 1]),
+            Some(position) => value.clone_into(&mut self.arguments[position + 1]),
             None => self.arguments.extend([flag.to_owned(), value.to_owned()]),
         }
     }
@@ -77,9 +77,9 @@ impl Node {
     /// Call this before the node starts.
     pub fn move_to(&mut self, port: u16, flags: &[&str]) {
         assert!(self.process.is_none(), "{} runs", self.name);
-        for gone in ["--peers", "--advertise"] {
-            if let Some(place) = self.arguments.iter().position(|flag| flag == gone) {
-                self.arguments.drain(place..place + 2);
+        for removed in ["--peers", "--advertise"] {
+            if let Some(position) = self.arguments.iter().position(|flag| flag == removed) {
+                self.arguments.drain(position..position + 2);
             }
         }
         let listen = self.arguments.iter().position(|flag| flag == "--listen").unwrap();
@@ -111,55 +111,55 @@ impl Node {
     /// Sends SIGTERM, waits for the process to exit and returns the exit code.
     pub fn stop(&mut self) -> i32 {
         self.process().signal(Signal::TERM);
-        self.wait_for_end(SOON)
+        self.wait_for_exit(WAIT_TIMEOUT)
     }
 
     /// Waits until the process exits by itself and returns the exit code.
-    pub fn wait_for_end(&mut self, within: Duration) -> i32 {
-        let status = self.process().wait(within);
+    pub fn wait_for_exit(&mut self, timeout: Duration) -> i32 {
+        let status = self.process().wait(timeout);
         self.process = None;
         status.code().unwrap_or(-1)
     }
 
-    pub fn ask(&self, request: &Request) -> Response {
-        self.try_ask(request).unwrap_or_else(|error| {
+    pub fn send(&self, request: &Request) -> Response {
+        self.try_send(request).unwrap_or_else(|error| {
             panic!("{} {} on {}: {error:?}", request.method, request.target, self.name)
         })
     }
 
-    pub fn try_ask(&self, request: &Request) -> Result<Response, NoAnswer> {
+    pub fn try_send(&self, request: &Request) -> Result<Response, TransportError> {
         match &self.token {
-            Some(token) if !request.has("Authorization") => {
-                http::ask(self.port, &request.clone().token(token))
+            Some(token) if !request.has_header("Authorization") => {
+                http::send_request(self.port, &request.clone().token(token))
             }
-            _ => http::ask(self.port, request),
+            _ => http::send_request(self.port, request),
         }
     }
 
     /// The response to `GET /heartbeat`. The node may take as long as for any request.
-    pub fn beat(&self) -> Json {
-        self.ask(&get("/heartbeat")).expect(200).json()
+    pub fn heartbeat(&self) -> Json {
+        self.send(&get("/heartbeat")).expect_status(200).json()
     }
 
     /// The same with a short timeout, for loops that also poll hung nodes.
-    pub fn heartbeat(&self) -> Option<Json> {
-        let request = get("/heartbeat").within(Duration::from_secs(2));
-        let response = self.try_ask(&request).ok()?;
+    pub fn try_heartbeat(&self) -> Option<Json> {
+        let request = get("/heartbeat").timeout(Duration::from_secs(2));
+        let response = self.try_send(&request).ok()?;
         (response.status == 200).then(|| response.json())
     }
 
     pub fn is_live(&self) -> bool {
-        self.try_ask(&get("/livez").within(Duration::from_secs(5))).is_ok_and(|r| r.status == 200)
+        self.try_send(&get("/livez").timeout(Duration::from_secs(5))).is_ok_and(|r| r.status == 200)
     }
 
     pub fn is_ready(&self) -> bool {
-        let request = get("/readyz").within(Duration::from_secs(2));
-        self.try_ask(&request).is_ok_and(|response| response.status == 200)
+        let request = get("/readyz").timeout(Duration::from_secs(2));
+        self.try_send(&request).is_ok_and(|response| response.status == 200)
     }
 
     /// A counter or gauge of `GET /metrics`: the sum of all series whose labels contain `label`.
     pub fn metric(&self, name: &str, label: &str) -> f64 {
-        let text = self.ask(&get("/metrics")).text();
+        let text = self.send(&get("/metrics")).text();
         let line = |line: &&str| {
             line.strip_prefix(name).is_some_and(|rest| rest.starts_with(['{', ' ']))
                 && line.contains(label)
@@ -170,34 +170,34 @@ impl Node {
 
     /// All committed entries from `from` on, read page by page. The node must not trim these
     /// entries during the read.
-    pub fn whole_log(&self, from: u64) -> Vec<Json> {
-        self.try_log(from).unwrap_or_else(|trimmed| panic!("{trimmed:?}"))
+    pub fn read_log(&self, from: u64) -> Vec<Json> {
+        self.try_read_log(from).unwrap_or_else(|trimmed| panic!("{trimmed:?}"))
     }
 
     /// All committed entries that the node still has. The node may trim its log during the read.
-    pub fn kept_log(&self) -> Vec<Json> {
+    pub fn read_retained_log(&self) -> Vec<Json> {
         let mut from = 0;
         loop {
-            let trimmed = match self.try_log(from) {
+            let trimmed = match self.try_read_log(from) {
                 Ok(entries) => return entries,
                 Err(trimmed) => trimmed,
             };
-            let first = trimmed.member("first_index").as_u64().unwrap();
+            let first = trimmed.field("first_index").as_u64().unwrap();
             assert!(first > from, "read from {from} on, and the response is {trimmed:?}");
             from = first;
         }
     }
 
     /// All committed entries from `from` on, or the response that says that they were trimmed.
-    fn try_log(&self, from: u64) -> Result<Vec<Json>, Response> {
+    fn try_read_log(&self, from: u64) -> Result<Vec<Json>, Response> {
         let mut entries = Vec::new();
         let mut next = from;
         loop {
-            let page = self.ask(&get(format!("/v1/log?from={next}&limit=1000")));
+            let page = self.send(&get(format!("/v1/log?from={next}&limit=1000")));
             if page.status == 410 {
                 return Err(page);
             }
-            let page = page.expect(200);
+            let page = page.expect_status(200);
             let before = entries.len();
             entries.extend(
                 page.body
@@ -213,14 +213,14 @@ impl Node {
     }
 
     /// All keys of this node, read page by page.
-    pub fn whole_kv(&self) -> Vec<Json> {
+    pub fn scan_keys(&self) -> Vec<Json> {
         let mut items = Vec::new();
         let mut cursor = String::new();
         loop {
             let target = format!("/v1/kv?consistency=stale&limit=1000&cursor={cursor}");
-            let page = self.ask(&get(target)).expect(200);
-            items.extend(page.member("items").as_array().unwrap().iter().cloned());
-            match page.member("next_cursor").as_str() {
+            let page = self.send(&get(target)).expect_status(200);
+            items.extend(page.field("items").as_array().unwrap().iter().cloned());
+            match page.field("next_cursor").as_str() {
                 Some(next) => next.clone_into(&mut cursor),
                 None => return items,
             }
@@ -243,14 +243,14 @@ impl Node {
 }
 
 /// Flags for every node, from `BITACORA_TEST_FLAGS`. They run a whole suite with another option.
-fn flags_of_all() -> Vec<String> {
+fn global_flags() -> Vec<String> {
     let flags = std::env::var("BITACORA_TEST_FLAGS").unwrap_or_default();
     flags.split_whitespace().map(str::to_owned).collect()
 }
 
 /// The leader and the term that all nodes agree on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Reign {
+pub struct Leadership {
     pub leader: usize,
     pub term: u64,
 }
@@ -264,74 +264,75 @@ pub struct Cluster {
 
 impl Cluster {
     /// Starts three nodes and waits until they are ready. No election begins unless the leader is
-    /// gone for seconds ([`CALM`]).
-    pub fn three() -> Self {
+    /// gone for seconds ([`SLOW_ELECTIONS`]).
+    pub fn start_three() -> Self {
         Self::start(3, &[])
     }
 
-    /// Starts three nodes that soon notice the loss of a leader ([`BRISK`]), and waits until they
-    /// are ready.
-    pub fn brisk() -> Self {
-        Self::start(3, &BRISK)
+    /// Starts three nodes that soon notice the loss of a leader ([`FAST_ELECTIONS`]), and waits
+    /// until they are ready.
+    pub fn start_with_fast_elections() -> Self {
+        Self::start(3, &FAST_ELECTIONS)
     }
 
-    /// Starts nodes with these flags and waits until they are ready. Uses [`CALM`] unless the flags
-    /// set the election timeouts.
+    /// Starts nodes with these flags and waits until they are ready. Uses [`SLOW_ELECTIONS`] unless
+    /// the flags set the election timeouts.
     pub fn start(count: usize, flags: &[&str]) -> Self {
         let sets_timers = flags.iter().any(|flag| flag.starts_with("--election-timeout"));
         // A single node has no rival. With long timeouts, the node would only wait after each
         // start.
-        let timers = if sets_timers || count == 1 { &[][..] } else { &CALM };
-        let mut cluster = Self::planned(count, &[flags, timers].concat());
+        let timers = if sets_timers || count == 1 { &[][..] } else { &SLOW_ELECTIONS };
+        let mut cluster = Self::unstarted(count, &[flags, timers].concat());
         cluster.nodes.iter_mut().for_each(Node::start);
         cluster.wait_until_ready();
         cluster
     }
 
     /// Creates nodes without starting them.
-    pub fn planned(count: usize, flags: &[&str]) -> Self {
-        Self::planned_at(&vec!["127.0.0.1".to_owned(); count], flags)
+    pub fn unstarted(count: usize, flags: &[&str]) -> Self {
+        Self::unstarted_at(&vec!["127.0.0.1".to_owned(); count], flags)
     }
 
     /// Starts nodes, each in its own namespace of this network, and waits until they are ready.
-    pub fn on(network: &Network, flags: &[&str]) -> Self {
-        let mut cluster = Self::planned_on(network, flags);
+    pub fn start_on(network: &Network, flags: &[&str]) -> Self {
+        let mut cluster = Self::unstarted_on(network, flags);
         cluster.nodes.iter_mut().for_each(Node::start);
         cluster.wait_until_ready();
         cluster
     }
 
-    /// Like `on`, but does not start the nodes.
-    pub fn planned_on(network: &Network, flags: &[&str]) -> Self {
-        let mut cluster = Self::planned_at(&network.addresses(), flags);
-        for (place, node) in cluster.nodes.iter_mut().enumerate() {
-            network.open(place, node.port);
-            node.wrapper = network.wrapper(place);
+    /// Like `start_on`, but does not start the nodes.
+    pub fn unstarted_on(network: &Network, flags: &[&str]) -> Self {
+        let mut cluster = Self::unstarted_at(&network.addresses(), flags);
+        for (position, node) in cluster.nodes.iter_mut().enumerate() {
+            network.expose(position, node.port);
+            node.wrapper = network.wrapper(position);
             // The other nodes connect to the node's address. This test connects to the loopback
             // interface of the node's namespace.
             let listen = node.arguments.iter().position(|argument| argument == "--listen");
             node.arguments[listen.unwrap() + 1] = format!("0.0.0.0:{}", node.port);
             // Nobody else is on this network.
-            node.set("--insecure", "all");
+            node.set_flag("--insecure", "all");
         }
         cluster
     }
 
-    fn planned_at(addresses: &[String], flags: &[&str]) -> Self {
+    fn unstarted_at(addresses: &[String], flags: &[&str]) -> Self {
         let count = addresses.len();
-        let ports = Ports::take();
-        let name = |place: usize| format!("node{}", place + 1);
-        let url = |place: usize| format!("http://{}:{}", addresses[place], ports.at(place));
+        let ports = Ports::reserve();
+        let name = |position: usize| format!("node{}", position + 1);
+        let url =
+            |position: usize| format!("http://{}:{}", addresses[position], ports.at(position));
         let peers: Vec<_> = (0..count).map(|i| format!("{}={}", name(i), url(i))).collect();
         let peers = peers.join(",");
         let dir = tempfile::tempdir().unwrap();
-        let node = |place: usize| {
-            let data_dir = dir.path().join(name(place));
+        let node = |position: usize| {
+            let data_dir = dir.path().join(name(position));
             let mut arguments: Vec<String> = [
                 "--node-id",
-                &name(place),
+                &name(position),
                 "--listen",
-                &format!("127.0.0.1:{}", ports.at(place)),
+                &format!("127.0.0.1:{}", ports.at(position)),
                 "--peers",
                 &peers,
                 "--data-dir",
@@ -339,11 +340,11 @@ impl Cluster {
             ]
             .map(str::to_owned)
             .to_vec();
-            arguments.extend(flags.iter().map(|flag| (*flag).to_owned()).chain(flags_of_all()));
+            arguments.extend(flags.iter().map(|flag| (*flag).to_owned()).chain(global_flags()));
             Node {
-                name: name(place),
-                port: ports.at(place),
-                log_file: dir.path().join(format!("{}.log", name(place))),
+                name: name(position),
+                port: ports.at(position),
+                log_file: dir.path().join(format!("{}.log", name(position))),
                 data_dir,
                 process: None,
                 token: None,
@@ -357,17 +358,17 @@ impl Cluster {
 
     /// Adds a node with an empty disk after the last node, without starting it. The node looks for
     /// the cluster at the nodes in `via`.
-    pub fn joining(&mut self, via: &[usize], flags: &[&str]) -> usize {
+    pub fn add_joiner(&mut self, via: &[usize], flags: &[&str]) -> usize {
         let urls: Vec<_> =
             via.iter().map(|at| format!("http://127.0.0.1:{}", self.nodes[*at].port)).collect();
         let urls = if urls.is_empty() { "wait".to_owned() } else { urls.join(",") };
-        self.joining_at(&urls, flags)
+        self.add_joiner_with_urls(&urls, flags)
     }
 
-    /// Like `joining`, but takes the value of `--join`.
-    pub fn joining_at(&mut self, urls: &str, flags: &[&str]) -> usize {
-        let place = self.nodes.len();
-        let (name, port) = (format!("node{}", place + 1), self.ports.at(place));
+    /// Like `add_joiner`, but takes the value of `--join`.
+    pub fn add_joiner_with_urls(&mut self, urls: &str, flags: &[&str]) -> usize {
+        let position = self.nodes.len();
+        let (name, port) = (format!("node{}", position + 1), self.ports.at(position));
         let data_dir = self.dir.path().join(&name);
         let mut arguments: Vec<String> = [
             "--node-id",
@@ -381,7 +382,7 @@ impl Cluster {
         ]
         .map(str::to_owned)
         .to_vec();
-        arguments.extend(flags.iter().map(|flag| (*flag).to_owned()).chain(flags_of_all()));
+        arguments.extend(flags.iter().map(|flag| (*flag).to_owned()).chain(global_flags()));
         self.nodes.push(Node {
             log_file: self.dir.path().join(format!("{name}.log")),
             name,
@@ -393,7 +394,7 @@ impl Cluster {
             environment: Vec::new(),
             wrapper: Vec::new(),
         });
-        place
+        position
     }
 
     /// Creates nodes that get all their settings from these variables, like the nodes of the
@@ -436,36 +437,38 @@ impl Cluster {
 
     /// The node that leads a majority now, if there is one.
     pub fn find_leader(&self) -> Option<usize> {
-        let leads = |node: &Node| {
-            let heartbeat = node.heartbeat()?;
+        let leader_term = |node: &Node| {
+            let heartbeat = node.try_heartbeat()?;
             (heartbeat["role"] == "leader" && node.is_ready())
                 .then(|| heartbeat["term"].as_u64().unwrap())
         };
-        let runs = |place: &usize| self.nodes[*place].process.is_some();
-        let terms = (0..self.nodes.len()).filter(runs).map(|at| (leads(&self.nodes[at]), at));
+        let runs = |position: &usize| self.nodes[*position].process.is_some();
+        let terms = (0..self.nodes.len()).filter(runs).map(|at| (leader_term(&self.nodes[at]), at));
         terms.filter_map(|(term, at)| Some((term?, at))).max().map(|(_, at)| at)
     }
 
     pub fn leader(&self) -> usize {
-        eventually("a node leads a majority", SOON, || self.find_leader())
+        eventually("a node leads a majority", WAIT_TIMEOUT, || self.find_leader())
     }
 
     pub fn followers(&self) -> Vec<usize> {
         let leader = self.leader();
-        (0..self.nodes.len()).filter(|place| *place != leader).collect()
+        (0..self.nodes.len()).filter(|position| *position != leader).collect()
     }
 
     pub fn wait_until_ready(&self) {
         for node in self.running() {
-            eventually(&format!("{} is ready", node.name), SOON, || node.is_ready().then_some(()));
+            eventually(&format!("{} is ready", node.name), WAIT_TIMEOUT, || {
+                node.is_ready().then_some(())
+            });
         }
     }
 
     /// Waits until all running nodes have applied the same entries. Returns the index and the state
     /// hash.
     pub fn wait_all_caught_up(&self) -> (u64, String) {
-        eventually("all nodes have the same state", SOON, || {
-            let beats: Option<Vec<Json>> = self.running().map(Node::heartbeat).collect();
+        eventually("all nodes have the same state", WAIT_TIMEOUT, || {
+            let beats: Option<Vec<Json>> = self.running().map(Node::try_heartbeat).collect();
             let states = beats?.into_iter().map(|beat| {
                 let index = beat["applied_index"].as_u64()?;
                 let same = beat["commit_index"].as_u64() == Some(index);
@@ -478,27 +481,27 @@ impl Cluster {
     }
 
     /// The leader and the term, if all nodes report the same.
-    pub fn reign(&self) -> Option<Reign> {
-        let beats: Option<Vec<_>> = self.nodes.iter().map(Node::heartbeat).collect();
+    pub fn agreed_leadership(&self) -> Option<Leadership> {
+        let beats: Option<Vec<_>> = self.nodes.iter().map(Node::try_heartbeat).collect();
         let beats = beats?;
         let term = beats[0]["term"].as_u64()?;
         let leader = beats[0]["leader"].as_str()?;
         let same = |beat: &Json| beat["term"] == term && beat["leader"] == leader;
         let leader = self.nodes.iter().position(|node| node.name == leader)?;
         (beats.iter().all(same) && beats[leader]["role"] == "leader").then_some(())?;
-        Some(Reign { leader, term })
+        Some(Leadership { leader, term })
     }
 
     /// Waits until all nodes report the same leader and have applied every entry that was committed
     /// at the time of this call.
-    pub fn wait_until_all_follow(&self, within: Duration) -> Reign {
-        let index = |node: &Node, name: &str| node.heartbeat()?[name].as_u64();
-        let goal = eventually("a node responds", within, || {
+    pub fn wait_until_all_follow(&self, timeout: Duration) -> Leadership {
+        let index = |node: &Node, name: &str| node.try_heartbeat()?[name].as_u64();
+        let goal = eventually("a node responds", timeout, || {
             self.nodes.iter().filter_map(|node| index(node, "commit_index")).max()
         });
-        eventually("all nodes follow one leader and have caught up", within, || {
-            let has_it = |node: &Node| index(node, "applied_index") >= Some(goal);
-            self.reign().filter(|_| self.nodes.iter().all(has_it))
+        eventually("all nodes follow one leader and have caught up", timeout, || {
+            let is_caught_up = |node: &Node| index(node, "applied_index") >= Some(goal);
+            self.agreed_leadership().filter(|_| self.nodes.iter().all(is_caught_up))
         })
     }
 

@@ -12,7 +12,7 @@ use opentelemetry_proto::tonic::trace::v1::Span as ProtoSpan;
 use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
 use prost::Message;
 
-use super::{SOON, eventually};
+use super::{WAIT_TIMEOUT, eventually};
 
 /// A span as the collector received it. Ids are in hexadecimal.
 #[derive(Debug, Clone)]
@@ -24,8 +24,8 @@ pub struct Span {
     pub trace: String,
     pub id: String,
     pub parent: String,
-    pub began: u64,
-    pub ended: u64,
+    pub start_ns: u64,
+    pub end_ns: u64,
     pub attributes: HashMap<String, String>,
     pub events: Vec<String>,
     pub links: Vec<(String, String)>,
@@ -66,10 +66,10 @@ impl Collector {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         let spans: Arc<Mutex<Vec<Span>>> = Arc::default();
-        let of_thread = spans.clone();
+        let thread_spans = spans.clone();
         std::thread::spawn(move || {
             for stream in listener.incoming().map_while(Result::ok).map(accept) {
-                let spans = of_thread.clone();
+                let spans = thread_spans.clone();
                 std::thread::spawn(move || serve(stream, &spans));
             }
         });
@@ -85,8 +85,8 @@ impl Collector {
     }
 
     /// Waits until `wanted` accepts the spans of a trace, and returns these spans.
-    pub fn trace(&self, trace: &str, wanted: impl Fn(&[Span]) -> bool) -> Vec<Span> {
-        eventually(&format!("the spans of trace {trace}"), SOON, || {
+    pub fn wait_for_trace(&self, trace: &str, wanted: impl Fn(&[Span]) -> bool) -> Vec<Span> {
+        eventually(&format!("the spans of trace {trace}"), WAIT_TIMEOUT, || {
             let spans: Vec<_> = self.spans().into_iter().filter(|s| s.trace == trace).collect();
             wanted(&spans).then_some(spans)
         })
@@ -113,40 +113,40 @@ fn serve(stream: impl Read + Write, spans: &Mutex<Vec<Span>>) {
         let mut body = vec![0; headers["content-length"].parse().unwrap()];
         reader.read_exact(&mut body).unwrap();
         let request = ExportTraceServiceRequest::decode(&body[..]).unwrap();
-        spans.lock().unwrap().extend(read(request));
-        let answer =
+        spans.lock().unwrap().extend(decode_spans(request));
+        let response =
             "HTTP/1.1 200 OK\r\nContent-Type: application/x-protobuf\r\nContent-Length: 0\r\n\r\n";
-        if reader.get_mut().write_all(answer.as_bytes()).is_err() {
+        if reader.get_mut().write_all(response.as_bytes()).is_err() {
             return;
         }
     }
 }
 
-fn read(request: ExportTraceServiceRequest) -> Vec<Span> {
+fn decode_spans(request: ExportTraceServiceRequest) -> Vec<Span> {
     let mut all = Vec::new();
     for resource in request.resource_spans {
-        let about = attributes(&resource.resource.unwrap().attributes);
+        let resource_attributes = attributes(&resource.resource.unwrap().attributes);
         for span in resource.scope_spans.into_iter().flat_map(|scope| scope.spans) {
-            all.push(one(&about, &span));
+            all.push(decode_span(&resource_attributes, &span));
         }
     }
     all
 }
 
-fn one(about: &HashMap<String, String>, span: &ProtoSpan) -> Span {
+fn decode_span(resource_attributes: &HashMap<String, String>, span: &ProtoSpan) -> Span {
     let link = |link: &opentelemetry_proto::tonic::trace::v1::span::Link| {
         (hex(&link.trace_id), hex(&link.span_id))
     };
     Span {
-        node: about["service.instance.id"].clone(),
-        service: about["service.name"].clone(),
+        node: resource_attributes["service.instance.id"].clone(),
+        service: resource_attributes["service.name"].clone(),
         name: span.name.clone(),
         kind: span.kind(),
         trace: hex(&span.trace_id),
         id: hex(&span.span_id),
         parent: hex(&span.parent_span_id),
-        began: span.start_time_unix_nano,
-        ended: span.end_time_unix_nano,
+        start_ns: span.start_time_unix_nano,
+        end_ns: span.end_time_unix_nano,
         attributes: attributes(&span.attributes),
         events: span.events.iter().map(|event| event.name.clone()).collect(),
         links: span.links.iter().map(link).collect(),

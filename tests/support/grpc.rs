@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Runtime};
 use tokio_rustls::TlsConnector;
 
-use super::http::PATIENCE;
+use super::http::DEFAULT_TIMEOUT;
 
 /// A gRPC status code and its message.
 pub type Status = (u32, String);
@@ -30,9 +30,9 @@ pub struct Client {
 /// The messages of a call in both directions.
 pub struct Stream {
     runtime: Arc<Runtime>,
-    asks: SendStream<Bytes>,
-    answer: Option<ResponseFuture>,
-    answers: Option<RecvStream>,
+    send_stream: SendStream<Bytes>,
+    response: Option<ResponseFuture>,
+    responses: Option<RecvStream>,
     unread: BytesMut,
 }
 
@@ -42,22 +42,23 @@ impl Client {
     }
 
     /// Over TLS, with a token.
-    pub fn secured(port: u16, trust: &ClientConfig, token: &str) -> Self {
-        let mut trust = trust.clone();
-        trust.alpn_protocols = vec![b"h2".to_vec()];
-        Self::open(port, Some(trust.into()), Some(token.to_owned()))
+    pub fn connect_tls(port: u16, tls_config: &ClientConfig, token: &str) -> Self {
+        let mut tls_config = tls_config.clone();
+        tls_config.alpn_protocols = vec![b"h2".to_vec()];
+        Self::open(port, Some(tls_config.into()), Some(token.to_owned()))
     }
 
-    fn open(port: u16, trust: Option<Arc<ClientConfig>>, token: Option<String>) -> Self {
+    fn open(port: u16, tls_config: Option<Arc<ClientConfig>>, token: Option<String>) -> Self {
         let runtime = Arc::new(Builder::new_current_thread().enable_all().build().unwrap());
         let requests = runtime.block_on(async {
             let stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
-            match trust {
-                None => shake_hands(&runtime, stream).await,
-                Some(trust) => {
+            match tls_config {
+                None => handshake(&runtime, stream).await,
+                Some(tls_config) => {
                     let name = "localhost".try_into().unwrap();
-                    let stream = TlsConnector::from(trust).connect(name, stream).await.unwrap();
-                    shake_hands(&runtime, stream).await
+                    let stream =
+                        TlsConnector::from(tls_config).connect(name, stream).await.unwrap();
+                    handshake(&runtime, stream).await
                 }
             }
         });
@@ -65,7 +66,7 @@ impl Client {
     }
 
     /// Starts a call like `KV/Range`.
-    pub fn begin(&mut self, method: &str) -> Stream {
+    pub fn start_call(&mut self, method: &str) -> Stream {
         let package = match method.split_once('/') {
             Some(("Lock", _)) => "v3lockpb",
             Some(("Election", _)) => "v3electionpb",
@@ -80,9 +81,10 @@ impl Client {
         }
         let requests = self.requests.clone();
         let mut requests = self.runtime.block_on(requests.ready()).unwrap();
-        let (answer, asks) = requests.send_request(request.body(()).unwrap(), false).unwrap();
-        let (runtime, answer) = (self.runtime.clone(), Some(answer));
-        Stream { runtime, asks, answer, answers: None, unread: BytesMut::new() }
+        let (response, send_stream) =
+            requests.send_request(request.body(()).unwrap(), false).unwrap();
+        let (runtime, response) = (self.runtime.clone(), Some(response));
+        Stream { runtime, send_stream, response, responses: None, unread: BytesMut::new() }
     }
 
     /// A unary call.
@@ -91,21 +93,21 @@ impl Client {
         method: &str,
         message: &impl Message,
     ) -> Result<A, Status> {
-        let mut stream = self.begin(method);
+        let mut stream = self.start_call(method);
         stream.send(message, true);
-        let answer = stream.next()?;
+        let response = stream.next()?;
         assert_eq!(stream.next::<A>().unwrap_err(), (0, String::new()));
-        Ok(answer)
+        Ok(response)
     }
 }
 
-async fn shake_hands(
+async fn handshake(
     runtime: &Runtime,
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
 ) -> SendRequest<Bytes> {
     // Like etcd's clients, this one takes any number of short messages at a time.
-    let shaking = h2::client::Builder::new().data_frame_budget(usize::MAX).handshake(stream);
-    let (requests, connection) = shaking.await.unwrap();
+    let connecting = h2::client::Builder::new().data_frame_budget(usize::MAX).handshake(stream);
+    let (requests, connection) = connecting.await.unwrap();
     runtime.spawn(connection);
     requests
 }
@@ -116,7 +118,7 @@ impl Stream {
         frame.put_u8(0);
         frame.put_u32(message.encoded_len().try_into().unwrap());
         message.encode(&mut frame).unwrap();
-        self.asks.send_data(frame.freeze(), is_last).unwrap();
+        self.send_stream.send_data(frame.freeze(), is_last).unwrap();
     }
 
     /// Sends the last message, compressed with gzip.
@@ -125,27 +127,27 @@ impl Stream {
         gzip.write_all(&message.encode_to_vec()).unwrap();
         let bytes = gzip.finish().unwrap();
         let length = u32::try_from(bytes.len()).unwrap().to_be_bytes();
-        self.asks.send_data([&[1][..], &length, &bytes].concat().into(), true).unwrap();
+        self.send_stream.send_data([&[1][..], &length, &bytes].concat().into(), true).unwrap();
     }
 
     /// The next response, or the status at the end.
     pub fn next<A: Message + Default + std::fmt::Debug>(&mut self) -> Result<A, Status> {
         let runtime = self.runtime.clone();
-        let next = async { tokio::time::timeout(PATIENCE, self.read()).await };
+        let next = async { tokio::time::timeout(DEFAULT_TIMEOUT, self.read()).await };
         let frame = runtime.block_on(next).expect("a response arrives in time")?;
         Ok(A::decode(frame).unwrap())
     }
 
     async fn read(&mut self) -> Result<Bytes, Status> {
-        if let Some(answer) = self.answer.take() {
-            let (head, body) = answer.await.unwrap().into_parts();
+        if let Some(response) = self.response.take() {
+            let (head, body) = response.await.unwrap().into_parts();
             assert!(!head.headers.contains_key("content-length") || body.is_end_stream());
             if let Some(status) = status(&head.headers) {
                 return Err(status);
             }
-            self.answers = Some(body);
+            self.responses = Some(body);
         }
-        let answers = self.answers.as_mut().unwrap();
+        let responses = self.responses.as_mut().unwrap();
         loop {
             if let Some([0, length @ ..]) = self.unread.first_chunk::<5>() {
                 let end = 5 + u32::from_be_bytes(*length) as usize;
@@ -153,14 +155,14 @@ impl Stream {
                     return Ok(self.unread.split_to(end).freeze().slice(5..));
                 }
             }
-            match answers.data().await {
+            match responses.data().await {
                 Some(data) => {
                     let data = data.unwrap();
-                    answers.flow_control().release_capacity(data.len()).unwrap();
+                    responses.flow_control().release_capacity(data.len()).unwrap();
                     self.unread.extend_from_slice(&data);
                 }
                 None => {
-                    let trailers = answers.trailers().await.unwrap().unwrap_or_default();
+                    let trailers = responses.trailers().await.unwrap().unwrap_or_default();
                     return Err(status(&trailers).expect("a call ends with a status"));
                 }
             }

@@ -5,19 +5,19 @@ use std::sync::OnceLock;
 use std::time::Instant;
 
 use bitacora_verify::{
-    Action, Change, Condition, Consistency, Entry, Found, History, Item, NodeLog, Operation,
-    Outcome, Scan, Verdict,
+    Action, Change, Condition, Consistency, Entry, History, Item, NodeLog, Operation, Outcome,
+    Scan, Verdict, VersionedValue,
 };
 use serde_json::Value as Json;
 
 use super::cluster::{Cluster, Node};
 use super::http::{Request, Response, delete, get, post, put};
-use super::{SOON, eventually};
+use super::{WAIT_TIMEOUT, eventually};
 
 /// The clock of all operations: nanoseconds since the first call.
 pub fn now_ns() -> u64 {
-    static BEGAN: OnceLock<Instant> = OnceLock::new();
-    u64::try_from(BEGAN.get_or_init(Instant::now).elapsed().as_nanos()).unwrap()
+    static EPOCH: OnceLock<Instant> = OnceLock::new();
+    u64::try_from(EPOCH.get_or_init(Instant::now).elapsed().as_nanos()).unwrap()
 }
 
 pub fn request(action: &Action, timeout: &str) -> Request {
@@ -27,17 +27,17 @@ pub fn request(action: &Action, timeout: &str) -> Request {
         Condition::Present => request.header("If-Match", "*"),
         Condition::ModifiedAt(index) => request.header("If-Match", format!("\"{index}\"")),
     };
-    let of_key = |key: &str| format!("/v1/kv/{key}?timeout={timeout}");
+    let key_target = |key: &str| format!("/v1/kv/{key}?timeout={timeout}");
     match action {
         Action::Get { key, consistency: Consistency::Stale } => {
-            get(of_key(key) + "&consistency=stale")
+            get(key_target(key) + "&consistency=stale")
         }
-        Action::Get { key, .. } => get(of_key(key)),
+        Action::Get { key, .. } => get(key_target(key)),
         Action::Change(Change::Put { key, value, condition }) => {
-            conditional(put(of_key(key), value.clone()), *condition)
+            conditional(put(key_target(key), value.clone()), *condition)
         }
         Action::Change(Change::Delete { key, condition }) => {
-            conditional(delete(of_key(key)), *condition)
+            conditional(delete(key_target(key)), *condition)
         }
         Action::Change(Change::Write { pairs }) => {
             let pairs = pairs.iter().map(|(key, value)| (key.clone(), value.clone().into()));
@@ -48,26 +48,26 @@ pub fn request(action: &Action, timeout: &str) -> Request {
 }
 
 /// What a response proves. `None` if the response breaks the contract.
-pub fn outcome(action: &Action, answer: &Response) -> Option<Outcome> {
+pub fn outcome(action: &Action, response: &Response) -> Option<Outcome> {
     if let Action::Get { .. } = action {
-        let number = |name: &str| answer.header(name)?.trim_matches('"').parse::<u64>().ok();
-        return match answer.status {
+        let number = |name: &str| response.header(name)?.trim_matches('"').parse::<u64>().ok();
+        return match response.status {
             200 => {
-                let (value, modify_index) = (answer.text(), number("etag")?);
-                let found = Some(Found { value, modify_index });
+                let (value, modify_index) = (response.text(), number("etag")?);
+                let found = Some(VersionedValue { value, modify_index });
                 Some(Outcome::Read { index: number("bitacora-index")?, found })
             }
             // A node that has not applied any entry yet reports no index.
-            404 if answer.code() == "key_not_found" => {
+            404 if response.code() == "key_not_found" => {
                 Some(Outcome::Read { index: number("bitacora-index").unwrap_or(0), found: None })
             }
             408 | 500 | 503 | 504 => Some(Outcome::Unknown),
             _ => None,
         };
     }
-    let json: Json = serde_json::from_slice(&answer.body).ok()?;
+    let json: Json = serde_json::from_slice(&response.body).ok()?;
     let number = |name: &str| json[name].as_u64();
-    match (answer.status, json["outcome"].as_str()) {
+    match (response.status, json["outcome"].as_str()) {
         (200, None) => {
             let created = json["created"].as_bool().map(|created| !created);
             let existed = json["deleted"].as_bool().or(created);
@@ -84,17 +84,17 @@ pub fn outcome(action: &Action, answer: &Response) -> Option<Outcome> {
 
 /// Reads the whole log and all keys of every running node, and checks them together with the
 /// responses that clients got. Panics on any contradiction. The nodes must not trim their logs.
-pub fn judge(cluster: &Cluster, operations: Vec<Operation>) -> Verdict {
+pub fn check_history(cluster: &Cluster, operations: Vec<Operation>) -> Verdict {
     let mut history = History { operations, ..History::default() };
     history.head.log_from = Some(0);
     // A request may still arrive after the client gave up.
-    let (applied, hash) = eventually("no late write arrives any more", SOON, || {
+    let (applied, hash) = eventually("no late write arrives any more", WAIT_TIMEOUT, || {
         let before = cluster.wait_all_caught_up();
-        history.logs = cluster.running().map(kept_log).collect();
-        history.scans = cluster.running().map(|node| keys(node, before.0)).collect();
+        history.logs = cluster.running().map(read_node_log).collect();
+        history.scans = cluster.running().map(|node| scan_keys(node, before.0)).collect();
         (cluster.wait_all_caught_up() == before).then_some(before)
     });
-    let verdict = bitacora_verify::judge(&history);
+    let verdict = bitacora_verify::check_history(&history);
     eprintln!("state {hash} at index {applied} on all nodes\n{verdict}");
     assert!(verdict.violations.is_empty(), "{verdict}");
     assert!(verdict.log.replayed && verdict.log.entries > 0, "{verdict}");
@@ -103,13 +103,13 @@ pub fn judge(cluster: &Cluster, operations: Vec<Operation>) -> Verdict {
 }
 
 /// All entries that a node still has in its log.
-pub fn kept_log(node: &Node) -> NodeLog {
-    let entries = node.kept_log().iter().map(entry).collect();
+pub fn read_node_log(node: &Node) -> NodeLog {
+    let entries = node.read_retained_log().iter().map(parse_entry).collect();
     NodeLog { node: node.name.clone(), entries }
 }
 
 /// All keys of a node that has applied `index` and receives no more entries.
-pub fn keys(node: &Node, index: u64) -> Scan {
+pub fn scan_keys(node: &Node, index: u64) -> Scan {
     let item = |line: &Json| Item {
         key: text(&line["key"]),
         value: text(&line["value"]),
@@ -117,7 +117,7 @@ pub fn keys(node: &Node, index: u64) -> Scan {
         create_index: Some(line["create_index"].as_u64().unwrap()),
         version: Some(line["version"].as_u64().unwrap()),
     };
-    Scan { node: node.name.clone(), index, items: node.whole_kv().iter().map(item).collect() }
+    Scan { node: node.name.clone(), index, items: node.scan_keys().iter().map(item).collect() }
 }
 
 fn text(value: &Json) -> String {
@@ -125,7 +125,7 @@ fn text(value: &Json) -> String {
 }
 
 /// Converts a line of `GET /v1/log`.
-pub fn entry(line: &Json) -> Entry {
+pub fn parse_entry(line: &Json) -> Entry {
     let key = || text(&line["key"]);
     let pair = |pair: &Json| (text(&pair["key"]), text(&pair["value"]));
     let change = match line["kind"].as_str().unwrap() {

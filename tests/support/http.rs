@@ -1,5 +1,5 @@
-//! HTTP/1.1 over a plain socket, or over TLS. The client sends exactly what the test specifies. Errors
-//! show whether a request was certainly not sent or may have been sent.
+//! HTTP/1.1 over a plain socket, or over TLS. The client sends exactly what the test specifies.
+//! Errors show whether a request was certainly not sent or may have been sent.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read, Write};
@@ -13,7 +13,7 @@ use serde_json::Value as Json;
 use super::contract;
 
 /// Timeout of a request for which the test sets none.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Clone)]
 pub struct Request {
@@ -21,7 +21,7 @@ pub struct Request {
     pub target: String,
     pub headers: Vec<(String, String)>,
     pub body: Vec<u8>,
-    pub within: Duration,
+    pub timeout: Duration,
 }
 
 impl Request {
@@ -31,7 +31,7 @@ impl Request {
             target: target.into(),
             headers: Vec::new(),
             body: Vec::new(),
-            within: PATIENCE,
+            timeout: DEFAULT_TIMEOUT,
         }
     }
 
@@ -45,7 +45,7 @@ impl Request {
         self.header("Authorization", format!("Bearer {token}"))
     }
 
-    pub fn has(&self, header: &str) -> bool {
+    pub fn has_header(&self, header: &str) -> bool {
         self.headers.iter().any(|(name, _)| name.eq_ignore_ascii_case(header))
     }
 
@@ -54,15 +54,15 @@ impl Request {
         self
     }
 
-    pub fn within(mut self, within: Duration) -> Self {
-        self.within = within;
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
         self
     }
 
-    pub fn bytes(&self) -> Vec<u8> {
+    pub fn encode(&self) -> Vec<u8> {
         let (method, target) = (&self.method, &self.target);
         let mut head = format!("{method} {target} HTTP/1.1\r\n");
-        if !self.has("Host") {
+        if !self.has_header("Host") {
             head.push_str("Host: 127.0.0.1\r\n");
         }
         for (name, value) in &self.headers {
@@ -107,7 +107,7 @@ impl Response {
         named.next().map(|(_, value)| value.as_str())
     }
 
-    pub fn number(&self, name: &str) -> Option<u64> {
+    pub fn header_u64(&self, name: &str) -> Option<u64> {
         self.header(name).map(|value| value.parse().unwrap())
     }
 
@@ -121,20 +121,20 @@ impl Response {
     }
 
     /// A field of the JSON body.
-    pub fn member(&self, name: &str) -> Json {
+    pub fn field(&self, name: &str) -> Json {
         self.json().get(name).cloned().unwrap_or(Json::Null)
     }
 
     pub fn code(&self) -> String {
-        self.member("code").as_str().unwrap_or_default().to_owned()
+        self.field("code").as_str().unwrap_or_default().to_owned()
     }
 
     pub fn outcome(&self) -> String {
-        self.member("outcome").as_str().unwrap_or_default().to_owned()
+        self.field("outcome").as_str().unwrap_or_default().to_owned()
     }
 
     #[track_caller]
-    pub fn expect(self, status: u16) -> Self {
+    pub fn expect_status(self, status: u16) -> Self {
         assert_eq!(self.status, status, "{self}");
         self
     }
@@ -149,7 +149,7 @@ impl std::fmt::Display for Response {
 
 /// Why there is no response.
 #[derive(Debug)]
-pub enum NoAnswer {
+pub enum TransportError {
     /// The connection failed, so no node has seen the request.
     NotSent(io::Error),
     /// A node may have seen the request.
@@ -165,17 +165,17 @@ pub struct Connection {
 }
 
 /// Connects to a port in another network namespace.
-pub type Door = Arc<dyn Fn(u16) -> io::Result<TcpStream> + Send + Sync>;
+pub type Connector = Arc<dyn Fn(u16) -> io::Result<TcpStream> + Send + Sync>;
 
 /// Ports in other network namespaces, and how to connect to them.
-static DOORS: RwLock<BTreeMap<u16, Door>> = RwLock::new(BTreeMap::new());
+static CONNECTORS: RwLock<BTreeMap<u16, Connector>> = RwLock::new(BTreeMap::new());
 
 /// Sets the function that connects to this port. `None` removes the function.
-pub fn set_door(port: u16, door: Option<Door>) {
-    let mut doors = DOORS.write().unwrap();
-    match door {
-        Some(door) => doors.insert(port, door),
-        None => doors.remove(&port),
+pub fn set_connector(port: u16, connector: Option<Connector>) {
+    let mut connectors = CONNECTORS.write().unwrap();
+    match connector {
+        Some(connector) => connectors.insert(port, connector),
+        None => connectors.remove(&port),
     };
 }
 
@@ -187,19 +187,20 @@ pub fn connect(port: u16) -> io::Result<TcpStream> {
 
 impl Connection {
     pub fn open(port: u16) -> io::Result<Self> {
-        let door = DOORS.read().unwrap().get(&port).cloned();
-        let stream = door.map_or_else(|| connect(port), |door| door(port))?;
+        let connector = CONNECTORS.read().unwrap().get(&port).cloned();
+        let stream = connector.map_or_else(|| connect(port), |connector| connector(port))?;
         stream.set_nodelay(true)?;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + DEFAULT_TIMEOUT;
         Ok(Self { stream, tls: None, unread: Vec::new(), deadline })
     }
 
-    /// Like `open`, but with TLS. If the node does not trust this client, the first response fails.
-    pub fn encrypted(port: u16, config: &Arc<ClientConfig>) -> io::Result<Self> {
+    /// Like `follow_log`, but with TLS. If the node does not trust this client, the first response
+    /// fails.
+    pub fn open_tls(port: u16, config: &Arc<ClientConfig>) -> io::Result<Self> {
         let mut connection = Self::open(port)?;
         let name = "localhost".try_into().unwrap();
         let mut tls = ClientConnection::new(config.clone(), name).map_err(io::Error::other)?;
-        connection.stream.set_read_timeout(Some(PATIENCE))?;
+        connection.stream.set_read_timeout(Some(DEFAULT_TIMEOUT))?;
         tls.complete_io(&mut connection.stream)?;
         connection.tls = Some(tls);
         Ok(connection)
@@ -207,7 +208,7 @@ impl Connection {
 
     /// Whether the server has already closed the connection. Every HTTP client checks this before
     /// it sends a request on a reused connection.
-    pub fn is_gone(&self) -> bool {
+    pub fn is_closed(&self) -> bool {
         self.stream.set_nonblocking(true).unwrap();
         let peeked = self.stream.peek(&mut [0]);
         self.stream.set_nonblocking(false).unwrap();
@@ -215,12 +216,12 @@ impl Connection {
     }
 
     /// Sets the timeout of the following reads, counted from now.
-    pub fn patience(&mut self, within: Duration) {
-        self.deadline = Instant::now() + within;
+    pub fn set_timeout(&mut self, timeout: Duration) {
+        self.deadline = Instant::now() + timeout;
     }
 
     pub fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.stream.set_write_timeout(Some(PATIENCE))?;
+        self.stream.set_write_timeout(Some(DEFAULT_TIMEOUT))?;
         match &mut self.tls {
             Some(tls) => Stream::new(tls, &mut self.stream).write_all(bytes),
             None => self.stream.write_all(bytes),
@@ -228,10 +229,10 @@ impl Connection {
     }
 
     pub fn exchange(&mut self, request: &Request) -> io::Result<Response> {
-        self.patience(request.within);
-        self.send(&request.bytes())?;
+        self.set_timeout(request.timeout);
+        self.send(&request.encode())?;
         let response = self.read_response(&request.method)?;
-        contract::check(request, &response);
+        contract::assert_documented(request, &response);
         Ok(response)
     }
 
@@ -259,7 +260,7 @@ impl Connection {
         Ok(count > 0)
     }
 
-    fn line(&mut self) -> io::Result<String> {
+    fn read_line(&mut self) -> io::Result<String> {
         loop {
             if let Some(end) = self.unread.windows(2).position(|pair| pair == b"\r\n") {
                 let rest = self.unread.split_off(end + 2);
@@ -272,7 +273,7 @@ impl Connection {
         }
     }
 
-    fn exactly(&mut self, count: usize) -> io::Result<Vec<u8>> {
+    fn read_exact(&mut self, count: usize) -> io::Result<Vec<u8>> {
         while self.unread.len() < count {
             if !self.fill()? {
                 return Err(ErrorKind::UnexpectedEof.into());
@@ -284,12 +285,12 @@ impl Connection {
 
     /// Reads the status and the headers. The body of the returned response is empty.
     pub fn read_head(&mut self) -> io::Result<Response> {
-        let first = self.line()?;
+        let first = self.read_line()?;
         let status = first.split(' ').nth(1).and_then(|status| status.parse().ok());
         let status = status.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, first.clone()))?;
         let mut headers = Vec::new();
         loop {
-            let line = self.line()?;
+            let line = self.read_line()?;
             let Some((name, value)) = line.split_once(':') else { break };
             headers.push((name.to_owned(), value.trim().to_owned()));
         }
@@ -302,29 +303,29 @@ impl Connection {
             return Ok(response);
         }
         if response.header("transfer-encoding").is_some() {
-            while let Some(chunk) = self.chunk()? {
+            while let Some(chunk) = self.read_chunk()? {
                 response.body.extend(chunk);
             }
         } else {
-            let length = response.number("content-length").unwrap_or(0);
-            response.body = self.exactly(usize::try_from(length).unwrap())?;
+            let length = response.header_u64("content-length").unwrap_or(0);
+            response.body = self.read_exact(usize::try_from(length).unwrap())?;
         }
         Ok(response)
     }
 
     /// The next chunk of a chunked body, or `None` at the end of the body.
-    pub fn chunk(&mut self) -> io::Result<Option<Vec<u8>>> {
-        let size = self.line()?;
+    pub fn read_chunk(&mut self) -> io::Result<Option<Vec<u8>>> {
+        let size = self.read_line()?;
         let size = usize::from_str_radix(size.trim(), 16)
             .map_err(|_| io::Error::new(ErrorKind::InvalidData, size))?;
-        let chunk = self.exactly(size)?;
-        self.exactly(2)?;
+        let chunk = self.read_exact(size)?;
+        self.read_exact(2)?;
         Ok((size > 0).then_some(chunk))
     }
 
     /// Reads until the server closes the connection. Returns false if the time runs out first.
-    pub fn is_closed_within(&mut self, within: Duration) -> bool {
-        self.patience(within);
+    pub fn is_closed_within(&mut self, timeout: Duration) -> bool {
+        self.set_timeout(timeout);
         loop {
             match self.fill() {
                 Ok(true) => {}
@@ -336,77 +337,77 @@ impl Connection {
 }
 
 /// Sends one request on a new connection.
-pub fn ask(port: u16, request: &Request) -> Result<Response, NoAnswer> {
-    let mut connection = Connection::open(port).map_err(NoAnswer::NotSent)?;
-    connection.exchange(request).map_err(NoAnswer::Lost)
+pub fn send_request(port: u16, request: &Request) -> Result<Response, TransportError> {
+    let mut connection = Connection::open(port).map_err(TransportError::NotSent)?;
+    connection.exchange(request).map_err(TransportError::Lost)
 }
 
 /// Follows the log, or watches keys, and returns lines as they arrive.
-pub struct Tail {
+pub struct JsonStream {
     connection: Connection,
     text: String,
-    events: bool,
+    is_sse: bool,
 }
 
-/// An item of a [`Tail`].
+/// An item of a [`JsonStream`].
 #[derive(Debug, Clone, PartialEq)]
-pub enum Next {
+pub enum StreamItem {
     Entry(Json),
     /// The connection has ended.
     End,
 }
 
-impl Tail {
+impl JsonStream {
     /// Opens `GET /v1/log?follow=true&from=`.
-    pub fn open(port: u16, from: u64, events: bool) -> io::Result<Self> {
-        Self::of(port, &format!("/v1/log?follow=true&from={from}"), events)
+    pub fn follow_log(port: u16, from: u64, is_sse: bool) -> io::Result<Self> {
+        Self::get(port, &format!("/v1/log?follow=true&from={from}"), is_sse)
     }
 
     /// Opens the streaming response of `GET target`.
-    pub fn of(port: u16, target: &str, events: bool) -> io::Result<Self> {
-        Self::answering(port, get(target), events)
+    pub fn get(port: u16, target: &str, is_sse: bool) -> io::Result<Self> {
+        Self::from_request(port, get(target), is_sse)
     }
 
     /// Sends the request and opens its streaming response.
-    pub fn answering(port: u16, mut request: Request, events: bool) -> io::Result<Self> {
+    pub fn from_request(port: u16, mut request: Request, is_sse: bool) -> io::Result<Self> {
         let mut connection = Connection::open(port)?;
-        if events {
+        if is_sse {
             request = request.header("Accept", "text/event-stream");
         }
-        connection.send(&request.bytes())?;
+        connection.send(&request.encode())?;
         let head = connection.read_head()?;
-        let media = match events {
+        let media = match is_sse {
             true => "text/event-stream",
             false if request.target.starts_with("/v3/") => "application/json",
             false => "application/x-ndjson",
         };
         assert_eq!((head.status, head.header("content-type")), (200, Some(media)));
-        Ok(Self { connection, text: String::new(), events })
+        Ok(Self { connection, text: String::new(), is_sse })
     }
 
-    pub fn next(&mut self, within: Duration) -> io::Result<Next> {
-        self.connection.patience(within);
-        let mark = if self.events { "\n\n" } else { "\n" };
+    pub fn next(&mut self, timeout: Duration) -> io::Result<StreamItem> {
+        self.connection.set_timeout(timeout);
+        let delimiter = if self.is_sse { "\n\n" } else { "\n" };
         loop {
-            if let Some((one, rest)) = self.text.split_once(mark) {
+            if let Some((one, rest)) = self.text.split_once(delimiter) {
                 let (one, rest) = (one.to_owned(), rest.to_owned());
                 self.text = rest;
-                match self.entry(&one) {
-                    Some(entry) => return Ok(Next::Entry(entry)),
+                match self.parse_entry(&one) {
+                    Some(entry) => return Ok(StreamItem::Entry(entry)),
                     None => continue,
                 }
             }
-            match self.connection.chunk() {
+            match self.connection.read_chunk() {
                 Ok(Some(chunk)) => self.text.push_str(std::str::from_utf8(&chunk).unwrap()),
-                Ok(None) => return Ok(Next::End),
+                Ok(None) => return Ok(StreamItem::End),
                 Err(error) if error.kind() == ErrorKind::TimedOut => return Err(error),
-                Err(_) => return Ok(Next::End),
+                Err(_) => return Ok(StreamItem::End),
             }
         }
     }
 
-    fn entry(&self, text: &str) -> Option<Json> {
-        if !self.events {
+    fn parse_entry(&self, text: &str) -> Option<Json> {
+        if !self.is_sse {
             return Some(serde_json::from_str(text).unwrap());
         }
         let field =

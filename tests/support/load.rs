@@ -15,7 +15,7 @@ use bitacora_verify::{Action, Change, Condition, Operation, Outcome};
 
 use super::history::{now_ns, outcome, request};
 use super::http::{Connection, Response};
-use super::{SOON, eventually};
+use super::{WAIT_TIMEOUT, eventually};
 
 /// Number of keys that all clients share, so that clients overwrite each other's values.
 const KEYS: u64 = 200;
@@ -26,10 +26,10 @@ pub const NO_CONNECTION: &str = "no connection";
 /// The same when the node closed the idle connection while the client sent the write.
 pub const CLOSED: &str = "the connection was closed";
 /// How much later than its timeout a response may come.
-const LATE: Duration = Duration::from_secs(8);
+const TIMEOUT_GRACE: Duration = Duration::from_secs(8);
 const PAUSE_AFTER_REFUSAL: Duration = Duration::from_millis(10);
 
-pub struct Load {
+pub struct WriteLoad {
     shared: Arc<Shared>,
     clients: Vec<JoinHandle<Vec<Operation>>>,
 }
@@ -46,9 +46,9 @@ struct Shared {
     /// When the first write of each term was acknowledged.
     first_acks: Mutex<BTreeMap<u64, Instant>>,
     /// Responses with fewer acknowledgements than a majority, and their terms.
-    thin: Mutex<Vec<(u64, String)>>,
+    below_quorum: Mutex<Vec<(u64, String)>>,
     /// Responses that break the contract.
-    broken: Mutex<Vec<String>>,
+    violations: Mutex<Vec<String>>,
     /// Number of writes with an unknown result, by reason.
     unknown: Mutex<BTreeMap<String, usize>>,
     /// Number of refused writes, by reason.
@@ -58,7 +58,7 @@ struct Shared {
     pause: Mutex<(Instant, Duration)>,
 }
 
-impl Load {
+impl WriteLoad {
     pub fn start(name: &str, ports: &[u16], clients: usize) -> Self {
         Self::with_timeout("2s", name, ports, clients)
     }
@@ -73,8 +73,8 @@ impl Load {
             acked_by: ports.iter().map(|_| AtomicU64::new(0)).collect(),
             newest_term: AtomicU64::new(0),
             first_acks: Mutex::default(),
-            thin: Mutex::default(),
-            broken: Mutex::default(),
+            below_quorum: Mutex::default(),
+            violations: Mutex::default(),
             unknown: Mutex::default(),
             refused: Mutex::default(),
             pause: Mutex::new((Instant::now(), Duration::ZERO)),
@@ -97,13 +97,13 @@ impl Load {
     }
 
     /// Waits for `count` more acknowledged writes. Fails if writes stop, not if they are slow.
-    pub fn wait_for_more(&self, count: u64, when: &str) {
+    pub fn wait_for_acks(&self, count: u64, when: &str) {
         let goal = self.acked() + count;
         while let before = self.acked()
             && before < goal
         {
             let what = format!("a write is acknowledged {when}");
-            eventually(&what, SOON, || (self.acked() > before).then_some(()));
+            eventually(&what, WAIT_TIMEOUT, || (self.acked() > before).then_some(()));
         }
     }
 
@@ -112,7 +112,7 @@ impl Load {
     pub fn wait_for_all_nodes(&self) {
         let acked = || (0..self.shared.ports.len()).map(|node| self.acked_by(node));
         let before: Vec<u64> = acked().collect();
-        eventually("each node acknowledges a write", SOON, || {
+        eventually("each node acknowledges a write", WAIT_TIMEOUT, || {
             acked().zip(&before).all(|(now, before)| now > *before).then_some(())
         });
     }
@@ -129,12 +129,12 @@ impl Load {
     }
 
     /// Number of writes with an unknown result so far, by reason.
-    pub fn why_unknown(&self) -> BTreeMap<String, usize> {
+    pub fn unknown_reasons(&self) -> BTreeMap<String, usize> {
         self.shared.unknown.lock().unwrap().clone()
     }
 
     /// Number of refused writes so far, by reason.
-    pub fn why_refused(&self) -> BTreeMap<String, usize> {
+    pub fn refusal_reasons(&self) -> BTreeMap<String, usize> {
         self.shared.refused.lock().unwrap().clone()
     }
 
@@ -148,19 +148,26 @@ impl Load {
         self.shared.stop.store(true, Ordering::Relaxed);
         let clients = self.clients.drain(..);
         let writes = clients.flat_map(|client| client.join().unwrap()).collect();
-        let mut broken = self.shared.broken.lock().unwrap();
+        let mut violations = self.shared.violations.lock().unwrap();
         // A deposed leader learns of a commit from the next leader, and knows fewer
         // acknowledgements than a majority. Then there is a newer term.
-        let thin = std::mem::take(&mut *self.shared.thin.lock().unwrap());
-        let thin = thin.into_iter().filter(|(term, _)| *term >= self.newest_term());
-        broken.extend(thin.map(|(_, answer)| format!("acked without a majority: {answer}")));
-        assert!(broken.is_empty(), "{} responses break the contract: {:#?}", broken.len(), broken);
+        let below_quorum = std::mem::take(&mut *self.shared.below_quorum.lock().unwrap());
+        let below_quorum = below_quorum.into_iter().filter(|(term, _)| *term >= self.newest_term());
+        violations.extend(
+            below_quorum.map(|(_, response)| format!("acked without a majority: {response}")),
+        );
+        assert!(
+            violations.is_empty(),
+            "{} responses break the contract: {:#?}",
+            violations.len(),
+            violations
+        );
         writes
     }
 }
 
 /// Stops the clients also when a test fails.
-impl Drop for Load {
+impl Drop for WriteLoad {
     fn drop(&mut self) {
         self.shared.stop.store(true, Ordering::Relaxed);
     }
@@ -184,13 +191,13 @@ impl<'a> Client<'a> {
         let mut sequence = 0_u64;
         while !self.shared.stop.load(Ordering::Relaxed) {
             let node = (self.number + usize::try_from(sequence).unwrap()) % self.connections.len();
-            let action = Action::Change(self.change(sequence));
+            let action = Action::Change(self.build_change(sequence));
             sequence += 1;
             let call_ns = now_ns();
             let outcome = self.send(node, &action);
             let return_ns = now_ns();
             if let Outcome::Changed { term, .. } = outcome {
-                self.count(node, term);
+                self.record_ack(node, term);
             }
             let client = self.number as u64;
             operations.push(Operation { client, node: None, call_ns, return_ns, action, outcome });
@@ -198,7 +205,7 @@ impl<'a> Client<'a> {
         operations
     }
 
-    fn change(&self, sequence: u64) -> Change {
+    fn build_change(&self, sequence: u64) -> Change {
         let value = format!("{}-{sequence}", self.name);
         let key = (self.number as u64 * 31 + sequence * 7) % KEYS;
         let other = format!("shared/{}", (key + 1) % KEYS);
@@ -211,61 +218,65 @@ impl<'a> Client<'a> {
     }
 
     fn send(&mut self, node: usize, action: &Action) -> Outcome {
-        let kept = self.connections[node].take().filter(|connection| !connection.is_gone());
-        let lost = if kept.is_some() { "no answer" } else { "no first answer" };
-        let connection = kept.map_or_else(|| Connection::open(self.shared.ports[node]), Ok);
+        let reused = self.connections[node].take().filter(|connection| !connection.is_closed());
+        let lost = if reused.is_some() { "no answer" } else { "no first answer" };
+        let connection = reused.map_or_else(|| Connection::open(self.shared.ports[node]), Ok);
         let Ok(mut connection) = connection else {
             std::thread::sleep(PAUSE_AFTER_REFUSAL);
             *self.shared.refused.lock().unwrap().entry(NO_CONNECTION.to_owned()).or_default() += 1;
             return Outcome::NotApplied;
         };
         let started = Instant::now();
-        let latest = parse_duration(self.shared.timeout).unwrap() + LATE;
-        let request = request(action, self.shared.timeout).within(2 * latest);
-        let answer = connection.exchange(&request);
-        let took = started.elapsed();
-        let answer = match answer {
-            Ok(answer) => answer,
-            Err(error) => return self.unknown(&format!("{lost}: {:?}", error.kind())),
+        let latest = parse_duration(self.shared.timeout).unwrap() + TIMEOUT_GRACE;
+        let request = request(action, self.shared.timeout).timeout(2 * latest);
+        let response = connection.exchange(&request);
+        let elapsed = started.elapsed();
+        let response = match response {
+            Ok(response) => response,
+            Err(error) => return self.record_unknown(&format!("{lost}: {:?}", error.kind())),
         };
-        if took > latest {
+        if elapsed > latest {
             let timeout = self.shared.timeout;
-            self.complain(format!("a write with timeout={timeout} took {took:?}: {answer}"));
+            self.record_violation(format!(
+                "a write with timeout={timeout} took {elapsed:?}: {response}"
+            ));
         }
-        if answer.header("connection") != Some("close") {
+        if response.header("connection") != Some("close") {
             self.connections[node] = Some(connection);
         }
-        self.told(action, &answer)
+        self.record_response(action, &response)
     }
 
-    fn told(&self, action: &Action, answer: &Response) -> Outcome {
-        let outcome = outcome(action, answer);
-        match (answer.status, &outcome) {
+    fn record_response(&self, action: &Action, response: &Response) -> Outcome {
+        let outcome = outcome(action, response);
+        match (response.status, &outcome) {
             (200, Some(_)) => {
-                let json = answer.json();
+                let json = response.json();
                 let acks = json["acks"].as_array().cloned().unwrap_or_default();
                 let durable = acks.iter().filter(|ack| ack["state"] == "durable").count() as u64;
                 if Some(durable) < json["quorum"].as_u64() {
                     let term = json["term"].as_u64().unwrap();
-                    self.shared.thin.lock().unwrap().push((term, answer.to_string()));
+                    self.shared.below_quorum.lock().unwrap().push((term, response.to_string()));
                 }
             }
             (_, Some(Outcome::NotApplied)) => {
-                let is_closed = answer.status == 408 && answer.code() == "shutting_down";
-                let why = if is_closed { CLOSED.to_owned() } else { answer.code() };
-                *self.shared.refused.lock().unwrap().entry(why).or_default() += 1;
+                let is_closed = response.status == 408 && response.code() == "shutting_down";
+                let reason = if is_closed { CLOSED.to_owned() } else { response.code() };
+                *self.shared.refused.lock().unwrap().entry(reason).or_default() += 1;
             }
             (504, Some(Outcome::Unknown)) => {
                 // Remove ports, indexes and times, so that equal reasons are counted together.
-                let detail = answer.member("detail").as_str().unwrap_or_default().to_owned();
-                self.unknown(&detail.replace(|letter: char| letter.is_ascii_digit(), "0"));
+                let detail = response.field("detail").as_str().unwrap_or_default().to_owned();
+                self.record_unknown(
+                    &detail.replace(|character: char| character.is_ascii_digit(), "0"),
+                );
             }
-            _ => self.complain(answer.to_string()),
+            _ => self.record_violation(response.to_string()),
         }
         outcome.unwrap_or(Outcome::Unknown)
     }
 
-    fn count(&self, node: usize, term: u64) {
+    fn record_ack(&self, node: usize, term: u64) {
         let now = Instant::now();
         self.shared.acked.fetch_add(1, Ordering::Relaxed);
         let mut pause = self.shared.pause.lock().unwrap();
@@ -278,12 +289,12 @@ impl<'a> Client<'a> {
         }
     }
 
-    fn unknown(&self, why: &str) -> Outcome {
-        *self.shared.unknown.lock().unwrap().entry(why.to_owned()).or_default() += 1;
+    fn record_unknown(&self, reason: &str) -> Outcome {
+        *self.shared.unknown.lock().unwrap().entry(reason.to_owned()).or_default() += 1;
         Outcome::Unknown
     }
 
-    fn complain(&self, what: String) {
-        self.shared.broken.lock().unwrap().push(what);
+    fn record_violation(&self, what: String) {
+        self.shared.violations.lock().unwrap().push(what);
     }
 }

@@ -41,29 +41,29 @@ use std::time::{Duration, Instant};
 /// The binary under test.
 pub const BITACORA: &str = env!("CARGO_BIN_EXE_bitacora");
 /// Default timeout when waiting for a condition. It is long enough for busy machines.
-pub const SOON: Duration = Duration::from_secs(30);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time between two checks of a condition.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Polls until the closure returns a value. Panics on timeout.
-pub fn eventually<T>(what: &str, within: Duration, mut look: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + within;
+pub fn eventually<T>(what: &str, timeout: Duration, mut poll: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + timeout;
     loop {
-        if let Some(found) = look() {
+        if let Some(found) = poll() {
             return found;
         }
-        assert!(Instant::now() < deadline, "not within {within:?}: {what}");
-        std::thread::sleep(LOOK_EVERY);
+        assert!(Instant::now() < deadline, "not within {timeout:?}: {what}");
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
 /// Polls `holds` for the given duration, and panics as soon as it is false. Use this for events
 /// that must not happen.
-pub fn throughout(what: &str, during: Duration, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + during;
+pub fn consistently(what: &str, duration: Duration, mut holds: impl FnMut() -> bool) {
+    let deadline = Instant::now() + duration;
     while Instant::now() < deadline {
         assert!(holds(), "did not hold: {what}");
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 

@@ -9,39 +9,39 @@ use std::fs::File;
 use std::net::TcpListener;
 use std::path::PathBuf;
 
-const FIRST: u16 = 10_000;
-const LAST: u16 = 32_000;
-const BLOCK: u16 = 10;
+const FIRST_PORT: u16 = 10_000;
+const LAST_PORT: u16 = 32_000;
+const BLOCK_SIZE: u16 = 10;
 
 /// Up to ten consecutive free ports.
 pub struct Ports {
     base: u16,
-    _held: File,
+    _lock: File,
 }
 
 impl Ports {
-    pub fn take() -> Self {
-        let blocks = (LAST - FIRST) / BLOCK;
+    pub fn reserve() -> Self {
+        let blocks = (LAST_PORT - FIRST_PORT) / BLOCK_SIZE;
         let start: u16 = rand::random_range(0..blocks);
         for at in 0..blocks {
-            let base = FIRST + (start + at) % blocks * BLOCK;
-            if let Some(held) = hold(base, BLOCK) {
-                return Self { base, _held: held };
+            let base = FIRST_PORT + (start + at) % blocks * BLOCK_SIZE;
+            if let Some(lock) = try_reserve(base, BLOCK_SIZE) {
+                return Self { base, _lock: lock };
             }
         }
-        panic!("no block of {BLOCK} free ports from {FIRST} to {LAST}");
+        panic!("no block of {BLOCK_SIZE} free ports from {FIRST_PORT} to {LAST_PORT}");
     }
 
-    pub fn at(&self, place: usize) -> u16 {
-        let place = u16::try_from(place).unwrap();
-        assert!(place < BLOCK);
-        self.base + place
+    pub fn at(&self, offset: usize) -> u16 {
+        let offset = u16::try_from(offset).unwrap();
+        assert!(offset < BLOCK_SIZE);
+        self.base + offset
     }
 }
 
 /// Reserves ports if all of them are free. Other suites cannot take the ports until the returned
 /// file is dropped.
-pub fn hold(base: u16, count: u16) -> Option<File> {
+pub fn try_reserve(base: u16, count: u16) -> Option<File> {
     let dir: PathBuf = std::env::temp_dir().join("bitacora-test-ports");
     std::fs::create_dir_all(&dir).unwrap();
     let file = File::create(dir.join(base.to_string())).unwrap();

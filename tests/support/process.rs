@@ -49,23 +49,23 @@ impl Process {
     }
 
     /// Sends SIGKILL without waiting for the process to exit.
-    pub fn strike(&mut self) {
-        assert!(self.has_ended().is_none(), "the process has already exited");
+    pub fn start_kill(&mut self) {
+        assert!(self.try_wait().is_none(), "the process has already exited");
         self.child.kill().unwrap();
     }
 
     /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(mut self) {
-        self.strike();
+        self.start_kill();
         self.child.wait().unwrap();
     }
 
-    pub fn has_ended(&mut self) -> Option<ExitStatus> {
+    pub fn try_wait(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().unwrap()
     }
 
-    pub fn wait(&mut self, within: Duration) -> ExitStatus {
-        eventually("the process exits", within, || self.has_ended())
+    pub fn wait(&mut self, timeout: Duration) -> ExitStatus {
+        eventually("the process exits", timeout, || self.try_wait())
     }
 }
 

@@ -22,11 +22,11 @@ pub fn admin_token(secret: &str) -> String {
 }
 
 /// A TLS configuration that trusts nodes with one of these keys.
-pub fn trust(secret: &str) -> Arc<ClientConfig> {
-    let authorities = Secret::parse(secret.as_bytes()).unwrap().certificates();
+pub fn tls_client_config(secret: &str) -> Arc<ClientConfig> {
+    let ca_pem = Secret::parse(secret.as_bytes()).unwrap().ca_bundle_pem();
     let mut roots = RootCertStore::empty();
-    for authority in CertificateDer::pem_slice_iter(authorities.as_bytes()) {
-        roots.add(authority.unwrap()).unwrap();
+    for ca in CertificateDer::pem_slice_iter(ca_pem.as_bytes()) {
+        roots.add(ca.unwrap()).unwrap();
     }
     let config = ClientConfig::builder_with_provider(provider());
     let config = config.with_safe_default_protocol_versions().unwrap();
@@ -37,26 +37,26 @@ impl Node {
     /// Replaces this node's secret file atomically: a running node reloads the file, and must not
     /// see a partial write.
     pub fn write_secret(&self, secret: &str) {
-        let part = self.log_file.with_extension("part");
-        std::fs::write(&part, secret).unwrap();
-        std::fs::rename(part, self.log_file.with_extension("secret")).unwrap();
+        let temp_path = self.log_file.with_extension("part");
+        std::fs::write(&temp_path, secret).unwrap();
+        std::fs::rename(temp_path, self.log_file.with_extension("secret")).unwrap();
     }
 
     /// Gives the node this secret, and its admin token to the test. Call this before the node
     /// starts.
-    pub fn protect(&mut self, secret: &str) {
+    pub fn enable_security(&mut self, secret: &str) {
         self.write_secret(secret);
         let file = self.log_file.with_extension("secret");
-        self.set("--cluster-secret-file", file.to_str().unwrap());
+        self.set_flag("--cluster-secret-file", file.to_str().unwrap());
         self.token = Some(admin_token(secret));
     }
 }
 
 impl Cluster {
     /// Starts nodes with this secret and these flags, and waits until they are ready.
-    pub fn secured(count: usize, flags: &[&str], secret: &str) -> Self {
-        let mut cluster = Self::planned(count, flags);
-        cluster.nodes.iter_mut().for_each(|node| node.protect(secret));
+    pub fn start_secured(count: usize, flags: &[&str], secret: &str) -> Self {
+        let mut cluster = Self::unstarted(count, flags);
+        cluster.nodes.iter_mut().for_each(|node| node.enable_security(secret));
         cluster.nodes.iter_mut().for_each(Node::start);
         cluster.wait_until_ready();
         cluster

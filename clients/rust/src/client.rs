@@ -1,6 +1,6 @@
 //! The HTTP client. No other file of this package uses `reqwest`.
 //!
-//! If a node does not respond, the client also tries the next one ([`race`]). Key writes carry an
+//! If a node does not respond, the client also tries the next one ([`hedge`]). Key writes carry an
 //! `Idempotency-Key`, so the cluster applies them only once. A membership change has none: it goes
 //! to a node that has just responded, and is never retried once it may have been sent.
 
@@ -17,11 +17,13 @@ use reqwest::header::{AUTHORIZATION, CONTENT_LENGTH, HeaderMap, HeaderValue};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::access::{Access, tls_failure, variable};
-use crate::answers::{Cluster, Heartbeat, ListedMember, Outcome, Problem};
-use crate::error::{Asked, Error, NoReply, is_decided, is_denied, outcome_of};
-use crate::race;
+use crate::credentials::{Credentials, describe_tls_error, env_var};
+use crate::error::{
+    Error, RequestKind, TransportError, infer_outcome, is_denied, is_status_from_log,
+};
+use crate::hedge;
 use crate::request::Request;
+use crate::responses::{Cluster, Heartbeat, ListedMember, Outcome, Problem};
 
 /// The nodes that `bitacora up` starts by default.
 pub const LOCAL_NODES: &str = "127.0.0.1:5000,127.0.0.1:5001,127.0.0.1:5002";
@@ -36,23 +38,23 @@ const LOCALHOST: [SocketAddr; 2] = [
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest timeout that nodes accept.
 const TIMEOUT_MAX: Duration = Duration::from_mins(1);
-/// How much longer than the node's own timeout `exchange` waits, so that the node can still report
+/// How much longer than the node's own timeout `send_once` waits, so that the node can still report
 /// the outcome.
-const GRACE: Duration = Duration::from_secs(1);
+const TIMEOUT_GRACE: Duration = Duration::from_secs(1);
 /// Upper bound on the connect timeout. It can be short: without a connection, nothing was sent.
-const CONNECT_MAX: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(2);
 /// Delay before a write is retried on all nodes.
-const WRITE_AGAIN_AFTER: Duration = Duration::from_millis(100);
+const WRITE_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Timeout for the heartbeat request that identifies a node.
-const NAME_TIMEOUT: Duration = Duration::from_secs(1);
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A node adds headers with this prefix to each of its responses. A response without such a header
 /// comes from another program that listens at the URL.
-const OURS: &str = "bitacora-";
+const NODE_HEADER_PREFIX: &str = "bitacora-";
 /// The URL prefix of a node with TLS.
 const HTTPS: &str = "https://";
 /// At these paths, the response has no such header if the node belongs to no cluster yet, or if the
 /// client sends no token.
-const BEFORE_CLUSTER: [&str; 3] = ["/livez", "/readyz", "/heartbeat"];
+const PATHS_WITHOUT_NODE_HEADER: [&str; 3] = ["/livez", "/readyz", "/heartbeat"];
 
 /// A cluster client that fails over to the next node if one does not respond. Clones share
 /// connections.
@@ -61,13 +63,13 @@ pub struct Client {
     http: reqwest::Client,
     pub(crate) urls: Vec<String>,
     pub(crate) timeout: Duration,
-    pub(crate) notes: fn(&str),
-    access: Access,
+    pub(crate) on_warning: fn(&str),
+    credentials: Credentials,
 }
 
 /// A successful response.
 #[derive(Debug, Clone)]
-pub struct Answer {
+pub struct Response {
     /// The node that responded.
     pub url: String,
     /// The body.
@@ -78,7 +80,7 @@ pub struct Answer {
 
 /// A response, successful or not.
 #[derive(Debug, Clone)]
-pub struct Reply {
+pub struct RawResponse {
     /// The HTTP status.
     pub status: u16,
     /// The headers.
@@ -87,7 +89,7 @@ pub struct Reply {
     pub body: Bytes,
 }
 
-impl Reply {
+impl RawResponse {
     /// The value of a header.
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name)?.to_str().ok()
@@ -96,27 +98,29 @@ impl Reply {
     /// The outcome of a write, if this is an error.
     fn outcome(&self) -> Outcome {
         let problem = serde_json::from_slice::<Problem>(&self.body).unwrap_or_default();
-        outcome_of(&Problem { status: self.status, ..problem })
+        infer_outcome(&Problem { status: self.status, ..problem })
     }
 }
 
-impl NoReply {
-    fn of(error: &reqwest::Error) -> Self {
-        let why = if error.is_timeout() {
+impl TransportError {
+    fn from_reqwest(error: &reqwest::Error) -> Self {
+        let reason = if error.is_timeout() {
             "no response in time".to_owned()
         } else {
-            tls_failure(error).unwrap_or_else(|| root(error))
+            describe_tls_error(error).unwrap_or_else(|| root_cause(error))
         };
         // A request with an invalid header is never sent.
-        Self { sent: !error.is_connect() && !error.is_builder(), why }
+        Self { sent: !error.is_connect() && !error.is_builder(), reason }
     }
 }
 
-impl Answer {
+impl Response {
     /// Parses the body as JSON.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, Error> {
-        serde_json::from_slice(&self.body)
-            .map_err(|error| Error::BadAnswer { url: self.url.clone(), why: error.to_string() })
+        serde_json::from_slice(&self.body).map_err(|error| Error::InvalidResponse {
+            url: self.url.clone(),
+            reason: error.to_string(),
+        })
     }
 
     /// The body as text.
@@ -132,12 +136,12 @@ impl Answer {
 
 impl Client {
     /// A client for the nodes in the variable `BITACORA_URL`, separated by commas; without it, for
-    /// those that `bitacora up` starts. [`Access::from_environment`] supplies the credentials.
+    /// those that `bitacora up` starts. [`Credentials::from_env`] supplies the credentials.
     /// Each request takes at most 10 seconds.
     pub fn connect() -> Result<Self, Error> {
-        let urls = variable("BITACORA_URL");
+        let urls = env_var("BITACORA_URL");
         let urls = urls.as_deref().unwrap_or(LOCAL_NODES).split(',');
-        Self::with_access(urls, TIMEOUT, Access::from_environment()?)
+        Self::with_credentials(urls, TIMEOUT, Credentials::from_env()?)
     }
 
     /// A client for the nodes at `urls`, like `host1:5000`. Name them all. Each request takes at
@@ -146,48 +150,50 @@ impl Client {
         urls: impl IntoIterator<Item = impl ToString>,
         timeout: Duration,
     ) -> Result<Self, Error> {
-        Self::with_access(urls, timeout, Access::default())
+        Self::with_credentials(urls, timeout, Credentials::default())
     }
 
     /// Like [`Client::new`], for nodes that have a cluster secret. A client with a token or a CA
     /// uses TLS for remote hosts, even if a URL starts with `http://`.
-    pub fn with_access(
+    pub fn with_credentials(
         urls: impl IntoIterator<Item = impl ToString>,
         timeout: Duration,
-        access: Access,
+        credentials: Credentials,
     ) -> Result<Self, Error> {
-        let urls = complete_all(urls, &access)?;
+        let urls = normalize_urls(urls, &credentials)?;
         let timeout = timeout.min(TIMEOUT_MAX);
-        let speaks_tls = urls.iter().any(|url| url.starts_with(HTTPS));
+        let uses_tls = urls.iter().any(|url| url.starts_with(HTTPS));
         let http = reqwest::Client::builder()
             .no_proxy()
             .resolve_to_addrs("localhost", &LOCALHOST)
             .redirect(reqwest::redirect::Policy::none())
-            .connect_timeout((timeout * 3 / 4).min(CONNECT_MAX))
+            .connect_timeout((timeout * 3 / 4).min(CONNECT_TIMEOUT_MAX))
             .tcp_keepalive(Duration::from_secs(5))
             .user_agent(concat!("bitacora/", env!("CARGO_PKG_VERSION")))
-            .default_headers(shown(&access)?)
-            .tls_backend_preconfigured(access.tls(speaks_tls)?)
+            .default_headers(auth_headers(&credentials)?)
+            .tls_backend_preconfigured(credentials.tls_config(uses_tls)?)
             .build()
-            .map_err(|error| Error::NotSent(format!("HTTP client error: {}", root(&error))))?;
-        Ok(Self { http, urls, timeout, notes: |_| (), access })
+            .map_err(|error| {
+                Error::NotSent(format!("HTTP client error: {}", root_cause(&error)))
+            })?;
+        Ok(Self { http, urls, timeout, on_warning: |_| (), credentials })
     }
 
     /// The same client for other nodes of the cluster, with another timeout.
-    pub fn at(
+    pub fn with_urls(
         &self,
         urls: impl IntoIterator<Item = impl ToString>,
         timeout: Duration,
     ) -> Result<Self, Error> {
         let timeout = timeout.min(TIMEOUT_MAX);
-        Ok(Self { urls: complete_all(urls, &self.access)?, timeout, ..self.clone() })
+        Ok(Self { urls: normalize_urls(urls, &self.credentials)?, timeout, ..self.clone() })
     }
 
     /// Sets a callback that receives a human-readable warning when a watch, a log stream or a lock
     /// continues after a failure.
     #[must_use]
-    pub fn with_notes(self, notes: fn(&str)) -> Self {
-        Self { notes, ..self }
+    pub fn with_warning_handler(self, on_warning: fn(&str)) -> Self {
+        Self { on_warning, ..self }
     }
 
     /// The same client with another timeout for each request.
@@ -201,183 +207,209 @@ impl Client {
     }
 
     /// The credentials of this client.
-    pub fn access(&self) -> &Access {
-        &self.access
+    pub fn credentials(&self) -> &Credentials {
+        &self.credentials
     }
 
     /// The URL at which this client reaches a member. Advertised URLs always start with `http://`.
-    pub fn url_of(&self, member: &ListedMember) -> Result<String, Error> {
-        let speaks_tls = self.urls.iter().any(|url| url.starts_with(HTTPS));
+    pub fn member_url(&self, member: &ListedMember) -> Result<String, Error> {
+        let uses_tls = self.urls.iter().any(|url| url.starts_with(HTTPS));
         let url = &member.url;
-        let url = if speaks_tls { url.replacen("http://", HTTPS, 1) } else { url.clone() };
-        complete(&url, &self.access)
+        let url = if uses_tls { url.replacen("http://", HTTPS, 1) } else { url.clone() };
+        normalize_url(&url, &self.credentials)
     }
 
     /// Sends a request to a node that can serve it. A response that is not a success is an error.
-    pub async fn send(&self, request: &Request) -> Result<Answer, Error> {
+    pub async fn send(&self, request: &Request) -> Result<Response, Error> {
         // A node without a leader describes the cluster as it last knew it.
         let is_about_cluster = request.path.starts_with("/v1/cluster");
-        let is_old = |reply: &Reply| {
+        let is_stale = |reply: &RawResponse| {
             is_about_cluster
                 && serde_json::from_slice::<Cluster>(&reply.body).is_ok_and(|it| it.view == "own")
         };
-        self.send_to(request, |reply| reply.status < 500 && !is_old(reply)).await
+        self.send_with_failover(request, |reply| reply.status < 500 && !is_stale(reply)).await
     }
 
     /// Like `send`, but accepts the first response, even if that node cannot serve.
-    pub async fn probe(&self, request: &Request) -> Result<Answer, Error> {
-        self.send_to(request, |_| true).await
+    pub async fn send_to_any(&self, request: &Request) -> Result<Response, Error> {
+        self.send_with_failover(request, |_| true).await
     }
 
-    async fn send_to(
+    async fn send_with_failover(
         &self,
         request: &Request,
-        serves: impl Fn(&Reply) -> bool,
-    ) -> Result<Answer, Error> {
-        let until = Instant::now() + self.timeout;
-        let (url, reply) = match request.asked {
-            Asked::Write | Asked::KeepAlive => self.send_write(request, until).await?,
-            _ if request.method != Method::GET => self.change(request, until).await?,
+        is_acceptable: impl Fn(&RawResponse) -> bool,
+    ) -> Result<Response, Error> {
+        let deadline = Instant::now() + self.timeout;
+        let (url, reply) = match request.kind {
+            RequestKind::Write | RequestKind::KeepAlive => {
+                self.send_write(request, deadline).await?
+            }
+            _ if request.method != Method::GET => self.send_at_most_once(request, deadline).await?,
             _ => {
-                let ask = |url| self.reply(request, url, until);
-                let first = race::first(&self.urls, until, ask, serves).await;
-                first.map_err(|tries| Error::Unreachable { tries, asked: request.asked })?
+                let try_node = |url| self.fetch(request, url, deadline);
+                let first =
+                    hedge::first_good_response(&self.urls, deadline, try_node, is_acceptable).await;
+                first.map_err(|attempts| Error::Unreachable { attempts, kind: request.kind })?
             }
         };
         if (200..300).contains(&reply.status) {
             let staleness_ms = reply.header("bitacora-staleness-ms");
             let staleness_ms = staleness_ms.and_then(|ms| ms.parse().ok());
-            return Ok(Answer { url, body: reply.body, staleness_ms });
+            return Ok(Response { url, body: reply.body, staleness_ms });
         }
-        Err(refused(url, &reply, request.asked))
+        Err(error_from_response(url, &reply, request.kind))
     }
 
     /// Sends a write until a node knows its outcome.
     async fn send_write(
         &self,
         request: &Request,
-        until: Instant,
-    ) -> Result<(String, Reply), Error> {
+        deadline: Instant,
+    ) -> Result<(String, RawResponse), Error> {
         let mut id = [0_u8; 16];
         getrandom::fill(&mut id)
             .map_err(|error| Error::NotSent(format!("no random numbers: {error}")))?;
         let id = u128::from_be_bytes(id);
-        let asked = match request.asked {
-            Asked::Write => Asked::WriteWithId(id),
+        let kind = match request.kind {
+            RequestKind::Write => RequestKind::WriteWithId(id),
             other => other,
         };
         let request = &request.clone().header("Idempotency-Key", Some(format!("{id:032x}")));
         // One URL and reason for each attempt that may still apply the write. A response proves
         // nothing about other attempts, unless it comes from the log.
-        let open = Mutex::new(Vec::new());
-        let ask = async |url: String| {
-            lock(&open).push((url.clone(), "deadline exceeded".to_owned()));
-            let reply = self.reply(request, url.clone(), until).await;
+        let in_doubt = Mutex::new(Vec::new());
+        let try_node = async |url: String| {
+            lock(&in_doubt).push((url.clone(), "deadline exceeded".to_owned()));
+            let reply = self.fetch(request, url.clone(), deadline).await;
             let doubt = match &reply {
                 Ok(reply) if reply.outcome() == Outcome::Unknown => {
                     Some(format!("HTTP {}", reply.status))
                 }
-                Err(lost) if lost.sent => Some(lost.why.clone()),
+                Err(lost) if lost.sent => Some(lost.reason.clone()),
                 Ok(_) | Err(_) => None,
             };
-            let mut open = lock(&open);
-            if let Some(place) = open.iter().rposition(|(other, _)| *other == url) {
-                open.swap_remove(place);
+            let mut in_doubt = lock(&in_doubt);
+            if let Some(position) = in_doubt.iter().rposition(|(other, _)| *other == url) {
+                in_doubt.swap_remove(position);
             }
-            open.extend(doubt.map(|why| (url, why)));
+            in_doubt.extend(doubt.map(|reason| (url, reason)));
             reply
         };
         loop {
-            let settles =
-                |reply: &Reply| is_decided(reply.status) || reply.outcome() == Outcome::Applied;
-            let ends = |reply: &Reply| settles(reply) || is_denied(reply.status);
-            let first = race::first(&self.urls, until, ask, ends).await;
+            let is_conclusive = |reply: &RawResponse| {
+                is_status_from_log(reply.status) || reply.outcome() == Outcome::Applied
+            };
+            let is_final = |reply: &RawResponse| is_conclusive(reply) || is_denied(reply.status);
+            let first = hedge::first_good_response(&self.urls, deadline, try_node, is_final).await;
             let is_last = first.as_ref().is_ok_and(|(_, reply)| is_denied(reply.status))
-                || Instant::now() + WRITE_AGAIN_AFTER >= until;
-            let may_do_it = lock(&open).first().cloned();
-            match (first, may_do_it) {
-                (Ok(first), _) if settles(&first.1) => return Ok(first),
+                || Instant::now() + WRITE_RETRY_DELAY >= deadline;
+            let first_in_doubt = lock(&in_doubt).first().cloned();
+            match (first, first_in_doubt) {
+                (Ok(first), _) if is_conclusive(&first.1) => return Ok(first),
                 (first, None) => {
-                    return first.map_err(|tries| Error::Unreachable { tries, asked });
+                    return first.map_err(|attempts| Error::Unreachable { attempts, kind });
                 }
                 (Ok((url, reply)), _) if is_last && reply.outcome() == Outcome::Unknown => {
-                    return Err(refused(url, &reply, asked));
+                    return Err(error_from_response(url, &reply, kind));
                 }
-                (_, Some((url, why))) if is_last => return Err(Error::Lost { url, why, asked }),
+                (_, Some((url, reason))) if is_last => {
+                    return Err(Error::ConnectionLost { url, reason, kind });
+                }
                 _ => {}
             }
-            tokio::time::sleep(WRITE_AGAIN_AFTER).await;
+            tokio::time::sleep(WRITE_RETRY_DELAY).await;
         }
     }
 
     /// Sends a change to one node. Tries the next node only if nothing was sent.
-    async fn change(&self, request: &Request, until: Instant) -> Result<(String, Reply), Error> {
-        let asked = request.asked;
+    async fn send_at_most_once(
+        &self,
+        request: &Request,
+        deadline: Instant,
+    ) -> Result<(String, RawResponse), Error> {
+        let kind = request.kind;
         let mut urls = self.urls.clone();
         if urls.len() > 1 {
             // A node that hangs accepts a request and never responds. So a node that is ready goes
             // first.
             let ready = Request::new(Method::GET, "/readyz");
-            let ready_until = Instant::now() + self.timeout / 2;
-            let ask = |url| self.reply(&ready, url, until);
-            let first = race::first(&urls, ready_until, ask, |reply| reply.status == 200).await;
-            let (ready, _) = first.map_err(|tries| Error::Unreachable { tries, asked })?;
+            let ready_deadline = Instant::now() + self.timeout / 2;
+            let try_node = |url| self.fetch(&ready, url, deadline);
+            let first = hedge::first_good_response(&urls, ready_deadline, try_node, |reply| {
+                reply.status == 200
+            })
+            .await;
+            let (ready, _) = first.map_err(|attempts| Error::Unreachable { attempts, kind })?;
             urls.sort_by_key(|url| *url != ready);
         }
-        let mut tries = Vec::new();
+        let mut attempts = Vec::new();
         for url in urls {
-            match self.reply(request, url.clone(), until).await {
+            match self.fetch(request, url.clone(), deadline).await {
                 Ok(reply) => return Ok((url, reply)),
-                Err(lost) if lost.sent => return Err(Error::Lost { url, why: lost.why, asked }),
-                Err(unsent) => tries.push((url, unsent)),
+                Err(lost) if lost.sent => {
+                    return Err(Error::ConnectionLost { url, reason: lost.reason, kind });
+                }
+                Err(unsent) => attempts.push((url, unsent)),
             }
         }
-        Err(Error::Unreachable { tries, asked })
+        Err(Error::Unreachable { attempts, kind })
     }
 
-    /// The response of one node, if it comes before `until`.
-    async fn reply(
+    /// The response of one node, if it comes before `deadline`.
+    async fn fetch(
         &self,
         request: &Request,
         url: String,
-        until: Instant,
-    ) -> Result<Reply, NoReply> {
-        let left = until.saturating_duration_since(Instant::now());
-        let response = self.attempt(&request.within(left), &url, Some(left)).await?;
+        deadline: Instant,
+    ) -> Result<RawResponse, TransportError> {
+        let left = deadline.saturating_duration_since(Instant::now());
+        let response = self.send_http(&request.with_remaining_time(left), &url, Some(left)).await?;
         let (status, headers) = (response.status().as_u16(), response.headers().clone());
         let body = response.bytes().await;
-        let body = body.map_err(|error| NoReply { sent: true, ..NoReply::of(&error) })?;
-        Ok(Reply { status, headers, body })
+        let body = body.map_err(|error| TransportError {
+            sent: true,
+            ..TransportError::from_reqwest(&error)
+        })?;
+        Ok(RawResponse { status, headers, body })
     }
 
     /// Sends a request to one node, once, and returns any response.
-    pub async fn exchange(&self, url: impl Display, request: &Request) -> Result<Reply, NoReply> {
-        let until = Instant::now() + self.timeout.saturating_add(GRACE);
-        self.reply(request, url.to_string(), until).await
+    pub async fn send_once(
+        &self,
+        url: impl Display,
+        request: &Request,
+    ) -> Result<RawResponse, TransportError> {
+        let deadline = Instant::now() + self.timeout.saturating_add(TIMEOUT_GRACE);
+        self.fetch(request, url.to_string(), deadline).await
     }
 
-    /// Opens a response that may be long or endless. It may take any time, but after `patience`
+    /// Opens a response that may be long or endless. It may take any time, but after `idle_timeout`
     /// without data it counts as lost.
-    pub async fn download(&self, request: &Request, patience: Duration) -> Result<Download, Error> {
-        let until = Instant::now() + self.timeout;
-        let request = &request.within(self.timeout);
-        let ask = async |url: String| {
-            let begun = timeout_at(until, self.attempt(request, &url, None)).await;
-            let late = |_| NoReply { sent: true, why: "no response in time".to_owned() };
-            begun.map_err(late)?
+    pub async fn download(
+        &self,
+        request: &Request,
+        idle_timeout: Duration,
+    ) -> Result<Download, Error> {
+        let deadline = Instant::now() + self.timeout;
+        let request = &request.with_remaining_time(self.timeout);
+        let try_node = async |url: String| {
+            let started = timeout_at(deadline, self.send_http(request, &url, None)).await;
+            let late = |_| TransportError { sent: true, reason: "no response in time".to_owned() };
+            started.map_err(late)?
         };
-        let serves = |response: &reqwest::Response| response.status().as_u16() < 500;
-        let first = race::first(&self.urls, until, ask, serves).await;
-        let unreachable = |tries| Error::Unreachable { tries, asked: request.asked };
+        let is_acceptable = |response: &reqwest::Response| response.status().as_u16() < 500;
+        let first = hedge::first_good_response(&self.urls, deadline, try_node, is_acceptable).await;
+        let unreachable = |attempts| Error::Unreachable { attempts, kind: request.kind };
         let (url, response) = first.map_err(unreachable)?;
         if response.status().is_success() {
             let length = response.content_length();
-            return Ok(Download { url, length, response, patience, rest: BytesMut::new() });
+            return Ok(Download { url, length, response, idle_timeout, buffer: BytesMut::new() });
         }
         let (status, headers) = (response.status().as_u16(), response.headers().clone());
         let body = timeout(self.timeout, response.bytes()).await;
         let body = body.ok().and_then(Result::ok).unwrap_or_default();
-        Err(refused(url, &Reply { status, headers, body }, request.asked))
+        Err(error_from_response(url, &RawResponse { status, headers, body }, request.kind))
     }
 
     /// The heartbeat of the node at `url`, or why there is none. If nothing listens there, the
@@ -386,10 +418,10 @@ impl Client {
         &self,
         url: impl Display,
         timeout: Duration,
-    ) -> Result<Heartbeat, NoReply> {
+    ) -> Result<Heartbeat, TransportError> {
         let lost = |error: reqwest::Error| {
             let sent = !error.is_connect() || error.is_timeout();
-            NoReply { sent, ..NoReply::of(&error) }
+            TransportError { sent, ..TransportError::from_reqwest(&error) }
         };
         let request = self.http.get(format!("{url}/heartbeat")).timeout(timeout);
         let response = request.send().await.map_err(lost)?;
@@ -397,15 +429,17 @@ impl Client {
         let body = response.bytes().await.map_err(lost)?;
         if is_denied(status.as_u16()) {
             let Problem { code, detail, .. } = serde_json::from_slice(&body).unwrap_or_default();
-            return Err(NoReply { sent: true, why: format!("{code}: {detail}") });
+            return Err(TransportError { sent: true, reason: format!("{code}: {detail}") });
         }
-        serde_json::from_slice(&body)
-            .map_err(|error| NoReply { sent: true, why: format!("not a heartbeat: {error}") })
+        serde_json::from_slice(&body).map_err(|error| TransportError {
+            sent: true,
+            reason: format!("not a heartbeat: {error}"),
+        })
     }
 
     /// The heartbeat at each URL of this client, in their order.
-    pub async fn heartbeats(&self) -> Vec<Result<Heartbeat, NoReply>> {
-        join_all(self.urls.iter().map(|url| self.heartbeat(url, NAME_TIMEOUT))).await
+    pub async fn heartbeats(&self) -> Vec<Result<Heartbeat, TransportError>> {
+        join_all(self.urls.iter().map(|url| self.heartbeat(url, HEARTBEAT_TIMEOUT))).await
     }
 
     /// The cluster as its leader describes it. Without a leader: as a node last knew it.
@@ -415,7 +449,7 @@ impl Client {
 
     /// Adds the other cluster members as failover targets, and removes the URLs of nodes of another
     /// cluster. Returns whether a node returned the member list.
-    pub(crate) async fn add_members(&mut self) -> bool {
+    pub(crate) async fn discover_members(&mut self) -> bool {
         let Ok(mut cluster) = self.cluster().await else { return false };
         let heartbeats = self.heartbeats().await;
         for (url, heartbeat) in std::mem::take(&mut self.urls).into_iter().zip(heartbeats) {
@@ -431,7 +465,7 @@ impl Client {
             }
         }
         for member in cluster.members {
-            if let Ok(url) = self.url_of(&member)
+            if let Ok(url) = self.member_url(&member)
                 && !self.urls.contains(&url)
             {
                 self.urls.push(url);
@@ -441,12 +475,12 @@ impl Client {
     }
 
     /// Sends a request once. A response that does not come from a node is an error.
-    async fn attempt(
+    async fn send_http(
         &self,
         request: &Request,
         url: &str,
         timeout: Option<Duration>,
-    ) -> Result<reqwest::Response, NoReply> {
+    ) -> Result<reqwest::Response, TransportError> {
         let url = format!("{url}{}", request.target());
         let mut builder = self.http.request(request.method.clone(), url);
         for (name, value) in &request.headers {
@@ -459,15 +493,17 @@ impl Client {
         if let Some(timeout) = timeout {
             builder = builder.timeout(timeout);
         }
-        let response = builder.send().await.map_err(|error| NoReply::of(&error))?;
-        let is_from_node = response.headers().keys().any(|name| name.as_str().starts_with(OURS));
-        if is_from_node || BEFORE_CLUSTER.contains(&request.path.as_str()) {
+        let response =
+            builder.send().await.map_err(|error| TransportError::from_reqwest(&error))?;
+        let is_from_node =
+            response.headers().keys().any(|name| name.as_str().starts_with(NODE_HEADER_PREFIX));
+        if is_from_node || PATHS_WITHOUT_NODE_HEADER.contains(&request.path.as_str()) {
             return Ok(response);
         }
         let status = response.status();
-        let why = format!("another program seems to listen there (HTTP {})", status.as_u16());
+        let reason = format!("another program seems to listen there (HTTP {})", status.as_u16());
         // A proxy may have sent the request to a node, unless it says that the request is wrong.
-        Err(NoReply { sent: !status.is_client_error(), why })
+        Err(TransportError { sent: !status.is_client_error(), reason })
     }
 }
 
@@ -478,19 +514,23 @@ pub struct Download {
     /// The length of the body in bytes, if known.
     pub length: Option<u64>,
     response: reqwest::Response,
-    patience: Duration,
+    idle_timeout: Duration,
     /// Buffered start of the next line.
-    rest: BytesMut,
+    buffer: BytesMut,
 }
 
 impl Download {
     /// The next chunk; `None` at the end. A truncated response is an error.
-    pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
-        let lost = |why| Error::Lost { url: self.url.clone(), why, asked: Asked::Read };
-        match timeout(self.patience, self.response.chunk()).await {
+    pub async fn next_chunk(&mut self) -> Result<Option<Bytes>, Error> {
+        let lost = |reason| Error::ConnectionLost {
+            url: self.url.clone(),
+            reason,
+            kind: RequestKind::Read,
+        };
+        match timeout(self.idle_timeout, self.response.chunk()).await {
             Ok(Ok(chunk)) => Ok(chunk),
-            Ok(Err(error)) => Err(lost(root(&error))),
-            Err(_) => Err(lost(format!("no data for {:?}", self.patience))),
+            Ok(Err(error)) => Err(lost(root_cause(&error))),
+            Err(_) => Err(lost(format!("no data for {:?}", self.idle_timeout))),
         }
     }
 
@@ -498,11 +538,11 @@ impl Download {
     /// incomplete last line is dropped: the server sends it again when the reader resumes.
     pub async fn next_line(&mut self) -> Result<Option<Bytes>, Error> {
         loop {
-            if let Some(line) = take_line(&mut self.rest) {
+            if let Some(line) = take_line(&mut self.buffer) {
                 return Ok(Some(line));
             }
-            let Some(chunk) = self.next().await? else { return Ok(None) };
-            self.rest.extend_from_slice(&chunk);
+            let Some(chunk) = self.next_chunk().await? else { return Ok(None) };
+            self.buffer.extend_from_slice(&chunk);
         }
     }
 }
@@ -515,7 +555,7 @@ fn take_line(buffer: &mut BytesMut) -> Option<Bytes> {
 
 /// Whether the user listed the nodes explicitly. A single URL or the default is only used to
 /// discover the members.
-pub fn are_chosen(urls: &[impl AsRef<str>]) -> bool {
+pub fn is_explicit_node_list(urls: &[impl AsRef<str>]) -> bool {
     urls.len() > 1 && !LOCAL_NODES.split(',').eq(urls.iter().map(|url| authority(url.as_ref())))
 }
 
@@ -524,31 +564,31 @@ pub fn authority(url: &str) -> &str {
     url.split_once("://").map_or(url, |(_, authority)| authority)
 }
 
-fn complete_all(
+fn normalize_urls(
     urls: impl IntoIterator<Item = impl ToString>,
-    access: &Access,
+    credentials: &Credentials,
 ) -> Result<Vec<String>, Error> {
-    urls.into_iter().map(|url| complete(&url.to_string(), access)).collect()
+    urls.into_iter().map(|url| normalize_url(&url.to_string(), credentials)).collect()
 }
 
 /// Normalizes a node URL, whose scheme is optional. For remote hosts, `http://` becomes `https://`
 /// to protect the token in transit.
-fn complete(url: &str, access: &Access) -> Result<String, Error> {
+fn normalize_url(url: &str, credentials: &Credentials) -> Result<String, Error> {
     let url = url.trim().trim_end_matches('/');
-    let wrong = || {
-        let why = format!("{url:?} is not the URL of a node, like http://127.0.0.1:5000");
-        Error::NotSent(why)
+    let invalid = || {
+        let reason = format!("{url:?} is not the URL of a node, like http://127.0.0.1:5000");
+        Error::NotSent(reason)
     };
     let (scheme, authority) = url.split_once("://").unwrap_or(("", url));
-    let parsed = Url::parse(&format!("http://{authority}")).map_err(|_| wrong())?;
+    let parsed = Url::parse(&format!("http://{authority}")).map_err(|_| invalid())?;
     let is_local = is_loopback(parsed.host_str().unwrap_or_default());
-    let speaks_tls = match scheme.to_ascii_lowercase().as_str() {
+    let uses_tls = match scheme.to_ascii_lowercase().as_str() {
         "https" => true,
-        "http" => !is_local && !access.is_empty(),
-        "" => access.ca.is_some() || (!is_local && access.token.is_some()),
-        _ => return Err(wrong()),
+        "http" => !is_local && !credentials.is_empty(),
+        "" => credentials.ca.is_some() || (!is_local && credentials.token.is_some()),
+        _ => return Err(invalid()),
     };
-    Ok(format!("{}{authority}", if speaks_tls { HTTPS } else { "http://" }))
+    Ok(format!("{}{authority}", if uses_tls { HTTPS } else { "http://" }))
 }
 
 fn is_loopback(host: &str) -> bool {
@@ -557,12 +597,12 @@ fn is_loopback(host: &str) -> bool {
 }
 
 /// The headers that all requests have.
-fn shown(access: &Access) -> Result<HeaderMap, Error> {
+fn auth_headers(credentials: &Credentials) -> Result<HeaderMap, Error> {
     let mut headers = HeaderMap::new();
-    if let Some(token) = &access.token {
+    if let Some(token) = &credentials.token {
         let value = HeaderValue::from_str(&format!("Bearer {}", token.trim()));
-        let wrong = |_| Error::NotSent("the token contains an invalid character".to_owned());
-        let mut value = value.map_err(wrong)?;
+        let invalid = |_| Error::NotSent("the token contains an invalid character".to_owned());
+        let mut value = value.map_err(invalid)?;
         value.set_sensitive(true);
         headers.insert(AUTHORIZATION, value);
     }
@@ -575,26 +615,26 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Turns an unsuccessful response into an error, also if a proxy wrote it.
-fn refused(url: String, reply: &Reply, asked: Asked) -> Error {
+fn error_from_response(url: String, reply: &RawResponse, kind: RequestKind) -> Error {
     let is_problem = reply
         .header("content-type")
         .is_some_and(|text| text.starts_with("application/problem+json"));
     let body = String::from_utf8_lossy(&reply.body).into_owned();
     let parsed = serde_json::from_str::<Problem>(&body).ok().filter(|_| is_problem);
-    let beginning = || body.chars().take(200).collect::<String>();
+    let excerpt = || body.chars().take(200).collect::<String>();
     let mut problem = parsed.unwrap_or_else(|| Problem {
         title: "The response is an error that does not come from bitacora".to_owned(),
         // Quoted, because the body may have control characters.
-        detail: format!("{:?}", beginning()),
+        detail: format!("{:?}", excerpt()),
         code: "no_problem_document".to_owned(),
         ..Problem::default()
     });
     problem.status = reply.status;
-    Error::Refused { url, problem: Box::new(problem), body, asked }
+    Error::Refused { url, problem: Box::new(problem), body, kind }
 }
 
 /// The innermost cause. The outer errors only repeat "error sending request" and the URL.
-fn root(error: &dyn std::error::Error) -> String {
+fn root_cause(error: &dyn std::error::Error) -> String {
     let mut innermost = error;
     while let Some(source) = innermost.source() {
         innermost = source;
@@ -618,7 +658,7 @@ mod tests {
     }
 
     /// A node that is the only member of its cluster. All its responses have the same text.
-    fn only_member(cluster: &str) -> Router {
+    fn single_member_node(cluster: &str) -> Router {
         let member = r#"{"name":"node1","url":"http://host1:5000"}"#;
         let text = format!(
             r#"{{"cluster_id":"{cluster}","node":"node1","view":"leader","members":[{member}]}}"#
@@ -627,99 +667,106 @@ mod tests {
     }
 
     #[test]
-    fn a_url_may_leave_out_its_scheme_and_a_wrong_one_is_refused_at_once() {
+    fn url_scheme_is_optional_and_invalid_url_is_refused() {
         let client = |urls: &'static str| Client::new(urls.split(','), Duration::from_secs(5));
         let both = client("host1:5000, http://host2:5000/").unwrap();
         assert_eq!(both.urls(), ["http://host1:5000", "http://host2:5000"]);
-        for wrong in ["", "ftp://host1:5000", "host1:x"] {
-            let error = client(wrong).err().unwrap();
-            assert!(error.to_string().contains("is not the URL of a node"), "{wrong}: {error}");
+        for invalid in ["", "ftp://host1:5000", "host1:x"] {
+            let error = client(invalid).err().unwrap();
+            assert!(error.to_string().contains("is not the URL of a node"), "{invalid}: {error}");
         }
     }
 
     #[test]
     fn a_token_goes_to_other_machines_only_over_tls() {
-        let token = || Access { token: Some("bita_0".to_owned()), ca: None };
-        let completed = |url: &str| complete(url, &token()).unwrap();
+        let token = || Credentials { token: Some("bita_0".to_owned()), ca: None };
+        let normalize = |url: &str| normalize_url(url, &token()).unwrap();
         for local in ["localhost:5000", "http://127.0.0.1:5000", "http://[::1]:5000"] {
-            assert_eq!(completed(local), format!("http://{}", authority(local)));
+            assert_eq!(normalize(local), format!("http://{}", authority(local)));
         }
         for url in ["host1:5000", "http://host1:5000", "HTTPS://host1:5000"] {
-            assert_eq!(completed(url), "https://host1:5000");
+            assert_eq!(normalize(url), "https://host1:5000");
         }
         // A client with a CA also verifies local nodes.
-        let ca = Access { ca: Some("-----BEGIN…".to_owned()), ..token() };
-        assert_eq!(complete("127.0.0.1:5000", &ca).unwrap(), "https://127.0.0.1:5000");
-        assert_eq!(complete("http://host1:5000", &Access::default()).unwrap(), "http://host1:5000");
+        let ca = Credentials { ca: Some("-----BEGIN…".to_owned()), ..token() };
+        assert_eq!(normalize_url("127.0.0.1:5000", &ca).unwrap(), "https://127.0.0.1:5000");
+        assert_eq!(
+            normalize_url("http://host1:5000", &Credentials::default()).unwrap(),
+            "http://host1:5000"
+        );
     }
 
     #[test]
-    fn a_client_that_speaks_tls_also_does_so_with_the_members_that_a_node_names() {
+    fn tls_client_uses_tls_for_discovered_members() {
         let member =
             ListedMember { url: "http://127.0.0.1:5001".into(), ..ListedMember::default() };
-        let url_of = |own: &str| {
+        let member_url = |own: &str| {
             let client = Client::new(Vec::<String>::new(), TIMEOUT).unwrap();
-            let client = client.at([own], TIMEOUT).unwrap();
-            client.url_of(&member).unwrap()
+            let client = client.with_urls([own], TIMEOUT).unwrap();
+            client.member_url(&member).unwrap()
         };
-        assert_eq!(url_of("http://127.0.0.1:5000"), "http://127.0.0.1:5001");
-        assert_eq!(url_of("https://127.0.0.1:5000"), "https://127.0.0.1:5001");
+        assert_eq!(member_url("http://127.0.0.1:5000"), "http://127.0.0.1:5001");
+        assert_eq!(member_url("https://127.0.0.1:5000"), "https://127.0.0.1:5001");
     }
 
     #[tokio::test]
-    async fn each_request_shows_the_token_and_a_denied_write_is_not_sent_again() {
+    async fn requests_carry_token_and_denied_write_is_not_retried() {
         let node = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let access = Access { token: Some("bita_0\n".to_owned()), ca: None };
+        let credentials = Credentials { token: Some("bita_0\n".to_owned()), ca: None };
         let urls = [url(&node), url(&node)];
-        let client = Client::with_access(urls, Duration::from_secs(5), access).unwrap();
-        let asked = Arc::new(Mutex::new(Vec::new()));
-        let seen = asked.clone();
-        let answer = move |headers: HeaderMap| async move {
+        let client = Client::with_credentials(urls, Duration::from_secs(5), credentials).unwrap();
+        let requests = Arc::new(Mutex::new(Vec::new()));
+        let seen = requests.clone();
+        let response = move |headers: HeaderMap| async move {
             lock(&seen).push(headers.get("authorization").cloned());
             (StatusCode::FORBIDDEN, [("bitacora-node", "node1")], "{}")
         };
-        let node = axum::serve(node, Router::new().fallback(answer));
+        let node = axum::serve(node, Router::new().fallback(response));
         let put = Request::new(Method::PUT, "/v1/kv/k");
         tokio::select! {
             put = client.send(&put) => assert!(matches!(put, Err(Error::Refused { .. }))),
             _ = async { node.await } => panic!("the node ended"),
         }
-        assert_eq!(*lock(&asked), [Some(HeaderValue::from_static("Bearer bita_0"))]);
+        assert_eq!(*lock(&requests), [Some(HeaderValue::from_static("Bearer bita_0"))]);
     }
 
     #[test]
-    fn one_url_or_the_default_only_serves_to_find_the_members() {
+    fn single_or_default_url_is_only_for_discovery() {
         let local = Client::new(LOCAL_NODES.split(','), TIMEOUT).unwrap().urls;
-        assert!(!are_chosen(&local) && !are_chosen(&local[..1]) && are_chosen(&local[..2]));
+        assert!(
+            !is_explicit_node_list(&local)
+                && !is_explicit_node_list(&local[..1])
+                && is_explicit_node_list(&local[..2])
+        );
     }
 
     #[tokio::test]
-    async fn another_program_at_a_default_url_does_not_answer_for_the_nodes() {
+    async fn foreign_server_at_default_url_is_skipped() {
         let program = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let node = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let urls = [url(&program), url(&node)];
         let client = Client::new(&urls, Duration::from_secs(5)).unwrap();
-        let asked = async {
+        let requests = async {
             for method in [Method::GET, Method::PUT] {
-                let answer = client.send(&Request::new(method, "/v1/kv/k")).await.unwrap();
-                assert_eq!(answer.url, urls[1]);
+                let response = client.send(&Request::new(method, "/v1/kv/k")).await.unwrap();
+                assert_eq!(response.url, urls[1]);
             }
         };
         // The program answers everything with 404.
         let program = axum::serve(program, Router::new());
-        let node = axum::serve(node, only_member("mine"));
+        let node = axum::serve(node, single_member_node("mine"));
         tokio::select! {
-            () = asked => {}
+            () = requests => {}
             _ = async { program.await } => panic!("the program ended"),
             _ = async { node.await } => panic!("the node ended"),
         }
     }
 
     #[tokio::test]
-    async fn the_page_of_another_program_is_no_value() {
+    async fn foreign_server_response_is_an_error() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let client = Client::new([url(&listener)], Duration::from_secs(2)).unwrap();
-        let asked = async {
+        let requests = async {
             let request = |method| Request::new(method, "/v1/kv/k");
             let stream = client.download(&request(Method::GET), Duration::from_secs(2)).await;
             assert!(stream.err().unwrap().to_string().contains("another program"));
@@ -737,13 +784,13 @@ mod tests {
         let page = get(|| async { "It works!" }).put(|| async { StatusCode::BAD_GATEWAY });
         let program = axum::serve(listener, Router::new().route("/v1/kv/k", page));
         tokio::select! {
-            () = asked => {}
+            () = requests => {}
             _ = async { program.await } => panic!("the program ended"),
         }
     }
 
     #[tokio::test]
-    async fn a_node_that_is_down_may_take_over_later_but_no_node_of_another_cluster() {
+    async fn discovery_keeps_down_nodes_and_drops_other_clusters() {
         let mine = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let other = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let down = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -751,10 +798,12 @@ mod tests {
         let mut client = Client::new(&urls, Duration::from_secs(5)).unwrap();
         // Nothing listens on this port during the test.
         drop(down);
-        let (mine, other) =
-            (axum::serve(mine, only_member("mine")), axum::serve(other, only_member("other")));
+        let (mine, other) = (
+            axum::serve(mine, single_member_node("mine")),
+            axum::serve(other, single_member_node("other")),
+        );
         tokio::select! {
-            are_known = client.add_members() => assert!(are_known),
+            are_known = client.discover_members() => assert!(are_known),
             _ = async { mine.await } => panic!("the node ended"),
             _ = async { other.await } => panic!("the other node ended"),
         }
@@ -762,7 +811,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_taken_whole_and_a_cut_one_waits() {
+    fn partial_line_stays_buffered() {
         let mut buffer = BytesMut::from(&b"{\"a\":1}\n{\"b\""[..]);
         assert_eq!(take_line(&mut buffer).as_deref(), Some(&b"{\"a\":1}"[..]));
         assert_eq!(take_line(&mut buffer), None);
@@ -771,10 +820,11 @@ mod tests {
     }
 
     #[test]
-    fn an_error_that_is_no_problem_document_leaves_a_write_unknown() {
+    fn non_problem_error_leaves_write_outcome_unknown() {
         let body = Bytes::from_static(b"<html>bad gateway</html>");
-        let reply = Reply { status: 502, headers: HeaderMap::new(), body };
-        let error = refused("http://127.0.0.1:5000".to_owned(), &reply, Asked::Write);
+        let reply = RawResponse { status: 502, headers: HeaderMap::new(), body };
+        let error =
+            error_from_response("http://127.0.0.1:5000".to_owned(), &reply, RequestKind::Write);
         assert_eq!(error.outcome(), Outcome::Unknown);
         assert!(error.to_string().contains("bad gateway"));
     }
@@ -788,13 +838,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nobody_listening_is_told_for_each_url_and_nothing_was_sent() {
+    async fn connection_refused_is_reported_per_url_as_not_applied() {
         // The port was bound and released, so nothing listens on it during the test.
         let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
         let urls = [port, port].map(|port| format!("http://127.0.0.1:{port}"));
         let client = Client::new(urls, Duration::from_secs(5)).unwrap();
         let error = client.send(&Request::new(Method::PUT, "/v1/kv/k")).await.err().unwrap();
-        assert!(matches!(&error, Error::Unreachable { tries, .. } if tries.len() == 2));
+        assert!(matches!(&error, Error::Unreachable { attempts, .. } if attempts.len() == 2));
         assert_eq!(error.outcome(), Outcome::NotApplied);
     }
 }

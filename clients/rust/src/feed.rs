@@ -10,48 +10,54 @@ use bytes::Bytes;
 use serde::Deserialize;
 use tokio::time::Instant;
 
-use crate::answers::{LastWords, Problem};
-use crate::client::{Client, Download, are_chosen};
-use crate::error::{Asked, Error};
+use crate::client::{Client, Download, is_explicit_node_list};
+use crate::error::{Error, RequestKind};
 use crate::request::Request;
+use crate::responses::{Problem, StreamError};
 
 /// The delay between attempts while no node responds.
-const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
+const RECONNECT_DELAY: Duration = Duration::from_millis(500);
 /// A node sends something at least every 5 s. After this time without data, the connection is lost.
-const SILENCE_MAX: Duration = Duration::from_secs(12);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(12);
 /// The errors after which the stream ends. Another node would hardly have older entries.
-const GONE: [&str; 2] = ["log_trimmed", "changes_forgotten"];
+const FATAL_ERROR_CODES: [&str; 2] = ["log_trimmed", "changes_forgotten"];
 /// The prefix of a data line in a server-sent event.
-const DATA: &[u8] = b"data: ";
+const SSE_DATA_PREFIX: &[u8] = b"data: ";
 
 /// Changes of keys, or entries of the log, as they come.
 pub struct Feed<T> {
-    lines: Lines,
+    lines: ResumableStream,
     parse: fn(&[u8]) -> serde_json::Result<Vec<T>>,
-    waiting: VecDeque<T>,
+    pending: VecDeque<T>,
 }
 
 impl<T> Feed<T> {
-    pub(crate) fn new(lines: Lines, parse: fn(&[u8]) -> serde_json::Result<Vec<T>>) -> Self {
-        Self { lines, parse, waiting: VecDeque::new() }
+    pub(crate) fn new(
+        lines: ResumableStream,
+        parse: fn(&[u8]) -> serde_json::Result<Vec<T>>,
+    ) -> Self {
+        Self { lines, parse, pending: VecDeque::new() }
     }
 
     /// Waits for the next change or entry. Fails if no node sends anything within the client's
     /// timeout; the next call tries to resume. This method is cancel safe.
     pub async fn next(&mut self) -> Result<T, Error> {
         loop {
-            if let Some(next) = self.waiting.pop_front() {
+            if let Some(next) = self.pending.pop_front() {
                 return Ok(next);
             }
-            let Line { url, text } = self.lines.next().await?;
-            let bad = |error: serde_json::Error| Error::BadAnswer { url, why: error.to_string() };
-            self.waiting.extend((self.parse)(&text).map_err(bad)?);
+            let StreamEvent { url, text } = self.lines.next().await?;
+            let bad = |error: serde_json::Error| Error::InvalidResponse {
+                url,
+                reason: error.to_string(),
+            };
+            self.pending.extend((self.parse)(&text).map_err(bad)?);
         }
     }
 }
 
 /// One JSON document of a stream.
-pub struct Line {
+pub struct StreamEvent {
     /// The node that sent it.
     pub url: String,
     /// The document.
@@ -60,41 +66,41 @@ pub struct Line {
 
 /// The index of a line, if it has one.
 #[derive(Deserialize)]
-struct Place {
+struct EventIndex {
     index: Option<u64>,
 }
 
 /// The server-sent events of a stream, from whichever node sends them.
-pub struct Lines {
+pub struct ResumableStream {
     client: Client,
-    has_all: bool,
+    knows_all_members: bool,
     request: Request,
     next: Option<u64>,
     /// Lines not returned yet. The initial state is buffered until it is complete: if its node
     /// fails first, the next node starts over.
-    waiting: VecDeque<Line>,
+    pending: VecDeque<StreamEvent>,
     stream: Option<Download>,
     /// When the last stream was opened, and the next index at that time.
     opened: (Instant, Option<u64>),
     /// How many streams in a row have sent nothing.
-    in_vain: usize,
+    empty_streak: usize,
     /// When to give up, while no node sends anything.
-    until: Option<Instant>,
+    deadline: Option<Instant>,
 }
 
-impl Lines {
+impl ResumableStream {
     /// Creates the stream for `request`, starting at index `from`.
     pub fn new(client: Client, request: Request, from: Option<u64>) -> Self {
         Self {
-            has_all: are_chosen(client.urls()),
+            knows_all_members: is_explicit_node_list(client.urls()),
             client,
             request: request.header("Accept", Some("text/event-stream")),
             next: from,
-            waiting: VecDeque::new(),
+            pending: VecDeque::new(),
             stream: None,
             opened: (Instant::now(), from),
-            in_vain: 0,
-            until: None,
+            empty_streak: 0,
+            deadline: None,
         }
     }
 
@@ -109,64 +115,64 @@ impl Lines {
     }
 
     /// The next line: see [`Feed::next`].
-    pub async fn next(&mut self) -> Result<Line, Error> {
+    pub async fn next(&mut self) -> Result<StreamEvent, Error> {
         loop {
             if self.next.is_some()
-                && let Some(line) = self.waiting.pop_front()
+                && let Some(line) = self.pending.pop_front()
             {
                 return Ok(line);
             }
             match self.read().await {
-                Ok(line) => self.waiting.extend(line),
-                Err(error) if error.may_pass() => self.change_node(error).await?,
+                Ok(line) => self.pending.extend(line),
+                Err(error) if error.is_transient() => self.fail_over(error).await?,
                 Err(error) => return Err(error),
             }
         }
     }
 
     /// The next line of one node; `None` if it has no data.
-    async fn read(&mut self) -> Result<Option<Line>, Error> {
+    async fn read(&mut self) -> Result<Option<StreamEvent>, Error> {
         if self.stream.is_none() {
-            self.has_all = self.has_all || self.client.add_members().await;
+            self.knows_all_members = self.knows_all_members || self.client.discover_members().await;
             self.opened = (Instant::now(), self.next);
-            self.stream = Some(self.client.download(&self.request(), SILENCE_MAX).await?);
+            self.stream = Some(self.client.download(&self.request(), IDLE_TIMEOUT).await?);
         }
         let Some(stream) = &mut self.stream else { return Ok(None) };
         let url = stream.url.clone();
         let Some(line) = stream.next_line().await? else {
-            let why = "closed the connection".to_owned();
-            return Err(Error::Lost { url, why, asked: Asked::Read });
+            let reason = "closed the connection".to_owned();
+            return Err(Error::ConnectionLost { url, reason, kind: RequestKind::Read });
         };
-        if !line.starts_with(DATA) {
+        if !line.starts_with(SSE_DATA_PREFIX) {
             // A node that is up to date sends a comment now and then.
-            self.until = self.until.filter(|_| !line.starts_with(b":"));
+            self.deadline = self.deadline.filter(|_| !line.starts_with(b":"));
             return Ok(None);
         }
-        let text = line.slice(DATA.len()..);
-        if let Ok(words) = serde_json::from_slice(&text) {
-            return Err(ended(url, words));
+        let text = line.slice(SSE_DATA_PREFIX.len()..);
+        if let Ok(stream_error) = serde_json::from_slice(&text) {
+            return Err(convert_stream_error(url, stream_error));
         }
-        self.until = None;
-        let bad = |why| Error::BadAnswer { url: url.clone(), why };
-        let place = serde_json::from_slice::<Place>(&text);
-        if let Some(index) = place.map_err(|error| bad(error.to_string()))?.index {
+        self.deadline = None;
+        let bad = |reason| Error::InvalidResponse { url: url.clone(), reason };
+        let position = serde_json::from_slice::<EventIndex>(&text);
+        if let Some(index) = position.map_err(|error| bad(error.to_string()))?.index {
             let after = index.saturating_add(1);
             if self.next.is_some_and(|next| after < next) {
                 return Err(bad(format!("index {index} is out of order")));
             }
             self.next = Some(after);
         }
-        Ok(Some(Line { url, text }))
+        Ok(Some(StreamEvent { url, text }))
     }
 
     /// Prepares to resume on another node. Returns the error once the deadline has passed.
-    async fn change_node(&mut self, error: Error) -> Result<(), Error> {
+    async fn fail_over(&mut self, error: Error) -> Result<(), Error> {
         self.stream = None;
-        self.waiting.clear();
-        let (url, why) = match &error {
+        self.pending.clear();
+        let (url, reason) = match &error {
             Error::Refused { problem, .. } => (None, problem.title.clone()),
-            Error::Lost { url, why, .. } => (Some(url), why.clone()),
-            other => (None, other.brief()),
+            Error::ConnectionLost { url, reason, .. } => (Some(url), reason.clone()),
+            other => (None, other.summary()),
         };
         let urls = &mut self.client.urls;
         // The node that failed is tried after all others.
@@ -174,35 +180,35 @@ impl Lines {
             urls.rotate_left(at.saturating_add(1));
         }
         let (opened, before) = self.opened;
-        let was_of_use = self.next != before || opened.elapsed() > SILENCE_MAX;
-        self.in_vain = if was_of_use { 0 } else { self.in_vain.saturating_add(1) };
+        let made_progress = self.next != before || opened.elapsed() > IDLE_TIMEOUT;
+        self.empty_streak = if made_progress { 0 } else { self.empty_streak.saturating_add(1) };
         // One line for each node, and no more until something works again.
-        if self.in_vain <= urls.len() {
+        if self.empty_streak <= urls.len() {
             let node = url.map_or_else(String::new, |url| format!("{url}: "));
             let resume = self.next.map_or_else(String::new, |next| format!(" at index {next}"));
-            (self.client.notes)(&format!("-- {node}{why}; resuming{resume}"));
+            (self.client.on_warning)(&format!("-- {node}{reason}; resuming{resume}"));
         }
         let now = Instant::now();
-        if now >= *self.until.get_or_insert(now + self.client.timeout) {
-            self.until = None;
+        if now >= *self.deadline.get_or_insert(now + self.client.timeout) {
+            self.deadline = None;
             return Err(error);
         }
-        if self.in_vain > 0 {
-            tokio::time::sleep(RECONNECT_PAUSE).await;
+        if self.empty_streak > 0 {
+            tokio::time::sleep(RECONNECT_DELAY).await;
         }
         Ok(())
     }
 }
 
 /// Converts the error line with which a node closed its stream.
-fn ended(url: String, LastWords { error, detail }: LastWords) -> Error {
-    let asked = Asked::Read;
-    if !GONE.contains(&error.as_str()) {
-        return Error::Lost { url, why: detail, asked };
+fn convert_stream_error(url: String, StreamError { error, detail }: StreamError) -> Error {
+    let kind = RequestKind::Read;
+    if !FATAL_ERROR_CODES.contains(&error.as_str()) {
+        return Error::ConnectionLost { url, reason: detail, kind };
     }
     let title = format!("{url} has ended the stream");
     let problem = Problem { title, status: 410, detail, code: error, ..Problem::default() };
-    Error::Refused { url, problem: Box::new(problem), body: String::new(), asked }
+    Error::Refused { url, problem: Box::new(problem), body: String::new(), kind }
 }
 
 #[cfg(test)]
@@ -214,44 +220,46 @@ mod tests {
     use crate::client::Method;
 
     #[test]
-    fn a_stream_begins_with_the_keys_as_they_are_and_goes_on_at_an_index() {
+    fn stream_starts_with_state_and_resumes_at_index() {
         let request = Request::new(Method::GET, "/v1/watch").query("state", Some(true));
         let target = |from| {
             let client = Client::connect().unwrap();
-            Lines::new(client, request.clone(), from).request().target()
+            ResumableStream::new(client, request.clone(), from).request().target()
         };
         assert_eq!(target(None), "/v1/watch?state=true");
         assert_eq!(target(Some(9)), "/v1/watch?from=9");
     }
 
     #[tokio::test]
-    async fn the_keys_of_a_node_that_fails_before_it_has_sent_all_of_them_do_not_count() {
+    async fn partial_initial_state_is_discarded_on_failover() {
         let failing = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let whole = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let urls = [&failing, &whole].map(|node| format!("http://{}", node.local_addr().unwrap()));
+        let healthy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let urls =
+            [&failing, &healthy].map(|node| format!("http://{}", node.local_addr().unwrap()));
         let mut changes = Client::new(urls, Duration::from_secs(5)).unwrap().watch("");
         let serve = |node: TcpListener, text: &'static str| {
-            let answer = move || async move { ([("bitacora-node", "node1")], text) };
-            axum::serve(node, Router::new().fallback(answer))
+            let response = move || async move { ([("bitacora-node", "node1")], text) };
+            axum::serve(node, Router::new().fallback(response))
         };
         let failing = serve(failing, "data: {\"state\":[{\"key\":\"deleted\"}]}\n\n");
         let all = "data: {\"state\":[{\"key\":\"kept\"}]}\n\ndata: {\"index\":9}\n\n";
-        let whole = serve(whole, all);
+        let healthy = serve(healthy, all);
         tokio::select! {
             first = changes.next() => assert_eq!(first.unwrap().item.key, "kept"),
             _ = async { failing.await } => panic!("the first node ended"),
-            _ = async { whole.await } => panic!("the second node ended"),
+            _ = async { healthy.await } => panic!("the second node ended"),
         }
     }
 
     #[test]
-    fn another_node_helps_unless_no_node_keeps_the_next_entry() {
-        let ended = |code: &str| {
-            let words = LastWords { error: code.to_owned(), detail: "Ask another node.".into() };
-            ended("http://a:5000".to_owned(), words)
+    fn stream_errors_are_transient_unless_log_is_trimmed() {
+        let convert_stream_error = |code: &str| {
+            let stream_error =
+                StreamError { error: code.to_owned(), detail: "Ask another node.".into() };
+            convert_stream_error("http://a:5000".to_owned(), stream_error)
         };
-        assert!(ended("not_ready").may_pass());
-        let gone = ended("log_trimmed");
-        assert!(!gone.may_pass() && gone.to_string().contains("log_trimmed"), "{gone}");
+        assert!(convert_stream_error("not_ready").is_transient());
+        let gone = convert_stream_error("log_trimmed");
+        assert!(!gone.is_transient() && gone.to_string().contains("log_trimmed"), "{gone}");
     }
 }

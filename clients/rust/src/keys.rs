@@ -3,19 +3,19 @@
 use bytes::Bytes;
 use serde::Serialize;
 
-use crate::answers::{Changed, Changes, Entry, Item, PAGE_MAX, Page, Receipt};
 use crate::client::{Client, Method};
 use crate::error::Error;
-use crate::feed::{Feed, Lines};
+use crate::feed::{Feed, ResumableStream};
 use crate::lock::Lock;
 use crate::request::{Request, key_path};
+use crate::responses::{Entry, Item, KeyChange, PAGE_MAX, Page, Receipt, WatchEvent};
 
 impl Client {
     /// The value of a key; `None` if there is no such key. Sees every write acknowledged before.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, Error> {
         let request = Request::new(Method::GET, path(key)?).timeout(self.timeout);
         match self.send(&request).await {
-            Ok(answer) => Ok(Some(answer.body)),
+            Ok(response) => Ok(Some(response.body)),
             Err(Error::Refused { problem, .. }) if problem.code == "key_not_found" => Ok(None),
             Err(error) => Err(error),
         }
@@ -81,15 +81,15 @@ impl Client {
     /// the code `log_trimmed`.
     pub fn log(&self, from: u64) -> Feed<Entry> {
         let request = Request::new(Method::GET, "/v1/log").query("follow", Some(true));
-        Feed::new(Lines::new(self.clone(), request, Some(from)), entry)
+        Feed::new(ResumableStream::new(self.clone(), request, Some(from)), parse_entry)
     }
 
     /// Watches a prefix: yields each existing key as a `put`, then every change.
-    pub fn watch(&self, prefix: &str) -> Feed<Changed> {
+    pub fn watch(&self, prefix: &str) -> Feed<KeyChange> {
         let request = Request::new(Method::GET, "/v1/watch")
             .query("prefix", Some(prefix))
             .query("state", Some(true));
-        Feed::new(Lines::new(self.clone(), request, None), changes)
+        Feed::new(ResumableStream::new(self.clone(), request, None), changes)
     }
 
     /// A lock. [`Lock::run`] waits for it.
@@ -104,19 +104,19 @@ fn path(key: impl AsRef<[u8]>) -> Result<String, Error> {
 }
 
 /// The entry in a line of the log.
-fn entry(line: &[u8]) -> serde_json::Result<Vec<Entry>> {
+fn parse_entry(line: &[u8]) -> serde_json::Result<Vec<Entry>> {
     Ok(vec![serde_json::from_slice(line)?])
 }
 
 /// The changes in a line of a watch.
-fn changes(line: &[u8]) -> serde_json::Result<Vec<Changed>> {
-    let Changes { index, time_ms, state, changes } = serde_json::from_slice(line)?;
+fn changes(line: &[u8]) -> serde_json::Result<Vec<KeyChange>> {
+    let WatchEvent { index, time_ms, state, changes } = serde_json::from_slice(line)?;
     let (index, time_ms) = (index.unwrap_or_default(), time_ms.unwrap_or_default());
     let state = state.into_iter().map(|item| {
         let index = item.modify_index.unwrap_or_default();
-        Changed { index, op: "put".to_owned(), item, ..Changed::default() }
+        KeyChange { index, op: "put".to_owned(), item, ..KeyChange::default() }
     });
-    let changes = changes.into_iter().map(|change| Changed { index, time_ms, ..change });
+    let changes = changes.into_iter().map(|change| KeyChange { index, time_ms, ..change });
     Ok(state.chain(changes).collect())
 }
 
@@ -126,27 +126,27 @@ mod tests {
 
     #[test]
     fn a_watch_gives_one_change_after_the_other_each_with_its_index() {
-        let text = |one: Changed| {
-            let Changed { index, op, item, .. } = one;
+        let text = |one: KeyChange| {
+            let KeyChange { index, op, item, .. } = one;
             format!("{index} {op} {} {}", item.key, item.value.unwrap_or_default())
         };
         let seen = |line: &str| -> Vec<String> {
             changes(line.as_bytes()).unwrap().into_iter().map(text).collect()
         };
         assert_eq!(seen(r#"{"state":[{"key":"a","value":"1","modify_index":7}]}"#), ["7 put a 1"]);
-        let entry = r#"{"index":9,"time_ms":5,"changes":[{"op":"put","key":"b","value":"2"},
+        let line = r#"{"index":9,"time_ms":5,"changes":[{"op":"put","key":"b","value":"2"},
             {"op":"delete","key":"a"}]}"#;
-        assert_eq!(seen(entry), ["9 put b 2", "9 delete a "]);
+        assert_eq!(seen(line), ["9 put b 2", "9 delete a "]);
         assert!(seen(r#"{"index":12,"staleness_ms":3}"#).is_empty(), "a bookmark");
     }
 
     #[test]
     fn requests_can_be_sent_from_tasks_on_several_threads() {
-        fn takes(_: impl Send) {}
+        fn assert_send(_: impl Send) {}
         let kv = Client::connect().unwrap();
-        takes(kv.put("a", "1"));
-        takes(kv.list("a"));
-        takes(kv.watch("a").next());
-        takes(kv.lock("a").unwrap().run(async |_| ()));
+        assert_send(kv.put("a", "1"));
+        assert_send(kv.list("a"));
+        assert_send(kv.watch("a").next());
+        assert_send(kv.lock("a").unwrap().run(async |_| ()));
     }
 }

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use crate::client::Method;
-use crate::error::Asked;
+use crate::error::RequestKind;
 use crate::request::Request;
 
 /// The path of all leases.
@@ -34,8 +34,9 @@ pub fn grant(ttl: &str) -> Request {
 }
 
 /// The keep-alive request, which resets the TTL of a lease.
-pub fn keep(lease: &str) -> Request {
-    Request::new(Method::POST, format!("{PATH}/{lease}/keepalive")).asks(Asked::KeepAlive)
+pub fn keep_alive(lease: &str) -> Request {
+    Request::new(Method::POST, format!("{PATH}/{lease}/keepalive"))
+        .with_kind(RequestKind::KeepAlive)
 }
 
 /// The request that revokes a lease and removes its keys.

@@ -1,28 +1,28 @@
 //! The Rust client of bitacora.
 #![doc = include_str!("../README.md")]
 
-mod access;
-pub mod answers;
 mod client;
+mod credentials;
 mod error;
 mod feed;
+mod hedge;
 mod keys;
 pub mod lease;
 mod lock;
-mod race;
 mod request;
+pub mod responses;
 
-pub use access::Access;
-pub use client::{Answer, Client, Method};
-pub use error::{Asked, Error, NoReply};
+pub use client::{Client, Method, Response};
+pub use credentials::Credentials;
+pub use error::{Error, RequestKind, TransportError};
 pub use feed::Feed;
 pub use lock::Lock;
 pub use request::Request;
 
 /// Low-level items for the `bitacora` binary: raw streams and API helpers.
 pub mod tools {
-    pub use crate::client::{Download, LOCAL_NODES, Reply, are_chosen, authority};
-    pub use crate::error::by_cause;
-    pub use crate::feed::{Line, Lines};
+    pub use crate::client::{Download, LOCAL_NODES, RawResponse, authority, is_explicit_node_list};
+    pub use crate::error::group_by_cause;
+    pub use crate::feed::{ResumableStream, StreamEvent};
     pub use crate::request::key_path;
 }

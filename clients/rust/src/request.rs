@@ -6,7 +6,7 @@ use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode, utf8_percent_encode};
 
 use crate::client::Method;
-use crate::error::Asked;
+use crate::error::RequestKind;
 
 /// Encodes everything but the unreserved characters of RFC 3986.
 const EVERYTHING_RESERVED: AsciiSet =
@@ -31,13 +31,13 @@ pub struct Request {
     pub timeout: Option<Duration>,
     /// What kind of request this is. It decides how the request is sent, and the text of errors. A
     /// write gets an `Idempotency-Key` when it is sent.
-    pub asked: Asked,
+    pub kind: RequestKind,
 }
 
 impl Request {
     /// A request without parameters, headers or body.
     pub fn new(method: Method, path: impl Into<String>) -> Self {
-        let asked = if method == Method::GET { Asked::Read } else { Asked::Write };
+        let kind = if method == Method::GET { RequestKind::Read } else { RequestKind::Write };
         Self {
             method,
             path: path.into(),
@@ -45,14 +45,14 @@ impl Request {
             headers: Vec::new(),
             body: None,
             timeout: None,
-            asked,
+            kind,
         }
     }
 
     /// Sets the kind. By default, a `GET` is a read, and any other request a write of keys.
     #[must_use]
-    pub fn asks(self, asked: Asked) -> Self {
-        Self { asked, ..self }
+    pub fn with_kind(self, kind: RequestKind) -> Self {
+        Self { kind, ..self }
     }
 
     /// Adds a query parameter if it has a value.
@@ -84,14 +84,14 @@ impl Request {
     /// A copy for a client that waits only for `left`. The node gets a timeout that is 5 % shorter,
     /// so that its report about the outcome still arrives.
     #[must_use]
-    pub(crate) fn within(&self, left: Duration) -> Self {
+    pub(crate) fn with_remaining_time(&self, left: Duration) -> Self {
         let left = (left * 19 / 20).max(Duration::from_millis(1));
         Self { timeout: self.timeout.map(|timeout| timeout.min(left)), ..self.clone() }
     }
 
     /// Path and query, encoded.
     pub fn target(&self) -> String {
-        let timeout = self.timeout.map(|timeout| ("timeout", milliseconds(timeout)));
+        let timeout = self.timeout.map(|timeout| ("timeout", format_millis(timeout)));
         let mut target = self.path.clone();
         for (at, (name, value)) in self.query.iter().chain(&timeout).enumerate() {
             target.push(if at == 0 { '?' } else { '&' });
@@ -104,7 +104,7 @@ impl Request {
 }
 
 /// A duration as the API expects it.
-pub(crate) fn milliseconds(duration: Duration) -> String {
+pub(crate) fn format_millis(duration: Duration) -> String {
     format!("{}ms", duration.as_millis())
 }
 
@@ -117,8 +117,8 @@ pub fn key_path(key: impl AsRef<[u8]>) -> Option<String> {
         return None;
     }
     // Slashes stay readable, unless a client or a router could normalize the path.
-    let foldable = text.split('/').any(|segment| matches!(segment, "" | "." | ".."));
-    let set = if foldable { &EVERYTHING_RESERVED } else { &ALL_BUT_SLASH };
+    let could_be_normalized = text.split('/').any(|segment| matches!(segment, "" | "." | ".."));
+    let set = if could_be_normalized { &EVERYTHING_RESERVED } else { &ALL_BUT_SLASH };
     Some(format!("/v1/kv/{}", percent_encode(key, set)))
 }
 
@@ -133,19 +133,19 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_a_client_would_fold_has_its_slashes_encoded() {
+    fn slashes_are_encoded_if_path_could_be_normalized() {
         assert_eq!(key_path("../x").as_deref(), Some("/v1/kv/..%2Fx"));
         assert_eq!(key_path("/a//b").as_deref(), Some("/v1/kv/%2Fa%2F%2Fb"));
         assert_eq!(key_path(".."), None);
     }
 
     #[test]
-    fn a_node_is_told_a_little_less_than_the_client_waits() {
+    fn server_timeout_is_shorter_than_client_timeout() {
         let get = Request::new(Method::GET, "/v1/kv/k").timeout(Duration::from_secs(5));
-        let told = |left_ms| get.within(Duration::from_millis(left_ms)).target();
-        assert_eq!(told(5_000), "/v1/kv/k?timeout=4750ms");
-        assert_eq!(told(60_000), "/v1/kv/k?timeout=5000ms");
-        assert_eq!(told(0), "/v1/kv/k?timeout=1ms");
+        let target = |left_ms| get.with_remaining_time(Duration::from_millis(left_ms)).target();
+        assert_eq!(target(5_000), "/v1/kv/k?timeout=4750ms");
+        assert_eq!(target(60_000), "/v1/kv/k?timeout=5000ms");
+        assert_eq!(target(0), "/v1/kv/k?timeout=1ms");
     }
 
     #[test]

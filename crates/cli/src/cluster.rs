@@ -2,27 +2,27 @@
 
 use std::time::Duration;
 
-use bitacora_client::answers::{Cluster, Heartbeat, ListedMember};
-use bitacora_client::{Asked, Error, Method, Request};
+use bitacora_client::responses::{Cluster, Heartbeat, ListedMember};
+use bitacora_client::{Error, Method, Request, RequestKind};
 use bitacora_types::{NodeName, NodeUrl, parse_duration};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde_json::json;
 
+use super::error::CliError;
 use super::exit::Exit;
-use super::failure::Failure;
-use super::options::{ClientArgs, parse_url, show};
-use super::output::{self, Format, or_dash};
+use super::options::{ClientArgs, parse_url, print_response};
+use super::output::{self, OutputFormat, or_dash};
 
 /// `bitacora cluster`.
 #[derive(Debug, clap::Args)]
 pub struct ClusterArgs {
     #[command(subcommand)]
-    verb: Verb,
+    command: ClusterCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Verb {
+enum ClusterCommand {
     /// List the members as seen by the leader
     Members(ClientArgs),
     /// Add a node that was started with --join wait
@@ -107,34 +107,36 @@ struct TransferArgs {
 }
 
 /// Runs the chosen subcommand.
-pub async fn cluster(args: ClusterArgs) -> Result<Exit, Failure> {
-    match args.verb {
-        Verb::Members(client) => members(client).await,
-        Verb::Add { url, learner, change } => {
+pub async fn cluster(args: ClusterArgs) -> Result<Exit, CliError> {
+    match args.command {
+        ClusterCommand::Members(client) => members(client).await,
+        ClusterCommand::Add { url, learner, change } => {
             let body = json!({"url": url.as_str(), "learner": learner});
             let request = Request::new(Method::POST, "/v1/cluster/members").body(body.to_string());
-            decide(request, change).await
+            submit_change(request, change).await
         }
-        Verb::Remove { name, change } => {
+        ClusterCommand::Remove { name, change } => {
             let is_sent = !change.client.curl;
-            let has_secret = is_sent && change.client.client()?.access().token.is_some();
-            let exit = decide(Request::new(Method::DELETE, path(&name, "")), change).await?;
+            let has_secret = is_sent && change.client.client()?.credentials().token.is_some();
+            let exit =
+                submit_change(Request::new(Method::DELETE, member_path(&name, "")), change).await?;
             if has_secret {
-                output::note(&format!(
-                    "while {name} has the cluster secret, it can rejoin. To lock it out, rotate the secret: `bitacora secret add`"
+                output::print_stderr(&format!(
+                    "while {name} has the cluster secret, it can rejoin. To lock it out, rotate \
+                     the secret: `bitacora secret add`"
                 ));
             }
             Ok(exit)
         }
-        Verb::Promote { name, change } => {
-            decide(Request::new(Method::POST, path(&name, "/promote")), change).await
+        ClusterCommand::Promote { name, change } => {
+            submit_change(Request::new(Method::POST, member_path(&name, "/promote")), change).await
         }
-        Verb::Replace { old, new, change } => {
-            let request = Request::new(Method::POST, path(&old, "/replace"));
+        ClusterCommand::Replace { old, new, change } => {
+            let request = Request::new(Method::POST, member_path(&old, "/replace"));
             let body = json!({"with": new.as_str()}).to_string();
-            decide(request.body(body), change).await
+            submit_change(request.body(body), change).await
         }
-        Verb::Transfer(args) => {
+        ClusterCommand::Transfer(args) => {
             let linger = args.linger.unwrap_or_default();
             let done = transfer(args).await;
             tokio::time::sleep(linger).await;
@@ -143,32 +145,34 @@ pub async fn cluster(args: ClusterArgs) -> Result<Exit, Failure> {
     }
 }
 
-fn path(name: &NodeName, rest: &str) -> String {
+fn member_path(name: &NodeName, rest: &str) -> String {
     format!("/v1/cluster/members/{}{rest}", utf8_percent_encode(name.as_str(), NON_ALPHANUMERIC))
 }
 
-async fn members(client: ClientArgs) -> Result<Exit, Failure> {
+async fn members(client: ClientArgs) -> Result<Exit, CliError> {
     let request = Request::new(Method::GET, "/v1/cluster/members");
-    let Some(cluster) = client.ask(&request, listed).await? else { return Ok(Exit::Ok) };
+    let Some(cluster) = client.send_and_print(&request, format_members).await? else {
+        return Ok(Exit::Ok);
+    };
     if cluster.view == "leader" {
         return Ok(Exit::Ok);
     }
-    output::note(&own_view(&cluster));
+    output::print_stderr(&local_view_warning(&cluster));
     // Versions without the field `view` may have asked the leader.
     let is_older = cluster.view.is_empty() && cluster.leader.is_some();
     Ok(if is_older { Exit::Ok } else { Exit::Error })
 }
 
-fn own_view(cluster: &Cluster) -> String {
-    let who = if cluster.asked.is_empty() { "one node" } else { &cluster.asked };
+fn local_view_warning(cluster: &Cluster) -> String {
+    let node = if cluster.asked.is_empty() { "one node" } else { &cluster.asked };
     let leader = cluster.leader.as_ref().map_or_else(
         || "it knows no leader".to_owned(),
         |leader| format!("its leader is {leader}, which has not confirmed it"),
     );
-    format!("bitacora: this is the view of {who} alone and may be stale: {leader}")
+    format!("bitacora: this is the view of {node} alone and may be stale: {leader}")
 }
 
-fn listed(cluster: &Cluster) -> String {
+fn format_members(cluster: &Cluster) -> String {
     let leads = |name: &str| cluster.leader.as_deref() == Some(name);
     let row = |member: &ListedMember| {
         vec![
@@ -182,61 +186,61 @@ fn listed(cluster: &Cluster) -> String {
     };
     let rows: Vec<_> = cluster.members.iter().map(row).collect();
     let head = ["NODE", "URL", "ROLE", "LEADS", "LAG", "LAST ACK"];
-    output::table(&head, &rows)
+    output::format_table(&head, &rows)
 }
 
-async fn decide(request: Request, args: ChangeArgs) -> Result<Exit, Failure> {
+async fn submit_change(request: Request, args: ChangeArgs) -> Result<Exit, CliError> {
     let request = request
-        .asks(Asked::Change)
+        .with_kind(RequestKind::ClusterChange)
         .timeout(args.client.timeout)
         .query("dry_run", args.dry_run.then_some(true))
         .query("force", args.force.then_some(true));
-    let plan = args.client.ask(&request, Plan::told).await?;
-    Ok(plan.map_or(Exit::Ok, |plan| plan.exit()))
+    let plan = args.client.send_and_print(&request, ChangePlan::describe).await?;
+    Ok(plan.map_or(Exit::Ok, |plan| plan.exit_code()))
 }
 
-async fn transfer(args: TransferArgs) -> Result<Exit, Failure> {
+async fn transfer(args: TransferArgs) -> Result<Exit, CliError> {
     let mut request = Request::new(Method::POST, "/v1/cluster/transfer")
-        .asks(Asked::Change)
+        .with_kind(RequestKind::ClusterChange)
         .timeout(args.client.timeout)
         .query("dry_run", args.dry_run.then_some(true))
         .query("forward", args.if_leader.then_some(false));
     if let Some(to) = &args.to {
         request = request.body(json!({"to": to.as_str()}).to_string());
     }
-    if let Some(exit) = args.client.printed_as_curl(&request)? {
+    if let Some(exit) = args.client.print_curl_if_requested(&request)? {
         return Ok(exit);
     }
     let mut client =
-        if args.if_leader { args.client.client_of_one()? } else { args.client.client()? };
+        if args.if_leader { args.client.single_node_client()? } else { args.client.client()? };
     if args.if_leader {
-        let answer = client.send(&Request::new(Method::GET, "/heartbeat")).await?;
-        let asked: Heartbeat = answer.json()?;
-        client = client.at([answer.url], args.client.timeout)?;
-        if asked.role != "leader" {
-            let why = format!("{} is not the leader: nothing to transfer", asked.node);
-            return Ok(nothing_to_do(&why, args.client.output));
+        let response = client.send(&Request::new(Method::GET, "/heartbeat")).await?;
+        let heartbeat: Heartbeat = response.json()?;
+        client = client.with_urls([response.url], args.client.timeout)?;
+        if heartbeat.role != "leader" {
+            let why = format!("{} is not the leader: nothing to transfer", heartbeat.node);
+            return Ok(report_no_op(&why, args.client.output));
         }
     }
-    let answer = match client.send(&request).await {
+    let response = match client.send(&request).await {
         // The node has lost leadership since its heartbeat.
         Err(Error::Refused { problem, .. }) if args.if_leader && problem.code == "not_leader" => {
             let why = "the node is no longer the leader: nothing to transfer";
-            return Ok(nothing_to_do(why, args.client.output));
+            return Ok(report_no_op(why, args.client.output));
         }
-        answer => answer?,
+        response => response?,
     };
-    let told = |plan: &Plan| {
-        if args.dry_run { plan.told() } else { format!("done: {}", plan.change) }
+    let render = |plan: &ChangePlan| {
+        if args.dry_run { plan.describe() } else { format!("done: {}", plan.change) }
     };
-    Ok(show(&answer, args.client.output, told)?.exit())
+    Ok(print_response(&response, args.client.output, render)?.exit_code())
 }
 
-fn nothing_to_do(why: &str, format: Format) -> Exit {
+fn report_no_op(why: &str, format: OutputFormat) -> Exit {
     let document = json!({"change": null, "dry_run": false, "done": false, "notes": [why]});
     match format {
-        Format::Json => output::line(&document.to_string()),
-        Format::Table => output::line(why),
+        OutputFormat::Json => output::print_line(&document.to_string()),
+        OutputFormat::Table => output::print_line(why),
     };
     Exit::Ok
 }
@@ -244,7 +248,7 @@ fn nothing_to_do(why: &str, format: Format) -> Exit {
 /// What the leader reports about a change.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Plan {
+struct ChangePlan {
     change: String,
     done: bool,
     allowed: bool,
@@ -272,7 +276,7 @@ struct ClusterHealth {
 }
 
 impl ClusterHealth {
-    fn told(&self) -> String {
+    fn describe(&self) -> String {
         let learners = match self.learners.as_slice() {
             [] => String::new(),
             names => format!("; learners {}", names.join(", ")),
@@ -287,20 +291,20 @@ impl ClusterHealth {
     }
 }
 
-impl Plan {
-    fn exit(&self) -> Exit {
+impl ChangePlan {
+    fn exit_code(&self) -> Exit {
         if self.done || self.allowed { Exit::Ok } else { Exit::Error }
     }
 
-    fn told(&self) -> String {
+    fn describe(&self) -> String {
         let verdict = match (self.done, self.allowed) {
             (true, _) => "done",
             (false, true) => "would happen",
             (false, false) => "would be refused",
         };
         let mut lines = vec![format!("{verdict}: {}", self.change)];
-        lines.push(format!("  before: {}", self.before.told()));
-        lines.push(format!("  after:  {}", self.after.told()));
+        lines.push(format!("  before: {}", self.before.describe()));
+        lines.push(format!("  after:  {}", self.after.describe()));
         for Objection { why, may_be_forced } in &self.objections {
             let hint = if *may_be_forced { " (--force overrides this)" } else { "" };
             lines.push(format!("  objection: {why}{hint}"));
@@ -315,8 +319,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_plan_is_told_with_what_stands_against_it() {
-        let plan: Plan = serde_json::from_value(json!({
+    fn plan_output_lists_objections() {
+        let plan: ChangePlan = serde_json::from_value(json!({
             "change": "node3 is removed", "done": false, "allowed": false,
             "objections": [{"why": "writes would stop", "may_be_forced": true}],
             "notes": ["node3 leads"],
@@ -324,12 +328,13 @@ mod tests {
             "after": {"voters": ["a"], "learners": ["c"], "quorum": 1, "answering": 1},
         }))
         .unwrap();
-        let told = plan.told();
+        let told = plan.describe();
         assert!(told.starts_with("would be refused: node3 is removed\n"), "{told}");
         assert!(told.contains("before: voters a, b (2 responding, quorum 2, failure tolerance 0)"));
         assert!(told.contains("objection: writes would stop (--force overrides this)"));
         let seen = |text: &str| serde_json::from_str::<Cluster>(text).unwrap();
-        let own = own_view(&seen(r#"{"asked":"n2","leader":"n1","term":3,"view":"own"}"#));
+        let own =
+            local_view_warning(&seen(r#"{"asked":"n2","leader":"n1","term":3,"view":"own"}"#));
         assert!(own.contains("the view of n2 alone and may be stale: its leader is n1"), "{own}");
         assert!(told.contains("; learners c") && told.ends_with("note: node3 leads"), "{told}");
     }

@@ -5,101 +5,106 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bitacora_client::answers::{Diagnosis, Finding};
-use bitacora_client::tools::{are_chosen, by_cause};
+use bitacora_client::responses::{Diagnosis, Finding};
+use bitacora_client::tools::{group_by_cause, is_explicit_node_list};
 use bitacora_client::{Client, Error, Method, Request};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use serde_json::json;
 use tokio::time::{Instant, timeout_at};
 
+use super::error::{CliError, is_denied};
 use super::exit::Exit;
-use super::failure::{Failure, is_denied};
 use super::options::ClientArgs;
-use super::output::{self, Format};
+use super::output::{self, OutputFormat};
 
 /// The timeout for one node, which queries the leader or, without a leader, all members.
-const ONE_NODE_MAX: Duration = Duration::from_secs(3);
+const NODE_TIMEOUT_MAX: Duration = Duration::from_secs(3);
 /// How long the other nodes may still take after one has named a leader.
-const OTHERS: Duration = Duration::from_millis(500);
+const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The footer of the help text.
-pub const EXITS: &str = "\
+pub const EXIT_CODES_HELP: &str = "\
 Exit codes of this command:
   0   ok
   1   warning: the cluster works, but the next failure may stop it
   2   critical: the cluster does not work, or no node responds";
 
 /// Prints the diagnosis with the next step for each problem.
-pub async fn doctor(args: ClientArgs) -> Result<Exit, Failure> {
-    examine(&args, |diagnosis, _| told(diagnosis), |diagnosis| exit(&diagnosis.status)).await
+pub async fn doctor(args: ClientArgs) -> Result<Exit, CliError> {
+    run_diagnosis(
+        &args,
+        |diagnosis, _| format_diagnosis(diagnosis),
+        |diagnosis| exit_code(&diagnosis.status),
+    )
+    .await
 }
 
 /// Queries all nodes and prints the best-informed diagnosis. The formatter also receives the
 /// queried URLs. Reports nodes that did not respond or belong to another cluster.
-pub async fn examine(
+pub async fn run_diagnosis(
     args: &ClientArgs,
-    told: impl Fn(&Diagnosis, &[String]) -> String,
-    exit: fn(&Diagnosis) -> Exit,
-) -> Result<Exit, Failure> {
+    render: impl Fn(&Diagnosis, &[String]) -> String,
+    exit_code: fn(&Diagnosis) -> Exit,
+) -> Result<Exit, CliError> {
     let request = Request::new(Method::GET, "/v1/cluster/doctor");
-    let request = request.timeout(args.timeout.min(ONE_NODE_MAX));
-    if let Some(exit) = args.printed_as_curl(&request)? {
-        return Ok(exit);
+    let request = request.timeout(args.timeout.min(NODE_TIMEOUT_MAX));
+    if let Some(exit_code) = args.print_curl_if_requested(&request)? {
+        return Ok(exit_code);
     }
     let client = args.client()?;
-    let (mut views, silent) = ask_all(&client, &request).await?;
-    let Some((diagnosis, text)) = take_best(&mut views) else {
-        no_diagnosis(&silent.join("\n  "), args.output);
-        return Ok(exit(&Diagnosis::default()));
+    let (mut views, unresponsive) = query_all_nodes(&client, &request).await?;
+    let Some((diagnosis, text)) = take_best_diagnosis(&mut views) else {
+        report_no_diagnosis(&unresponsive.join("\n  "), args.output);
+        return Ok(exit_code(&Diagnosis::default()));
     };
     // Not every default URL has a node. A member that is silent has a finding anyway.
-    for one in silent.iter().filter(|_| are_chosen(client.urls())) {
-        output::note(&format!("no diagnosis from {one}"));
+    for one in unresponsive.iter().filter(|_| is_explicit_node_list(client.urls())) {
+        output::print_stderr(&format!("no diagnosis from {one}"));
     }
     views.retain(|(view, _)| view.cluster_id != diagnosis.cluster_id);
     for (Diagnosis { asked, cluster_id, status, .. }, _) in &views {
         let cluster = cluster_id.as_deref().unwrap_or("none");
-        output::note(&format!(
+        output::print_stderr(&format!(
             "bitacora: warning: {asked} belongs to another cluster, {cluster}, whose status is \
              {status}. This report does not cover it: query it separately"
         ));
     }
     match args.output {
-        Format::Json => output::line(&text),
-        Format::Table => output::say(&told(&diagnosis, client.urls())),
+        OutputFormat::Json => output::print_line(&text),
+        OutputFormat::Table => output::print_message(&render(&diagnosis, client.urls())),
     };
-    Ok(match exit(&diagnosis) {
+    Ok(match exit_code(&diagnosis) {
         Exit::Ok if !views.is_empty() => Exit::Error,
-        exit => exit,
+        exit_code => exit_code,
     })
 }
 
 /// The diagnosis of each node, and why the other nodes sent none. Does not wait for a node that
 /// hangs once another node has named a leader. It is an error if the token allows no diagnosis.
-async fn ask_all(client: &Client, request: &Request) -> Result<Views, Error> {
-    let ask = async |url: String| {
-        let client = client.at([&url], request.timeout.unwrap_or(ONE_NODE_MAX));
-        let answer = async { client?.send(request).await };
-        (url, answer.await)
+async fn query_all_nodes(client: &Client, request: &Request) -> Result<NodeDiagnoses, Error> {
+    let query = async |url: String| {
+        let client = client.with_urls([&url], request.timeout.unwrap_or(NODE_TIMEOUT_MAX));
+        let response = async { client?.send(request).await };
+        (url, response.await)
     };
-    let mut asked: FuturesUnordered<_> = client.urls().iter().cloned().map(ask).collect();
-    let mut silent: BTreeMap<String, String> =
+    let mut pending: FuturesUnordered<_> = client.urls().iter().cloned().map(query).collect();
+    let mut unresponsive: BTreeMap<String, String> =
         client.urls().iter().map(|url| (url.clone(), "no response yet".to_owned())).collect();
     let (mut views, mut denied) = (Vec::new(), None);
     // Each request has its own, shorter deadline.
     let mut deadline = Instant::now() + Duration::from_mins(1);
-    while let Ok(Some((url, answer))) = timeout_at(deadline, asked.next()).await {
-        match answer.and_then(|answer| Ok((answer.json::<Diagnosis>()?, answer.text()))) {
+    while let Ok(Some((url, response))) = timeout_at(deadline, pending.next()).await {
+        match response.and_then(|response| Ok((response.json::<Diagnosis>()?, response.text()))) {
             Ok((view, text)) => {
-                silent.remove(&url);
+                unresponsive.remove(&url);
                 if view.leader.is_some() {
-                    deadline = deadline.min(Instant::now() + OTHERS);
+                    deadline = deadline.min(Instant::now() + STRAGGLER_TIMEOUT);
                 }
                 views.push((view, text.trim_end().to_owned()));
             }
             Err(error) => {
-                silent.insert(url, error.brief());
+                unresponsive.insert(url, error.summary());
                 denied = denied.or(Some(error).filter(is_denied));
             }
         }
@@ -107,42 +112,43 @@ async fn ask_all(client: &Client, request: &Request) -> Result<Views, Error> {
     if let Some(error) = denied.filter(|_| views.is_empty()) {
         return Err(error);
     }
-    let silent = by_cause(silent).into_iter().map(|(urls, why)| format!("{urls}: {why}"));
-    Ok((views, silent.collect()))
+    let unresponsive =
+        group_by_cause(unresponsive).into_iter().map(|(urls, why)| format!("{urls}: {why}"));
+    Ok((views, unresponsive.collect()))
 }
 
 /// Diagnoses with their texts, and the nodes that sent none.
-type Views = (Vec<(Diagnosis, String)>, Vec<String>);
+type NodeDiagnoses = (Vec<(Diagnosis, String)>, Vec<String>);
 
 /// The diagnosis of the leader in the newest term. A node that is cut off knows no leader, or one
 /// of an older term.
-fn take_best(views: &mut Vec<(Diagnosis, String)>) -> Option<(Diagnosis, String)> {
+fn take_best_diagnosis(views: &mut Vec<(Diagnosis, String)>) -> Option<(Diagnosis, String)> {
     views.sort_by_key(|(view, _)| (view.leader.is_some(), view.term));
     views.pop()
 }
 
-fn no_diagnosis(silent: &str, format: Format) {
+fn report_no_diagnosis(unresponsive: &str, format: OutputFormat) {
     let what = "no node returned a diagnosis";
     let next = "if a node above has sent an error, do what it says. Otherwise start the nodes. If \
                 they ran on this machine, run `bitacora up` again in the same directory. If other \
                 nodes run, name them with --url";
-    output::note(&format!("bitacora: critical: {what}\n  {silent}\n  next: {next}"));
-    if format == Format::Json {
-        let what = format!("{what}: {silent}");
-        let finding = json!({
+    output::print_stderr(&format!("bitacora: critical: {what}\n  {unresponsive}\n  next: {next}"));
+    if format == OutputFormat::Json {
+        let what = format!("{what}: {unresponsive}");
+        let entry = json!({
             "severity": "critical", "code": "no_diagnosis", "node": null, "what": what,
             "next": next,
         });
         let document = json!({
             "status": "critical", "asked": null, "cluster_id": null, "leader": null, "term": null,
-            "takes_writes": false, "may_fail": null, "findings": [finding], "nodes": [],
+            "takes_writes": false, "may_fail": null, "findings": [entry], "nodes": [],
         });
-        output::line(&document.to_string());
+        output::print_line(&document.to_string());
     }
 }
 
 /// This command gives the exit codes 1 and 2 a meaning of their own, which its help explains.
-fn exit(status: &str) -> Exit {
+fn exit_code(status: &str) -> Exit {
     match status {
         "ok" => Exit::Ok,
         "warning" => Exit::Error,
@@ -151,21 +157,21 @@ fn exit(status: &str) -> Exit {
 }
 
 /// The first line: the status and the leader.
-pub fn heading(Diagnosis { status, asked, leader, term, .. }: &Diagnosis) -> String {
+pub fn format_heading(Diagnosis { status, asked, leader, term, .. }: &Diagnosis) -> String {
     let leader = leader.as_deref().unwrap_or("no node");
     format!("{status}: {leader} leads in term {term}, according to {asked}")
 }
 
 /// A finding, without the next step.
-pub fn finding(Finding { severity, node, what, .. }: &Finding) -> String {
+pub fn format_finding(Finding { severity, node, what, .. }: &Finding) -> String {
     let node = node.as_ref().map(|node| format!("{node}: ")).unwrap_or_default();
     format!("  {severity:<8}  {node}{what}")
 }
 
-fn told(diagnosis: &Diagnosis) -> String {
-    let mut lines = vec![heading(diagnosis)];
+fn format_diagnosis(diagnosis: &Diagnosis) -> String {
+    let mut lines = vec![format_heading(diagnosis)];
     for found in &diagnosis.findings {
-        lines.push(finding(found));
+        lines.push(format_finding(found));
         if found.severity != "ok" {
             lines.push(format!("            next: {}", found.next));
         }
@@ -178,25 +184,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_diagnosis_is_told_with_the_next_step_and_an_exit_code() {
+    fn diagnosis_has_next_step_and_exit_code() {
         let json = r#"{"status":"warning","asked":"n1","leader":"n1","term":4,"findings":[
             {"severity":"warning","node":"n3","what":"it does not answer","next":"start it"},
             {"severity":"ok","node":null,"what":"1 may fail","next":"nothing"}]}"#;
         let diagnosis: Diagnosis = serde_json::from_str(json).unwrap();
-        let told = told(&diagnosis);
-        assert!(told.starts_with("warning: n1 leads in term 4, according to n1\n  warning "));
-        assert!(told.contains("next: start it") && !told.contains("next: nothing"), "{told}");
-        let codes = ["ok", "warning", "critical", "?"].map(|status| exit(status).code());
+        let text = format_diagnosis(&diagnosis);
+        assert!(text.starts_with("warning: n1 leads in term 4, according to n1\n  warning "));
+        assert!(text.contains("next: start it") && !text.contains("next: nothing"), "{text}");
+        let codes = ["ok", "warning", "critical", "?"].map(|status| exit_code(status).code());
         assert_eq!(codes, [0, 1, 2, 2]);
     }
 
     #[test]
-    fn of_several_views_that_of_the_newest_leader_counts() {
+    fn diagnosis_with_newest_leader_wins() {
         let view = |asked: &str, leader: Option<&str>, term| {
             let (asked, leader) = (asked.to_owned(), leader.map(str::to_owned));
             (Diagnosis { asked, leader, term, ..Diagnosis::default() }, String::new())
         };
-        let chosen = |mut views| take_best(&mut views).map(|(view, _)| view.asked);
+        let chosen = |mut views| take_best_diagnosis(&mut views).map(|(view, _)| view.asked);
         let cut_off = || view("n1", None, 9);
         let old = || view("n2", Some("n2"), 4);
         let new = || view("n3", Some("n3"), 5);

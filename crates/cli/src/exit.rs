@@ -5,7 +5,7 @@ use std::process::{ExitCode, ExitStatus};
 
 use bitacora_os::signal::{StopSignal, stop_requested};
 
-use super::failure::Failure;
+use super::error::CliError;
 
 /// The exit status of a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub enum Exit {
     /// 69: `lock` did not get the lock, or lost it before its command ended.
     NotRun,
     /// 74: a corrupt data directory or backup.
-    Damaged,
+    Corrupt,
     /// 75: a disk failed or is full, or stdout cannot be written. A retry may succeed.
     Disk,
     /// 76: the node was removed from its cluster.
@@ -51,7 +51,7 @@ impl Exit {
             Self::Partial => 4,
             Self::Usage => 64,
             Self::NotRun => 69,
-            Self::Damaged => 74,
+            Self::Corrupt => 74,
             Self::Disk => 75,
             Self::Removed => 76,
             Self::Denied => 77,
@@ -62,9 +62,9 @@ impl Exit {
     }
 
     /// The exit code of another process, as a shell reports it.
-    pub fn of(ended: ExitStatus) -> Self {
-        let signal = || ended.signal().map_or(1, |signal| signal.saturating_add(128));
-        let code = ended.code().unwrap_or_else(signal);
+    pub fn from_exit_status(status: ExitStatus) -> Self {
+        let signal = || status.signal().map_or(1, |signal| signal.saturating_add(128));
+        let code = status.code().unwrap_or_else(signal);
         if code == 0 { Self::Ok } else { Self::Other(u8::try_from(code).unwrap_or(1)) }
     }
 }
@@ -86,9 +86,9 @@ impl From<StopSignal> for Exit {
 
 /// Runs a long command until a stop signal arrives, then drops its resources, such as a temporary
 /// file. PID 1 of a container terminates only this way.
-pub async fn unless_stopped(
-    command: impl Future<Output = Result<Exit, Failure>>,
-) -> Result<Exit, Failure> {
+pub async fn run_until_signal(
+    command: impl Future<Output = Result<Exit, CliError>>,
+) -> Result<Exit, CliError> {
     // Cancel-safe: the process ends.
     tokio::select! {
         done = command => done,
@@ -97,7 +97,7 @@ pub async fn unless_stopped(
 }
 
 /// The table of exit codes in `--help`.
-pub const HELP: &str = "\
+pub const EXIT_CODES_HELP: &str = "\
 Exit codes:
   0   success
   1   error; a write did not happen
@@ -128,7 +128,7 @@ mod tests {
             Exit::Partial,
             Exit::Usage,
             Exit::NotRun,
-            Exit::Damaged,
+            Exit::Corrupt,
             Exit::Disk,
             Exit::Removed,
             Exit::Denied,
@@ -136,8 +136,8 @@ mod tests {
             Exit::Terminated,
         ];
         for exit in all {
-            let begins = format!("  {} ", exit.code());
-            assert!(HELP.lines().any(|line| line.starts_with(&begins)), "{exit:?}");
+            let prefix = format!("  {} ", exit.code());
+            assert!(EXIT_CODES_HELP.lines().any(|line| line.starts_with(&prefix)), "{exit:?}");
         }
     }
 }

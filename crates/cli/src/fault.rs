@@ -4,17 +4,17 @@
 
 use std::time::Duration;
 
-use bitacora_client::answers::{Fault, FaultsOf};
-use bitacora_client::{Asked, Client, Error, Method, Request};
+use bitacora_client::responses::{Fault, FaultsResponse};
+use bitacora_client::{Client, Error, Method, Request, RequestKind};
 use serde::Serialize;
 use serde_json::{Value as Json, json};
 
-use super::curl::curl;
+use super::curl::curl_command;
+use super::error::CliError;
 use super::exit::Exit;
-use super::failure::Failure;
-use super::members::members;
-use super::options::{ClientArgs, show};
-use super::output::{self, Format};
+use super::members::resolve_member_urls;
+use super::options::{ClientArgs, print_response};
+use super::output::{self, OutputFormat};
 
 /// The path of the API for faults.
 const PATH: &str = "/v1/faults";
@@ -38,7 +38,7 @@ Examples:
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct FaultArgs {
-    /// The fault to inject, or `list` to show active faults, or `heal` to clear them
+    /// The fault to inject, or `list` to show active faults, or `heal_request` to clear them
     #[arg(value_enum)]
     what: FaultCommand,
     /// Node name, or `leader`. Optional for `list`, which then queries all nodes
@@ -90,43 +90,43 @@ enum FaultCommand {
 }
 
 /// Injects, lists or clears faults.
-pub async fn fault(args: FaultArgs) -> Result<Exit, Failure> {
+pub async fn fault(args: FaultArgs) -> Result<Exit, CliError> {
     let client = args.client.client()?;
     match &args.node {
         Some(node) => {
-            let done = at_node(&args, &client, node).await;
-            done.map_err(|failure| unhealed(args.what, node, failure))
+            let done = run_on_node(&args, &client, node).await;
+            done.map_err(|failure| add_pause_hint(args.what, node, failure))
         }
         None if args.what == FaultCommand::List => list_all(&args.client, &client).await,
-        None => Err(Failure::Usage("name a node, for example node1 or leader".to_owned())),
+        None => Err(CliError::Usage("name a node, for example node1 or leader".to_owned())),
     }
 }
 
-async fn at_node(args: &FaultArgs, client: &Client, node: &str) -> Result<Exit, Failure> {
-    let at = client.at([find(client, node).await?], args.client.timeout)?;
+async fn run_on_node(args: &FaultArgs, client: &Client, node: &str) -> Result<Exit, CliError> {
+    let at = client.with_urls([resolve_node_url(client, node).await?], args.client.timeout)?;
     let request = request(args);
     if args.client.curl {
-        output::line(&curl(&request, &at));
+        output::print_line(&curl_command(&request, &at));
         return Ok(Exit::Ok);
     }
-    let told = |faults: &FaultsOf| output::runnable(&told(faults));
-    show(&at.send(&request).await?, args.client.output, told)?;
+    let render = |faults: &FaultsResponse| output::with_invocation_path(&format_faults(faults));
+    print_response(&at.send(&request).await?, args.client.output, render)?;
     Ok(Exit::Ok)
 }
 
 /// A paused process receives nothing, so it cannot be told to end the pause.
-fn unhealed(what: FaultCommand, node: &str, failure: Failure) -> Failure {
+fn add_pause_hint(command: FaultCommand, node: &str, failure: CliError) -> CliError {
     let is_silent = match &failure {
-        Failure::Request(Error::Lost { .. }) => true,
-        Failure::Request(Error::Unreachable { tries, .. }) => {
+        CliError::Request(Error::ConnectionLost { .. }) => true,
+        CliError::Request(Error::Unreachable { attempts: tries, .. }) => {
             tries.iter().any(|(_, no_reply)| no_reply.sent)
         }
         _ => false,
     };
-    if what != FaultCommand::Heal || !is_silent {
+    if command != FaultCommand::Heal || !is_silent {
         return failure;
     }
-    Failure::Failed(format!(
+    CliError::Other(format!(
         "{failure}\nif {node} is paused by a fault, that cannot be ended early: the node continues \
          by itself"
     ))
@@ -135,8 +135,8 @@ fn unhealed(what: FaultCommand, node: &str, failure: Failure) -> Failure {
 fn request(args: &FaultArgs) -> Request {
     match args.what {
         FaultCommand::List => Request::new(Method::GET, PATH),
-        FaultCommand::Heal => heal(),
-        kind => begin(json!({
+        FaultCommand::Heal => heal_request(),
+        kind => inject_request(json!({
             "kind": kind, "for": args.lasts, "delay": args.delay, "peer": args.peer,
             "direction": args.direction, "percent": args.percent, "in": args.site,
         })),
@@ -144,55 +144,57 @@ fn request(args: &FaultArgs) -> Request {
 }
 
 /// The request that starts a fault. Leaves out options that are null.
-pub fn begin(mut fault: Json) -> Request {
+pub fn inject_request(mut fault: Json) -> Request {
     if let Some(options) = fault.as_object_mut() {
         options.retain(|_, value| !value.is_null());
     }
-    Request::new(Method::POST, PATH).asks(Asked::Read).body(fault.to_string())
+    Request::new(Method::POST, PATH).with_kind(RequestKind::Read).body(fault.to_string())
 }
 
 /// The request that clears all faults of a node.
-pub fn heal() -> Request {
-    Request::new(Method::DELETE, PATH).asks(Asked::Read)
+pub fn heal_request() -> Request {
+    Request::new(Method::DELETE, PATH).with_kind(RequestKind::Read)
 }
 
 /// The URL of a node.
-async fn find(client: &Client, node: &str) -> Result<String, Failure> {
+async fn resolve_node_url(client: &Client, node: &str) -> Result<String, CliError> {
     let cluster = client.cluster().await?;
-    let nobody = || Failure::Failed("there is no leader; use the name of a node".to_owned());
-    let name = if node == LEADER { cluster.leader.as_deref().ok_or_else(nobody)? } else { node };
-    let mut urls = members(client, &cluster).await;
+    let no_leader = || CliError::Other("there is no leader; use the name of a node".to_owned());
+    let name = if node == LEADER { cluster.leader.as_deref().ok_or_else(no_leader)? } else { node };
+    let mut urls = resolve_member_urls(client, &cluster).await;
     urls.remove(name).ok_or_else(|| {
         let names = urls.into_keys().collect::<Vec<_>>().join(", ");
-        Failure::Usage(format!(
+        CliError::Usage(format!(
             "no member is called {name}: use {names}, or `leader` for the current leader"
         ))
     })
 }
 
-async fn list_all(args: &ClientArgs, client: &Client) -> Result<Exit, Failure> {
+async fn list_all(args: &ClientArgs, client: &Client) -> Result<Exit, CliError> {
     let request = Request::new(Method::GET, PATH);
-    if let Some(exit) = args.printed_as_curl(&request)? {
+    if let Some(exit) = args.print_curl_if_requested(&request)? {
         return Ok(exit);
     }
     let cluster = client.cluster().await?;
     let mut exit = Exit::Ok;
-    for (name, url) in members(client, &cluster).await {
-        let answer = client.at([url], args.timeout)?.send(&request).await;
-        let Err(error) = answer.and_then(|answer| show(&answer, args.output, told)) else {
+    for (name, url) in resolve_member_urls(client, &cluster).await {
+        let response = client.with_urls([url], args.timeout)?.send(&request).await;
+        let Err(error) =
+            response.and_then(|response| print_response(&response, args.output, format_faults))
+        else {
             continue;
         };
-        if args.output == Format::Json {
+        if args.output == OutputFormat::Json {
             let why = error.to_string();
-            output::line(&json!({"node": name, "active": null, "why": why}).to_string());
+            output::print_line(&json!({"node": name, "active": null, "why": why}).to_string());
         }
-        output::note(&format!("{name}: {}", error.brief()));
+        output::print_stderr(&format!("{name}: {}", error.summary()));
         exit = Exit::Error;
     }
     Ok(exit)
 }
 
-fn told(faults: &FaultsOf) -> String {
+fn format_faults(faults: &FaultsResponse) -> String {
     let node = &faults.node;
     if let Some(began) = &faults.began {
         let then = match began.kind.as_str() {
@@ -200,9 +202,9 @@ fn told(faults: &FaultsOf) -> String {
             "pause" => "it continues by itself and cannot be woken up earlier",
             _ => &format!("`bitacora fault heal {node}` ends it now"),
         };
-        return format!("{node}: {}; {then}", sentence(began));
+        return format!("{node}: {}; {then}", describe_fault(began));
     }
-    let list = |faults: &[Fault]| faults.iter().map(sentence).collect::<Vec<_>>().join("; ");
+    let list = |faults: &[Fault]| faults.iter().map(describe_fault).collect::<Vec<_>>().join("; ");
     match &faults.ended {
         Some(ended) if ended.is_empty() => format!("{node}: there was no active fault"),
         Some(ended) => format!("{node}: ended: {}", list(ended)),
@@ -212,9 +214,9 @@ fn told(faults: &FaultsOf) -> String {
 }
 
 /// Describes a fault for humans.
-pub fn sentence(fault: &Fault) -> String {
+pub fn describe_fault(fault: &Fault) -> String {
     let peer = fault.peer.as_deref().unwrap_or("all other nodes");
-    let way = match fault.direction.as_deref() {
+    let direction = match fault.direction.as_deref() {
         Some("in") => " (incoming messages only)",
         Some("out") => " (outgoing messages only)",
         _ => "",
@@ -222,11 +224,11 @@ pub fn sentence(fault: &Fault) -> String {
     let delay = fault.delay_ms.unwrap_or(0);
     let percent = fault.percent.unwrap_or(0);
     let what = match fault.kind.as_str() {
-        "disconnect" => format!("cut off from {peer}{way}"),
+        "disconnect" => format!("cut off from {peer}{direction}"),
         "pause" => "paused".to_owned(),
         "slow-disk" => format!("each sync of the log takes {delay} ms longer"),
-        "slow-peer" => format!("each message to or from {peer} takes {delay} ms longer{way}"),
-        "drop" => format!("{percent} % of the messages to and from {peer} are lost{way}"),
+        "slow-peer" => format!("each message to or from {peer} takes {delay} ms longer{direction}"),
+        "drop" => format!("{percent} % of the messages to and from {peer} are lost{direction}"),
         "crash" => "the process exits immediately, like kill -9".to_owned(),
         "panic" => format!("panic in: {}", fault.site.as_deref().unwrap_or("request")),
         other => other.to_owned(),
@@ -244,52 +246,55 @@ pub fn sentence(fault: &Fault) -> String {
 mod tests {
     use super::*;
 
-    fn faults(text: &str) -> FaultsOf {
+    fn faults(text: &str) -> FaultsResponse {
         serde_json::from_str(text).unwrap()
     }
 
     #[test]
-    fn a_fault_is_told_with_its_end() {
+    fn fault_output_has_remaining_time() {
         let begun = r#"{"node":"node1","began":{"kind":"disconnect","peer":null,"direction":"both",
             "left_ms":10000},"active":[]}"#;
         let expected = "node1: cut off from all other nodes, 10.0 s left; \
                         `bitacora fault heal node1` ends it now";
-        assert_eq!(told(&faults(begun)), expected);
+        assert_eq!(format_faults(&faults(begun)), expected);
         let one_way = r#"{"node":"a","active":[{"kind":"drop","peer":"b","direction":"in",
             "percent":30,"left_ms":1500}]}"#;
         let expected = "a: 30 % of the messages to and from b are lost (incoming messages only), \
                         1.5 s left";
-        assert_eq!(told(&faults(one_way)), expected);
+        assert_eq!(format_faults(&faults(one_way)), expected);
     }
 
     #[test]
-    fn a_crash_has_no_end_of_its_own() {
+    fn crash_has_no_duration() {
         let crash = r#"{"node":"a","began":{"kind":"crash"},"active":[]}"#;
-        let expected = "a: the process exits immediately, like kill -9; a supervisor, if there is one, \
-                        starts it again";
-        assert_eq!(told(&faults(crash)), expected);
+        let expected = "a: the process exits immediately, like kill -9; a supervisor, if there is \
+                        one, starts it again";
+        assert_eq!(format_faults(&faults(crash)), expected);
     }
 
     #[test]
-    fn nobody_is_told_to_heal_a_node_that_stands_still() {
+    fn paused_node_gets_no_heal_hint() {
         let pause = r#"{"node":"a","began":{"kind":"pause","left_ms":2000},"active":[]}"#;
-        let told = told(&faults(pause));
-        assert!(!told.contains("heal") && told.contains("cannot be woken up earlier"), "{told}");
+        let text = format_faults(&faults(pause));
+        assert!(!text.contains("heal") && text.contains("cannot be woken up earlier"), "{text}");
         let lost = || {
             let (url, why) = ("http://a:5000".into(), "no response in time".into());
-            Failure::from(Error::Lost { url, why, asked: Asked::Read })
+            CliError::from(Error::ConnectionLost { url, reason: why, kind: RequestKind::Read })
         };
-        let healed = unhealed(FaultCommand::Heal, "a", lost()).to_string();
+        let healed = add_pause_hint(FaultCommand::Heal, "a", lost()).to_string();
         assert!(healed.ends_with("the node continues by itself"), "{healed}");
-        assert!(!unhealed(FaultCommand::Drop, "a", lost()).to_string().contains("paused"));
+        assert!(!add_pause_hint(FaultCommand::Drop, "a", lost()).to_string().contains("paused"));
     }
 
     #[test]
-    fn what_is_on_and_what_was_ended_are_told() {
-        assert_eq!(told(&faults(r#"{"node":"a","active":[]}"#)), "a: no active fault");
+    fn active_and_cleared_faults_are_listed() {
+        assert_eq!(format_faults(&faults(r#"{"node":"a","active":[]}"#)), "a: no active fault");
         let ended = r#"{"node":"a","ended":[],"active":[]}"#;
-        assert_eq!(told(&faults(ended)), "a: there was no active fault");
+        assert_eq!(format_faults(&faults(ended)), "a: there was no active fault");
         let ended = r#"{"node":"a","ended":[{"kind":"slow-disk","delay_ms":5}],"active":[]}"#;
-        assert_eq!(told(&faults(ended)), "a: ended: each sync of the log takes 5 ms longer");
+        assert_eq!(
+            format_faults(&faults(ended)),
+            "a: ended: each sync of the log takes 5 ms longer"
+        );
     }
 }

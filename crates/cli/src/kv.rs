@@ -2,17 +2,17 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use bitacora_client::answers::{Item, PAGE_MAX, Page, Receipt};
+use bitacora_client::responses::{Item, PAGE_MAX, Page, Receipt};
 use bitacora_client::tools::key_path;
 use bitacora_client::{Method, Request};
 use bitacora_types::{Key, LeaseId};
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 
-use super::curl::{Body, curl_with};
+use super::curl::{BodySource, curl_command_with_body};
+use super::error::CliError;
 use super::exit::Exit;
-use super::failure::Failure;
 use super::options::{ClientArgs, parse_acks};
-use super::output::{self, Format, or_dash, shown};
+use super::output::{self, OutputFormat, escape_and_truncate, or_dash};
 
 /// `bitacora put`.
 #[derive(Debug, clap::Args)]
@@ -159,73 +159,75 @@ impl Consistency {
 }
 
 /// Sets a key.
-pub async fn put(args: PutArgs) -> Result<Exit, Failure> {
-    let request = Request::new(Method::PUT, path_of(&args.key)?)
+pub async fn put(args: PutArgs) -> Result<Exit, CliError> {
+    let request = Request::new(Method::PUT, checked_key_path(&args.key)?)
         .header("If-Match", args.if_match.map(etag))
         .header("If-None-Match", args.if_absent.then_some("*"))
         .header("Content-Type", args.content_type)
         .query("ttl", args.ttl)
         .query("lease", args.lease);
-    write(&args.write, request, Some(Body::parse(&args.value))).await
+    write(&args.write, request, Some(BodySource::parse(&args.value))).await
 }
 
 /// Removes a key.
-pub async fn del(args: DelArgs) -> Result<Exit, Failure> {
-    let request = Request::new(Method::DELETE, path_of(&args.key)?);
+pub async fn del(args: DelArgs) -> Result<Exit, CliError> {
+    let request = Request::new(Method::DELETE, checked_key_path(&args.key)?);
     write(&args.write, request.header("If-Match", args.if_match.map(etag)), None).await
 }
 
 /// Sends a JSON object that changes several keys in one entry of the log.
-pub async fn write_json(path: &str, args: JsonArgs) -> Result<Exit, Failure> {
+pub async fn write_json(path: &str, args: JsonArgs) -> Result<Exit, CliError> {
     let request = Request::new(Method::POST, path).header("Content-Type", Some("application/json"));
-    write(&args.write, request, Some(Body::parse(&args.json))).await
+    write(&args.write, request, Some(BodySource::parse(&args.json))).await
 }
 
 async fn write(
     WriteArgs { acks, client }: &WriteArgs,
     request: Request,
-    body: Option<Body>,
-) -> Result<Exit, Failure> {
+    body: Option<BodySource>,
+) -> Result<Exit, CliError> {
     let mut request = request.query("acks", acks.as_ref()).timeout(client.timeout);
     if client.curl {
-        output::line(&curl_with(&request, body.as_ref(), &client.client()?));
+        output::print_line(&curl_command_with_body(&request, body.as_ref(), &client.client()?));
         return Ok(Exit::Ok);
     }
     if let Some(body) = body {
         request = request.body(body.read()?);
     }
-    client.ask(&request, receipt_text).await?;
+    client.send_and_print(&request, format_receipt).await?;
     Ok(Exit::Ok)
 }
 
 /// Prints the bytes of a value, unchanged.
-pub async fn get(GetArgs { key, read }: GetArgs) -> Result<Exit, Failure> {
-    let request = read.add_to(Request::new(Method::GET, path_of(&key)?));
-    if let Some(exit) = read.client.printed_as_curl(&request)? {
+pub async fn get(GetArgs { key, read }: GetArgs) -> Result<Exit, CliError> {
+    let request = read.add_to(Request::new(Method::GET, checked_key_path(&key)?));
+    if let Some(exit) = read.client.print_curl_if_requested(&request)? {
         return Ok(exit);
     }
     let client = read.client.client()?;
-    if read.client.output == Format::Table {
-        output::raw(&client.send(&request).await?.body);
+    if read.client.output == OutputFormat::Table {
+        output::print_bytes(&client.send(&request).await?.body);
         return Ok(Exit::Ok);
     }
     // For JSON the whole item is needed. The list returns it, also if the value is not text.
     let item = Request::new(Method::GET, "/v1/kv")
-        .query("start", Some(key.text()))
+        .query("start", Some(key.to_string_lossy()))
         .query("limit", Some(1));
     let page: Page = client.send(&read.add_to(item)).await?.json()?;
-    let Some(item) = page.items.first().filter(|item| item["key"] == *key.text()) else {
+    let Some(item) = page.items.first().filter(|item| item["key"] == *key.to_string_lossy()) else {
         let why = "there is no such key";
-        output::line(&serde_json::json!({"code": "key_not_found", "detail": why}).to_string());
-        output::note(why);
+        output::print_line(
+            &serde_json::json!({"code": "key_not_found", "detail": why}).to_string(),
+        );
+        output::print_stderr(why);
         return Ok(Exit::NotFound);
     };
-    output::line(&item.to_string());
+    output::print_line(&item.to_string());
     Ok(Exit::Ok)
 }
 
 /// Lists keys, one page after another.
-pub async fn list(args: ListArgs) -> Result<Exit, Failure> {
+pub async fn list(args: ListArgs) -> Result<Exit, CliError> {
     let options = &args.read.client;
     let client = options.client()?;
     let mut left = args.limit.unwrap_or(u64::MAX);
@@ -240,13 +242,13 @@ pub async fn list(args: ListArgs) -> Result<Exit, Failure> {
             .query("cursor", cursor)
             .query("keys_only", args.keys_only.then_some(true));
         let request = args.read.add_to(request);
-        if let Some(exit) = options.printed_as_curl(&request)? {
+        if let Some(exit) = options.print_curl_if_requested(&request)? {
             return Ok(exit);
         }
         let page: Page = client.send(&request).await?.json()?;
         left = left.saturating_sub(page.items.len() as u64);
-        let text = page_text(&page, options.output, args.keys_only, is_first);
-        if !text.is_empty() && !output::line(&text) {
+        let text = format_page(&page, options.output, args.keys_only, is_first);
+        if !text.is_empty() && !output::print_line(&text) {
             break;
         }
         cursor = page.next_cursor;
@@ -257,8 +259,8 @@ pub async fn list(args: ListArgs) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-fn page_text(page: &Page, format: Format, keys_only: bool, is_first: bool) -> String {
-    if format == Format::Json {
+fn format_page(page: &Page, format: OutputFormat, keys_only: bool, is_first: bool) -> String {
+    if format == OutputFormat::Json {
         return page.items.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");
     }
     let items = page
@@ -266,35 +268,37 @@ fn page_text(page: &Page, format: Format, keys_only: bool, is_first: bool) -> St
         .iter()
         .map(|item| serde_json::from_value::<Item>(item.clone()).unwrap_or_default());
     if keys_only {
-        return items.map(|item| key_text(&item, usize::MAX)).collect::<Vec<_>>().join("\n");
+        return items.map(|item| format_key(&item, usize::MAX)).collect::<Vec<_>>().join("\n");
     }
     let rows: Vec<Vec<String>> = items.map(|item| item_row(&item)).collect();
-    let text = output::table(&["KEY", "INDEX", "VERSION", "VALUE"], &rows);
+    let text = output::format_table(&["KEY", "INDEX", "VERSION", "VALUE"], &rows);
     let without_head = || text.split_once('\n').map_or("", |(_, rows)| rows).to_owned();
     if is_first { text } else { without_head() }
 }
 
 fn item_row(item: &Item) -> Vec<String> {
     vec![
-        key_text(item, 60),
+        format_key(item, 60),
         or_dash(item.modify_index),
         or_dash(item.version),
-        value_text(item.value.as_deref(), item.value_base64.as_deref(), 60),
+        format_value(item.value.as_deref(), item.value_base64.as_deref(), 60),
     ]
 }
 
 /// A key as text. A binary key is shown as in a URL, with which curl can read it.
-pub fn key_text(item: &Item, max: usize) -> String {
+pub fn format_key(item: &Item, max: usize) -> String {
     match item.key_base64.as_ref().map(|text| BASE64.decode(text)) {
-        Some(Ok(bytes)) => shown(&percent_encode(&bytes, NON_ALPHANUMERIC).to_string(), max),
-        _ => shown(&item.key, max),
+        Some(Ok(bytes)) => {
+            escape_and_truncate(&percent_encode(&bytes, NON_ALPHANUMERIC).to_string(), max)
+        }
+        _ => escape_and_truncate(&item.key, max),
     }
 }
 
 /// A value as text. Binary values are shown as their size.
-pub fn value_text(text: Option<&str>, base64: Option<&str>, max: usize) -> String {
+pub fn format_value(text: Option<&str>, base64: Option<&str>, max: usize) -> String {
     match (text, base64) {
-        (Some(text), _) => shown(text, max),
+        (Some(text), _) => escape_and_truncate(text, max),
         (None, Some(base64)) => format!("({} bytes, not text)", decoded_length(base64)),
         (None, None) => "-".to_owned(),
     }
@@ -306,7 +310,7 @@ fn decoded_length(base64: &str) -> usize {
 }
 
 /// A receipt as a table.
-fn receipt_text(receipt: &Receipt) -> String {
+fn format_receipt(receipt: &Receipt) -> String {
     let mut first = format!("index {}, term {}", receipt.index, receipt.term);
     match (receipt.created, receipt.deleted) {
         (Some(true), _) => first.push_str(", new key"),
@@ -317,7 +321,7 @@ fn receipt_text(receipt: &Receipt) -> String {
         let branch = if succeeded { "all conditions hold" } else { "a condition does not hold" };
         first = format!("{first}, {branch}");
         for result in &receipt.results {
-            first = format!("{first}\n  {}", shown(&result.to_string(), usize::MAX));
+            first = format!("{first}\n  {}", escape_and_truncate(&result.to_string(), usize::MAX));
         }
     }
     let rows: Vec<Vec<String>> = receipt
@@ -331,23 +335,23 @@ fn receipt_text(receipt: &Receipt) -> String {
     let durable = receipt.acks.iter().filter(|ack| ack.state == "durable").count();
     let last =
         format!("on disk on {durable} of {} voters (majority: {})", receipt.voters, receipt.quorum);
-    format!("{first}\n{}\n{last}", output::table(&["NODE", "ROLE", "STATE", "MS"], &rows))
+    format!("{first}\n{}\n{last}", output::format_table(&["NODE", "ROLE", "STATE", "MS"], &rows))
 }
 
 fn etag(index: u64) -> String {
     format!("\"{index}\"")
 }
 
-fn path_of(key: &Key) -> Result<String, Failure> {
+fn checked_key_path(key: &Key) -> Result<String, CliError> {
     key_path(key.as_bytes()).ok_or_else(|| {
         let why = "the keys . and .. cannot be in a URL; `bitacora write` can set them";
-        Failure::Usage(why.to_owned())
+        CliError::Usage(why.to_owned())
     })
 }
 
 #[cfg(test)]
 mod tests {
-    use bitacora_client::answers::Ack;
+    use bitacora_client::responses::Ack;
 
     use super::*;
 
@@ -376,29 +380,29 @@ mod tests {
                         node2  follower  durable  0.48\n\
                         node3  follower  pending  -\n\
                         on disk on 2 of 3 voters (majority: 2)";
-        assert_eq!(receipt_text(&receipt), expected);
+        assert_eq!(format_receipt(&receipt), expected);
     }
 
     #[test]
-    fn deleting_what_is_not_there_is_said() {
+    fn deleting_missing_key_is_reported() {
         let receipt = Receipt { deleted: Some(false), ..Receipt::default() };
-        assert!(receipt_text(&receipt).starts_with("index 0, term 0, the key did not exist\n"));
+        assert!(format_receipt(&receipt).starts_with("index 0, term 0, the key did not exist\n"));
     }
 
     #[test]
-    fn a_later_page_has_no_head_and_bytes_are_not_thrown_at_the_terminal() {
+    fn later_pages_omit_header_and_binary_data_is_escaped() {
         let items = serde_json::json!([
             {"key": "a", "value": "x\u{1b}", "modify_index": 4, "version": 1},
             {"key_base64": "Yv8=", "value_base64": "/w==", "modify_index": 5, "version": 2},
         ]);
         let page = Page { items: items.as_array().unwrap().clone(), ..Page::default() };
-        let text = page_text(&page, Format::Table, false, false);
+        let text = format_page(&page, OutputFormat::Table, false, false);
         assert_eq!(
             text,
             "a     4      1        x\\u{1b}\nb%FF  5      2        (1 bytes, not text)"
         );
-        assert!(page_text(&page, Format::Table, false, true).starts_with("KEY"));
-        assert_eq!(page_text(&page, Format::Table, true, true), "a\nb%FF");
-        assert_eq!(page_text(&page, Format::Json, false, true).lines().count(), 2);
+        assert!(format_page(&page, OutputFormat::Table, false, true).starts_with("KEY"));
+        assert_eq!(format_page(&page, OutputFormat::Table, true, true), "a\nb%FF");
+        assert_eq!(format_page(&page, OutputFormat::Json, false, true).lines().count(), 2);
     }
 }

@@ -1,24 +1,24 @@
 //! `bitacora lease`: grants, renews, revokes and lists leases.
 
-use bitacora_client::lease::{Lease, PATH, grant, keep, revoke};
+use bitacora_client::lease::{Lease, PATH, grant, keep_alive, revoke};
 use bitacora_client::{Method, Request};
 use bitacora_types::LeaseId;
 use serde::Deserialize;
 
+use super::error::CliError;
 use super::exit::Exit;
-use super::failure::Failure;
 use super::options::ClientArgs;
-use super::output::{self, Format};
+use super::output::{self, OutputFormat};
 
 /// `bitacora lease`.
 #[derive(Debug, clap::Args)]
 pub struct LeaseArgs {
     #[command(subcommand)]
-    verb: Verb,
+    command: LeaseCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Verb {
+enum LeaseCommand {
     /// Grant a lease and print its id
     ///
     /// Example: bitacora lease grant 30s
@@ -48,50 +48,50 @@ enum Verb {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Leases {
+struct LeasePage {
     leases: Vec<Lease>,
     next_cursor: Option<String>,
 }
 
 /// Runs the chosen subcommand.
-pub async fn lease(args: LeaseArgs) -> Result<Exit, Failure> {
-    let (request, client) = match args.verb {
-        Verb::Grant { ttl, client } => (grant(&ttl), client),
-        Verb::Keep { lease, client } => (keep(&lease.to_string()), client),
-        Verb::Revoke { lease, client } => (revoke(&lease.to_string()), client),
-        Verb::List(client) => return list(client).await,
+pub async fn lease(args: LeaseArgs) -> Result<Exit, CliError> {
+    let (request, client) = match args.command {
+        LeaseCommand::Grant { ttl, client } => (grant(&ttl), client),
+        LeaseCommand::Keep { lease, client } => (keep_alive(&lease.to_string()), client),
+        LeaseCommand::Revoke { lease, client } => (revoke(&lease.to_string()), client),
+        LeaseCommand::List(client) => return list(client).await,
     };
     let request = request.timeout(client.timeout);
-    client.ask(&request, |lease: &Lease| lease.id.clone()).await?;
+    client.send_and_print(&request, |lease: &Lease| lease.id.clone()).await?;
     Ok(Exit::Ok)
 }
 
-async fn list(client: ClientArgs) -> Result<Exit, Failure> {
-    let (asked, mut cursor, mut rows) = (client.client()?, None, Vec::new());
+async fn list(client: ClientArgs) -> Result<Exit, CliError> {
+    let (http, mut cursor, mut rows) = (client.client()?, None, Vec::new());
     loop {
         let request = Request::new(Method::GET, PATH).query("cursor", cursor);
         let request = request.timeout(client.timeout);
-        if let Some(exit) = client.printed_as_curl(&request)? {
+        if let Some(exit) = client.print_curl_if_requested(&request)? {
             return Ok(exit);
         }
-        let answer = asked.send(&request).await?;
-        let page: Leases = answer.json()?;
-        if client.output == Format::Json {
-            output::line(answer.text().trim_end());
+        let response = http.send(&request).await?;
+        let page: LeasePage = response.json()?;
+        if client.output == OutputFormat::Json {
+            output::print_line(response.text().trim_end());
         }
-        let row = |it: Lease| vec![it.id, seconds(it.ttl_ms), seconds(it.left_ms)];
+        let row = |it: Lease| vec![it.id, format_seconds(it.ttl_ms), format_seconds(it.left_ms)];
         rows.extend(page.leases.into_iter().map(row));
         cursor = page.next_cursor;
         if cursor.is_none() {
             break;
         }
     }
-    if client.output == Format::Table {
-        output::line(&output::table(&["LEASE", "TTL", "LEFT"], &rows));
+    if client.output == OutputFormat::Table {
+        output::print_line(&output::format_table(&["LEASE", "TTL", "LEFT"], &rows));
     }
     Ok(Exit::Ok)
 }
 
-fn seconds(ms: u64) -> String {
+fn format_seconds(ms: u64) -> String {
     format!("{}.{} s", ms / 1000, ms % 1000 / 100)
 }

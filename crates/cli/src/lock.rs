@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use bitacora_client::{Error, Lock};
-use bitacora_os::process::{Termination, has_terminal, host_name, send_to_family, send_to_group};
+use bitacora_os::process::{Termination, has_terminal, host_name, kill_group, kill_tree};
 use bitacora_os::signal::{StopSignal, stop_requested};
 use bitacora_types::{Key, parse_duration};
 use tokio::process::{Child, Command};
 
-use super::exit::{Exit, unless_stopped};
-use super::failure::Failure;
+use super::error::CliError;
+use super::exit::{Exit, run_until_signal};
 use super::options::{ClientArgs, parse_within};
 
 /// `bitacora lock`.
@@ -38,24 +38,24 @@ fn parse_ttl(text: &str) -> Result<Duration, String> {
 }
 
 /// Acquires the lock, runs the command, and releases the lock.
-pub async fn lock(args: LockArgs) -> Result<Exit, Failure> {
+pub async fn lock(args: LockArgs) -> Result<Exit, CliError> {
     if args.client.curl {
-        let why = "a lock takes many requests, so there is no curl command for it";
-        return Err(Failure::Usage(why.to_owned()));
+        let reason = "a lock takes many requests, so there is no curl command for it";
+        return Err(CliError::Usage(reason.to_owned()));
     }
     let lock = args.client.client()?.lock(args.name.as_bytes())?;
-    let mut lock = lock.ttl(args.ttl).slots(args.slots).owner(who(&args.command));
+    let mut lock = lock.ttl(args.ttl).slots(args.slots).owner(owner_label(&args.command));
     if let Some(wait) = args.wait {
         lock = lock.wait(wait);
     }
     let mut token = None;
-    let line = async {
-        token = Some(lock.take().await.map_err(|error| not_taken(error, &args.name))?);
+    let acquire = async {
+        token = Some(lock.acquire().await.map_err(|error| acquire_error(error, &args.name))?);
         Ok(Exit::Ok)
     };
-    let stopped = unless_stopped(line).await;
+    let stopped = run_until_signal(acquire).await;
     let done = match token {
-        Some(token) => run(&args.command, &lock, token).await,
+        Some(token) => run_child(&args.command, &lock, token).await,
         None => stopped,
     };
     match lock.release().await {
@@ -66,19 +66,19 @@ pub async fn lock(args: LockArgs) -> Result<Exit, Failure> {
 }
 
 /// The owner label that other clients see.
-fn who(command: &[String]) -> String {
+fn owner_label(command: &[String]) -> String {
     // Arguments may be secret.
     let program = command.first().map_or("", String::as_str);
     format!("{}, pid {}: {program}", host_name(), std::process::id())
 }
 
-fn not_taken(error: Error, name: &Key) -> Failure {
+fn acquire_error(error: Error, name: &Key) -> CliError {
     match error {
         Error::Refused { problem, .. } if problem.code == "lock_taken" => {
-            let name = name.text();
-            Failure::NotRun(format!(
-                "other clients hold the lock {name}; the command did not run. `bitacora list {name}/` \
-                 shows them"
+            let name = name.to_string_lossy();
+            CliError::NotRun(format!(
+                "other clients hold the lock {name}; the command did not run. `bitacora list \
+                 {name}/` shows them"
             ))
         }
         error => error.into(),
@@ -86,11 +86,11 @@ fn not_taken(error: Error, name: &Key) -> Failure {
 }
 
 /// Runs the command. Kills it if the lock is lost.
-async fn run(command: &[String], lock: &Lock, token: u64) -> Result<Exit, Failure> {
+async fn run_child(command: &[String], lock: &Lock, token: u64) -> Result<Exit, CliError> {
     let Some((program, arguments)) = command.split_first() else {
         return Ok(Exit::Usage);
     };
-    let failed = |error| Failure::machine(format!("cannot run {program}"), error);
+    let failed = |error| CliError::io(format!("cannot run {program}"), error);
     let mut command = Command::new(program);
     command.args(arguments).env("BITACORA_LOCK_TOKEN", token.to_string()).kill_on_drop(true);
     // In a process group of its own, the command and its children can be ended together. But a
@@ -100,29 +100,29 @@ async fn run(command: &[String], lock: &Lock, token: u64) -> Result<Exit, Failur
         command.process_group(0);
     }
     let mut child = command.spawn().map_err(failed)?;
-    let mut lost = std::pin::pin!(lock.lost());
+    let mut lost = std::pin::pin!(lock.keep_alive_until_lost());
     loop {
         // All branches are cancel-safe.
         tokio::select! {
-            ended = child.wait() => return Ok(Exit::of(ended.map_err(failed)?)),
-            why = &mut lost => {
-                ask(&child, has_group, Termination::Kill);
+            status = child.wait() => return Ok(Exit::from_exit_status(status.map_err(failed)?)),
+            reason = &mut lost => {
+                signal_child(&child, has_group, Termination::Kill);
                 let _ = child.wait().await;
-                let why = format!("the lock is lost, so the command was killed: {why}");
-                return Err(Failure::NotRun(why));
+                let reason = format!("the lock is lost, so the command was killed: {reason}");
+                return Err(CliError::NotRun(reason));
             }
             // Ctrl-C in a terminal reaches the command too.
             Ok(signal) = stop_requested() => {
                 if has_group || signal == StopSignal::Terminate {
-                    ask(&child, has_group, Termination::Terminate);
+                    signal_child(&child, has_group, Termination::Terminate);
                 }
             }
         }
     }
 }
 
-fn ask(child: &Child, has_group: bool, what: Termination) {
+fn signal_child(child: &Child, has_group: bool, signal: Termination) {
     let Some(pid) = child.id() else { return };
     // Fails if the command has just ended, which is fine.
-    let _ = if has_group { send_to_group(pid, what) } else { send_to_family(pid, what) };
+    let _ = if has_group { kill_group(pid, signal) } else { kill_tree(pid, signal) };
 }

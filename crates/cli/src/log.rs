@@ -4,18 +4,18 @@
 //! the next index on another node. It shows no entry twice and leaves out none. If the next entry
 //! has been trimmed, it prints an error and exits.
 
-use bitacora_client::answers::{Entry, PAGE_MAX};
-use bitacora_client::tools::Line;
+use bitacora_client::responses::{Entry, PAGE_MAX};
+use bitacora_client::tools::StreamEvent;
 use bitacora_client::{Error, Method, Request};
 
+use super::error::CliError;
 use super::exit::Exit;
-use super::failure::Failure;
-use super::kv::value_text;
+use super::kv::format_value;
 use super::options::ClientArgs;
-use super::output::{self, Format, or_dash, shown};
+use super::output::{self, OutputFormat, escape_and_truncate, or_dash};
 
 /// A warning is printed if the node's data may be staler than this.
-const OLD_MS: u64 = 2_000;
+const STALENESS_WARNING_MS: u64 = 2_000;
 
 /// `bitacora log`.
 #[derive(Debug, clap::Args)]
@@ -34,17 +34,18 @@ pub struct LogArgs {
 }
 
 /// Prints the log.
-pub async fn log(args: LogArgs) -> Result<Exit, Failure> {
+pub async fn log(args: LogArgs) -> Result<Exit, CliError> {
     if args.follow {
         let request = Request::new(Method::GET, "/v1/log").query("follow", Some(true));
         let mut next = args.from;
-        let show = |line: Line| show(&mut next, &line.text, args.client.output, &line.url);
-        return args.client.follow(request, args.from, show).await;
+        let print_entry =
+            |line: StreamEvent| print_entry(&mut next, &line.text, args.client.output, &line.url);
+        return args.client.follow_stream(request, args.from, print_entry).await;
     }
-    if let Some(exit) = args.client.printed_as_curl(&page_request(args.from, args.limit))? {
+    if let Some(exit) = args.client.print_curl_if_requested(&page_request(args.from, args.limit))? {
         return Ok(exit);
     }
-    pages(&args).await
+    print_pages(&args).await
 }
 
 /// The request for one page, with at most `limit` entries.
@@ -55,34 +56,34 @@ pub(super) fn page_request(from: Option<u64>, limit: u64) -> Request {
         .header("Accept", Some("application/x-ndjson"))
 }
 
-async fn pages(args: &LogArgs) -> Result<Exit, Failure> {
+async fn print_pages(args: &LogArgs) -> Result<Exit, CliError> {
     let mut client = args.client.client()?;
     let mut next = args.from;
     let mut left = args.limit;
     while left > 0 {
-        let answer = client.send(&page_request(next, left)).await?;
+        let response = client.send(&page_request(next, left)).await?;
         // Stays at this node: another node may have fewer entries, which would look like the end.
         if client.urls().len() > 1 {
-            client = client.at([&answer.url], args.client.timeout)?;
+            client = client.with_urls([&response.url], args.client.timeout)?;
         }
         let before = left;
-        for line in answer.lines() {
+        for line in response.lines() {
             left = left.saturating_sub(1);
-            if !show(&mut next, line, args.client.output, &answer.url)? {
+            if !print_entry(&mut next, line, args.client.output, &response.url)? {
                 return Ok(Exit::Ok);
             }
         }
         // A page may be short because its entries are large. Only an empty page is the end.
         if left == before {
-            let url = &answer.url;
-            match answer.staleness_ms {
-                Some(old) if old <= OLD_MS => {}
+            let url = &response.url;
+            match response.staleness_ms {
+                Some(old) if old <= STALENESS_WARNING_MS => {}
                 Some(old) => {
-                    output::note(&format!(
+                    output::print_stderr(&format!(
                         "bitacora: the data of {url} may be {old} ms old: entries may be missing"
                     ));
                 }
-                None => output::note(&format!(
+                None => output::print_stderr(&format!(
                     "bitacora: {url} has not caught up yet: entries may be missing"
                 )),
             }
@@ -90,25 +91,30 @@ async fn pages(args: &LogArgs) -> Result<Exit, Failure> {
         }
     }
     if let Some(next) = next {
-        output::note(&format!("there may be more entries: bitacora log --from {next}"));
+        output::print_stderr(&format!("there may be more entries: bitacora log --from {next}"));
     }
     Ok(Exit::Ok)
 }
 
 /// Prints one entry. `next`: the index that must come next, if known. Returns `false` if stdout
 /// accepts no more output.
-fn show(next: &mut Option<u64>, line: &[u8], format: Format, url: &str) -> Result<bool, Error> {
-    let bad = |why| Error::BadAnswer { url: url.to_owned(), why };
+fn print_entry(
+    next: &mut Option<u64>,
+    line: &[u8],
+    format: OutputFormat,
+    url: &str,
+) -> Result<bool, Error> {
+    let bad = |reason| Error::InvalidResponse { url: url.to_owned(), reason };
     let entry: Entry = serde_json::from_slice(line).map_err(|error| bad(error.to_string()))?;
-    pass(next, entry.index).map_err(bad)?;
+    advance_cursor(next, entry.index).map_err(bad)?;
     Ok(match format {
-        Format::Json => output::raw(&[line, b"\n"].concat()),
-        Format::Table => output::line(&entry_text(&entry)),
+        OutputFormat::Json => output::print_bytes(&[line, b"\n"].concat()),
+        OutputFormat::Table => output::print_line(&format_entry(&entry)),
     })
 }
 
 /// Advances past an entry. An out-of-order index violates a log guarantee, so it is an error.
-fn pass(next: &mut Option<u64>, index: u64) -> Result<(), String> {
+fn advance_cursor(next: &mut Option<u64>, index: u64) -> Result<(), String> {
     if let Some(next) = next.filter(|next| *next != index) {
         return Err(format!("expected index {next}, found index {index}"));
     }
@@ -117,20 +123,20 @@ fn pass(next: &mut Option<u64>, index: u64) -> Result<(), String> {
 }
 
 /// One entry as a line of text.
-fn entry_text(entry: &Entry) -> String {
+fn format_entry(entry: &Entry) -> String {
     let what = match entry.kind.as_str() {
         "put" => {
-            let value = value_text(entry.value.as_deref(), entry.value_base64.as_deref(), 60);
-            format!("{} = {value}", shown(entry.key.as_deref().unwrap_or("-"), 60))
+            let value = format_value(entry.value.as_deref(), entry.value_base64.as_deref(), 60);
+            format!("{} = {value}", escape_and_truncate(entry.key.as_deref().unwrap_or("-"), 60))
         }
-        "delete" => shown(entry.key.as_deref().unwrap_or("-"), 60),
+        "delete" => escape_and_truncate(entry.key.as_deref().unwrap_or("-"), 60),
         "write" | "batch" => {
             let pairs = entry.pairs.iter().map(|pair| {
-                let key = shown(&pair.key, 40);
+                let key = escape_and_truncate(&pair.key, 40);
                 if pair.value.is_none() && pair.value_base64.is_none() {
                     return format!("{key} deleted");
                 }
-                let value = value_text(pair.value.as_deref(), pair.value_base64.as_deref(), 40);
+                let value = format_value(pair.value.as_deref(), pair.value_base64.as_deref(), 40);
                 format!("{key} = {value}")
             });
             pairs.collect::<Vec<_>>().join(", ")
@@ -141,7 +147,7 @@ fn entry_text(entry: &Entry) -> String {
             let parts = parts.into_iter().filter(|(_, list)| !list.is_empty());
             let parts = parts.map(|(name, list)| {
                 let list: Vec<_> = list.iter().map(ToString::to_string).collect();
-                format!("{name} {}", shown(&list.join(", "), 80))
+                format!("{name} {}", escape_and_truncate(&list.join(", "), 80))
             });
             parts.collect::<Vec<_>>().join(" ")
         }
@@ -159,21 +165,21 @@ fn entry_text(entry: &Entry) -> String {
         }
         _ => String::new(),
     };
-    let by = entry.token.as_ref().map(|token| format!("  (token {token})"));
+    let principal = entry.token.as_ref().map(|token| format!("  (token {token})"));
     let line = format!(
         "{:>8}  term {:<3} {}  {:<8} {:<10} {what}{}",
         entry.index,
         entry.term,
-        or_dash(entry.time_ms.map(output::utc)),
+        or_dash(entry.time_ms.map(output::format_utc)),
         entry.node.as_deref().unwrap_or("-"),
         entry.kind,
-        by.unwrap_or_default(),
+        principal.unwrap_or_default(),
     );
     line.trim_end().to_owned()
 }
 
 fn names(names: &[String]) -> String {
-    names.iter().map(|name| shown(name, 60)).collect::<Vec<_>>().join(", ")
+    names.iter().map(|name| escape_and_truncate(name, 60)).collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]
@@ -183,16 +189,16 @@ mod tests {
     #[test]
     fn the_log_has_no_gap_and_no_duplicate() {
         let mut next = None;
-        pass(&mut next, 7).unwrap();
+        advance_cursor(&mut next, 7).unwrap();
         assert_eq!(next, Some(8));
-        assert!(pass(&mut next, 7).unwrap_err().contains("expected index 8"));
-        assert!(pass(&mut next, 9).is_err());
-        pass(&mut next, 8).unwrap();
+        assert!(advance_cursor(&mut next, 7).unwrap_err().contains("expected index 8"));
+        assert!(advance_cursor(&mut next, 9).is_err());
+        advance_cursor(&mut next, 8).unwrap();
     }
 
     #[test]
     fn each_kind_of_entry_has_its_line() {
-        let line = |json: serde_json::Value| entry_text(&serde_json::from_value(json).unwrap());
+        let line = |json: serde_json::Value| format_entry(&serde_json::from_value(json).unwrap());
         let base = r"      42  term 3   1970-01-01 00:00:01Z  node1    ";
         let put = serde_json::json!({"index": 42, "term": 3, "time_ms": 1000, "node": "node1",
             "kind": "put", "key": "colour", "value": "blue\n"});
@@ -216,8 +222,8 @@ mod tests {
         let created = serde_json::json!({"create": "ci", "id": "00000000000000ab"});
         assert_eq!(token(created), format!("{base}token      ci created  (token admin)"));
         let ended = serde_json::json!({"end": "00000000000000ab", "why": "revoked"});
-        let told = "00000000000000ab removed: revoked  (token admin)";
-        assert_eq!(token(ended), format!("{base}token      {told}"));
+        let expected = "00000000000000ab removed: revoked  (token admin)";
+        assert_eq!(token(ended), format!("{base}token      {expected}"));
         let members = |learners: &[&str]| {
             line(serde_json::json!({"index": 42, "term": 3, "kind": "membership",
                 "voters": ["a", "b"], "learners": learners}))

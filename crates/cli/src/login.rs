@@ -11,20 +11,20 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bitacora_client::tools::{LOCAL_NODES, authority};
-use bitacora_client::{Access, Client, Error};
-use bitacora_os::disk::{SystemDisk, read_whole, replace_file};
+use bitacora_client::{Client, Credentials, Error};
+use bitacora_os::disk::{SystemDisk, read_file, replace_file};
 use bitacora_security::token::TokenText;
 use serde::{Deserialize, Serialize};
 
+use super::error::CliError;
 use super::exit::Exit;
-use super::failure::Failure;
-use super::token::{Token, own};
+use super::token::{TokenInfo, whoami_request};
 use super::{output, secret};
 
 /// The environment variable with the path of a node's cluster secret.
-const SECRET_OF_NODE: &str = "BITACORA_CLUSTER_SECRET_FILE";
+const CLUSTER_SECRET_ENV: &str = "BITACORA_CLUSTER_SECRET_FILE";
 /// The name of the file with the login.
-const FILE: &str = "login.json";
+const LOGIN_FILE: &str = "login.json";
 /// Timeout for validating the token.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -45,69 +45,77 @@ pub struct LoginArgs {
 
 /// The URLs and credentials saved for later commands.
 #[derive(Serialize, Deserialize)]
-struct Login {
+struct SavedLogin {
     urls: Vec<String>,
     token: Option<String>,
     ca: Option<String>,
 }
 
 /// Validates the token and saves it.
-pub async fn login(args: LoginArgs) -> Result<Exit, Failure> {
-    let access = match &args.secret {
-        Some(file) => secret::access(file)?,
-        None => {
-            Access { token: Some(read_token()?), ca: args.ca.as_deref().map(text).transpose()? }
-        }
+pub async fn login(args: LoginArgs) -> Result<Exit, CliError> {
+    let credentials = match &args.secret {
+        Some(file) => secret::admin_credentials(file)?,
+        None => Credentials {
+            token: Some(read_token()?),
+            ca: args.ca.as_deref().map(read_text).transpose()?,
+        },
     };
-    let client = Client::with_access(or_local(args.urls), TIMEOUT, access)?;
-    let token: Token = client.send(&own()).await?.json()?;
-    let (urls, Access { token: shown, ca }) = (client.urls().to_vec(), client.access().clone());
+    let client = Client::with_credentials(urls_or_default(args.urls), TIMEOUT, credentials)?;
+    let token: TokenInfo = client.send(&whoami_request()).await?.json()?;
+    let (urls, Credentials { token: token_text, ca }) =
+        (client.urls().to_vec(), client.credentials().clone());
     let nodes = urls.join(",");
-    Login { urls, token: shown, ca }.keep()?;
-    output::say(&format!("{}\ncommands now use {nodes}, until `bitacora logout`", token.told()));
+    SavedLogin { urls, token: token_text, ca }.save()?;
+    output::print_message(&format!(
+        "{}\ncommands now use {nodes}, until `bitacora logout`",
+        token.describe()
+    ));
     for name in ["BITACORA_TOKEN", "BITACORA_TOKEN_FILE"] {
         if var_os(name).is_some_and(|value| !value.is_empty()) {
-            output::note(&format!("commands still use the token in {name}: unset it first"));
+            output::print_stderr(&format!(
+                "commands still use the token in {name}: unset it first"
+            ));
         }
     }
     Ok(Exit::Ok)
 }
 
 /// Deletes the saved login.
-pub fn logout() -> Result<Exit, Failure> {
-    let Some(dir) = dir() else { return Ok(Exit::Ok) };
-    let file = dir.join(FILE);
+pub fn logout() -> Result<Exit, CliError> {
+    let Some(config_dir) = config_dir() else { return Ok(Exit::Ok) };
+    let file = config_dir.join(LOGIN_FILE);
     match fs::remove_file(&file) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(Failure::machine(format!("cannot remove {}", file.display()), error))
+            Err(CliError::io(format!("cannot remove {}", file.display()), error))
         }
         _ => Ok(Exit::Ok),
     }
 }
 
 /// Reads a token. It is not an argument, because other users see the arguments of a process.
-fn read_token() -> Result<String, Failure> {
+fn read_token() -> Result<String, CliError> {
     if io::stdin().is_terminal() {
-        output::note("paste the token that `bitacora token create` has printed, and press Enter");
+        output::print_stderr(
+            "paste the token that `bitacora token create` has printed, and press Enter",
+        );
     }
     let mut line = String::new();
-    io::stdin()
-        .read_line(&mut line)
-        .map_err(|error| Failure::machine("cannot read stdin", error))?;
+    io::stdin().read_line(&mut line).map_err(|error| CliError::io("cannot read stdin", error))?;
     if line.trim().is_empty() {
-        let why = "expected a token on stdin, found nothing; or use --secret cluster.secret";
-        return Err(Failure::Usage(why.to_owned()));
+        let reason = "expected a token on stdin, found nothing; or use --secret cluster.secret";
+        return Err(CliError::Usage(reason.to_owned()));
     }
-    let token = TokenText::parse(line.trim()).map_err(|why| Failure::Usage(why.to_string()))?;
+    let token =
+        TokenText::parse(line.trim()).map_err(|reason| CliError::Usage(reason.to_string()))?;
     Ok(token.as_str().to_owned())
 }
 
-fn text(file: &Path) -> Result<String, Failure> {
-    let failed = |error| Failure::machine(format!("cannot read {}", file.display()), error);
+fn read_text(file: &Path) -> Result<String, CliError> {
+    let failed = |error| CliError::io(format!("cannot read {}", file.display()), error);
     fs::read_to_string(file).map_err(failed)
 }
 
-fn or_local(mut urls: Vec<String>) -> Vec<String> {
+fn urls_or_default(mut urls: Vec<String>) -> Vec<String> {
     urls.retain(|url| !url.is_empty());
     if urls.is_empty() {
         urls.extend(LOCAL_NODES.split(',').map(str::to_owned));
@@ -116,29 +124,31 @@ fn or_local(mut urls: Vec<String>) -> Vec<String> {
 }
 
 /// The directory of the login.
-fn dir() -> Option<PathBuf> {
+fn config_dir() -> Option<PathBuf> {
     let variable = |name| var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     let config = variable("XDG_CONFIG_HOME").or_else(|| Some(variable("HOME")?.join(".config")));
     Some(config?.join("bitacora"))
 }
 
-impl Login {
+impl SavedLogin {
     /// Writes the file. Only this user can read it.
-    fn keep(&self) -> Result<(), Failure> {
-        let why = "the variable HOME is not set, so the login cannot be saved";
-        let dir = dir().ok_or_else(|| Failure::Failed(why.to_owned()))?;
+    fn save(&self) -> Result<(), CliError> {
+        let reason = "the variable HOME is not set, so the login cannot be saved";
+        let config_dir = config_dir().ok_or_else(|| CliError::Other(reason.to_owned()))?;
         let failed =
-            |error| Failure::machine(format!("cannot write into {}", dir.display()), error);
-        DirBuilder::new().recursive(true).mode(0o700).create(&dir).map_err(failed)?;
-        let text = serde_json::to_vec(self).map_err(io::Error::from).map_err(failed)?;
-        replace_file(&SystemDisk, &dir, FILE, &text).map_err(failed)
+            |error| CliError::io(format!("cannot write into {}", config_dir.display()), error);
+        DirBuilder::new().recursive(true).mode(0o700).create(&config_dir).map_err(failed)?;
+        let bytes = serde_json::to_vec(self).map_err(io::Error::from).map_err(failed)?;
+        replace_file(&SystemDisk, &config_dir, LOGIN_FILE, &bytes).map_err(failed)
     }
 
     /// The login, if there is one that this user can read.
-    fn kept() -> Result<Option<Self>, Error> {
-        let Some(file) = dir().map(|dir| dir.join(FILE)) else { return Ok(None) };
-        let Ok(text) = read_whole(&file) else { return Ok(None) };
-        serde_json::from_slice(&text).map(Some).map_err(|error| {
+    fn load() -> Result<Option<Self>, Error> {
+        let Some(file) = config_dir().map(|config_dir| config_dir.join(LOGIN_FILE)) else {
+            return Ok(None);
+        };
+        let Ok(bytes) = read_file(&file) else { return Ok(None) };
+        serde_json::from_slice(&bytes).map(Some).map_err(|error| {
             let file = file.display();
             Error::NotSent(format!("{file} is corrupt: {error}; run `bitacora login` again"))
         })
@@ -159,69 +169,71 @@ impl Login {
 }
 
 /// Resolves the node URLs and credentials. `named` holds the URLs that the user passed.
-pub fn find(named: &[String]) -> Result<(Vec<String>, Access), Error> {
+pub fn resolve_connection(named: &[String]) -> Result<(Vec<String>, Credentials), Error> {
     let named = named.iter().filter(|url| !url.is_empty()).cloned().collect();
-    let of_node = || match var_os(SECRET_OF_NODE).filter(|file| !file.is_empty()) {
-        Some(file) => {
-            secret::access(Path::new(&file)).map_err(|why| Error::NotSent(why.to_string()))
-        }
-        None => Ok(Access::default()),
+    let from_node_secret = || match var_os(CLUSTER_SECRET_ENV).filter(|file| !file.is_empty()) {
+        Some(file) => secret::admin_credentials(Path::new(&file))
+            .map_err(|reason| Error::NotSent(reason.to_string())),
+        None => Ok(Credentials::default()),
     };
-    decide(named, Access::from_environment()?, Login::kept()?, of_node)
+    merge_sources(named, Credentials::from_env()?, SavedLogin::load()?, from_node_secret)
 }
 
-fn decide(
+fn merge_sources(
     named: Vec<String>,
-    given: Access,
-    login: Option<Login>,
-    of_node: impl FnOnce() -> Result<Access, Error>,
-) -> Result<(Vec<String>, Access), Error> {
-    let of_login = login.and_then(|login| Some((login.urls_for(&named)?, login)));
-    let (urls, other) = match of_login {
-        Some((urls, Login { token, ca, .. })) => (urls, Access { token, ca }),
-        None => (or_local(named), of_node()?),
+    from_env: Credentials,
+    login: Option<SavedLogin>,
+    from_node_secret: impl FnOnce() -> Result<Credentials, Error>,
+) -> Result<(Vec<String>, Credentials), Error> {
+    let from_login = login.and_then(|login| Some((login.urls_for(&named)?, login)));
+    let (urls, other) = match from_login {
+        Some((urls, SavedLogin { token, ca, .. })) => (urls, Credentials { token, ca }),
+        None => (urls_or_default(named), from_node_secret()?),
     };
-    Ok((urls, Access { token: given.token.or(other.token), ca: given.ca.or(other.ca) }))
+    Ok((urls, Credentials { token: from_env.token.or(other.token), ca: from_env.ca.or(other.ca) }))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn access(token: &str) -> Access {
-        Access { token: Some(token.to_owned()), ca: None }
+    fn credentials(token: &str) -> Credentials {
+        Credentials { token: Some(token.to_owned()), ca: None }
     }
 
     /// What a command with these URLs does after a login at `https://host1:5000` and
     /// `https://host2:5000`.
-    fn after_login(named: &[&str], given: Access) -> (Vec<String>, Option<String>) {
+    fn after_login(named: &[&str], from_env: Credentials) -> (Vec<String>, Option<String>) {
         let urls = ["https://host1:5000", "https://host2:5000"].map(str::to_owned).to_vec();
-        let login = Login { urls, token: Some("login".to_owned()), ca: None };
+        let login = SavedLogin { urls, token: Some("login".to_owned()), ca: None };
         let named = named.iter().map(|url| (*url).to_owned()).collect();
-        let (urls, access) = decide(named, given, Some(login), || Ok(access("node"))).unwrap();
-        (urls, access.token)
+        let (urls, credentials) =
+            merge_sources(named, from_env, Some(login), || Ok(credentials("node"))).unwrap();
+        (urls, credentials.token)
     }
 
     #[test]
     fn the_token_of_a_login_goes_only_to_its_nodes() {
-        let token = |named: &[&str]| after_login(named, Access::default()).1.unwrap();
+        let token = |named: &[&str]| after_login(named, Credentials::default()).1.unwrap();
         assert_eq!([token(&[]), token(&["Host2:5000"])], ["login", "login"]);
         assert_eq!(token(&["host1:5000", "host3:5000"]), "node");
-        assert_eq!(after_login(&[], access("variable")).1.unwrap(), "variable");
+        assert_eq!(after_login(&[], credentials("variable")).1.unwrap(), "variable");
     }
 
     #[test]
-    fn a_login_knows_the_scheme_of_its_nodes_unless_the_user_says_it() {
-        let urls = |named: &[&str]| after_login(named, Access::default()).0;
+    fn login_supplies_scheme_unless_url_has_one() {
+        let urls = |named: &[&str]| after_login(named, Credentials::default()).0;
         assert_eq!(urls(&[]), ["https://host1:5000", "https://host2:5000"]);
         assert_eq!(urls(&["host2:5000"]), ["https://host2:5000"]);
         assert_eq!(urls(&["http://host2:5000/"]), ["http://host2:5000/"]);
     }
 
     #[test]
-    fn without_a_login_a_command_uses_the_secret_of_the_node_beside_it() {
-        let found = decide(Vec::new(), Access::default(), None, || Ok(access("node"))).unwrap();
-        assert_eq!(found, (or_local(Vec::new()), access("node")));
+    fn falls_back_to_local_node_secret() {
+        let found =
+            merge_sources(Vec::new(), Credentials::default(), None, || Ok(credentials("node")))
+                .unwrap();
+        assert_eq!(found, (urls_or_default(Vec::new()), credentials("node")));
         assert_eq!(found.0.join(","), LOCAL_NODES);
     }
 }

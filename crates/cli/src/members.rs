@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use bitacora_client::Client;
-use bitacora_client::answers::Cluster;
+use bitacora_client::responses::Cluster;
 
 /// The URL of each member, by name. A URL that the user has given replaces the one that the member
 /// advertises: outside of a container, the advertised URL may not work.
-pub async fn members(client: &Client, cluster: &Cluster) -> BTreeMap<String, String> {
-    let members = cluster.members.iter();
-    let mut urls: BTreeMap<String, String> = members
-        .filter_map(|member| Some((member.name.clone(), client.url_of(member).ok()?)))
+pub async fn resolve_member_urls(client: &Client, cluster: &Cluster) -> BTreeMap<String, String> {
+    let listed = cluster.members.iter();
+    let mut urls: BTreeMap<String, String> = listed
+        .filter_map(|member| Some((member.name.clone(), client.member_url(member).ok()?)))
         .collect();
     let heartbeats = client.heartbeats().await;
     let given = client.urls().iter().zip(heartbeats).filter_map(|(url, heartbeat)| {
@@ -27,7 +27,7 @@ pub async fn members(client: &Client, cluster: &Cluster) -> BTreeMap<String, Str
 mod tests {
     use std::time::Duration;
 
-    use bitacora_client::answers::ListedMember;
+    use bitacora_client::responses::ListedMember;
     use tokio::io::AsyncWriteExt;
     use tokio::net::TcpListener;
 
@@ -50,7 +50,7 @@ mod tests {
         let listed = vec![ListedMember { name, url, ..ListedMember::default() }];
         let cluster =
             Cluster { cluster_id: Some("mine".into()), members: listed, ..Cluster::default() };
-        let (found, _) = tokio::join!(members(&client, &cluster), other);
+        let (found, _) = tokio::join!(resolve_member_urls(&client, &cluster), other);
         assert_eq!(found["node1"], "http://host1:5000");
     }
 }

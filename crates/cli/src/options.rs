@@ -3,16 +3,16 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use bitacora_client::tools::{LOCAL_NODES, Line, Lines, are_chosen};
-use bitacora_client::{Answer, Client, Error, Request};
+use bitacora_client::tools::{LOCAL_NODES, ResumableStream, StreamEvent, is_explicit_node_list};
+use bitacora_client::{Client, Error, Request, Response};
 use bitacora_types::{NodeUrl, parse_duration};
 use serde::de::DeserializeOwned;
 
-use super::curl::curl;
+use super::curl::curl_command;
+use super::error::CliError;
 use super::exit::Exit;
-use super::failure::Failure;
 use super::login;
-use super::output::{self, Format};
+use super::output::{self, OutputFormat};
 
 /// The node URLs, the timeout and the output format.
 #[derive(Debug, Clone, clap::Args)]
@@ -27,7 +27,7 @@ pub struct ClientArgs {
     pub timeout: Duration,
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
-    pub output: Format,
+    pub output: OutputFormat,
     /// Print the request as a curl command instead of sending it
     #[arg(long)]
     pub curl: bool,
@@ -41,62 +41,62 @@ impl ClientArgs {
 
     /// A client for the first node only, unless the user listed several. For queries about one
     /// node, which must not fail over.
-    pub fn client_of_one(&self) -> Result<Client, Error> {
+    pub fn single_node_client(&self) -> Result<Client, Error> {
         let is_named = self.urls.iter().any(|url| !url.is_empty());
         // The login may be for nodes of other machines.
         let here = LOCAL_NODES.split(',').take(1).map(str::to_owned).collect();
         let named = if is_named { self.urls.clone() } else { here };
         let client = connect(&named, self.timeout)?;
-        if are_chosen(client.urls()) {
+        if is_explicit_node_list(client.urls()) {
             return Ok(client);
         }
-        client.at(client.urls().iter().take(1), self.timeout)
+        client.with_urls(client.urls().iter().take(1), self.timeout)
     }
 
     /// Prints the request as a curl command if `--curl` is set. `None`: the request must be sent.
-    pub fn printed_as_curl(&self, request: &Request) -> Result<Option<Exit>, Error> {
+    pub fn print_curl_if_requested(&self, request: &Request) -> Result<Option<Exit>, Error> {
         if !self.curl {
             return Ok(None);
         }
-        output::line(&curl(request, &self.client()?));
+        output::print_line(&curl_command(request, &self.client()?));
         Ok(Some(Exit::Ok))
     }
 
     /// Sends a request and prints the response, as JSON or formatted by the callback. Returns
     /// the parsed response; `None` if `--curl` is set.
-    pub async fn ask<T: DeserializeOwned>(
+    pub async fn send_and_print<T: DeserializeOwned>(
         &self,
         request: &Request,
-        told: impl FnOnce(&T) -> String,
-    ) -> Result<Option<T>, Failure> {
-        if self.printed_as_curl(request)?.is_some() {
+        render: impl FnOnce(&T) -> String,
+    ) -> Result<Option<T>, CliError> {
+        if self.print_curl_if_requested(request)?.is_some() {
             return Ok(None);
         }
-        let answer = self.client()?.send(request).await?;
-        Ok(Some(show(&answer, self.output, told)?))
+        let response = self.client()?.send(request).await?;
+        Ok(Some(print_response(&response, self.output, render)?))
     }
 
     /// Follows a stream from an index until a permanent error. The callback prints a line, and
     /// returns `false` if stdout accepts no more output.
-    pub async fn follow(
+    pub async fn follow_stream(
         &self,
         request: Request,
         from: Option<u64>,
-        mut show: impl FnMut(Line) -> Result<bool, Error>,
-    ) -> Result<Exit, Failure> {
-        let mut lines = Lines::new(self.client()?, request, from);
-        if let Some(exit) = self.printed_as_curl(&lines.request())? {
+        mut on_event: impl FnMut(StreamEvent) -> Result<bool, Error>,
+    ) -> Result<Exit, CliError> {
+        let mut lines = ResumableStream::new(self.client()?, request, from);
+        if let Some(exit) = self.print_curl_if_requested(&lines.request())? {
             return Ok(exit);
         }
         loop {
             match lines.next().await {
                 Ok(line) => {
-                    if !show(line)? {
+                    if !on_event(line)? {
                         return Ok(Exit::Ok);
                     }
                 }
                 // The client has printed why. The nodes may come back.
-                Err(error) if error.may_pass() => {}
+                Err(error) if error.is_transient() => {}
                 Err(error) => return Err(error.into()),
             }
         }
@@ -105,20 +105,21 @@ impl ClientArgs {
 
 /// The client for the nodes that the user has named, or else for those of the login.
 pub fn connect(named: &[String], timeout: Duration) -> Result<Client, Error> {
-    let (urls, access) = login::find(named)?;
-    Ok(Client::with_access(urls, timeout, access)?.with_notes(output::note))
+    let (urls, credentials) = login::resolve_connection(named)?;
+    Ok(Client::with_credentials(urls, timeout, credentials)?
+        .with_warning_handler(output::print_stderr))
 }
 
 /// Prints a response, as JSON or formatted by the callback. Returns the parsed response.
-pub fn show<T: DeserializeOwned>(
-    answer: &Answer,
-    format: Format,
-    told: impl FnOnce(&T) -> String,
+pub fn print_response<T: DeserializeOwned>(
+    response: &Response,
+    format: OutputFormat,
+    render: impl FnOnce(&T) -> String,
 ) -> Result<T, Error> {
-    let parsed = answer.json()?;
+    let parsed = response.json()?;
     match format {
-        Format::Json => output::line(answer.text().trim_end()),
-        Format::Table => output::line(&told(&parsed)),
+        OutputFormat::Json => output::print_line(response.text().trim_end()),
+        OutputFormat::Table => output::print_line(&render(&parsed)),
     };
     Ok(parsed)
 }
@@ -126,7 +127,7 @@ pub fn show<T: DeserializeOwned>(
 /// Parses the URL that a node has for other nodes. `http://` may be left out.
 pub fn parse_url(text: &str) -> Result<NodeUrl, String> {
     let full = if text.contains("://") { text.to_owned() } else { format!("http://{text}") };
-    full.parse().map_err(|error: bitacora_types::Invalid| error.to_string())
+    full.parse().map_err(|error: bitacora_types::ValidationError| error.to_string())
 }
 
 /// Parses a timeout within the limits of the server.

@@ -2,14 +2,14 @@
 //!
 //! The nodes make the diagnosis that `status` shows ([`super::doctor`]).
 
-use bitacora_client::answers::{Diagnosis, ListedMember};
+use bitacora_client::responses::{Diagnosis, ListedMember};
 use bitacora_client::{Method, Request};
 
 use super::doctor;
+use super::error::CliError;
 use super::exit::Exit;
-use super::failure::Failure;
 use super::options::ClientArgs;
-use super::output::{self, Format, or_dash};
+use super::output::{self, OutputFormat, or_dash};
 
 /// `bitacora probe`.
 #[derive(Debug, clap::Args)]
@@ -30,34 +30,36 @@ enum Probe {
 }
 
 /// Checks the health of the first node that responds. The exit code is the result.
-pub async fn probe(args: ProbeArgs) -> Result<Exit, Failure> {
+pub async fn probe(args: ProbeArgs) -> Result<Exit, CliError> {
     let path = match args.what {
         Probe::Live => "/livez",
         Probe::Ready => "/readyz",
     };
     let request = Request::new(Method::GET, path);
-    if let Some(exit) = args.client.printed_as_curl(&request)? {
+    if let Some(exit) = args.client.print_curl_if_requested(&request)? {
         return Ok(exit);
     }
-    let answer = args.client.client_of_one()?.probe(&request).await?;
-    let text = answer.text();
+    let response = args.client.single_node_client()?.send_to_any(&request).await?;
+    let text = response.text();
     match args.client.output {
-        Format::Table => output::say(text.trim_end()),
-        Format::Json => output::line(&serde_json::json!({"answer": text.trim_end()}).to_string()),
+        OutputFormat::Table => output::print_message(text.trim_end()),
+        OutputFormat::Json => {
+            output::print_line(&serde_json::json!({"answer": text.trim_end()}).to_string())
+        }
     };
     Ok(Exit::Ok)
 }
 
 /// Shows all nodes and the findings. The exit code is 0 if the cluster accepts writes, else 1.
-pub async fn status(args: ClientArgs) -> Result<Exit, Failure> {
+pub async fn status(args: ClientArgs) -> Result<Exit, CliError> {
     let exit = |diagnosis: &Diagnosis| if diagnosis.takes_writes { Exit::Ok } else { Exit::Error };
-    doctor::examine(&args, told, exit).await
+    doctor::run_diagnosis(&args, format_status, exit).await
 }
 
 /// `urls` are those of the queried nodes.
-fn told(diagnosis: &Diagnosis, urls: &[String]) -> String {
-    let mut lines = vec![table(diagnosis), String::new(), doctor::heading(diagnosis)];
-    lines.extend(diagnosis.findings.iter().map(doctor::finding));
+fn format_status(diagnosis: &Diagnosis, urls: &[String]) -> String {
+    let mut lines = vec![table(diagnosis), String::new(), doctor::format_heading(diagnosis)];
+    lines.extend(diagnosis.findings.iter().map(doctor::format_finding));
     if diagnosis.status != "ok" {
         let short = |url: &String| url.strip_prefix("http://").unwrap_or(url).to_owned();
         let urls = urls.iter().map(short).collect::<Vec<_>>().join(",");
@@ -70,15 +72,15 @@ fn table(diagnosis: &Diagnosis) -> String {
     let head =
         ["NODE", "URL", "ROLE", "TERM", "COMMIT", "APPLIED", "LAG", "LAST ACK", "UPTIME", "PID"];
     let rows: Vec<Vec<String>> = diagnosis.nodes.iter().map(|node| row(node, diagnosis)).collect();
-    output::table(&head, &rows)
+    output::format_table(&head, &rows)
 }
 
 fn row(node: &ListedMember, diagnosis: &Diagnosis) -> Vec<String> {
-    let said = node.report.as_ref().filter(|_| node.answers);
+    let report = node.report.as_ref().filter(|_| node.answers);
     // For a node that does not respond, the column ROLE shows the code of its finding.
     let finding = diagnosis.findings.iter().find(|one| one.node.as_ref() == Some(&node.name));
     let missing = finding.map_or("missing", |finding| &finding.code);
-    let role = match said.map_or(missing, |said| &said.role) {
+    let role = match report.map_or(missing, |report| &report.role) {
         // A leader that has lost its majority keeps its role, but leads nobody.
         "leader" if diagnosis.leader.as_ref() != Some(&node.name) => "no majority",
         role => role,
@@ -87,18 +89,18 @@ fn row(node: &ListedMember, diagnosis: &Diagnosis) -> Vec<String> {
         node.name.clone(),
         node.url.clone(),
         role.to_owned(),
-        or_dash(said.map(|said| said.term)),
-        or_dash(said.and_then(|said| said.commit_index)),
-        or_dash(said.and_then(|said| said.applied_index)),
+        or_dash(report.map(|report| report.term)),
+        or_dash(report.and_then(|report| report.commit_index)),
+        or_dash(report.and_then(|report| report.applied_index)),
         or_dash(node.lag_entries),
         or_dash(node.last_ack_ms.map(|ms| format!("{ms:.0} ms ago"))),
-        or_dash(said.and_then(|said| said.uptime_ms).map(age)),
-        or_dash(said.and_then(|said| said.pid)),
+        or_dash(report.and_then(|report| report.uptime_ms).map(format_uptime)),
+        or_dash(report.and_then(|report| report.pid)),
     ]
 }
 
 /// A duration in its largest unit.
-fn age(ms: u64) -> String {
+fn format_uptime(ms: u64) -> String {
     let seconds = ms / 1_000;
     match seconds {
         0 => format!("{ms}ms"),
@@ -114,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_are_shown_with_what_the_doctor_found_of_them() {
+    fn status_lists_nodes_and_findings() {
         let json = serde_json::json!({
             "status": "warning", "asked": "a", "leader": "a", "term": 3, "takes_writes": true,
             "findings": [
@@ -138,7 +140,7 @@ warning: a leads in term 3, according to a
   warning   b: it is gone
 `bitacora doctor --url a:5000,b:5000` says what to do next";
         let urls = ["http://a:5000", "http://b:5000"].map(str::to_owned);
-        assert_eq!(told(&serde_json::from_value(json).unwrap(), &urls), expected);
+        assert_eq!(format_status(&serde_json::from_value(json).unwrap(), &urls), expected);
     }
 
     #[test]
@@ -147,14 +149,17 @@ warning: a leads in term 3, according to a
             "status": "critical", "asked": "a", "leader": null, "term": 3,
             "nodes": [{"name": "a", "url": "u", "answers": true, "report": {"role": "leader"}}],
         });
-        let told = told(&serde_json::from_value(json).unwrap(), &[]);
-        assert!(told.contains("\na     u    no majority  "), "{told}");
-        assert!(told.contains("critical: no node leads in term 3, according to a"), "{told}");
+        let text = format_status(&serde_json::from_value(json).unwrap(), &[]);
+        assert!(text.contains("\na     u    no majority  "), "{text}");
+        assert!(text.contains("critical: no node leads in term 3, according to a"), "{text}");
     }
 
     #[test]
-    fn an_age_has_one_unit() {
-        assert_eq!([age(7), age(61_000), age(600_000)], ["7ms", "61s", "10m"]);
-        assert_eq!([age(7_200_000), age(200_000_000)], ["2h", "2d"]);
+    fn uptime_uses_one_unit() {
+        assert_eq!(
+            [format_uptime(7), format_uptime(61_000), format_uptime(600_000)],
+            ["7ms", "61s", "10m"]
+        );
+        assert_eq!([format_uptime(7_200_000), format_uptime(200_000_000)], ["2h", "2d"]);
     }
 }

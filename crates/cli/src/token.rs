@@ -1,14 +1,14 @@
 //! `bitacora token`: creates, lists and revokes client tokens.
 
-use bitacora_client::{Asked, Method, Request};
+use bitacora_client::{Method, Request, RequestKind};
 use bitacora_types::TokenName;
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 
+use super::error::CliError;
 use super::exit::Exit;
-use super::failure::Failure;
 use super::options::ClientArgs;
-use super::output::{self, Format, or_dash, shown};
+use super::output::{self, OutputFormat, escape_and_truncate, or_dash};
 
 /// The path of all tokens.
 const PATH: &str = "/v1/tokens";
@@ -17,11 +17,11 @@ const PATH: &str = "/v1/tokens";
 #[derive(Debug, clap::Args)]
 pub struct TokenArgs {
     #[command(subcommand)]
-    verb: Verb,
+    verb: TokenCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Verb {
+enum TokenCommand {
     /// Create a token and print it. It is shown only once
     ///
     /// Example: bitacora token create ci --read shared/ --write app/ --ttl 30d
@@ -78,7 +78,7 @@ struct RightsArgs {
 /// A token, as the nodes describe it.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Token {
+pub(super) struct TokenInfo {
     /// `None`: the nodes need no token.
     name: Option<String>,
     /// Texts; a prefix that is not text is an object.
@@ -94,73 +94,74 @@ pub(super) struct Token {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Tokens {
-    tokens: Vec<Token>,
+struct TokenList {
+    tokens: Vec<TokenInfo>,
 }
 
 /// Runs the chosen subcommand.
-pub async fn token(args: TokenArgs) -> Result<Exit, Failure> {
+pub async fn token(args: TokenArgs) -> Result<Exit, CliError> {
     match args.verb {
-        Verb::Create(args) => create(args).await?,
-        Verb::List(client) => {
+        TokenCommand::Create(args) => create(args).await?,
+        TokenCommand::List(client) => {
             let request = Request::new(Method::GET, PATH).timeout(client.timeout);
-            client.ask(&request, |list: &Tokens| table(&list.tokens)).await?;
+            client.send_and_print(&request, |list: &TokenList| table(&list.tokens)).await?;
         }
-        Verb::Revoke { name, client } => {
+        TokenCommand::Revoke { name, client } => {
             let request = Request::new(Method::DELETE, format!("{PATH}/{name}"));
-            let request = request.asks(Asked::Token).timeout(client.timeout);
-            client.ask(&request, |_: &Token| format!("{name} revoked")).await?;
+            let request = request.with_kind(RequestKind::Token).timeout(client.timeout);
+            client.send_and_print(&request, |_: &TokenInfo| format!("{name} revoked")).await?;
         }
-        Verb::Whoami(client) => {
-            client.ask(&own(), Token::told).await?;
+        TokenCommand::Whoami(client) => {
+            client.send_and_print(&whoami_request(), TokenInfo::describe).await?;
         }
     }
     Ok(Exit::Ok)
 }
 
 /// The request for a description of the client's token.
-pub(super) fn own() -> Request {
+pub(super) fn whoami_request() -> Request {
     Request::new(Method::GET, "/v1/token")
 }
 
-async fn create(args: CreateArgs) -> Result<(), Failure> {
+async fn create(args: CreateArgs) -> Result<(), CliError> {
     let RightsArgs { read, write, metrics, admin } = args.rights;
     let body = json!({
         "name": args.name.as_str(), "read": read, "write": write, "metrics": metrics,
-        "admin": admin, "ttl": args.ttl.map(in_hours),
+        "admin": admin, "ttl": args.ttl.map(days_to_hours),
     });
     let request = Request::new(Method::POST, PATH)
-        .asks(Asked::Token)
+        .with_kind(RequestKind::Token)
         .header("Content-Type", Some("application/json"))
         .timeout(args.client.timeout)
         .body(body.to_string());
-    let created = args.client.ask(&request, |created: &Token| created.text.clone()).await?;
-    if let Some(created) = created.filter(|_| args.client.output == Format::Table) {
-        output::note(&format!(
+    let created =
+        args.client.send_and_print(&request, |created: &TokenInfo| created.text.clone()).await?;
+    if let Some(created) = created.filter(|_| args.client.output == OutputFormat::Table) {
+        output::print_stderr(&format!(
             "{}. The token is not shown again. Give it to a program as BITACORA_TOKEN, or to a \
              person for `bitacora login`",
-            created.told()
+            created.describe()
         ));
     }
     Ok(())
 }
 
 /// Converts days to hours, because the API has no unit for days.
-fn in_hours(ttl: String) -> String {
+fn days_to_hours(ttl: String) -> String {
     let days = ttl.strip_suffix('d').and_then(|days| days.parse::<u32>().ok());
     days.map_or(ttl, |days| format!("{}h", u64::from(days) * 24))
 }
 
-impl Token {
+impl TokenInfo {
     /// The name, and what the token allows.
-    pub(super) fn told(&self) -> String {
+    pub(super) fn describe(&self) -> String {
         let Some(name) = &self.name else {
             return "these nodes need no token: everybody may do everything".to_owned();
         };
         let mut rights = Vec::new();
         for (verb, prefixes) in [("read", &self.read), ("change", &self.write)] {
             if !prefixes.is_empty() {
-                rights.push(format!("{verb} {}", keys(prefixes)));
+                rights.push(format!("{verb} {}", format_prefixes(prefixes)));
             }
         }
         if self.metrics {
@@ -169,37 +170,39 @@ impl Token {
         if self.admin {
             rights = vec!["do everything".to_owned()];
         }
-        let deadline = self.expires_ms.map(|ms| format!(" until {}", output::utc(ms)));
+        let deadline = self.expires_ms.map(|ms| format!(" until {}", output::format_utc(ms)));
         format!("{name} may {}{}", rights.join(", "), deadline.unwrap_or_default())
     }
 
     fn row(&self) -> Vec<String> {
-        let also = [("metrics", self.metrics), ("admin", self.admin)];
-        let also: Vec<_> = also.iter().filter(|(_, is_on)| *is_on).map(|(name, _)| *name).collect();
-        let list =
-            |prefixes: &[Json]| or_dash(Some(keys(prefixes)).filter(|keys| !keys.is_empty()));
+        let flags = [("metrics", self.metrics), ("admin", self.admin)];
+        let flags: Vec<_> =
+            flags.iter().filter(|(_, is_on)| *is_on).map(|(name, _)| *name).collect();
+        let list = |prefixes: &[Json]| {
+            or_dash(Some(format_prefixes(prefixes)).filter(|text| !text.is_empty()))
+        };
         vec![
             or_dash(self.name.as_ref()),
             list(&self.read),
             list(&self.write),
-            or_dash(Some(also.join(", ")).filter(|also| !also.is_empty())),
-            or_dash(self.expires_ms.map(output::utc)),
+            or_dash(Some(flags.join(", ")).filter(|flags| !flags.is_empty())),
+            or_dash(self.expires_ms.map(output::format_utc)),
         ]
     }
 }
 
 /// Prefixes with a star for the rest of the key.
-fn keys(prefixes: &[Json]) -> String {
+fn format_prefixes(prefixes: &[Json]) -> String {
     let text = |prefix: &Json| {
         let text = prefix.as_str().map_or_else(|| prefix.to_string(), str::to_owned);
-        format!("{}*", shown(&text, 60))
+        format!("{}*", escape_and_truncate(&text, 60))
     };
     prefixes.iter().map(text).collect::<Vec<_>>().join(", ")
 }
 
-fn table(tokens: &[Token]) -> String {
-    let rows: Vec<_> = tokens.iter().map(Token::row).collect();
-    output::table(&["NAME", "READ", "WRITE", "ALSO", "EXPIRES"], &rows)
+fn table(tokens: &[TokenInfo]) -> String {
+    let rows: Vec<_> = tokens.iter().map(TokenInfo::row).collect();
+    output::format_table(&["NAME", "READ", "WRITE", "ALSO", "EXPIRES"], &rows)
 }
 
 #[cfg(test)]
@@ -207,20 +210,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_told_with_what_it_allows() {
-        let of = |json: Json| serde_json::from_value::<Token>(json).unwrap();
+    fn token_description_lists_rights() {
+        let of = |json: Json| serde_json::from_value::<TokenInfo>(json).unwrap();
         let ci = of(json!({
             "name": "ci", "read": ["", {"base64": "/w=="}], "write": ["app/"], "metrics": true,
             "admin": false, "expires_ms": 0, "created_index": 7,
         }));
         assert_eq!(
-            ci.told(),
+            ci.describe(),
             "ci may read *, {\"base64\":\"/w==\"}*, change app/*, read metrics until \
              1970-01-01 00:00:00Z"
         );
         let admin = of(json!({"name": "admin", "admin": true}));
-        assert_eq!(admin.told(), "admin may do everything");
-        assert!(of(json!({"name": null, "admin": true})).told().contains("need no token"));
+        assert_eq!(admin.describe(), "admin may do everything");
+        assert!(of(json!({"name": null, "admin": true})).describe().contains("need no token"));
         assert_eq!(
             table(&[admin]),
             "NAME   READ  WRITE  ALSO   EXPIRES\nadmin  -     -      admin  -"
@@ -228,7 +231,10 @@ mod tests {
     }
 
     #[test]
-    fn a_token_may_last_for_days() {
-        assert_eq!(["90d", "12h", "d"].map(|ttl| in_hours(ttl.to_owned())), ["2160h", "12h", "d"]);
+    fn ttl_accepts_days() {
+        assert_eq!(
+            ["90d", "12h", "d"].map(|ttl| days_to_hours(ttl.to_owned())),
+            ["2160h", "12h", "d"]
+        );
     }
 }

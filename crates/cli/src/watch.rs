@@ -1,15 +1,15 @@
 //! `bitacora watch` prints new changes of keys, `bitacora history` the old changes of one key.
 
-use bitacora_client::answers::{Changed, Changes, History, Item};
-use bitacora_client::tools::{Line, key_path};
+use bitacora_client::responses::{History, Item, KeyChange, WatchEvent};
+use bitacora_client::tools::{StreamEvent, key_path};
 use bitacora_client::{Error, Method, Request};
 use bitacora_types::Key;
 
+use super::error::CliError;
 use super::exit::Exit;
-use super::failure::Failure;
-use super::kv::{key_text, value_text};
+use super::kv::{format_key, format_value};
 use super::options::ClientArgs;
-use super::output::{self, Format};
+use super::output::{self, OutputFormat};
 
 /// `bitacora watch`.
 #[derive(Debug, clap::Args)]
@@ -45,55 +45,55 @@ pub struct HistoryArgs {
 }
 
 /// Prints changes as they are applied.
-pub async fn watch(args: WatchArgs) -> Result<Exit, Failure> {
-    args.client.follow(args.request(), args.from, |line| args.show(line)).await
+pub async fn watch(args: WatchArgs) -> Result<Exit, CliError> {
+    args.client.follow_stream(args.request(), args.from, |line| args.print_event(line)).await
 }
 
 impl WatchArgs {
     fn request(&self) -> Request {
         Request::new(Method::GET, "/v1/watch")
             .query("prefix", self.prefix.as_ref())
-            .query("key", self.key.as_ref().map(Key::text))
+            .query("key", self.key.as_ref().map(Key::to_string_lossy))
             .query("state", self.state.then_some(true))
             .query("prev", self.prev.then_some(true))
     }
 
-    fn show(&self, Line { url, text }: Line) -> Result<bool, Error> {
-        let line: Changes = serde_json::from_slice(&text)
-            .map_err(|error| Error::BadAnswer { url, why: error.to_string() })?;
+    fn print_event(&self, StreamEvent { url, text }: StreamEvent) -> Result<bool, Error> {
+        let line: WatchEvent = serde_json::from_slice(&text)
+            .map_err(|error| Error::InvalidResponse { url, reason: error.to_string() })?;
         if line.state.is_empty() && line.changes.is_empty() {
             return Ok(true);
         }
-        if self.client.output == Format::Json {
-            return Ok(output::raw(&[&*text, b"\n"].concat()));
+        if self.client.output == OutputFormat::Json {
+            return Ok(output::print_bytes(&[&*text, b"\n"].concat()));
         }
         let state = line
             .state
             .iter()
-            .map(|item| item_text(item.modify_index.unwrap_or_default(), None, item, "is"));
+            .map(|item| format_item(item.modify_index.unwrap_or_default(), None, item, "is"));
         let changes = line
             .changes
             .iter()
-            .map(|change| change_text(line.index.unwrap_or_default(), line.time_ms, change));
-        Ok(state.chain(changes).all(|line| output::line(&line)))
+            .map(|change| format_change(line.index.unwrap_or_default(), line.time_ms, change));
+        Ok(state.chain(changes).all(|line| output::print_line(&line)))
     }
 }
 
 /// Prints the changes of a key, the newest first.
-pub async fn history(args: HistoryArgs) -> Result<Exit, Failure> {
+pub async fn history(args: HistoryArgs) -> Result<Exit, CliError> {
     let Some(path) = key_path(args.key.as_bytes()) else {
         let why = "HTTP has no path for the keys . and .., so their history cannot be read";
-        return Err(Failure::Failed(why.to_owned()));
+        return Err(CliError::Other(why.to_owned()));
     };
     let request = Request::new(Method::GET, path.replacen("/v1/kv/", "/v1/history/", 1))
         .query("limit", Some(args.limit))
         .timeout(args.client.timeout);
-    args.client.ask(&request, history_text).await?;
+    args.client.send_and_print(&request, format_history).await?;
     Ok(Exit::Ok)
 }
 
-fn history_text(history: &History) -> String {
-    let line = |change: &Changed| change_text(change.index, Some(change.time_ms), change);
+fn format_history(history: &History) -> String {
+    let line = |change: &KeyChange| format_change(change.index, Some(change.time_ms), change);
     let mut lines: Vec<_> = history.changes.iter().map(line).collect();
     if lines.is_empty() {
         lines.push(format!(
@@ -104,17 +104,21 @@ fn history_text(history: &History) -> String {
     lines.join("\n")
 }
 
-fn change_text(index: u64, time_ms: Option<u64>, change: &Changed) -> String {
-    let before = change.prev.as_ref().map(|prev| format!("; it was {}", value_of(prev)));
-    item_text(index, time_ms, &change.item, &change.op) + &before.unwrap_or_default()
+fn format_change(index: u64, time_ms: Option<u64>, change: &KeyChange) -> String {
+    let before = change.prev.as_ref().map(|prev| format!("; it was {}", format_item_value(prev)));
+    format_item(index, time_ms, &change.item, &change.op) + &before.unwrap_or_default()
 }
 
-fn item_text(index: u64, time_ms: Option<u64>, item: &Item, op: &str) -> String {
-    let (key, time) = (key_text(item, 60), output::or_dash(time_ms.map(output::utc)));
-    let what = if op == "delete" { "deleted".to_owned() } else { format!("= {}", value_of(item)) };
+fn format_item(index: u64, time_ms: Option<u64>, item: &Item, op: &str) -> String {
+    let (key, time) = (format_key(item, 60), output::or_dash(time_ms.map(output::format_utc)));
+    let what = if op == "delete" {
+        "deleted".to_owned()
+    } else {
+        format!("= {}", format_item_value(item))
+    };
     format!("{index:>8}  {time:<20}  {key} {what}")
 }
 
-fn value_of(item: &Item) -> String {
-    value_text(item.value.as_deref(), item.value_base64.as_deref(), 60)
+fn format_item_value(item: &Item) -> String {
+    format_value(item.value.as_deref(), item.value_base64.as_deref(), 60)
 }

@@ -6,8 +6,9 @@
 //! # Choices
 //! - `HEARTBEAT_INTERVAL` is the time between the leader's heartbeats, and `HEARTBEAT_TIMEOUT` the
 //!   time without one after which the leader counts as gone, both in seconds. If the timeout is
-//!   shorter than three intervals, it is raised to three: the legacy program accepted any values, and one
-//!   lost heartbeat must not cause an election. The longest election timeout is twice the timeout.
+//!   shorter than three intervals, it is raised to three: the legacy program accepted any values,
+//!   and one lost heartbeat must not cause an election. The longest election timeout is twice the
+//!   timeout.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU16;
@@ -35,31 +36,31 @@ pub const VARIABLES: [(&str, &str); 9] = [
 const SECONDS_MAX: f64 = 600.0;
 
 /// Adds the values of the legacy variables, if they are used.
-pub(super) fn gather(environment: &BTreeMap<String, String>, found: &mut RawSettings) {
-    let seed = LegacyEnv { environment };
-    match seed.get("ARCHIVO_LOG") {
-        Some("") => found.refuse("environment ARCHIVO_LOG", "expected a file name, found nothing"),
-        file => found.journal = file.map(Into::into),
+pub(super) fn collect_settings(environment: &BTreeMap<String, String>, raw: &mut RawSettings) {
+    let legacy = LegacyEnv { environment };
+    match legacy.get("ARCHIVO_LOG") {
+        Some("") => raw.add_error("environment ARCHIVO_LOG", "expected a file name, found nothing"),
+        file => raw.journal = file.map(Into::into),
     }
-    if ["NODE_ID", "PUERTO", "ES_LIDER"].iter().all(|name| seed.get(name).is_none()) {
+    if ["NODE_ID", "PUERTO", "ES_LIDER"].iter().all(|name| legacy.get(name).is_none()) {
         return;
     }
-    let port = seed.port(found);
-    if seed.get("PUERTO").is_some() {
-        found.set("listen", "environment PUERTO", format!("127.0.0.1:{port}"));
+    let port = legacy.port(raw);
+    if legacy.get("PUERTO").is_some() {
+        raw.set("listen", "environment PUERTO", format!("127.0.0.1:{port}"));
     }
-    let name = seed.get("NODE_ID").map_or_else(|| format!("node_{port}"), str::to_owned);
-    found.set("node_id", "environment NODE_ID", &name);
-    if !found.settings.contains_key("data_dir") {
-        found.set("data_dir", "environment NODE_ID", format!("{DEFAULT_DATA_DIR}/{name}"));
+    let name = legacy.get("NODE_ID").map_or_else(|| format!("node_{port}"), str::to_owned);
+    raw.set("node_id", "environment NODE_ID", &name);
+    if !raw.settings.contains_key("data_dir") {
+        raw.set("data_dir", "environment NODE_ID", format!("{DEFAULT_DATA_DIR}/{name}"));
     }
-    seed.founding(found);
-    if found.seed_leads.is_some() {
+    legacy.parse_bootstrap(raw);
+    if raw.legacy_is_leader.is_some() {
         // People read these lines, also through a pipe.
-        found.set("log_format", "environment ES_LIDER", "text");
+        raw.set("log_format", "environment ES_LIDER", "text");
     }
-    seed.confirmations(found);
-    seed.heartbeats(found);
+    legacy.confirmations(raw);
+    legacy.heartbeats(raw);
 }
 
 struct LegacyEnv<'a> {
@@ -71,97 +72,100 @@ impl<'a> LegacyEnv<'a> {
         self.environment.get(name).map(|value| value.trim())
     }
 
-    fn port(&self, found: &mut RawSettings) -> u16 {
+    fn port(&self, raw: &mut RawSettings) -> u16 {
         let default = DEFAULT_LISTEN.port();
         let Some(text) = self.get("PUERTO") else {
             return default;
         };
         let port = text.parse::<NonZeroU16>();
         let port = port.map_err(|_| format!("expected a port from 1 to 65535, found {text:?}"));
-        let Some(port) = found.accept("environment PUERTO", port) else { return default };
+        let Some(port) = raw.ok_or_add_error("environment PUERTO", port) else { return default };
         // Container images set this variable. It overrides `PUERTO`, so peers would use the wrong
         // port.
         let listen = self.get("BITACORA_LISTEN").filter(|it| !it.ends_with(&format!(":{port}")));
         if let Some(listen) = listen {
             let problem =
                 format!("expected the port of BITACORA_LISTEN, which is {listen}; found {port}");
-            found.refuse("environment PUERTO", problem);
+            raw.add_error("environment PUERTO", problem);
         }
         port.get()
     }
 
-    fn founding(&self, found: &mut RawSettings) {
-        let followers = self.followers(found);
+    fn parse_bootstrap(&self, raw: &mut RawSettings) {
+        let followers = self.followers(raw);
         let leader = self.get("URL_LIDER").filter(|text| !text.is_empty());
-        let leads = match self.get("ES_LIDER") {
+        let is_leader = match self.get("ES_LIDER") {
             Some("1" | "true" | "True") => true,
             Some("0" | "false" | "False") => false,
             None if leader.is_some() => false,
             // Only a name or a port is set. Then `peers` lists the other nodes.
             None => return,
             Some(other) => {
-                found.refuse("environment ES_LIDER", format!("expected 1 or 0, found {other:?}"));
+                raw.add_error("environment ES_LIDER", format!("expected 1 or 0, found {other:?}"));
                 return;
             }
         };
-        found.seed_leads = self.get("ES_LIDER").map(|_| leads);
-        found.seed_founding = match (leads, leader) {
-            (true, _) if followers.is_empty() => Some(Bootstrap::Alone),
-            (true, _) => Some(Bootstrap::Leader(followers)),
+        raw.legacy_is_leader = self.get("ES_LIDER").map(|_| is_leader);
+        raw.legacy_bootstrap = match (is_leader, leader) {
+            (true, _) if followers.is_empty() => Some(Bootstrap::SingleNode),
+            (true, _) => Some(Bootstrap::LegacyLeader(followers)),
             (false, None) => {
                 let problem = "expected the leader's URL, because ES_LIDER is 0; found none";
-                found.refuse("environment URL_LIDER", problem);
+                raw.add_error("environment URL_LIDER", problem);
                 None
             }
-            (false, Some(text)) => {
-                found.accept("environment URL_LIDER", text.parse()).map(Bootstrap::Follower)
-            }
+            (false, Some(text)) => raw
+                .ok_or_add_error("environment URL_LIDER", text.parse())
+                .map(Bootstrap::LegacyFollower),
         };
     }
 
-    fn followers(&self, found: &mut RawSettings) -> Vec<NodeUrl> {
-        let place = "environment SEGUIDORES";
+    fn followers(&self, raw: &mut RawSettings) -> Vec<NodeUrl> {
+        let origin = "environment SEGUIDORES";
         let Some(text) = self.get("SEGUIDORES").filter(|text| !text.is_empty()) else {
             return Vec::new();
         };
         let Ok(list) = serde_json::from_str::<Vec<String>>(text) else {
             let expected = "expected a JSON list like [\"http://localhost:5001\"]";
-            found.refuse(place, format!("{expected}, found {text:?}"));
+            raw.add_error(origin, format!("{expected}, found {text:?}"));
             return Vec::new();
         };
         let mut urls = Vec::new();
         for text in list {
             match text.parse::<NodeUrl>() {
                 Ok(url) if urls.contains(&url) => {
-                    found.refuse(place, format!("expected every URL once, found {url} twice"));
+                    raw.add_error(origin, format!("expected every URL once, found {url} twice"));
                 }
                 Ok(url) => urls.push(url),
-                Err(invalid) => found.refuse(place, invalid),
+                Err(invalid) => raw.add_error(origin, invalid),
             }
         }
         urls
     }
 
-    fn confirmations(&self, found: &mut RawSettings) {
-        let place = "environment MIN_CONFIRMACIONES_REQUERIDAS";
+    fn confirmations(&self, raw: &mut RawSettings) {
+        let origin = "environment MIN_CONFIRMACIONES_REQUERIDAS";
         let Some(text) = self.get("MIN_CONFIRMACIONES_REQUERIDAS") else {
             return;
         };
         let needed = text.parse::<u32>();
         let needed = needed.map_err(|_| format!("expected a number of followers, found {text:?}"));
-        let needed = found.accept(place, needed);
-        found.seed_confirmations = needed;
-        if let (Some(needed), Some(Bootstrap::Leader(urls))) = (needed, &found.seed_founding)
+        let needed = raw.ok_or_add_error(origin, needed);
+        raw.legacy_min_acks = needed;
+        if let (Some(needed), Some(Bootstrap::LegacyLeader(urls))) = (needed, &raw.legacy_bootstrap)
             && usize::try_from(needed).is_ok_and(|needed| needed > urls.len())
         {
             let most = urls.len();
-            found.refuse(place, format!("expected at most the {most} SEGUIDORES, found {needed}"));
+            raw.add_error(
+                origin,
+                format!("expected at most the {most} SEGUIDORES, found {needed}"),
+            );
         }
     }
 
-    fn heartbeats(&self, found: &mut RawSettings) {
-        let interval = self.seconds("HEARTBEAT_INTERVAL", found);
-        let timeout = self.seconds("HEARTBEAT_TIMEOUT", found);
+    fn heartbeats(&self, raw: &mut RawSettings) {
+        let interval = self.seconds("HEARTBEAT_INTERVAL", raw);
+        let timeout = self.seconds("HEARTBEAT_TIMEOUT", raw);
         let (interval, timeout) = match (interval, timeout) {
             (None, None) => return,
             (Some(interval), None) => (interval, interval.saturating_mul(3)),
@@ -174,16 +178,17 @@ impl<'a> LegacyEnv<'a> {
         };
         let longest = timeout.saturating_mul(2);
         let ms = |duration: Duration| duration.as_millis().to_string();
-        found.set("heartbeat_interval_ms", "environment HEARTBEAT_INTERVAL", ms(interval));
-        found.set("election_timeout_min_ms", "environment HEARTBEAT_TIMEOUT", ms(timeout));
-        found.set("election_timeout_max_ms", "environment HEARTBEAT_TIMEOUT", ms(longest));
+        raw.set("heartbeat_interval_ms", "environment HEARTBEAT_INTERVAL", ms(interval));
+        raw.set("election_timeout_min_ms", "environment HEARTBEAT_TIMEOUT", ms(timeout));
+        raw.set("election_timeout_max_ms", "environment HEARTBEAT_TIMEOUT", ms(longest));
     }
 
-    fn seconds(&self, name: &str, found: &mut RawSettings) -> Option<Duration> {
+    fn seconds(&self, name: &str, raw: &mut RawSettings) -> Option<Duration> {
         let text = self.get(name)?;
         let seconds = text.parse::<f64>().ok().filter(|s| (0.001..=SECONDS_MAX).contains(s));
         let expected = || format!("expected seconds from 0.001 to {SECONDS_MAX}, found {text:?}");
-        let seconds = found.accept(format!("environment {name}"), seconds.ok_or_else(expected));
+        let seconds =
+            raw.ok_or_add_error(format!("environment {name}"), seconds.ok_or_else(expected));
         seconds.map(Duration::from_secs_f64)
     }
 }

@@ -6,10 +6,10 @@
 //! [`validate`] reports all errors together. The names, limits and help texts are in one table
 //! ([`options`]).
 
+pub mod docgen;
 pub mod legacy_env;
 pub mod load;
 pub mod options;
-pub mod pages;
 pub mod validate;
 
 use std::collections::BTreeMap;
@@ -38,7 +38,7 @@ pub struct Config {
     /// The legacy `MIN_CONFIRMACIONES_REQUERIDAS`: the number of followers that must have a write
     /// of `/escribir` on disk before it is acknowledged, not counting the leader. Never less than a
     /// majority requires.
-    pub seed_confirmations: Option<u32>,
+    pub legacy_min_acks: Option<u32>,
     /// `ES_LIDER=1`: this node requests leadership when it returns.
     pub is_preferred_leader: bool,
     /// `ARCHIVO_LOG`: a text file with one line for each write.
@@ -63,7 +63,7 @@ impl Config {
             limits: LimitsConfig::default(),
             backups: BackupConfig::default(),
             telemetry: TelemetryConfig::default(),
-            seed_confirmations: None,
+            legacy_min_acks: None,
             is_preferred_leader: false,
             journal: None,
             security: SecurityConfig::default(),
@@ -74,11 +74,11 @@ impl Config {
     }
 
     /// The options of which only the leader's value applies, with their values.
-    pub fn of_leader(&self) -> BTreeMap<String, String> {
+    pub fn leader_options(&self) -> BTreeMap<String, String> {
         let BackupConfig { dir, interval, kept } = &self.backups;
         // Each node may reach the same directory at another path.
         let dir = if dir.is_some() { "set" } else { "not set" }.to_owned();
-        let confirmations = self.seed_confirmations.unwrap_or_default();
+        let confirmations = self.legacy_min_acks.unwrap_or_default();
         let all = [
             ("backup_dir", dir),
             ("backup_interval_ms", interval.as_millis().to_string()),
@@ -106,7 +106,7 @@ pub struct NodeConfig {
     /// `data_dir`: the directory for all data of this node.
     pub data_dir: PathBuf,
     /// `peers`, `join`: how a node with an empty disk bootstraps or joins a cluster.
-    pub founding: Bootstrap,
+    pub bootstrap: Bootstrap,
     /// `join_as`: its role in a cluster that it joins.
     pub join_as: JoinAs,
 }
@@ -134,19 +134,19 @@ pub enum JoinAs {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Bootstrap {
     /// `peers` is empty: this node is a cluster of one.
-    Alone,
+    SingleNode,
     /// `peers`: the initial members by name, including this node. The same on every node.
     Static {
         /// All initial members.
         members: Vec<Peer>,
         /// `join`: more nodes to query for an existing cluster before bootstrapping a new one.
-        ask: Vec<NodeUrl>,
+        join_urls: Vec<NodeUrl>,
     },
-    /// The legacy leader (`ES_LIDER=1`): bootstraps a cluster with the nodes at these URLs, whatever
-    /// their names are.
-    Leader(Vec<NodeUrl>),
+    /// The legacy leader (`ES_LIDER=1`): bootstraps a cluster with the nodes at these URLs,
+    /// whatever their names are.
+    LegacyLeader(Vec<NodeUrl>),
     /// The legacy follower (`URL_LIDER`): waits until the node at this URL bootstraps the cluster.
-    Follower(NodeUrl),
+    LegacyFollower(NodeUrl),
     /// `join`: joins the cluster of the nodes at these URLs. If the list is empty, waits for an
     /// invitation.
     Join(Vec<NodeUrl>),
@@ -169,7 +169,7 @@ pub struct TimingConfig {
     pub election_timeout_min: Duration,
     pub election_timeout_max: Duration,
     /// `slow_disk_handover_ms`. Zero: never.
-    pub slow_disk: Duration,
+    pub slow_disk_threshold: Duration,
 }
 
 /// The write-ahead log and its snapshots.
@@ -239,28 +239,28 @@ pub struct SecurityConfig {
     /// `cluster_secret_file`. `None`: the node speaks only plain HTTP.
     pub secret_file: Option<PathBuf>,
     /// `insecure`: whether clients need no token, and nodes no secret.
-    pub insecure: Insecure,
+    pub insecure: InsecureMode,
     /// `tls_cert` and `tls_key`: the certificate that clients see. `None`: the node issues its own.
-    pub own_certificate: Option<(PathBuf, PathBuf)>,
+    pub custom_certificate: Option<(PathBuf, PathBuf)>,
 }
 
 /// Which callers may use plain HTTP without authentication.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Insecure {
+pub enum InsecureMode {
     /// Nobody. On a loopback address without a cluster secret: everybody on this machine.
     #[default]
-    Nobody,
+    Off,
     /// Clients. Nodes must prove that they know the cluster secret.
     Clients,
     /// Clients and nodes.
     All,
 }
 
-impl Insecure {
+impl InsecureMode {
     /// The value of the option.
     pub const fn as_str(self) -> &'static str {
         match self {
-            Self::Nobody => "",
+            Self::Off => "",
             Self::Clients => "clients",
             Self::All => "all",
         }
@@ -284,7 +284,7 @@ impl Default for TimingConfig {
             heartbeat_interval: Duration::from_millis(100),
             election_timeout_min: Duration::from_millis(500),
             election_timeout_max: Duration::from_secs(1),
-            slow_disk: Duration::from_millis(250),
+            slow_disk_threshold: Duration::from_millis(250),
         }
     }
 }

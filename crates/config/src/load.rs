@@ -12,16 +12,16 @@ use std::path::{Path, PathBuf};
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 use toml::de::{DeTable, DeValue};
 
-use super::options::{Kind, OPTIONS, OptionRow};
+use super::options::{OPTIONS, OptionKind, OptionSpec};
 use super::validate::{self, ConfigError, RawSettings};
 use super::{Config, legacy_env};
 
-const PREFIX: &str = "BITACORA_";
+const ENV_PREFIX: &str = "BITACORA_";
 const CONFIG: &str = "config";
 const CONFIG_VARIABLE: &str = "BITACORA_CONFIG";
 /// Variables with this prefix that are not options of a node: the path of the file, and what the
 /// command line uses. Containers often set them for the server and its health check.
-const OTHER_VARIABLES: &[&str] =
+const NON_OPTION_VARIABLES: &[&str] =
     &[CONFIG_VARIABLE, "BITACORA_URL", "BITACORA_TOKEN", "BITACORA_TOKEN_FILE", "BITACORA_CA_FILE"];
 
 type Variables = BTreeMap<String, String>;
@@ -48,12 +48,13 @@ impl Args for ServeArgs {
     }
 }
 
-fn flag(row: &'static OptionRow) -> Arg {
+fn flag(row: &'static OptionSpec) -> Arg {
     let default = row.default.trim_matches('"');
-    let shown = if default.is_empty() { String::new() } else { format!(" [default: {default}]") };
-    let help = format!("{}{shown} [env: {}]", row.doc, row.variable());
-    let arg = Arg::new(row.name).long(row.flag()).value_name(row.shape).help(help);
-    if let Kind::Switch(_) = row.kind {
+    let default_hint =
+        if default.is_empty() { String::new() } else { format!(" [default: {default}]") };
+    let help = format!("{}{default_hint} [env: {}]", row.help, row.env_var());
+    let arg = Arg::new(row.name).long(row.flag()).value_name(row.value_name).help(help);
+    if let OptionKind::Switch(_) = row.kind {
         return arg.num_args(0..=1).require_equals(true).default_missing_value("true");
     }
     arg
@@ -95,16 +96,16 @@ pub fn load(
     environment: impl IntoIterator<Item = (String, String)>,
 ) -> Result<Config, ConfigError> {
     let environment: Variables = environment.into_iter().collect();
-    let mut found = RawSettings::default();
+    let mut raw = RawSettings::default();
     let named = environment.get(CONFIG_VARIABLE).map(PathBuf::from);
     if let Some(path) = args.config.clone().or(named) {
         let text = std::fs::read_to_string(&path)
             .map_err(|error| format!("expected a readable TOML file, found: {error}"));
-        if let Some(text) = found.accept(format!("file {}", path.display()), text) {
-            gather_file(&path, &text, &mut found);
+        if let Some(text) = raw.ok_or_add_error(format!("file {}", path.display()), text) {
+            collect_file(&path, &text, &mut raw);
         }
     }
-    build(found, &environment, args)
+    build(raw, &environment, args)
 }
 
 /// Builds the configuration of a node from the text of a configuration file and the environment.
@@ -115,82 +116,83 @@ pub fn from_text(
     text: &str,
     environment: impl IntoIterator<Item = (String, String)>,
 ) -> Result<Config, ConfigError> {
-    let mut found = RawSettings::default();
-    gather_file(Path::new("bitacora.toml"), text, &mut found);
-    build(found, &environment.into_iter().collect(), &ServeArgs::default())
+    let mut raw = RawSettings::default();
+    collect_file(Path::new("bitacora.toml"), text, &mut raw);
+    build(raw, &environment.into_iter().collect(), &ServeArgs::default())
 }
 
 /// Applies the environment and the flags on top of the file.
 fn build(
-    mut found: RawSettings,
+    mut raw: RawSettings,
     environment: &Variables,
     args: &ServeArgs,
 ) -> Result<Config, ConfigError> {
-    legacy_env::gather(environment, &mut found);
-    gather_environment(environment, &mut found);
+    legacy_env::collect_settings(environment, &mut raw);
+    collect_environment(environment, &mut raw);
     for row in OPTIONS {
         if let Some(value) = args.values.get(row.name) {
-            found.set(row.name, &format!("flag --{}", row.flag()), value);
+            raw.set(row.name, &format!("flag --{}", row.flag()), value);
         }
     }
-    validate::build(found)
+    validate::build(raw)
 }
 
-fn gather_file(path: &Path, text: &str, found: &mut RawSettings) {
+fn collect_file(path: &Path, text: &str, raw: &mut RawSettings) {
     let file = path.display();
-    let line_of =
+    let line_number =
         |offset: usize| text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1;
     let table = match DeTable::parse(text) {
         Ok(table) => table.into_inner(),
         Err(error) => {
-            let line = line_of(error.span().map_or(0, |span| span.start));
-            found.refuse(format!("file {file} line {line}"), error.message());
+            let line = line_number(error.span().map_or(0, |span| span.start));
+            raw.add_error(format!("file {file} line {line}"), error.message());
             return;
         }
     };
     for (key, value) in table {
         let name: &str = key.as_ref();
-        let place = format!("file {file} line {}, {name}", line_of(key.span().start));
+        let origin = format!("file {file} line {}, {name}", line_number(key.span().start));
         match OPTIONS.iter().find(|row| row.name == name) {
             None if name == CONFIG => {
                 let instead = format!("use --config or {CONFIG_VARIABLE}");
-                found.refuse(place, format!("not allowed in a configuration file; {instead}"));
+                raw.add_error(origin, format!("not allowed in a configuration file; {instead}"));
             }
-            None => found.refuse(place, unknown(name, |row| row.name.to_owned())),
+            None => raw.add_error(origin, unknown_option_message(name, |row| row.name.to_owned())),
             Some(row) => match file_value(row, value.as_ref()) {
-                Ok(text) => found.set(row.name, &place, text),
-                Err(problem) => found.refuse(place, problem),
+                Ok(text) => raw.set(row.name, &origin, text),
+                Err(problem) => raw.add_error(origin, problem),
             },
         }
     }
 }
 
 /// Converts the value to text. Numbers and switches must be unquoted, strings quoted.
-fn file_value(row: &OptionRow, value: &DeValue<'_>) -> Result<String, String> {
+fn file_value(row: &OptionSpec, value: &DeValue<'_>) -> Result<String, String> {
     let expected = match (&row.kind, value) {
-        (Kind::Text(_), DeValue::String(text)) => return Ok(text.to_string()),
-        (Kind::Switch(_), DeValue::Boolean(on)) => return Ok(on.to_string()),
-        (Kind::Number(..), DeValue::Integer(number)) => {
+        (OptionKind::Text(_), DeValue::String(text)) => return Ok(text.to_string()),
+        (OptionKind::Switch(_), DeValue::Boolean(on)) => return Ok(on.to_string()),
+        (OptionKind::Number(..), DeValue::Integer(number)) => {
             let parsed = i128::from_str_radix(number.as_str(), number.radix());
             return Ok(parsed.map_or_else(|_| number.as_str().to_owned(), |it| it.to_string()));
         }
-        (Kind::Text(_), _) => format!("a quoted string ({})", row.shape),
-        (Kind::Switch(_), _) => format!("{} without quotes", row.shape),
-        (Kind::Number(..), _) => format!("a whole number of {}", row.shape),
+        (OptionKind::Text(_), _) => format!("a quoted string ({})", row.value_name),
+        (OptionKind::Switch(_), _) => format!("{} without quotes", row.value_name),
+        (OptionKind::Number(..), _) => format!("a whole number of {}", row.value_name),
     };
     Err(format!("expected {expected}, found {}", value.type_str()))
 }
 
-fn gather_environment(environment: &Variables, found: &mut RawSettings) {
+fn collect_environment(environment: &Variables, raw: &mut RawSettings) {
     for (variable, value) in environment {
-        let other = OTHER_VARIABLES.contains(&variable.as_str()) || of_a_service(variable, value);
-        if !variable.starts_with(PREFIX) || other {
+        let other = NON_OPTION_VARIABLES.contains(&variable.as_str())
+            || is_service_link_variable(variable, value);
+        if !variable.starts_with(ENV_PREFIX) || other {
             continue;
         }
-        let place = format!("environment {variable}");
-        match OPTIONS.iter().find(|row| row.variable() == *variable) {
-            Some(row) => found.set(row.name, &place, value),
-            None => found.refuse(place, unknown(variable, OptionRow::variable)),
+        let origin = format!("environment {variable}");
+        match OPTIONS.iter().find(|row| row.env_var() == *variable) {
+            Some(row) => raw.set(row.name, &origin, value),
+            None => raw.add_error(origin, unknown_option_message(variable, OptionSpec::env_var)),
         }
     }
 }
@@ -198,7 +200,7 @@ fn gather_environment(environment: &Variables, found: &mut RawSettings) {
 /// Whether the variable belongs to a service. Kubernetes and Docker set variables like
 /// `BITACORA_PORT_5000_TCP_ADDR` and `BITACORA_SERVICE_HOST` in containers if a service is named
 /// `bitacora…`.
-fn of_a_service(variable: &str, value: &str) -> bool {
+fn is_service_link_variable(variable: &str, value: &str) -> bool {
     let ends = |suffixes: &[&str]| suffixes.iter().any(|suffix| variable.ends_with(suffix));
     let address = value.starts_with("tcp://") || value.starts_with("udp://");
     let protocol = variable.contains("_TCP_") || variable.contains("_UDP_");
@@ -209,8 +211,8 @@ fn of_a_service(variable: &str, value: &str) -> bool {
 }
 
 /// The error for an unknown option, with the closest known name.
-fn unknown(name: &str, name_of: impl Fn(&OptionRow) -> String) -> String {
-    let known = OPTIONS.iter().map(name_of);
+fn unknown_option_message(name: &str, option_name: impl Fn(&OptionSpec) -> String) -> String {
+    let known = OPTIONS.iter().map(option_name);
     let nearest = known.map(|known| (strsim::levenshtein(name, &known), known)).min();
     let nearest = nearest.filter(|(distance, _)| *distance <= 2 + name.len() / 4);
     let suggestion = nearest.map(|(_, known)| format!("; did you mean {known}?"));

@@ -12,57 +12,60 @@ use std::time::Duration;
 
 use bitacora_types::{NodeName, NodeUrl};
 
-use self::Kind::{Number, Switch, Text};
+use self::OptionKind::{Number, Switch, Text};
 use super::{
-    BODY_MAX_BYTES, BackupConfig, Insecure, JoinAs, LimitsConfig, LogConfig, LogFormat, Peer,
+    BODY_MAX_BYTES, BackupConfig, InsecureMode, JoinAs, LimitsConfig, LogConfig, LogFormat, Peer,
     TelemetryConfig, TimingConfig,
 };
 
 /// One option.
-pub struct OptionRow {
+pub struct OptionSpec {
     /// The key in the configuration file.
     pub name: &'static str,
     /// The default, as written in the file.
     pub default: &'static str,
     /// The unit of a number, or the format of another value.
-    pub shape: &'static str,
+    pub value_name: &'static str,
     /// The type of the value.
-    pub kind: Kind,
+    pub kind: OptionKind,
     /// The help text.
-    pub doc: &'static str,
+    pub help: &'static str,
 }
 
 /// The type of a value, with the function that stores it in the draft.
-pub enum Kind {
+pub enum OptionKind {
     /// A whole number, with its minimum and maximum.
-    Number(u64, u64, fn(&mut Draft, u64)),
+    Number(u64, u64, fn(&mut ConfigDraft, u64)),
     /// A string. The function also parses it, or returns an error text.
-    Text(fn(&mut Draft, &str) -> Result<(), String>),
+    Text(fn(&mut ConfigDraft, &str) -> Result<(), String>),
     /// On or off. The flag without a value means on.
-    Switch(fn(&mut Draft, bool)),
+    Switch(fn(&mut ConfigDraft, bool)),
 }
 
-impl OptionRow {
+impl OptionSpec {
     /// The flag, without its two dashes.
     pub fn flag(&self) -> String {
         self.name.replace('_', "-")
     }
 
     /// The environment variable that sets it.
-    pub fn variable(&self) -> String {
+    pub fn env_var(&self) -> String {
         format!("BITACORA_{}", self.name.to_ascii_uppercase())
     }
 
     /// Parses, checks and stores a value, or returns an error text.
-    pub fn set(&self, draft: &mut Draft, text: &str) -> Result<(), String> {
-        let shape = self.shape;
+    pub fn set(&self, draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
+        let value_name = self.value_name;
         match self.kind {
             Text(set) => return set(draft, text),
             Switch(set) => {
-                set(draft, text.parse().map_err(|_| format!("expected {shape}, found {text:?}"))?);
+                set(
+                    draft,
+                    text.parse().map_err(|_| format!("expected {value_name}, found {text:?}"))?,
+                );
             }
             Number(min, max, set) => {
-                let expected = format!("a whole number of {shape} from {min} to {max}");
+                let expected = format!("a whole number of {value_name} from {min} to {max}");
                 let number = text.parse::<u64>().ok().filter(|n| (min..=max).contains(n));
                 set(draft, number.ok_or_else(|| format!("expected {expected}, found {text:?}"))?);
             }
@@ -74,7 +77,7 @@ impl OptionRow {
 /// The values of all options, before they are checked against each other.
 #[derive(Debug, Default)]
 #[expect(missing_docs, reason = "`Config` has the same fields")]
-pub struct Draft {
+pub struct ConfigDraft {
     pub name: Option<NodeName>,
     pub listen: Option<SocketAddr>,
     pub etcd_listen: Option<SocketAddr>,
@@ -92,7 +95,7 @@ pub struct Draft {
     pub telemetry: TelemetryConfig,
     pub http_threads: u64,
     pub secret_file: Option<PathBuf>,
-    pub insecure: Insecure,
+    pub insecure: InsecureMode,
     pub tls_cert: Option<PathBuf>,
     pub tls_key: Option<PathBuf>,
     pub enable_faults: bool,
@@ -105,11 +108,11 @@ const HOUR_MS: u64 = 3_600_000;
 const fn row(
     name: &'static str,
     default: &'static str,
-    shape: &'static str,
-    kind: Kind,
-    doc: &'static str,
-) -> OptionRow {
-    OptionRow { name, default, shape, kind, doc }
+    value_name: &'static str,
+    kind: OptionKind,
+    help: &'static str,
+) -> OptionSpec {
+    OptionSpec { name, default, value_name, kind, help }
 }
 
 const fn ms(ms: u64) -> Duration {
@@ -118,15 +121,15 @@ const fn ms(ms: u64) -> Duration {
 
 /// All options, in the order of the reference page.
 #[rustfmt::skip]
-pub const OPTIONS: &[OptionRow] = &[
+pub const OPTIONS: &[OptionSpec] = &[
     row("node_id", "\"node1\"", "NAME",
         Text(|draft, text| { draft.name = Some(text.parse()?); Ok(()) }),
         "Name of this node. Must be unique in the cluster. Required if peers or join is set."),
     row("listen", "\"127.0.0.1:5000\"", "ADDRESS:PORT", Text(set_listen),
         "Address and port of the HTTP server. 0.0.0.0:5000 listens on all interfaces."),
     row("etcd_listen", "\"\"", "ADDRESS:PORT", Text(set_etcd_listen),
-        "Additional listen address for etcd clients that expect a separate port, e.g. 127.0.0.1:2379. Both ports serve all APIs, including gRPC. \
-         Empty: none."),
+        "Additional listen address for etcd clients that expect a separate port, e.g. \
+         127.0.0.1:2379. Both ports serve all APIs, including gRPC. Empty: none."),
     row("advertise", "\"http://127.0.0.1:5000\"", "URL",
         Text(|draft, text| { draft.advertise = Some(text.parse()?); Ok(()) }),
         "URL at which other nodes reach this node, and clients too unless advertise_client is set. \
@@ -141,10 +144,10 @@ pub const OPTIONS: &[OptionRow] = &[
          node1=http://host1:5000,node2=http://host2:5000. Empty: this node is a cluster of one."),
     row("join", "\"\"", "URL,…", Text(set_join),
         "URLs of members of a running cluster. A node with an empty disk joins that cluster. With \
-         the value wait, it waits to be added with bitacora cluster add. Ignored if the disk is not \
-         empty. If peers is set too, a node that is listed in peers bootstraps a new cluster if none \
-         of these URLs belongs to a cluster; otherwise it joins. If that cluster knows none of the \
-         peers, the node does not join: it waits and reports this."),
+         the value wait, it waits to be added with bitacora cluster add. Ignored if the disk is \
+         not empty. If peers is set too, a node that is listed in peers bootstraps a new cluster \
+         if none of these URLs belongs to a cluster; otherwise it joins. If that cluster knows \
+         none of the peers, the node does not join: it waits and reports this."),
     row("join_as", "\"voter\"", "voter|learner", Text(set_join_as),
         "Role of a node that joins. A voter votes as soon as it has caught up. A learner receives \
          the log but does not vote until bitacora cluster promote."),
@@ -152,16 +155,19 @@ pub const OPTIONS: &[OptionRow] = &[
         "Directory for all data of this node. Every node needs its own directory. All of it must \
          be on one file system."),
     row("cluster_secret_file", "\"\"", "FILE",
-        Text(|draft, text| { draft.secret_file = path(text); Ok(()) }),
-        "Path to the cluster secret from bitacora secret new. Must be the same on all nodes. Enables TLS between nodes, and requires TLS and a token from clients. Required if \
-         other machines can reach the node. Reloaded when it changes."),
+        Text(|draft, text| { draft.secret_file = optional_path(text); Ok(()) }),
+        "Path to the cluster secret from bitacora secret new. Must be the same on all nodes. \
+         Enables TLS between nodes, and requires TLS and a token from clients. Required if other \
+         machines can reach the node. Reloaded when it changes."),
     row("insecure", "\"\"", "clients|all", Text(set_insecure),
-        "Disable authentication. clients: every client that reaches this node can read \
-         and change all data, and nodes still need the secret. all: nodes need no secret either, \
-         so every client can also act as a node. For tests, and for rolling out a secret to a running cluster."),
-    row("tls_cert", "\"\"", "FILE", Text(|draft, text| { draft.tls_cert = path(text); Ok(()) }),
-        "Client-facing TLS certificate chain, as PEM. Empty: a certificate issued by the cluster CA. Reloaded when it changes."),
-    row("tls_key", "\"\"", "FILE", Text(|draft, text| { draft.tls_key = path(text); Ok(()) }),
+        "Disable authentication. clients: every client that reaches this node can read and change \
+         all data, and nodes still need the secret. all: nodes need no secret either, so every \
+         client can also act as a node. For tests, and for rolling out a secret to a running \
+         cluster."),
+    row("tls_cert", "\"\"", "FILE", Text(|draft, text| { draft.tls_cert = optional_path(text); Ok(()) }),
+        "Client-facing TLS certificate chain, as PEM. Empty: a certificate issued by the cluster \
+         CA. Reloaded when it changes."),
+    row("tls_key", "\"\"", "FILE", Text(|draft, text| { draft.tls_key = optional_path(text); Ok(()) }),
         "Private key of tls_cert, as PEM."),
     row("heartbeat_interval_ms", "100", "milliseconds",
         Number(1, HOUR_MS, |draft, n| draft.timing.heartbeat_interval = ms(n)),
@@ -172,11 +178,11 @@ pub const OPTIONS: &[OptionRow] = &[
         "Lower bound of the randomized election timeout."),
     row("election_timeout_max_ms", "1000", "milliseconds",
         Number(1, HOUR_MS, |draft, n| draft.timing.election_timeout_max = ms(n)),
-        "Upper bound of the randomized election timeout. Also how long a follower considers a silent \
-         leader alive. A shorter time replaces a hanging leader sooner; if it is too short, a busy \
-         leader is replaced needlessly."),
+        "Upper bound of the randomized election timeout. Also how long a follower considers a \
+         silent leader alive. A shorter time replaces a hanging leader sooner; if it is too short, \
+         a busy leader is replaced needlessly."),
     row("slow_disk_handover_ms", "250", "milliseconds",
-        Number(0, HOUR_MS, |draft, n| draft.timing.slow_disk = ms(n)),
+        Number(0, HOUR_MS, |draft, n| draft.timing.slow_disk_threshold = ms(n)),
         "A leader transfers leadership if its entries take this long to reach its disk, and four \
          times longer than on the fastest follower. 0: never."),
     row("segment_size_bytes", "33554432", "bytes",
@@ -184,8 +190,8 @@ pub const OPTIONS: &[OptionRow] = &[
         "Size of a log segment. Segments are preallocated. A larger entry gets its own segment."),
     row("log_cache_bytes", "16777216", "bytes",
         Number(1, 64 << 30, |draft, n| draft.log.cache_bytes = n),
-        "Size of the in-memory cache of recent log entries. Followers and readers of the log get these \
-         entries without a disk read."),
+        "Size of the in-memory cache of recent log entries. Followers and readers of the log get \
+         these entries without a disk read."),
     row("snapshot_entries", "100000", "entries",
         Number(1, u64::MAX, |draft, n| draft.log.snapshot_entries = n),
         "Take a snapshot after this many entries since the last one. If a snapshot took long, the \
@@ -244,8 +250,8 @@ pub const OPTIONS: &[OptionRow] = &[
         Number(1, HOUR_MS, |draft, n| draft.limits.drain_timeout = ms(n)),
         "Grace period for in-flight requests after SIGTERM."),
     row("backup_dir", "\"\"", "DIRECTORY", Text(set_backup_dir),
-        "Directory for scheduled backups, written by the leader. Empty: no backups. Set it on all nodes: to \
-         a shared directory, or to one on another disk than data_dir."),
+        "Directory for scheduled backups, written by the leader. Empty: no backups. Set it on all \
+         nodes: to a shared directory, or to one on another disk than data_dir."),
     row("backup_interval_ms", "3600000", "milliseconds",
         Number(1000, 8760 * HOUR_MS, |draft, n| draft.backups.interval = ms(n)),
         "Interval between backups. A backup is skipped if nothing has changed."),
@@ -258,8 +264,8 @@ pub const OPTIONS: &[OptionRow] = &[
         "Format of the log output on stderr. json prints one JSON object \
          per line; text is human-readable; auto is text on a terminal, json otherwise."),
     row("enable_faults", "false", "true|false", Switch(|draft, on| draft.enable_faults = on),
-        "Enable fault injection (POST /v1/faults), which lets anyone partition, slow down, pause or kill this \
-         node. For tests only: never enable it where the data matters."),
+        "Enable fault injection (POST /v1/faults), which lets anyone partition, slow down, pause \
+         or kill this node. For tests only: never enable it where the data matters."),
 ];
 
 fn address(text: &str) -> Result<SocketAddr, String> {
@@ -268,23 +274,23 @@ fn address(text: &str) -> Result<SocketAddr, String> {
     address.ok_or_else(|| format!("{expected}, found {text:?}"))
 }
 
-fn set_listen(draft: &mut Draft, text: &str) -> Result<(), String> {
+fn set_listen(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
     draft.listen = Some(address(text)?);
     Ok(())
 }
 
-fn set_etcd_listen(draft: &mut Draft, text: &str) -> Result<(), String> {
+fn set_etcd_listen(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
     draft.etcd_listen = Some(text).filter(|text| !text.is_empty()).map(address).transpose()?;
     Ok(())
 }
 
-fn set_advertise_client(draft: &mut Draft, text: &str) -> Result<(), String> {
+fn set_advertise_client(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
     let url = Some(text).filter(|text| !text.is_empty()).map(str::parse).transpose();
     draft.advertise_client = url?;
     Ok(())
 }
 
-fn set_peers(draft: &mut Draft, text: &str) -> Result<(), String> {
+fn set_peers(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
     let mut peers: Vec<Peer> = Vec::new();
     for part in text.split(',').map(str::trim).filter(|_| !text.trim().is_empty()) {
         let Some((name, url)) = part.split_once('=') else {
@@ -306,7 +312,7 @@ fn set_peers(draft: &mut Draft, text: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn set_join(draft: &mut Draft, text: &str) -> Result<(), String> {
+fn set_join(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
     let text = text.trim();
     if text.is_empty() {
         draft.join = None;
@@ -324,7 +330,7 @@ fn set_join(draft: &mut Draft, text: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn set_join_as(draft: &mut Draft, text: &str) -> Result<(), String> {
+fn set_join_as(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
     draft.join_as = match text {
         "voter" => JoinAs::Voter,
         "learner" => JoinAs::Learner,
@@ -333,7 +339,7 @@ fn set_join_as(draft: &mut Draft, text: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn set_data_dir(draft: &mut Draft, text: &str) -> Result<(), String> {
+fn set_data_dir(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
     if text.is_empty() {
         return Err("expected the path of a directory, found nothing".to_owned());
     }
@@ -342,29 +348,29 @@ fn set_data_dir(draft: &mut Draft, text: &str) -> Result<(), String> {
 }
 
 /// Returns `None` for an empty string.
-fn path(text: &str) -> Option<PathBuf> {
+fn optional_path(text: &str) -> Option<PathBuf> {
     Some(text).filter(|text| !text.is_empty()).map(PathBuf::from)
 }
 
-fn set_insecure(draft: &mut Draft, text: &str) -> Result<(), String> {
+fn set_insecure(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
     draft.insecure = match text {
-        "" => Insecure::Nobody,
-        "clients" => Insecure::Clients,
-        "all" => Insecure::All,
+        "" => InsecureMode::Off,
+        "clients" => InsecureMode::Clients,
+        "all" => InsecureMode::All,
         other => return Err(format!("expected clients or all, found {other:?}")),
     };
     Ok(())
 }
 
-fn set_backup_dir(draft: &mut Draft, text: &str) -> Result<(), String> {
+fn set_backup_dir(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
     if text.contains('\0') {
         return Err("expected the path of a directory, found a zero byte".to_owned());
     }
-    draft.backups.dir = path(text);
+    draft.backups.dir = optional_path(text);
     Ok(())
 }
 
-fn set_log_level(draft: &mut Draft, text: &str) -> Result<(), String> {
+fn set_log_level(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
     let is_level = |word: &str| {
         let levels = ["off", "error", "warn", "info", "debug", "trace"];
         levels.iter().any(|level| word.eq_ignore_ascii_case(level))
@@ -384,7 +390,7 @@ fn set_log_level(draft: &mut Draft, text: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn set_log_format(draft: &mut Draft, text: &str) -> Result<(), String> {
+fn set_log_format(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
     draft.telemetry.log_format = match text {
         "auto" => LogFormat::Auto,
         "json" => LogFormat::Json,

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use bitacora_types::{NodeName, NodeUrl};
 
-use super::options::{Draft, OPTIONS};
+use super::options::{ConfigDraft, OPTIONS};
 use super::{
-    Bootstrap, Config, DEFAULT_DATA_DIR, DEFAULT_LISTEN, DEFAULT_NODE_NAME, Insecure, Language,
+    Bootstrap, Config, DEFAULT_DATA_DIR, DEFAULT_LISTEN, DEFAULT_NODE_NAME, InsecureMode, Language,
     NodeConfig, SecurityConfig, TelemetryConfig,
 };
 
@@ -32,53 +32,53 @@ pub(super) struct RawSettings {
     /// Errors found so far.
     pub(super) errors: Vec<String>,
     /// The bootstrap mode from the legacy variables. `peers` overrides it.
-    pub(super) seed_founding: Option<Bootstrap>,
+    pub(super) legacy_bootstrap: Option<Bootstrap>,
     /// The legacy `MIN_CONFIRMACIONES_REQUERIDAS`.
-    pub(super) seed_confirmations: Option<u32>,
+    pub(super) legacy_min_acks: Option<u32>,
     /// `ES_LIDER`.
-    pub(super) seed_leads: Option<bool>,
+    pub(super) legacy_is_leader: Option<bool>,
     /// `ARCHIVO_LOG`.
     pub(super) journal: Option<PathBuf>,
 }
 
 impl RawSettings {
-    pub(super) fn set(&mut self, name: &'static str, place: &str, text: impl Into<String>) {
-        self.settings.insert(name, (place.to_owned(), text.into()));
+    pub(super) fn set(&mut self, name: &'static str, origin: &str, text: impl Into<String>) {
+        self.settings.insert(name, (origin.to_owned(), text.into()));
     }
 
-    /// Reports an error. Its origin is a line of a file, a variable, a flag, or several options that
-    /// contradict each other.
-    pub(super) fn refuse(&mut self, place: impl fmt::Display, problem: impl fmt::Display) {
-        self.errors.push(format!("{place}: {problem}"));
+    /// Reports an error. Its origin is a line of a file, a variable, a flag, or several options
+    /// that contradict each other.
+    pub(super) fn add_error(&mut self, origin: impl fmt::Display, problem: impl fmt::Display) {
+        self.errors.push(format!("{origin}: {problem}"));
     }
 
     /// Returns the value, or reports why there is none.
-    pub(super) fn accept<T>(
+    pub(super) fn ok_or_add_error<T>(
         &mut self,
-        place: impl fmt::Display,
+        origin: impl fmt::Display,
         value: Result<T, impl fmt::Display>,
     ) -> Option<T> {
-        value.map_err(|problem| self.refuse(place, problem)).ok()
+        value.map_err(|problem| self.add_error(origin, problem)).ok()
     }
 }
 
 /// Checks every value, and the values against each other.
-pub(super) fn build(found: RawSettings) -> Result<Config, ConfigError> {
-    let mut check = Validator { draft: Draft::default(), found, broken: BTreeSet::new() };
-    check.values();
-    check.timing();
-    check.sizes();
-    let node = check.node();
-    let security = check.security();
-    let Validator { draft, found, .. } = check;
-    let language = found.seed_leads.map_or(Language::English, |_| Language::Spanish);
+pub(super) fn build(raw: RawSettings) -> Result<Config, ConfigError> {
+    let mut check = Validator { draft: ConfigDraft::default(), raw, invalid: BTreeSet::new() };
+    check.parse_values();
+    check.check_timing();
+    check.check_sizes();
+    let node = check.build_node();
+    let security = check.build_security();
+    let Validator { draft, raw, .. } = check;
+    let language = raw.legacy_is_leader.map_or(Language::English, |_| Language::Spanish);
     match node {
-        Some(node) if found.errors.is_empty() => Ok(Config {
+        Some(node) if raw.errors.is_empty() => Ok(Config {
             // Several nodes start in one directory, so the default has the node's name.
-            journal: found
+            journal: raw
                 .journal
-                .or(found.seed_leads.map(|_| format!("registro_{}.log", node.name).into())),
-            is_preferred_leader: found.seed_leads == Some(true),
+                .or(raw.legacy_is_leader.map(|_| format!("registro_{}.log", node.name).into())),
+            is_preferred_leader: raw.legacy_is_leader == Some(true),
             node,
             timing: draft.timing,
             log: draft.log,
@@ -86,49 +86,49 @@ pub(super) fn build(found: RawSettings) -> Result<Config, ConfigError> {
             backups: draft.backups,
             security,
             telemetry: TelemetryConfig { language, ..draft.telemetry },
-            seed_confirmations: found.seed_confirmations,
+            legacy_min_acks: raw.legacy_min_acks,
             etcd_listen: draft.etcd_listen,
             http_threads: draft.http_threads,
             enable_faults: draft.enable_faults,
         }),
-        _ => Err(ConfigError(found.errors)),
+        _ => Err(ConfigError(raw.errors)),
     }
 }
 
 struct Validator {
-    draft: Draft,
-    found: RawSettings,
+    draft: ConfigDraft,
+    raw: RawSettings,
     /// Options with an invalid value. They are not compared with others.
-    broken: BTreeSet<&'static str>,
+    invalid: BTreeSet<&'static str>,
 }
 
 impl Validator {
-    fn values(&mut self) {
+    fn parse_values(&mut self) {
         for row in OPTIONS {
-            let Some((place, text)) = self.found.settings.get(row.name).cloned() else { continue };
-            if self.found.accept(place, row.set(&mut self.draft, &text)).is_none() {
-                self.broken.insert(row.name);
+            let Some((origin, text)) = self.raw.settings.get(row.name).cloned() else { continue };
+            if self.raw.ok_or_add_error(origin, row.set(&mut self.draft, &text)).is_none() {
+                self.invalid.insert(row.name);
             }
         }
     }
 
     /// The sources of these options' values.
-    fn places(&self, names: &[&str]) -> String {
-        let place = |name: &&str| match self.found.settings.get(*name) {
-            Some((place, _)) => place.clone(),
+    fn origins(&self, names: &[&str]) -> String {
+        let origin = |name: &&str| match self.raw.settings.get(*name) {
+            Some((origin, _)) => origin.clone(),
             None => format!("{name} (default)"),
         };
-        names.iter().map(place).collect::<Vec<_>>().join(" and ")
+        names.iter().map(origin).collect::<Vec<_>>().join(" and ")
     }
 
     fn require(&mut self, holds: bool, names: &[&'static str], problem: impl FnOnce() -> String) {
-        if !holds && !names.iter().any(|name| self.broken.contains(name)) {
-            let places = self.places(names);
-            self.found.refuse(places, problem());
+        if !holds && !names.iter().any(|name| self.invalid.contains(name)) {
+            let origins = self.origins(names);
+            self.raw.add_error(origins, problem());
         }
     }
 
-    fn timing(&mut self) {
+    fn check_timing(&mut self) {
         let timing = self.draft.timing.clone();
         let (heartbeat, min, max) =
             (timing.heartbeat_interval, timing.election_timeout_min, timing.election_timeout_max);
@@ -151,7 +151,7 @@ impl Validator {
         });
     }
 
-    fn sizes(&mut self) {
+    fn check_sizes(&mut self) {
         let body = self.draft.limits.body_max_bytes;
         let in_flight = self.draft.limits.proposals_max_bytes;
         self.require(in_flight >= body, &["proposals_max_bytes", "body_max_bytes"], || {
@@ -164,20 +164,20 @@ impl Validator {
     }
 
     /// Ensures that a node reachable from other machines is never left unauthenticated by accident.
-    fn security(&mut self) -> SecurityConfig {
+    fn build_security(&mut self) -> SecurityConfig {
         let draft = &mut self.draft;
         let insecure = draft.insecure;
         // An address that other machines can reach, if there is one.
         let listens = [Some(draft.listen.unwrap_or(DEFAULT_LISTEN)), draft.etcd_listen];
-        let open = listens.into_iter().flatten().find(|address| !address.ip().is_loopback());
+        let exposed = listens.into_iter().flatten().find(|address| !address.ip().is_loopback());
         let secret_file = draft.secret_file.take();
         let own = (draft.tls_cert.take(), draft.tls_key.take());
         let has_secret = secret_file.is_some();
-        let is_guarded = has_secret || open.is_none() || insecure == Insecure::All;
+        let is_guarded = has_secret || exposed.is_none() || insecure == InsecureMode::All;
         self.require(is_guarded, &["listen", "cluster_secret_file"], || {
-            let open = open.unwrap_or(DEFAULT_LISTEN);
+            let exposed = exposed.unwrap_or(DEFAULT_LISTEN);
             format!(
-                "other machines can reach {open}, so this node needs the secret of its cluster. \
+                "other machines can reach {exposed}, so this node needs the secret of its cluster. \
                  Generate it once, and copy the file to all nodes:\n      \
                  bitacora secret new --file cluster.secret\n      \
                  bitacora serve --cluster-secret-file cluster.secret …\n    \
@@ -185,19 +185,19 @@ impl Validator {
             )
         });
         let names = ["insecure", "cluster_secret_file"];
-        self.require(has_secret || insecure != Insecure::Clients, &names, || {
+        self.require(has_secret || insecure != InsecureMode::Clients, &names, || {
             "expected a cluster secret, with which nodes authenticate; without one, use all, \
              or nothing on a loopback address"
                 .to_owned()
         });
-        let is_whole = own.0.is_some() == own.1.is_some() && (has_secret || own.0.is_none());
-        self.require(is_whole, &["tls_cert", "tls_key", "cluster_secret_file"], || {
+        let is_complete = own.0.is_some() == own.1.is_some() && (has_secret || own.0.is_none());
+        self.require(is_complete, &["tls_cert", "tls_key", "cluster_secret_file"], || {
             "expected all three: a certificate, its key, and the cluster secret".to_owned()
         });
-        SecurityConfig { secret_file, insecure, own_certificate: own.0.zip(own.1) }
+        SecurityConfig { secret_file, insecure, custom_certificate: own.0.zip(own.1) }
     }
 
-    fn node(&mut self) -> Option<NodeConfig> {
+    fn build_node(&mut self) -> Option<NodeConfig> {
         let listen = self.draft.listen.unwrap_or(DEFAULT_LISTEN);
         let peers = std::mem::take(&mut self.draft.peers);
         let join = self.draft.join.take();
@@ -205,8 +205,8 @@ impl Validator {
         let needed_by = needed_by.into_iter().find_map(|(is_set, name)| is_set.then_some(name));
         let name = self.name(needed_by)?;
         let own = peers.iter().find(|peer| peer.name == name).map(|peer| peer.url.clone());
-        let is_placed = own.is_some() || peers.is_empty() || join.is_some();
-        self.require(is_placed, &["node_id", "peers"], || {
+        let has_cluster = own.is_some() || peers.is_empty() || join.is_some();
+        self.require(has_cluster, &["node_id", "peers"], || {
             let names: Vec<_> = peers.iter().map(|peer| peer.name.as_str()).collect();
             format!(
                 "expected this node among the peers {}, or the option join to add it to an \
@@ -214,17 +214,17 @@ impl Validator {
                 names.join(", ")
             )
         });
-        let founds = own.is_some();
+        let is_initial_member = own.is_some();
         let given = self.draft.advertise.take().or(own);
         let is_advertised = given.is_some();
         let advertise = given.or_else(|| self.advertise_from(listen))?;
-        let founding = match (join, self.found.seed_founding.take()) {
-            (join, _) if founds => {
-                Bootstrap::Static { members: peers, ask: join.unwrap_or_default() }
+        let bootstrap = match (join, self.raw.legacy_bootstrap.take()) {
+            (join, _) if is_initial_member => {
+                Bootstrap::Static { members: peers, join_urls: join.unwrap_or_default() }
             }
             (Some(urls), _) => Bootstrap::Join(urls),
-            (None, Some(founding)) if peers.is_empty() => founding,
-            (None, _) => Bootstrap::Alone,
+            (None, Some(bootstrap)) if peers.is_empty() => bootstrap,
+            (None, _) => Bootstrap::SingleNode,
         };
         Some(NodeConfig {
             name,
@@ -233,7 +233,7 @@ impl Validator {
             is_advertised,
             advertise_client: self.draft.advertise_client.take(),
             data_dir: self.draft.data_dir.take().unwrap_or_else(|| DEFAULT_DATA_DIR.into()),
-            founding,
+            bootstrap,
             join_as: self.draft.join_as,
         })
     }
@@ -247,8 +247,8 @@ impl Validator {
         // With a default name, two nodes could get the same name. If `node_id` is invalid, that was
         // already reported.
         self.require(false, &["node_id", option], || {
-            let place = if option == "join" { "the cluster that it joins" } else { option };
-            format!("expected node_id, the name of this node in {place}; found none")
+            let origin = if option == "join" { "the cluster that it joins" } else { option };
+            format!("expected node_id, the name of this node in {origin}; found none")
         });
         None
     }
@@ -262,6 +262,6 @@ impl Validator {
             ip => ip,
         };
         let url = format!("http://{}", SocketAddr::new(ip, listen.port())).parse();
-        self.found.accept("advertise (from listen)", url)
+        self.raw.ok_or_add_error("advertise (from listen)", url)
     }
 }

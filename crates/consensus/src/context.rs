@@ -11,7 +11,7 @@ use bitacora_tasks::Tasks;
 use bitacora_telemetry::Metrics;
 use bitacora_types::NodeName;
 
-use super::spans::Spans;
+use super::spans::ReplicationSpans;
 use super::transcript::Transcript;
 
 /// Dependencies shared by all consensus components of a node.
@@ -25,7 +25,7 @@ pub(crate) struct Context {
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) tasks: Tasks,
     pub(crate) metrics: Arc<Metrics>,
-    pub(crate) spans: Spans,
+    pub(crate) spans: ReplicationSpans,
     pub(crate) transcript: Transcript,
     pub(crate) health: DiskHealth,
 }
@@ -54,7 +54,7 @@ pub(crate) mod tests {
             Box::pin(std::future::ready(Err(PeerError::Unreachable("no network".to_owned()))))
         }
 
-        fn is_refused(&self, _: &NodeUrl, _: Duration) -> BoxFuture<bool> {
+        fn refuses_connections(&self, _: &NodeUrl, _: Duration) -> BoxFuture<bool> {
             Box::pin(std::future::ready(false))
         }
     }
@@ -70,7 +70,7 @@ pub(crate) mod tests {
             transport: Arc::new(NoPeers),
             tasks: Tasks::new(),
             metrics: Arc::new(Metrics::new()),
-            spans: Spans::new(Traces::off()),
+            spans: ReplicationSpans::new(Traces::disabled()),
             transcript: Transcript::new(bitacora_config::Language::English),
             health: DiskHealth::default(),
         }

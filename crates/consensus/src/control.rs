@@ -1,8 +1,8 @@
 //! Control RPCs between nodes, outside of raft: identity, membership, disk space and acknowledged
 //! entries.
 //!
-//! They are JSON messages of the kind [`Rpc::Found`], without an envelope: a node that joins has no
-//! identity yet.
+//! They are JSON messages of the kind [`Rpc::Control`], without an envelope: a node that joins has
+//! no identity yet.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,18 +19,23 @@ use super::identity::MemberRecord;
 /// Timeout of a request.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout of a periodic request.
-const ROOM_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout of a request that needs a quorum round trip.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A control request.
 #[derive(Serialize, Deserialize)]
-#[serde(tag = "ask", rename_all = "snake_case", deny_unknown_fields)]
+#[serde(tag = "type", rename_all = "snake_case", deny_unknown_fields)]
 pub(crate) enum ControlRequest {
     /// Which node are you, and which cluster do you belong to?
     Hello,
     /// From a bootstrap node to a node without an identity: this is your identity.
-    Join { cluster_id: String, founder: String, members: Vec<MemberRecord>, you: u64 },
+    Join {
+        cluster_id: String,
+        bootstrap_node: String,
+        members: Vec<MemberRecord>,
+        assigned_id: u64,
+    },
     /// From a leader to a node without an identity: ask one of these members to admit you.
     Invite { cluster_id: String, urls: Vec<String>, learner: bool },
     /// From a node without an identity: admit me as a learner with this id.
@@ -38,26 +43,26 @@ pub(crate) enum ControlRequest {
     /// From a learner that has caught up: make me a voter.
     Promote { cluster_id: String, raft_id: u64 },
     /// From the preferred leader, which has caught up: transfer leadership to me.
-    HandOver { cluster_id: String, raft_id: u64 },
-    /// Am I still a member? Asked by a node that has just started, has no contact with a leader, is being
-    /// removed, or has a new address. `joined_at` is the index of a membership that contains it,
-    /// `at` is its address.
-    Standing {
+    TransferLeadership { cluster_id: String, raft_id: u64 },
+    /// Am I still a member? Asked by a node that has just started, has no contact with a leader, is
+    /// being removed, or has a new address. `joined_at` is the index of a membership that contains
+    /// it, `address` is its address.
+    CheckMembership {
         cluster_id: String,
         raft_id: u64,
         joined_at: u64,
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        at: Option<ReportedAddress>,
+        address: Option<ReportedAddress>,
     },
     /// From a leader: how much space does your disk have?
-    Room { cluster_id: String },
+    DiskSpace { cluster_id: String },
     /// This is what I know about all disks. What do you know? Asked by a node that has just
     /// started, and regularly by a leader.
-    Acknowledged { cluster_id: String, known: DurabilityReport },
+    Acknowledged { cluster_id: String, durability: DurabilityReport },
     /// From a node whose disk has lost entries; the node had acknowledged all entries up to this
     /// one. Does the cluster work without me, and does it have this entry? Zeros: the node's data
     /// is corrupt, and it does not know what it had acknowledged.
-    GoOnWithout { cluster_id: String, raft_id: u64, term: u64, index: u64 },
+    CheckRejoin { cluster_id: String, raft_id: u64, term: u64, index: u64 },
 }
 
 /// What a node knows about the disks of all members.
@@ -70,7 +75,7 @@ pub(crate) struct DurabilityReport {
     pub(crate) voters: Vec<BTreeSet<u64>>,
     /// The newest leader that the node has followed. It may be the node itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) leader: Option<Elected>,
+    pub(crate) leader: Option<TermLeader>,
     /// The newest committed entry that each member has acknowledged.
     pub(crate) acknowledged: Vec<Acknowledgement>,
 }
@@ -78,7 +83,7 @@ pub(crate) struct DurabilityReport {
 /// The leader of a term.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Elected {
+pub(crate) struct TermLeader {
     pub(crate) term: u64,
     pub(crate) raft_id: u64,
 }
@@ -125,14 +130,15 @@ pub(crate) enum BootstrapMode {
 impl ControlRequest {
     fn timeout(&self) -> Duration {
         match self {
-            Self::Hello | Self::Join { .. } | Self::Invite { .. } | Self::Standing { .. } => {
-                CALL_TIMEOUT
-            }
-            Self::Room { .. } | Self::Acknowledged { .. } => ROOM_TIMEOUT,
+            Self::Hello
+            | Self::Join { .. }
+            | Self::Invite { .. }
+            | Self::CheckMembership { .. } => CALL_TIMEOUT,
+            Self::DiskSpace { .. } | Self::Acknowledged { .. } => POLL_TIMEOUT,
             Self::Admit { .. }
             | Self::Promote { .. }
-            | Self::HandOver { .. }
-            | Self::GoOnWithout { .. } => CHANGE_TIMEOUT,
+            | Self::TransferLeadership { .. }
+            | Self::CheckRejoin { .. } => CHANGE_TIMEOUT,
         }
     }
 }
@@ -145,7 +151,7 @@ pub(crate) struct ControlResponse {
     /// Its cluster, if it belongs to one.
     pub(crate) cluster_id: Option<String>,
     /// Whether that cluster is initialized: its log is not empty.
-    pub(crate) begun: bool,
+    pub(crate) is_initialized: bool,
     /// Its id in that cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) raft_id: Option<u64>,
@@ -154,10 +160,11 @@ pub(crate) struct ControlResponse {
     pub(crate) instance: Option<u64>,
     /// The bootstrap mode of a node without a cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) aim: Option<BootstrapMode>,
-    /// From a node that waits for its bootstrap node: the process that responded at the bootstrap node's URL.
+    pub(crate) bootstrap_mode: Option<BootstrapMode>,
+    /// From a node that waits for its bootstrap node: the process that responded at the bootstrap
+    /// node's URL.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) founder: Option<u64>,
+    pub(crate) bootstrap_node: Option<u64>,
     /// The leader's URL, if only the leader can do what was asked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) leader: Option<String>,
@@ -169,7 +176,7 @@ pub(crate) struct ControlResponse {
     pub(crate) members: Vec<MemberRecord>,
     /// Whether the requesting node is a member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) standing: Option<MembershipStatus>,
+    pub(crate) membership: Option<MembershipStatus>,
     /// The disk space of the responding node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) disk: Option<DiskSpace>,
@@ -177,14 +184,14 @@ pub(crate) struct ControlResponse {
     pub(crate) format: u8,
     /// What the responding node knows about the disks of all members.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) known: Option<DurabilityReport>,
+    pub(crate) durability: Option<DurabilityReport>,
     /// The wall clock of the responding node, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) wall_unix_ms: Option<u64>,
-    /// Why the request cannot be met yet. With [`MembershipStatus::Copied`]: where the other
+    /// Why the request cannot be met yet. With [`MembershipStatus::Duplicate`]: where the other
     /// process is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) wait: Option<String>,
+    pub(crate) retry_reason: Option<String>,
 }
 
 impl ControlResponse {
@@ -193,24 +200,24 @@ impl ControlResponse {
     }
 
     /// A response with only the responder's name and cluster.
-    pub(crate) fn of(node: &NodeName, cluster_id: Option<String>, begun: bool) -> Self {
+    pub(crate) fn new(node: &NodeName, cluster_id: Option<String>, is_initialized: bool) -> Self {
         Self {
             node: node.to_string(),
             cluster_id,
-            begun,
+            is_initialized,
             raft_id: None,
             instance: None,
-            aim: None,
-            founder: None,
+            bootstrap_mode: None,
+            bootstrap_node: None,
             leader: None,
             joined_at: None,
             members: Vec::new(),
-            standing: None,
+            membership: None,
             disk: None,
             format: Format::NEWEST.get(),
-            known: None,
+            durability: None,
             wall_unix_ms: None,
-            wait: None,
+            retry_reason: None,
         }
     }
 }
@@ -226,34 +233,34 @@ pub(crate) enum MembershipStatus {
     /// The responding node does not know yet.
     Unknown,
     /// Another process has the same id.
-    Copied,
+    Duplicate,
 }
 
 /// Sends a request and waits for the response.
-pub(crate) async fn ask(
+pub(crate) async fn send_control_request(
     transport: &dyn Transport,
     url: &NodeUrl,
-    question: &ControlRequest,
+    request: &ControlRequest,
 ) -> Result<ControlResponse, PeerError> {
     let broken = |error: serde_json::Error| PeerError::Broken(error.to_string());
-    let body = Bytes::from(serde_json::to_vec(question).map_err(broken)?);
-    let message = Message::new(Rpc::Found, body);
-    let answer = transport.call(url, message, question.timeout()).await?;
-    let answer: ControlResponse = serde_json::from_slice(&answer).map_err(broken)?;
-    if answer.format() < Format::OLDEST {
+    let body = Bytes::from(serde_json::to_vec(request).map_err(broken)?);
+    let message = Message::new(Rpc::Control, body);
+    let response = transport.call(url, message, request.timeout()).await?;
+    let response: ControlResponse = serde_json::from_slice(&response).map_err(broken)?;
+    if response.format() < Format::OLDEST {
         let reason = "it runs a build with an older data format; run the same release on all nodes";
         return Err(PeerError::Broken(reason.to_owned()));
     }
-    Ok(answer)
+    Ok(response)
 }
 
 /// Decodes a request.
-pub(crate) fn parse(body: &Bytes) -> Result<ControlRequest, Refusal> {
+pub(crate) fn decode_request(body: &Bytes) -> Result<ControlRequest, Refusal> {
     serde_json::from_slice(body).map_err(|error| Refusal::new(RefusalReason::Malformed, error))
 }
 
 /// Encodes a response.
-pub(crate) fn encode(answer: &ControlResponse) -> Result<Bytes, Refusal> {
-    let bytes = serde_json::to_vec(answer);
+pub(crate) fn encode_response(response: &ControlResponse) -> Result<Bytes, Refusal> {
+    let bytes = serde_json::to_vec(response);
     bytes.map(Bytes::from).map_err(|error| Refusal::new(RefusalReason::NotReady, error))
 }

@@ -23,7 +23,7 @@ use bitacora_types::{ClusterId, Index, Key, Position, RaftId, Rights, Term, Toke
 use bytes::{Buf, Bytes};
 
 use super::archive::backup;
-use super::raft::fuzzing::{self as raft, around, piece};
+use super::raft::fuzzing::{self as raft, check_round_trip, next_chunk};
 use super::raft::{SnapshotMeta, StoredMembership, encode_snapshot_meta, log_id};
 use super::{control, identity};
 
@@ -35,26 +35,33 @@ fn byte(input: &mut &[u8]) -> u8 {
 ///
 /// # Panics
 /// If an invariant is broken.
-pub fn messages(bytes: &[u8]) {
+pub fn fuzz_messages(bytes: &[u8]) {
     let mut input = bytes;
     let kind = byte(&mut input);
     let body = Bytes::copy_from_slice(input);
     match kind % 16 {
-        kind @ 0..11 => raft::message(kind, &body),
+        kind @ 0..11 => raft::check_message(kind, &body),
         11 => {
-            let json = |question: &control::ControlRequest| serde_json::to_vec(question);
-            around(&body, false, |b| control::parse(&b), |q| json(q).unwrap_or_default().into());
+            let json = |request: &control::ControlRequest| serde_json::to_vec(request);
+            check_round_trip(
+                &body,
+                false,
+                |b| control::decode_request(&b),
+                |q| json(q).unwrap_or_default().into(),
+            );
         }
         12 => {
             let parse = |body: Bytes| serde_json::from_slice::<control::ControlResponse>(&body);
-            around(&body, false, parse, |answer| control::encode(answer).unwrap_or_default());
+            check_round_trip(&body, false, parse, |response| {
+                control::encode_response(response).unwrap_or_default()
+            });
         }
-        13 => raft::incoming(input),
-        _ => envelope(&body),
+        13 => raft::check_snapshot_receive(input),
+        _ => check_envelope(&body),
     }
 }
 
-fn envelope(body: &Bytes) {
+fn check_envelope(body: &Bytes) {
     let address = |node| Address { cluster: ClusterId::from_bytes([7; 16]), node };
     let (me, other) = (address(RaftId::new(1)), address(RaftId::new(2)));
     if let Ok((from, inside)) = open(me, body) {
@@ -65,23 +72,23 @@ fn envelope(body: &Bytes) {
     let opened = open(me, &sealed).ok();
     assert_eq!(opened, Some((other.node, body.clone())), "Z1: an envelope of this program");
     assert!(open(other, &sealed).is_err(), "a message for another node");
-    let stranger = Address { cluster: ClusterId::from_bytes([8; 16]), ..me };
-    assert!(open(stranger, &sealed).is_err(), "a message for another cluster");
+    let foreign = Address { cluster: ClusterId::from_bytes([8; 16]), ..me };
+    assert!(open(foreign, &sealed).is_err(), "a message for another cluster");
 }
 
-/// Target `commands`: proposals that are applied to a state, one after the other.
+/// Target `fuzz_commands`: proposals that are applied to a state, one after the other.
 ///
 /// # Panics
 /// If an invariant is broken.
-pub fn commands(bytes: &[u8]) {
+pub fn fuzz_commands(bytes: &[u8]) {
     let mut input = bytes;
     let mut state = State::new();
     let mut copy: Option<State> = None;
     let mut index = 0_u64;
     while !input.is_empty() {
         let at = Position { term: Term::new(1), index: Index::new(index) };
-        let cuts = byte(&mut input) % 8 == 7;
-        let encoded = Bytes::copy_from_slice(piece(&mut input));
+        let takes_snapshot = byte(&mut input) % 8 == 7;
+        let encoded = Bytes::copy_from_slice(next_chunk(&mut input));
         let read = decode_proposal(&encoded);
         if let Ok(proposal) = &read {
             assert_eq!(encode_proposal(proposal), encoded, "Z1: a proposal");
@@ -96,7 +103,7 @@ pub fn commands(bytes: &[u8]) {
                     txn.batch_operations().map(bytes).sum()
                 }
                 Command::Upgrade { .. }
-                | Command::Once { .. }
+                | Command::Idempotent { .. }
                 | Command::Cancel { .. }
                 | Command::Token(_) => 0,
             };
@@ -107,18 +114,22 @@ pub fn commands(bytes: &[u8]) {
         if let Some(copy) = &mut copy {
             assert_eq!(copy.apply(at, entry), outcome, "Z3: an outcome");
         }
-        if cuts {
-            copy = Some(cut(&state));
+        if takes_snapshot {
+            copy = Some(snapshot_round_trip(&state));
         }
         index = index.saturating_add(1);
     }
     let hash = |state: &State| state.current().hash().to_string();
-    assert_eq!(hash(&cut(&state)), hash(&state), "Z3: the incremental hash and a new one");
+    assert_eq!(
+        hash(&snapshot_round_trip(&state)),
+        hash(&state),
+        "Z3: the incremental hash and a new one"
+    );
     assert!(copy.is_none_or(|copy| hash(&copy) == hash(&state)), "Z3: the state after a snapshot");
 }
 
 /// The state after it was written to a snapshot and read again.
-fn cut(state: &State) -> State {
+fn snapshot_round_trip(state: &State) -> State {
     let bytes = encoded(state, b"");
     let read = snapshot::decode(&*bytes, u64::MAX).map_err(|error| error.to_string());
     assert!(read.is_ok(), "Z1: a snapshot of this program is read: {:?}", read.err());
@@ -132,19 +143,19 @@ fn encoded(state: &State, extra: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Target `snapshots`: the first byte selects the kind of file, the rest is the file.
+/// Target `fuzz_snapshots`: the first byte selects the kind of file, the rest is the file.
 ///
 /// # Panics
 /// If an invariant is broken.
-pub fn snapshots(bytes: &[u8]) {
+pub fn fuzz_snapshots(bytes: &[u8]) {
     let mut input = bytes;
     match byte(&mut input) % 6 {
-        0 => read_snapshot(input),
-        1 => read_snapshot(&with_checksum(input)),
-        2 => backed_up(input),
-        3 => backed_up(&with_line(input)),
-        4 => identified(input),
-        _ => made(input),
+        0 => check_snapshot(input),
+        1 => check_snapshot(&with_checksum(input)),
+        2 => check_backup(input),
+        3 => check_backup(&with_checksum_line(input)),
+        4 => check_identity(input),
+        _ => check_generated_snapshot(input),
     }
 }
 
@@ -154,14 +165,14 @@ fn with_checksum(bytes: &[u8]) -> Vec<u8> {
 }
 
 /// Makes the second line the checksum of the first, as in a backup and in an identity.
-fn with_line(bytes: &[u8]) -> Vec<u8> {
+fn with_checksum_line(bytes: &[u8]) -> Vec<u8> {
     let at = bytes.iter().position(|byte| *byte == b'\n').unwrap_or(bytes.len());
     let (line, rest) = bytes.split_at(at);
     let crc = format!("\n{:08x}\n", crc32c::crc32c(line));
     [line, crc.as_bytes(), rest.get(1..).unwrap_or_default()].concat()
 }
 
-fn read_snapshot(bytes: &[u8]) {
+fn check_snapshot(bytes: &[u8]) {
     if let Ok((state, extra)) = snapshot::decode(bytes, u64::MAX) {
         assert_eq!(encoded(&state, &extra), bytes, "Z1: a snapshot");
     }
@@ -170,18 +181,18 @@ fn read_snapshot(bytes: &[u8]) {
     }
 }
 
-fn backed_up(bytes: &[u8]) {
+fn check_backup(bytes: &[u8]) {
     let Ok(contents) = backup::read(bytes) else { return };
     assert_eq!(contents.bytes, bytes.len() as u64, "a backup has no bytes after its end");
     let view = contents.state.current();
-    assert_eq!(view.len() as u64, contents.head.keys);
-    assert_eq!(view.applied().map(|at| at.index.get()), Some(contents.head.index));
-    flip(bytes, |flipped| backup::read(flipped).is_err());
+    assert_eq!(view.len() as u64, contents.header.keys);
+    assert_eq!(view.applied().map(|at| at.index.get()), Some(contents.header.index));
+    assert_bit_flip_refused(bytes, |flipped| backup::read(flipped).is_err());
 }
 
-fn identified(bytes: &[u8]) {
+fn check_identity(bytes: &[u8]) {
     let (disk, dir) = (MemDisk::new(), Path::new("data"));
-    for bytes in [bytes.to_vec(), with_line(bytes)] {
+    for bytes in [bytes.to_vec(), with_checksum_line(bytes)] {
         disk.put(&dir.join(identity::FILE_NAME), &bytes);
         let Ok(read) = identity::load(&disk, dir) else { continue };
         assert!(read.is_some(), "an existing file is an identity or an error");
@@ -192,7 +203,7 @@ fn identified(bytes: &[u8]) {
 }
 
 /// Builds a state from the input and checks its snapshot: intact, and with a flipped bit.
-fn made(bytes: &[u8]) {
+fn check_generated_snapshot(bytes: &[u8]) {
     let mut input = bytes;
     let mut state = State::new();
     for index in 0..64 {
@@ -205,11 +216,11 @@ fn made(bytes: &[u8]) {
     let last = state.current().applied().map(|at| log_id(at.term.get(), at.index.get()));
     let meta = SnapshotMeta { last_log_id: last, last_membership: StoredMembership::default() };
     let extra = encode_snapshot_meta(&meta);
-    let sound = encoded(&state, &extra);
+    let intact = encoded(&state, &extra);
     let read =
-        snapshot::decode(&*sound, u64::MAX).map(|(read, extra)| (encoded(&read, &extra), extra));
-    assert!(read.is_ok_and(|(again, read)| again == sound && read == *extra), "Z1: a snapshot");
-    flip(&sound, |flipped| snapshot::decode(flipped, u64::MAX).is_err());
+        snapshot::decode(&*intact, u64::MAX).map(|(read, extra)| (encoded(&read, &extra), extra));
+    assert!(read.is_ok_and(|(again, read)| again == intact && read == *extra), "Z1: a snapshot");
+    assert_bit_flip_refused(&intact, |flipped| snapshot::decode(flipped, u64::MAX).is_err());
 }
 
 fn proposal(input: &mut &[u8]) -> Option<Proposal> {
@@ -231,25 +242,28 @@ fn proposal(input: &mut &[u8]) -> Option<Proposal> {
         2 => Command::write(vec![(key.clone(), Value::default()), (key, value)]),
         3 => Command::Token(TokenChange::Create(NewToken {
             id: TokenId::new(u64::from(kind)),
-            name: key.text().parse().ok()?,
+            name: key.to_string_lossy().parse().ok()?,
             hash: [kind; 32],
             rights: Rights { read: vec![value.as_bytes().into()], ..Rights::default() },
             expires_unix_ms: 0,
         })),
-        _ => {
-            Command::Put { key, value, precondition, ends: bitacora_state::command::Expiry::Never }
-        }
+        _ => Command::Put {
+            key,
+            value,
+            precondition,
+            expiry: bitacora_state::command::Expiry::Never,
+        },
     };
-    Some(Proposal { wall_unix_ms: 0, origin: "fuzz".parse().ok()?, by: None, command })
+    Some(Proposal { wall_unix_ms: 0, origin: "fuzz".parse().ok()?, principal: None, command })
 }
 
 /// Flips one bit, which the content selects. The result must be refused.
-fn flip(bytes: &[u8], is_refused: impl Fn(&[u8]) -> bool) {
+fn assert_bit_flip_refused(bytes: &[u8], is_refused: impl Fn(&[u8]) -> bool) {
     let mut flipped = bytes.to_vec();
     let choice = usize::try_from(crc32c::crc32c(bytes).rotate_left(7)).unwrap_or_default();
     let at = (choice >> 3).checked_rem(bytes.len()).unwrap_or_default();
-    if let Some(place) = flipped.get_mut(at) {
-        *place ^= 1 << (choice & 7);
+    if let Some(target) = flipped.get_mut(at) {
+        *target ^= 1 << (choice & 7);
     }
     assert!(is_refused(&flipped), "Z2: bit {} of byte {at} flipped", choice & 7);
 }

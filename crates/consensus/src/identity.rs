@@ -16,23 +16,23 @@ use serde::{Deserialize, Serialize};
 /// The file's name inside the data directory.
 pub const FILE_NAME: &str = "identity";
 /// The directory of snapshots inside the data directory.
-pub const SNAPSHOTS_FOLDER: &str = "snapshots";
+pub const SNAPSHOTS_DIR: &str = "snapshots";
 /// File name suffix of a complete snapshot.
 pub const SNAPSHOT_SUFFIX: &str = ".snap";
 /// File name suffix of an incomplete file.
-pub(crate) const TEMPORARY: &str = ".tmp";
+pub(crate) const TEMP_SUFFIX: &str = ".tmp";
 /// Maximum size of the file: enough for 1,000 members.
 const MAX_BYTES: u64 = 1 << 20;
 
 /// A random id, which no node has had before.
-pub(crate) fn draw_id(random: &Random) -> RaftId {
-    RaftId::new(DRAWN_FROM + (random.next_u64() & DRAWN_BITS))
+pub(crate) fn random_raft_id(random: &Random) -> RaftId {
+    RaftId::new(RANDOM_ID_MIN + (random.next_u64() & RANDOM_ID_MASK))
 }
 
 /// The smallest random id. The ids of initial members are smaller.
-pub(crate) const DRAWN_FROM: u64 = 1 << 32;
+pub(crate) const RANDOM_ID_MIN: u64 = 1 << 32;
 /// Random bits of an id. JSON numbers represent such an id exactly.
-const DRAWN_BITS: u64 = (1 << 52) - 1;
+const RANDOM_ID_MASK: u64 = (1 << 52) - 1;
 
 /// The identity of a node in its cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,13 +43,13 @@ pub struct Identity {
     pub name: NodeName,
     /// This node's raft id. It is never given to another disk.
     pub node: RaftId,
-    /// Whether this node bootstraps the cluster. If the bootstrap is interrupted, this node completes
-    /// it.
-    pub founder: bool,
+    /// Whether this node bootstraps the cluster. If the bootstrap is interrupted, this node
+    /// completes it.
+    pub is_bootstrap_node: bool,
     /// Whether its log has been created. If the log is missing after that, it is lost.
     pub has_log: bool,
     /// How it joined an existing cluster; `None` for an initial member.
-    pub joined: Option<Joined>,
+    pub joined: Option<JoinInfo>,
     /// The initial members, with this node. For a node that joined later: the members at that
     /// time.
     pub members: Vec<InitialMember>,
@@ -57,7 +57,7 @@ pub struct Identity {
 
 /// How a node joined an existing cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Joined {
+pub struct JoinInfo {
     /// Index of a committed membership that contains the node.
     pub at: Index,
     /// The role that it wants.
@@ -83,7 +83,7 @@ pub enum IdentityError {
     Io(#[from] io::Error),
     /// There is an identity already, and it is never replaced (FO2).
     #[error("this node has an identity already")]
-    Taken,
+    AlreadyExists,
     /// This release cannot read the data directory.
     #[error("the data directory has {0}. Nothing was changed")]
     Format(#[from] UnsupportedFormat),
@@ -97,12 +97,12 @@ pub enum IdentityError {
          again. Otherwise move the data directory away: with an empty one, the node joins the \
          cluster again and gets the data from the other members"
     )]
-    Leftover(String),
+    OrphanedFile(String),
 }
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct File {
+struct IdentityFile {
     version: u8,
     cluster_id: String,
     node: String,
@@ -141,7 +141,7 @@ impl From<&InitialMember> for MemberRecord {
 }
 
 impl TryFrom<MemberRecord> for InitialMember {
-    type Error = bitacora_types::Invalid;
+    type Error = bitacora_types::ValidationError;
 
     fn try_from(member: MemberRecord) -> Result<Self, Self::Error> {
         Ok(Self {
@@ -157,14 +157,18 @@ impl TryFrom<MemberRecord> for InitialMember {
 /// # Errors
 /// Returns an error if the file is unreadable, corrupt or in an unsupported format.
 pub fn load(disk: &dyn Disk, dir: &Path) -> Result<Option<Identity>, IdentityError> {
-    load_line(disk, dir, FILE_NAME)?.map(|line| decode(&line)).transpose()
+    load_checksummed_line(disk, dir, FILE_NAME)?.map(|line| decode(&line)).transpose()
 }
 
 /// Reads a file of one line and its checksum. `None` if there is no such file.
 ///
 /// # Errors
 /// Returns an error if the file is unreadable, too large or corrupt.
-pub fn load_line(disk: &dyn Disk, dir: &Path, name: &str) -> Result<Option<String>, IdentityError> {
+pub fn load_checksummed_line(
+    disk: &dyn Disk,
+    dir: &Path,
+    name: &str,
+) -> Result<Option<String>, IdentityError> {
     let file = match disk.open(&dir.join(name), OpenMode::Read) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -176,29 +180,29 @@ pub fn load_line(disk: &dyn Disk, dir: &Path, name: &str) -> Result<Option<Strin
     }
     let length = usize::try_from(length).unwrap_or_default();
     let bytes = disk::read_exact_at(&*file, 0, length)?;
-    unseal(&bytes).map(Some)
+    verify_checksum(&bytes).map(Some)
 }
 
 /// Refuses a data directory that has a log or a snapshot, but no identity. A node that started with
 /// them would have other data than the other nodes.
 ///
 /// # Errors
-/// [`IdentityError::Leftover`] if such a file exists, [`IdentityError::Io`] if a directory cannot
-/// be listed.
-pub fn refuse_leftovers(
+/// [`IdentityError::OrphanedFile`] if such a file exists, [`IdentityError::Io`] if a directory
+/// cannot be listed.
+pub fn ensure_no_orphaned_files(
     disk: &dyn Disk,
     data_dir: &Path,
     log_dir: &Path,
 ) -> Result<(), IdentityError> {
-    for dir in [log_dir, &data_dir.join(SNAPSHOTS_FOLDER)] {
+    for dir in [log_dir, &data_dir.join(SNAPSHOTS_DIR)] {
         let names = match disk.list(dir) {
             Ok(names) => names,
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             Err(error) => return Err(error.into()),
         };
         // Incomplete files do not count: they are removed when the directory is opened.
-        if let Some(name) = names.into_iter().find(|name| !name.ends_with(TEMPORARY)) {
-            return Err(IdentityError::Leftover(dir.join(name).display().to_string()));
+        if let Some(name) = names.into_iter().find(|name| !name.ends_with(TEMP_SUFFIX)) {
+            return Err(IdentityError::OrphanedFile(dir.join(name).display().to_string()));
         }
     }
     Ok(())
@@ -210,23 +214,28 @@ pub fn refuse_leftovers(
 /// # Errors
 /// Returns an error if a write or a sync fails.
 pub fn save(disk: &dyn Disk, dir: &Path, identity: &Identity) -> Result<(), IdentityError> {
-    disk::sync_names(disk, dir)?;
-    save_line(disk, dir, FILE_NAME, &encode(identity)?)
+    disk::sync_ancestors(disk, dir)?;
+    save_checksummed_line(disk, dir, FILE_NAME, &encode(identity)?)
 }
 
 /// Writes a file of one line and its checksum durably.
 ///
 /// # Errors
 /// Returns an error if the file cannot be written, synced or renamed.
-pub fn save_line(disk: &dyn Disk, dir: &Path, name: &str, line: &str) -> Result<(), IdentityError> {
-    Ok(disk::replace_file(disk, dir, name, &seal(line))?)
+pub fn save_checksummed_line(
+    disk: &dyn Disk,
+    dir: &Path,
+    name: &str,
+    line: &str,
+) -> Result<(), IdentityError> {
+    Ok(disk::replace_file(disk, dir, name, &append_checksum(line))?)
 }
 
-fn seal(line: &str) -> Vec<u8> {
+fn append_checksum(line: &str) -> Vec<u8> {
     format!("{line}\n{:08x}\n", crc32c::crc32c(line.as_bytes())).into_bytes()
 }
 
-fn unseal(bytes: &[u8]) -> Result<String, IdentityError> {
+fn verify_checksum(bytes: &[u8]) -> Result<String, IdentityError> {
     let corrupt = |why: &dyn std::fmt::Display| IdentityError::Corrupt(why.to_string());
     let text = std::str::from_utf8(bytes).map_err(|error| corrupt(&error))?;
     let Some((line, checksum)) = text.split_once('\n') else {
@@ -239,12 +248,12 @@ fn unseal(bytes: &[u8]) -> Result<String, IdentityError> {
 }
 
 fn encode(identity: &Identity) -> Result<String, IdentityError> {
-    let file = File {
+    let file = IdentityFile {
         version: Format::OLDEST.get(),
         cluster_id: identity.cluster.to_string(),
         node: identity.name.to_string(),
         raft_id: identity.node.get(),
-        founder: identity.founder,
+        founder: identity.is_bootstrap_node,
         has_log: identity.has_log,
         joined_at: identity.joined.map(|joined| joined.at.get()),
         join_as: identity.joined.map(|joined| joined.join_as),
@@ -257,10 +266,10 @@ fn decode(line: &str) -> Result<Identity, IdentityError> {
     let corrupt = |why: &dyn std::fmt::Display| IdentityError::Corrupt(why.to_string());
     let Versioned { version } = serde_json::from_str(line).map_err(|error| corrupt(&error))?;
     Format::supported(version)?;
-    let file: File = serde_json::from_str(line).map_err(|error| corrupt(&error))?;
+    let file: IdentityFile = serde_json::from_str(line).map_err(|error| corrupt(&error))?;
     let joined = match (file.joined_at, file.join_as) {
         (None, None) => None,
-        (Some(at), Some(join_as)) => Some(Joined { at: Index::new(at), join_as }),
+        (Some(at), Some(join_as)) => Some(JoinInfo { at: Index::new(at), join_as }),
         _ => return Err(corrupt(&"it has only one of joined_at and join_as")),
     };
     let members = file.members.into_iter().map(InitialMember::try_from);
@@ -268,7 +277,7 @@ fn decode(line: &str) -> Result<Identity, IdentityError> {
         cluster: file.cluster_id.parse().map_err(|error| corrupt(&error))?,
         name: file.node.parse().map_err(|error| corrupt(&error))?,
         node: RaftId::new(file.raft_id),
-        founder: file.founder,
+        is_bootstrap_node: file.founder,
         has_log: file.has_log,
         joined,
         members: members.collect::<Result<_, _>>().map_err(|error| corrupt(&error))?,
@@ -278,7 +287,7 @@ fn decode(line: &str) -> Result<Identity, IdentityError> {
 #[cfg(test)]
 mod tests {
     use bitacora_os::disk::SystemDisk;
-    use bitacora_os::fake::{MemDisk, Tear};
+    use bitacora_os::fake::{MemDisk, TearPolicy};
 
     use super::*;
 
@@ -292,7 +301,7 @@ mod tests {
             cluster: ClusterId::from_bytes([0xab; 16]),
             name: "node2".parse().unwrap(),
             node: RaftId::new(2),
-            founder: false,
+            is_bootstrap_node: false,
             has_log: true,
             joined: None,
             members: vec![member(1, "node1", 5000), member(2, "node2", 5001)],
@@ -306,7 +315,7 @@ mod tests {
         save(&SystemDisk, dir.path(), &identity()).unwrap();
         assert_eq!(load(&SystemDisk, dir.path()).unwrap(), Some(identity()));
         for join_as in [JoinAs::Voter, JoinAs::Learner] {
-            let joined = Some(Joined { at: Index::new(7), join_as });
+            let joined = Some(JoinInfo { at: Index::new(7), join_as });
             let later = Identity { joined, ..identity() };
             assert_eq!(decode(&encode(&later).unwrap()).unwrap(), later);
         }
@@ -319,20 +328,20 @@ mod tests {
         disk.create_dir_all(Path::new("/made")).unwrap();
         disk.create_dir_all(dir).unwrap();
         save(&disk, dir, &identity()).unwrap();
-        assert_eq!(load(&disk.after_crash(Tear::Nothing, 0), dir).unwrap(), Some(identity()));
+        assert_eq!(load(&disk.after_crash(TearPolicy::Nothing, 0), dir).unwrap(), Some(identity()));
     }
 
     #[test]
-    fn every_flipped_bit_and_every_cut_of_an_identity_is_detected() {
-        let good = seal(&encode(&identity()).unwrap());
+    fn bit_flips_and_truncation_are_detected() {
+        let good = append_checksum(&encode(&identity()).unwrap());
         for length in 0..good.len() {
-            assert!(unseal(&good[..length]).is_err(), "cut at {length}");
+            assert!(verify_checksum(&good[..length]).is_err(), "cut at {length}");
         }
         for position in 0..good.len() {
             for bit in 0..8 {
                 let mut bad = good.clone();
                 bad[position] ^= 1 << bit;
-                assert!(unseal(&bad).is_err(), "bit {bit} of byte {position}");
+                assert!(verify_checksum(&bad).is_err(), "bit {bit} of byte {position}");
             }
         }
     }

@@ -31,12 +31,12 @@ pub mod followers;
 pub mod identity;
 pub mod leadership;
 pub mod members;
+mod monitor;
 pub mod raft;
 pub mod spans;
 mod status;
 pub mod transcript;
 mod upgrade;
-mod watcher;
 
 #[cfg(any(test, feature = "test-util"))]
 pub mod fuzzing;
@@ -61,14 +61,14 @@ pub use self::raft::error;
 pub use self::status::{Member, Members, Role, Status};
 
 use self::context::Context;
-use self::disk_space::Disks;
+use self::disk_space::DiskSpaceMonitor;
 use self::error::{ProposeError, StartError};
 use self::identity::Identity;
 use self::leadership::Leadership;
 use self::members::Cluster;
 use self::members::addresses::AdvertisedAddresses;
-use self::raft::{Committed, Raft};
-use self::spans::Spans;
+use self::raft::{CommittedProposal, Raft};
+use self::spans::ReplicationSpans;
 use self::transcript::{Event, Transcript};
 
 // Every node must accept the entries of every other node, whatever its options are. The largest
@@ -85,7 +85,7 @@ pub struct Consensus {
     /// Read barriers, receipts, the log and the state.
     pub raft: Raft,
     /// The disk space of all voters.
-    pub disks: Disks,
+    pub disks: DiskSpaceMonitor,
     /// Transfers of leadership.
     pub leadership: Leadership,
     /// This node's membership, and membership changes.
@@ -97,7 +97,7 @@ pub struct ConsensusParts {
     /// All options.
     pub config: Config,
     /// The addresses of this node.
-    pub home: AdvertisedAddresses,
+    pub advertised: AdvertisedAddresses,
     /// Clock, disk and random numbers.
     pub os: Os,
     /// The identity of this node.
@@ -111,7 +111,7 @@ pub struct ConsensusParts {
     /// Metrics.
     pub metrics: Arc<Metrics>,
     /// The spans of replication.
-    pub spans: Spans,
+    pub spans: ReplicationSpans,
     /// The state of the disk.
     pub health: DiskHealth,
 }
@@ -122,7 +122,7 @@ impl Consensus {
     /// # Errors
     /// Returns an error if the snapshot or the log cannot be loaded, or if openraft fails to start.
     pub async fn start(parts: ConsensusParts) -> Result<Self, StartError> {
-        let ConsensusParts { config, identity, home, wal, .. } = parts;
+        let ConsensusParts { config, identity, advertised, wal, .. } = parts;
         let context = Context {
             me: Address { cluster: identity.cluster, node: identity.node },
             name: identity.name.clone(),
@@ -138,21 +138,22 @@ impl Consensus {
         };
         // The disk of a node with a log may have lost votes. Such a node campaigns only
         // after its disk is confirmed (`members::lost_entries`).
-        let may_stand = !identity.has_log;
+        let can_campaign = !identity.has_log;
         let data_dir = config.node.data_dir;
-        let raft = Raft::start(Arc::new(context), wal, &data_dir, may_stand).await?;
-        let disks = Disks::new(raft.clone(), data_dir, &config.log);
+        let raft = Raft::start(Arc::new(context), wal, &data_dir, can_campaign).await?;
+        let disks = DiskSpaceMonitor::new(raft.clone(), data_dir, &config.log);
         let leadership = Leadership::new(raft.clone(), disks.clone());
-        let cluster = Cluster::new(raft.clone(), disks.clone(), leadership.clone(), identity, home);
+        let cluster =
+            Cluster::new(raft.clone(), disks.clone(), leadership.clone(), identity, advertised);
         let consensus = Self { raft, disks, leadership, cluster };
-        consensus.keep_watch(config.log);
-        consensus.disks.watch().await;
+        consensus.spawn_monitor(config.log);
+        consensus.disks.start_monitoring().await;
         // This must follow the last `await`. It makes the other members check this node's address,
         // and this node can respond to them only after `start` has returned.
-        consensus.cluster.watch();
-        consensus.leadership.watch();
+        consensus.cluster.spawn_tasks();
+        consensus.leadership.spawn_disk_monitor();
         if config.is_preferred_leader {
-            consensus.leadership.prefer_this_node();
+            consensus.leadership.spawn_preferred_leader_task();
         }
         Ok(consensus)
     }
@@ -161,8 +162,8 @@ impl Consensus {
     ///
     /// # Errors
     /// Returns an error if openraft has stopped or refuses the initial membership.
-    pub async fn begin(&self) -> Result<(), StartError> {
-        self.cluster.begin().await
+    pub async fn initialize(&self) -> Result<(), StartError> {
+        self.cluster.initialize().await
     }
 
     /// Puts a proposal into the log and waits until it is applied on this node. `trace` is the span
@@ -175,7 +176,7 @@ impl Consensus {
         &self,
         proposal: &Proposal,
         trace: Option<TraceContext>,
-    ) -> Result<Committed, ProposeError> {
+    ) -> Result<CommittedProposal, ProposeError> {
         self.raft.propose(self.encode(proposal)?, trace).await
     }
 
@@ -197,7 +198,7 @@ impl Consensus {
     fn encode(&self, proposal: &Proposal) -> Result<Bytes, ProposeError> {
         self.raft.context().transcript.log(&Event::WriteReceived(&proposal.command));
         let bytes = command::encode_proposal(proposal);
-        match self.disks.lacks_file_for(bytes.len() as u64) {
+        match self.disks.shortage_for_entry(bytes.len() as u64) {
             Some(space) => Err(ProposeError::DiskFull(self.cluster.identity().name.clone(), space)),
             None => Ok(bytes),
         }
@@ -210,18 +211,18 @@ impl Handler for Consensus {
         let Message { rpc, body, trace } = message;
         let Self { raft, disks, cluster, .. } = self.clone();
         Box::pin(async move {
-            cluster.may_answer(from, rpc).await?;
+            cluster.wait_until_rpc_allowed(from, rpc).await?;
             match rpc {
                 Rpc::Replicate => {
-                    let has_room =
-                        |entries: &[_], bytes| disks.check_room_for_entries(entries, bytes);
-                    raft.entries(from, body, trace, has_room).await
+                    let check_space =
+                        |entries: &[_], bytes| disks.check_space_for_entries(entries, bytes);
+                    raft.handle_append_entries(from, body, trace, check_space).await
                 }
-                Rpc::Heartbeat => raft.heartbeat(from, body).await,
-                Rpc::Vote | Rpc::PreVote => raft.vote(from, rpc, body).await,
-                Rpc::Snapshot => raft.snapshot(from, body).await,
-                Rpc::TransferLeader => raft.take_over(from, body).await,
-                Rpc::Found => Err(Refusal::new(
+                Rpc::Heartbeat => raft.handle_heartbeat(from, body).await,
+                Rpc::Vote | Rpc::PreVote => raft.handle_vote(from, rpc, body).await,
+                Rpc::Snapshot => raft.handle_snapshot_chunk(from, body).await,
+                Rpc::TransferLeader => raft.handle_transfer_leader(from, body).await,
+                Rpc::Control => Err(Refusal::new(
                     RefusalReason::Malformed,
                     "a message of this kind has no envelope",
                 )),
@@ -229,8 +230,8 @@ impl Handler for Consensus {
         })
     }
 
-    fn found(&self, body: Bytes) -> BoxFuture<Result<Bytes, Refusal>> {
+    fn handle_control(&self, body: Bytes) -> BoxFuture<Result<Bytes, Refusal>> {
         let cluster = self.cluster.clone();
-        Box::pin(async move { cluster.answer(body).await })
+        Box::pin(async move { cluster.handle_control_request(body).await })
     }
 }

@@ -21,16 +21,16 @@ use bitacora_os::{LockGuard, lock};
 use bitacora_telemetry::traces::Kind;
 use bitacora_telemetry::{Exemplar, Span, TraceContext, Traces};
 use bitacora_types::{Index, NodeName};
-use bitacora_wal::Synced;
+use bitacora_wal::SyncEvent;
 
 /// Number of recorded writes that are remembered.
-const KEPT: usize = 4096;
+const MARKS_MAX: usize = 4096;
 /// A message that carries an older write is a retry, and not part of that write's trace.
-const SENT_AGAIN_MAX: Duration = Duration::from_secs(2);
+const RETRY_AGE_THRESHOLD: Duration = Duration::from_secs(2);
 
 /// Creates the spans of replication. Clones share state.
 #[derive(Clone)]
-pub struct Spans {
+pub struct ReplicationSpans {
     traces: Traces,
     marks: Arc<Marks>,
 }
@@ -54,7 +54,7 @@ struct Mark {
     batch: Option<TraceContext>,
 }
 
-impl Spans {
+impl ReplicationSpans {
     /// Creates spans in `traces`.
     pub fn new(traces: Traces) -> Self {
         Self { traces, marks: Arc::default() }
@@ -67,24 +67,24 @@ impl Spans {
 
     /// The span of a received message with entries. `trace` is the trace context that the leader
     /// has sent. The envelope was checked before, so a foreign message gets no span.
-    pub(super) fn received(&self, trace: Option<TraceContext>) -> Span {
-        self.traces.follow(trace, "POST /replicate", Kind::Server, None)
+    pub(super) fn receive_span(&self, trace: Option<TraceContext>) -> Span {
+        self.traces.child_span(trace, "POST /replicate", Kind::Server, None)
     }
 
     /// Remembers the trace of the entry at `index`, and that the entry came at `at`.
     pub(super) fn mark(&self, index: Index, context: TraceContext, at: Duration) {
-        if !context.is_sampled || !self.traces.are_on() {
+        if !context.is_sampled || !self.traces.is_enabled() {
             return;
         }
         let mark = Mark { index, context, at, batch: None };
         let mut ring = self.marks.lock();
-        let place = ring.partition_point(|known| known.index < index);
-        match ring.get_mut(place) {
+        let position = ring.partition_point(|known| known.index < index);
+        match ring.get_mut(position) {
             Some(known) if known.index == index => *known = mark,
             // A message that was sent again may carry entries that are older than the newest mark.
-            _ => ring.insert(place, mark),
+            _ => ring.insert(position, mark),
         }
-        if ring.len() > KEPT {
+        if ring.len() > MARKS_MAX {
             ring.pop_front();
         }
         self.marks.set_end(&ring);
@@ -98,7 +98,7 @@ impl Spans {
     }
 
     /// Forgets the entries from `first` on: they were truncated.
-    pub(super) fn forget_from(&self, first: Index) {
+    pub(super) fn truncate_from(&self, first: Index) {
         if self.marks.end.load(Ordering::Relaxed) > first.get() {
             let mut ring = self.marks.lock();
             ring.retain(|mark| mark.index < first);
@@ -107,33 +107,33 @@ impl Spans {
     }
 
     /// Records a batch that the log has made durable.
-    pub fn logged(&self, synced: &Synced) {
+    pub fn record_sync(&self, synced: &SyncEvent) {
         let Some(upto) = synced.upto else { return };
         let Some(ahead) = (synced.entries as u64).checked_sub(1) else { return };
         let first = Index::new(upto.get().saturating_sub(ahead));
         let marks = self.marks.within(first, upto);
-        let queued = marks.iter().map(|mark| mark.at).min().unwrap_or(synced.began);
-        let written = synced.began.saturating_add(synced.write);
+        let queued = marks.iter().map(|mark| mark.at).min().unwrap_or(synced.started);
+        let written = synced.started.saturating_add(synced.write);
         let ended = written.saturating_add(synced.sync);
-        let began = Some(queued.min(synced.began));
-        let span = self.traces.follow(parent(&marks), "raft.append", Kind::Internal, began);
+        let started = Some(queued.min(synced.started));
+        let span = self.traces.child_span(parent(&marks), "raft.append", Kind::Internal, started);
         let Some(context) = span.context() else { return };
         self.marks.set_batch(&marks, context);
-        describe(&span, &marks, first, upto);
-        span.set("bitacora.wal.bytes", synced.bytes);
-        for (name, began, ended) in
-            [("wal.append", synced.began, written), ("wal.fsync", written, ended)]
+        annotate(&span, &marks, first, upto);
+        span.set_attribute("bitacora.wal.bytes", synced.bytes);
+        for (name, started, ended) in
+            [("wal.append", synced.started, written), ("wal.fsync", written, ended)]
         {
-            let part = self.traces.follow(Some(context), name, Kind::Internal, Some(began));
-            self.traces.end(&part, ended);
+            let part = self.traces.child_span(Some(context), name, Kind::Internal, Some(started));
+            self.traces.end_span_at(&part, ended);
         }
-        self.traces.end(&span, ended);
+        self.traces.end_span_at(&span, ended);
     }
 
     /// The span of a message with the entries `first..=last` that is about to be sent to `peer`.
-    /// Old entries do not count ([`SENT_AGAIN_MAX`]): while a follower is down, its leader sends
-    /// them again and again.
-    pub(super) fn sending(
+    /// Old entries do not count ([`RETRY_AGE_THRESHOLD`]): while a follower is down, its leader
+    /// sends them again and again.
+    pub(super) fn send_span(
         &self,
         first: Index,
         last: Index,
@@ -141,22 +141,23 @@ impl Spans {
         now: Duration,
     ) -> Span {
         let mut marks = self.marks.within(first, last);
-        marks.retain(|mark| now.saturating_sub(mark.at) <= SENT_AGAIN_MAX);
-        let span = self.traces.follow(parent(&marks), "POST /replicate", Kind::Client, None);
-        describe(&span, &marks, first, last);
-        span.set("bitacora.peer", peer.as_str());
+        marks.retain(|mark| now.saturating_sub(mark.at) <= RETRY_AGE_THRESHOLD);
+        let span = self.traces.child_span(parent(&marks), "POST /replicate", Kind::Client, None);
+        annotate(&span, &marks, first, last);
+        span.set_attribute("bitacora.peer", peer.as_str());
         span
     }
 
     /// Records that this node has applied the entries `first..=last` since `started`.
-    pub(super) fn applied(&self, first: Index, last: Index, began: Duration) {
+    pub(super) fn record_apply(&self, first: Index, last: Index, started: Duration) {
         let marks = self.marks.within(first, last);
-        let span = self.traces.follow(parent(&marks), "raft.apply", Kind::Internal, Some(began));
-        describe(&span, &marks, first, last);
+        let span =
+            self.traces.child_span(parent(&marks), "raft.apply", Kind::Internal, Some(started));
+        annotate(&span, &marks, first, last);
     }
 
     /// The span of the batch that wrote the entry, if that span is in another write's trace.
-    pub(super) fn batch_of(&self, index: Index) -> Option<TraceContext> {
+    pub(super) fn batch_span(&self, index: Index) -> Option<TraceContext> {
         self.marks.within(index, index).first()?.batch
     }
 }
@@ -167,12 +168,12 @@ fn parent(marks: &[Mark]) -> Option<TraceContext> {
 }
 
 /// Links the recorded writes of a batch, and says which entries it has.
-fn describe(span: &Span, marks: &[Mark], first: Index, last: Index) {
+fn annotate(span: &Span, marks: &[Mark], first: Index, last: Index) {
     for mark in marks {
-        span.link(mark.context);
+        span.add_link(mark.context);
     }
-    span.set("bitacora.raft.first_index", first.get());
-    span.set("bitacora.raft.entries", last.next().get().saturating_sub(first.get()));
+    span.set_attribute("bitacora.raft.first_index", first.get());
+    span.set_attribute("bitacora.raft.entries", last.next().get().saturating_sub(first.get()));
 }
 
 impl Marks {
@@ -207,7 +208,7 @@ impl Marks {
 
 #[cfg(test)]
 mod tests {
-    use bitacora_telemetry::traces::testing::{Finished, collecting};
+    use bitacora_telemetry::traces::testing::{FinishedSpan, collecting_traces};
     use bitacora_telemetry::traces::{Sampler, TraceId};
 
     use super::*;
@@ -220,9 +221,9 @@ mod tests {
         Duration::from_millis(ms)
     }
 
-    fn synced(upto: u64, entries: usize) -> Synced {
-        Synced {
-            began: ms(20),
+    fn synced(upto: u64, entries: usize) -> SyncEvent {
+        SyncEvent {
+            started: ms(20),
             write: ms(1),
             sync: ms(4),
             upto: Some(Index::new(upto)),
@@ -232,99 +233,103 @@ mod tests {
         }
     }
 
-    fn named<'a>(spans: &'a [Finished], name: &str) -> &'a Finished {
+    fn named<'a>(spans: &'a [FinishedSpan], name: &str) -> &'a FinishedSpan {
         spans.iter().find(|span| span.name == name).unwrap()
     }
 
     #[test]
     fn a_batch_is_a_child_of_its_first_write_and_links_all_its_writes() {
-        let (traces, kept) = collecting(Sampler::default());
-        let spans = Spans::new(traces);
+        let (traces, kept) = collecting_traces(Sampler::default());
+        let spans = ReplicationSpans::new(traces);
         for (index, trace) in [(10, 1), (12, 2), (20, 3)] {
             spans.mark(Index::new(index), write(trace), ms(index));
         }
-        spans.logged(&synced(15, 6));
-        let made = kept.take();
-        let batch = named(&made, "raft.append");
+        spans.record_sync(&synced(15, 6));
+        let finished = kept.take();
+        let batch = named(&finished, "raft.append");
         assert_eq!(batch.parent, write(1));
         assert_eq!(batch.links, vec![write(1), write(2)]);
-        assert_eq!((batch.began, batch.ended), (ms(10), ms(25)), "from the queue to the disk");
-        let (append, fsync) = (named(&made, "wal.append"), named(&made, "wal.fsync"));
+        assert_eq!((batch.started, batch.ended), (ms(10), ms(25)), "from the queue to the disk");
+        let (append, fsync) = (named(&finished, "wal.append"), named(&finished, "wal.fsync"));
         assert_eq!((append.parent, fsync.parent), (batch.context, batch.context));
-        assert_eq!((fsync.began, fsync.ended), (ms(21), ms(25)));
-        assert_eq!(spans.batch_of(Index::new(10)), None, "the batch is in the trace of this write");
-        assert_eq!(spans.batch_of(Index::new(12)), Some(batch.context));
-        assert_eq!(spans.batch_of(Index::new(20)), None);
+        assert_eq!((fsync.started, fsync.ended), (ms(21), ms(25)));
+        assert_eq!(
+            spans.batch_span(Index::new(10)),
+            None,
+            "the batch is in the trace of this write"
+        );
+        assert_eq!(spans.batch_span(Index::new(12)), Some(batch.context));
+        assert_eq!(spans.batch_span(Index::new(20)), None);
     }
 
     #[test]
     fn a_range_without_recorded_writes_makes_no_span_sp2() {
-        let (traces, kept) = collecting(Sampler::default());
-        let spans = Spans::new(traces);
-        spans.logged(&synced(5, 5));
+        let (traces, kept) = collecting_traces(Sampler::default());
+        let spans = ReplicationSpans::new(traces);
+        spans.record_sync(&synced(5, 5));
         spans.mark(Index::new(7), write(1), ms(1));
         spans.mark(Index::new(8), TraceContext { is_sampled: false, ..write(2) }, ms(1));
-        spans.logged(&synced(6, 6));
-        spans.logged(&synced(9, 2));
-        drop(sending(&spans, 8, 9));
+        spans.record_sync(&synced(6, 6));
+        spans.record_sync(&synced(9, 2));
+        drop(send_span(&spans, 8, 9));
         assert!(kept.take().is_empty());
     }
 
-    fn sending(spans: &Spans, first: u64, last: u64) -> Span {
-        spans.sending(Index::new(first), Index::new(last), &"node2".parse().unwrap(), ms(2))
+    fn send_span(spans: &ReplicationSpans, first: u64, last: u64) -> Span {
+        spans.send_span(Index::new(first), Index::new(last), &"node2".parse().unwrap(), ms(2))
     }
 
     #[test]
     fn a_message_that_is_sent_again_much_later_belongs_to_no_write() {
-        let (traces, kept) = collecting(Sampler::default());
-        let spans = Spans::new(traces);
+        let (traces, kept) = collecting_traces(Sampler::default());
+        let spans = ReplicationSpans::new(traces);
         spans.mark(Index::new(5), write(1), ms(0));
         for at in [ms(10), ms(1500), ms(2500), ms(60_000)] {
             let node2 = "node2".parse().unwrap();
-            drop(spans.sending(Index::new(5), Index::new(5), &node2, at));
+            drop(spans.send_span(Index::new(5), Index::new(5), &node2, at));
         }
         assert_eq!(kept.take().len(), 2);
     }
 
     #[test]
     fn a_refused_message_leaves_no_mark_and_other_marks_stay() {
-        let (traces, kept) = collecting(Sampler::default());
-        let spans = Spans::new(traces);
+        let (traces, kept) = collecting_traces(Sampler::default());
+        let spans = ReplicationSpans::new(traces);
         spans.mark(Index::new(9), write(9), ms(1));
         spans.mark(Index::new(7), write(7), ms(1));
         spans.unmark(Index::new(7), write(70));
-        drop(sending(&spans, 7, 9));
+        drop(send_span(&spans, 7, 9));
         assert_eq!(kept.take()[0].links, vec![write(7), write(9)]);
         spans.unmark(Index::new(7), write(7));
         spans.mark(Index::new(9), write(90), ms(1));
-        drop(sending(&spans, 7, 9));
+        drop(send_span(&spans, 7, 9));
         assert_eq!(kept.take()[0].links, vec![write(90)]);
     }
 
     #[test]
     fn truncated_entries_belong_to_no_write() {
-        let (traces, kept) = collecting(Sampler::default());
-        let spans = Spans::new(traces);
+        let (traces, kept) = collecting_traces(Sampler::default());
+        let spans = ReplicationSpans::new(traces);
         for index in 5..=9 {
             spans.mark(Index::new(index), write(u128::from(index)), ms(1));
         }
-        spans.forget_from(Index::new(8));
-        drop(sending(&spans, 8, 9));
+        spans.truncate_from(Index::new(8));
+        drop(send_span(&spans, 8, 9));
         assert!(kept.take().is_empty());
-        spans.forget_from(Index::new(6));
+        spans.truncate_from(Index::new(6));
         spans.mark(Index::new(6), write(66), ms(1));
-        drop(sending(&spans, 6, 9));
-        let made = kept.take();
-        assert_eq!(made[0].links, vec![write(66)], "an overwritten index counts once");
+        drop(send_span(&spans, 6, 9));
+        let finished = kept.take();
+        assert_eq!(finished[0].links, vec![write(66)], "an overwritten index counts once");
     }
 
     #[test]
     fn memory_is_bounded_sp1() {
-        let (traces, _kept) = collecting(Sampler::default());
-        let spans = Spans::new(traces);
-        for index in 1..=2 * KEPT as u64 {
+        let (traces, _kept) = collecting_traces(Sampler::default());
+        let spans = ReplicationSpans::new(traces);
+        for index in 1..=2 * MARKS_MAX as u64 {
             spans.mark(Index::new(index), write(1), ms(1));
         }
-        assert_eq!(spans.marks.lock().len(), KEPT);
+        assert_eq!(spans.marks.lock().len(), MARKS_MAX);
     }
 }

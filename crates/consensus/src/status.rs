@@ -92,13 +92,13 @@ impl Status {
     }
 
     /// Whether this node leads, and a majority has responded to it less than `lease` ago.
-    pub fn leads_majority(&self, lease: Duration) -> bool {
-        let is_answered = || self.quorum_age.is_some_and(|age| age < lease);
-        self.role == Role::Leader && (self.voters() == 1 || is_answered())
+    pub fn is_leader_with_quorum(&self, lease: Duration) -> bool {
+        let has_quorum = || self.quorum_age.is_some_and(|age| age < lease);
+        self.role == Role::Leader && (self.voter_count() == 1 || has_quorum())
     }
 
     /// Number of voters.
-    pub fn voters(&self) -> usize {
+    pub fn voter_count(&self) -> usize {
         self.members.iter().filter(|member| member.is_voter).count()
     }
 }

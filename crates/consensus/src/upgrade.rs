@@ -9,8 +9,8 @@
 //! # Invariants
 //! - UP1 A command of a newer format is proposed only after an `Upgrade` to this format was
 //!   applied.
-//! - UP2 An `Upgrade` is proposed only after each member, learners too, has reported that it supports the
-//!   format.
+//! - UP2 An `Upgrade` is proposed only after each member, learners too, has reported that it
+//!   supports the format.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ use super::raft::POLL_INTERVAL;
 use super::status::Role;
 
 /// How long to wait for each member to report its format. A leader polls once a second.
-const TOLD_WITHIN: Duration = Duration::from_secs(3);
+const FORMAT_REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Consensus {
     /// Makes sure that commands of `format` can be proposed.
@@ -33,18 +33,23 @@ impl Consensus {
     /// # Errors
     /// [`ProposeError::NotUpgraded`] names the members that may not know the format. After
     /// [`ProposeError::NotProposed`] the caller must route again.
-    pub async fn upgrade(&self, format: Format, deadline: Instant) -> Result<(), ProposeError> {
-        let deadline = deadline.min(Instant::now() + TOLD_WITHIN);
+    pub async fn ensure_format(
+        &self,
+        format: Format,
+        deadline: Instant,
+    ) -> Result<(), ProposeError> {
+        let deadline = deadline.min(Instant::now() + FORMAT_REPORT_TIMEOUT);
         while !self.is_upgraded(format) {
             if self.raft.status().role != Role::Leader {
                 return Err(ProposeError::NotProposed("this node does not lead".to_owned()));
             }
-            let (old, silent) = self.cannot_read(format);
-            if !old.is_empty() || (!silent.is_empty() && Instant::now() + POLL_INTERVAL >= deadline)
+            let (outdated, unresponsive) = self.members_blocking_upgrade(format);
+            if !outdated.is_empty()
+                || (!unresponsive.is_empty() && Instant::now() + POLL_INTERVAL >= deadline)
             {
-                return Err(ProposeError::NotUpgraded { old, silent });
+                return Err(ProposeError::NotUpgraded { outdated, unresponsive });
             }
-            if !silent.is_empty() {
+            if !unresponsive.is_empty() {
                 tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             }
@@ -67,23 +72,23 @@ impl Consensus {
     }
 
     /// Whether all members have reported that they support `format`.
-    fn all_know(&self, format: Format) -> bool {
-        let (old, silent) = self.cannot_read(format);
-        old.is_empty() && silent.is_empty()
+    fn all_members_support(&self, format: Format) -> bool {
+        let (outdated, unresponsive) = self.members_blocking_upgrade(format);
+        outdated.is_empty() && unresponsive.is_empty()
     }
 
     async fn propose_upgrade(&self, format: Format, deadline: Instant) -> Result<(), ProposeError> {
         // No node is admitted meanwhile (UP2).
-        let alone = self.cluster.alone(deadline).await;
-        let _alone = alone.map_err(|why| ProposeError::NotProposed(why.to_string()))?;
-        if self.is_upgraded(format) || !self.all_know(format) {
+        let guard = self.cluster.lock_membership(deadline).await;
+        let _guard = guard.map_err(|why| ProposeError::NotProposed(why.to_string()))?;
+        if self.is_upgraded(format) || !self.all_members_support(format) {
             return Ok(());
         }
         let context = self.raft.context();
         let proposal = Proposal {
             wall_unix_ms: context.os.clock.wall_unix_ms(),
             origin: context.name.clone(),
-            by: None,
+            principal: None,
             command: Command::Upgrade { format },
         };
         self.propose(&proposal, None).await?;
@@ -92,17 +97,17 @@ impl Consensus {
     }
 
     /// The members that do not support the format, and those that have not reported theirs.
-    fn cannot_read(&self, format: Format) -> (Vec<NodeName>, Vec<NodeName>) {
-        let members = self.raft.newest_membership();
+    fn members_blocking_upgrade(&self, format: Format) -> (Vec<NodeName>, Vec<NodeName>) {
+        let members = self.raft.effective_membership();
         let me = self.raft.context().me.node.get();
-        let (mut old, mut silent) = (Vec::new(), Vec::new());
+        let (mut outdated, mut unresponsive) = (Vec::new(), Vec::new());
         for (id, member) in members.membership().nodes().filter(|(id, _)| **id != me) {
-            match self.raft.followers().format_of(RaftId::new(*id)) {
+            match self.raft.followers().supported_format(RaftId::new(*id)) {
                 Some(known) if known >= format => {}
-                Some(_) => old.push(member.name.clone()),
-                None => silent.push(member.name.clone()),
+                Some(_) => outdated.push(member.name.clone()),
+                None => unresponsive.push(member.name.clone()),
             }
         }
-        (old, silent)
+        (outdated, unresponsive)
     }
 }

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bitacora_os::disk::{Disk, DiskFile, FileMetadata, OpenMode, Space};
-use bitacora_os::process::stand_still;
+use bitacora_os::process::sleep_blocking;
 
 use super::{Faults, PanicSite};
 
@@ -35,8 +35,8 @@ impl Disk for FaultyDisk {
         self.inner.list(dir)
     }
 
-    fn open(&self, path: &Path, how: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
-        let inner = self.inner.open(path, how)?;
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
+        let inner = self.inner.open(path, mode)?;
         Ok(Arc::new(FaultyFile { inner, faults: self.faults.clone() }))
     }
 
@@ -56,8 +56,8 @@ impl Disk for FaultyDisk {
         self.inner.space(dir)
     }
 
-    fn about(&self, path: &Path) -> io::Result<FileMetadata> {
-        self.inner.about(path)
+    fn metadata(&self, path: &Path) -> io::Result<FileMetadata> {
+        self.inner.metadata(path)
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
@@ -82,7 +82,7 @@ impl DiskFile for FaultyFile {
     fn sync_data(&self) -> io::Result<()> {
         self.faults.inject_panic(PanicSite::Log);
         let synced = self.inner.sync_data();
-        stand_still(self.faults.disk_delay());
+        sleep_blocking(self.faults.disk_delay());
         synced
     }
 
@@ -107,7 +107,7 @@ mod tests {
     use crate::Effect;
 
     #[test]
-    fn a_sync_takes_so_much_longer_while_the_fault_is_on_and_what_is_written_is_there() {
+    fn slow_disk_delays_syncs_and_keeps_the_data() {
         let clock = Arc::new(SystemClock::new());
         let faults = Faults::new(clock.clone(), Random::from_seed(1));
         let memory = Arc::new(MemDisk::new());
@@ -115,16 +115,16 @@ mod tests {
         let disk = FaultyDisk::new(memory.clone(), faults.clone());
         let file = disk.open(Path::new("/log/one"), OpenMode::CreateNew).unwrap();
         file.write_all_at(b"bytes", 0).unwrap();
-        let took = || {
-            let began = clock.monotonic();
+        let time_sync = || {
+            let started = clock.monotonic();
             file.sync_data().unwrap();
-            clock.monotonic().saturating_sub(began)
+            clock.monotonic().saturating_sub(started)
         };
         let delay = Duration::from_millis(250);
-        faults.begin(Effect::SlowDisk(delay), Duration::from_mins(1));
-        assert!(took() >= delay);
-        faults.end();
-        assert!(took() < delay);
+        faults.inject(Effect::SlowDisk(delay), Duration::from_mins(1));
+        assert!(time_sync() >= delay);
+        faults.clear();
+        assert!(time_sync() < delay);
         assert_eq!(memory.bytes(Path::new("/log/one")).unwrap(), b"bytes");
     }
 }

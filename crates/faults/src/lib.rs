@@ -1,9 +1,9 @@
 //! Fault injection: the active faults of this node, the peers they affect, and their deadlines.
 //!
 //! Exists only if the node was started with `enable_faults`. The transport and the inbox of `peer`
-//! call [`Faults::fate`] for each message. The log's disk ([`disk`]) calls [`Faults::disk_delay`]
-//! for each sync. Each fault has a deadline, so it expires even if no one can reach the
-//! node.
+//! call [`Faults::delivery`] for each message. The log's disk ([`disk`]) calls
+//! [`Faults::disk_delay`] for each sync. Each fault has a deadline, so it expires even if no one
+//! can reach the node.
 //!
 //! # Invariants
 //! - FL1 A fault is active until its deadline, and never longer.
@@ -78,9 +78,9 @@ names! {
 }
 
 impl Direction {
-    const fn covers(self, way: MessageDirection) -> bool {
+    const fn covers(self, direction: MessageDirection) -> bool {
         matches!(
-            (self, way),
+            (self, direction),
             (Self::Both, _) | (Self::In, MessageDirection::In) | (Self::Out, MessageDirection::Out)
         )
     }
@@ -120,14 +120,14 @@ pub struct Link {
 }
 
 impl Link {
-    fn covers(&self, way: MessageDirection, other: PeerRef<'_>) -> bool {
-        let is_meant = self.peer.as_ref().is_none_or(|peer| match other {
+    fn covers(&self, direction: MessageDirection, other: PeerRef<'_>) -> bool {
+        let matches_peer = self.peer.as_ref().is_none_or(|peer| match other {
             PeerRef::Id(id) => peer.node == id,
             PeerRef::Url(url) => peer.url == *url,
             PeerRef::Name(name) => peer.name.as_str() == name,
             PeerRef::Unknown => false,
         });
-        is_meant && self.direction.covers(way)
+        matches_peer && self.direction.covers(direction)
     }
 }
 
@@ -195,11 +195,11 @@ impl Effect {
 
 /// An active fault.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Active {
+pub struct ActiveFault {
     /// What it does.
     pub effect: Effect,
     /// How long it is still active.
-    pub left: Duration,
+    pub remaining: Duration,
 }
 
 /// What happens to a message.
@@ -218,8 +218,8 @@ pub struct Faults(Arc<FaultTable>);
 struct FaultTable {
     clock: Arc<dyn Clock>,
     random: Random,
-    on: Mutex<BTreeMap<FaultKind, ScheduledFault>>,
-    begun: AtomicU64,
+    by_kind: Mutex<BTreeMap<FaultKind, ScheduledFault>>,
+    next_number: AtomicU64,
 }
 
 struct ScheduledFault {
@@ -232,57 +232,57 @@ struct ScheduledFault {
 impl Faults {
     /// Starts without any fault.
     pub fn new(clock: Arc<dyn Clock>, random: Random) -> Self {
-        let begun = AtomicU64::new(0);
-        Self(Arc::new(FaultTable { clock, random, on: Mutex::default(), begun }))
+        let next_number = AtomicU64::new(0);
+        Self(Arc::new(FaultTable { clock, random, by_kind: Mutex::default(), next_number }))
     }
 
     /// Starts a fault and replaces an active one of the same kind (FL2). Returns its number, for
-    /// [`Faults::left`].
-    pub fn begin(&self, effect: Effect, lasts: Duration) -> u64 {
-        let deadline = self.0.clock.monotonic().saturating_add(lasts);
-        let number = self.0.begun.fetch_add(1, Ordering::Relaxed);
-        lock(&self.0.on).insert(effect.kind(), ScheduledFault { number, effect, deadline });
+    /// [`Faults::remaining`].
+    pub fn inject(&self, effect: Effect, duration: Duration) -> u64 {
+        let deadline = self.0.clock.monotonic().saturating_add(duration);
+        let number = self.0.next_number.fetch_add(1, Ordering::Relaxed);
+        lock(&self.0.by_kind).insert(effect.kind(), ScheduledFault { number, effect, deadline });
         number
     }
 
     /// How long the fault with this number is still active; `None` if it has ended or was replaced.
-    pub fn left(&self, number: u64) -> Option<Duration> {
+    pub fn remaining(&self, number: u64) -> Option<Duration> {
         let now = self.0.clock.monotonic();
-        let on = lock(&self.0.on);
-        let switched = on.values().find(|switched| switched.number == number)?;
-        switched.deadline.checked_sub(now).filter(|left| !left.is_zero())
+        let by_kind = lock(&self.0.by_kind);
+        let fault = by_kind.values().find(|fault| fault.number == number)?;
+        fault.deadline.checked_sub(now).filter(|remaining| !remaining.is_zero())
     }
 
     /// Clears all faults and returns those that were active.
-    pub fn end(&self) -> Vec<Active> {
-        let ended = self.active();
-        lock(&self.0.on).clear();
-        ended
+    pub fn clear(&self) -> Vec<ActiveFault> {
+        let cleared = self.active();
+        lock(&self.0.by_kind).clear();
+        cleared
     }
 
     /// The active faults, ordered by kind.
-    pub fn active(&self) -> Vec<Active> {
+    pub fn active(&self) -> Vec<ActiveFault> {
         let now = self.0.clock.monotonic();
-        let mut on = lock(&self.0.on);
-        on.retain(|_, switched| switched.deadline > now);
-        let active = |switched: &ScheduledFault| Active {
-            effect: switched.effect.clone(),
-            left: switched.deadline.saturating_sub(now),
+        let mut by_kind = lock(&self.0.by_kind);
+        by_kind.retain(|_, fault| fault.deadline > now);
+        let active = |fault: &ScheduledFault| ActiveFault {
+            effect: fault.effect.clone(),
+            remaining: fault.deadline.saturating_sub(now),
         };
-        on.values().map(active).collect()
+        by_kind.values().map(active).collect()
     }
 
     /// Decides whether a message or a response is lost or delayed.
-    pub fn fate(&self, way: MessageDirection, other: PeerRef<'_>) -> Delivery {
+    pub fn delivery(&self, direction: MessageDirection, other: PeerRef<'_>) -> Delivery {
         let mut delay = Duration::ZERO;
-        for Active { effect, .. } in self.active() {
-            if !effect.link().is_some_and(|link| link.covers(way, other)) {
+        for ActiveFault { effect, .. } in self.active() {
+            if !effect.link().is_some_and(|link| link.covers(direction, other)) {
                 continue;
             }
             match effect {
                 Effect::Disconnect(_) => return Delivery::Lost,
                 Effect::Drop(_, percent) if self.is_lost(percent) => return Delivery::Lost,
-                Effect::SlowPeer(_, by) => delay = delay.saturating_add(by),
+                Effect::SlowPeer(_, latency) => delay = delay.saturating_add(latency),
                 Effect::Drop(..)
                 | Effect::Pause
                 | Effect::SlowDisk(_)
@@ -300,9 +300,9 @@ impl Faults {
     /// The delay to add to a sync of the log that ends now. During a pause, the sync ends when the
     /// pause ends, because the whole process is suspended.
     pub fn disk_delay(&self) -> Duration {
-        let delay = |active: Active| match active.effect {
-            Effect::SlowDisk(by) => by.min(active.left),
-            Effect::Pause => active.left,
+        let delay = |active: ActiveFault| match active.effect {
+            Effect::SlowDisk(latency) => latency.min(active.remaining),
+            Effect::Pause => active.remaining,
             Effect::Disconnect(_)
             | Effect::SlowPeer(..)
             | Effect::Drop(..)
@@ -319,15 +319,15 @@ impl Faults {
     #[expect(clippy::panic, reason = "the panic is the fault")]
     pub fn inject_panic(&self, site: PanicSite) {
         if self.active().iter().any(|active| active.effect == Effect::Panic(site)) {
-            let _locked = (site == PanicSite::Lock).then(|| lock(&self.0.on));
+            let _locked = (site == PanicSite::Lock).then(|| lock(&self.0.by_kind));
             panic!("injected panic in: {}", site.as_str());
         }
     }
 
     /// How long the process is still suspended.
-    pub fn pause_left(&self) -> Duration {
+    pub fn pause_remaining(&self) -> Duration {
         let pause = self.active().into_iter().find(|active| active.effect == Effect::Pause);
-        pause.map_or(Duration::ZERO, |active| active.left)
+        pause.map_or(Duration::ZERO, |active| active.remaining)
     }
 }
 
@@ -340,7 +340,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
     const NOW: Delivery = Delivery::After(Duration::ZERO);
 
-    fn lab() -> (Arc<ManualClock>, Faults) {
+    fn setup() -> (Arc<ManualClock>, Faults) {
         let clock = Arc::new(ManualClock::default());
         (clock.clone(), Faults::new(clock, Random::from_seed(7)))
     }
@@ -357,111 +357,122 @@ mod tests {
         Link { peer, direction }
     }
 
-    fn everybody() -> Link {
+    fn all_peers() -> Link {
         link(None, Direction::Both)
     }
 
     #[test]
-    fn nothing_is_on_at_first_and_then_all_arrives_at_once_fl3() {
-        let (_, faults) = lab();
+    fn nothing_is_delayed_without_a_fault_fl3() {
+        let (_, faults) = setup();
         assert_eq!(faults.active(), []);
-        assert_eq!(faults.fate(MessageDirection::In, PeerRef::Unknown), NOW);
-        assert_eq!((faults.disk_delay(), faults.pause_left()), (Duration::ZERO, Duration::ZERO));
+        assert_eq!(faults.delivery(MessageDirection::In, PeerRef::Unknown), NOW);
+        assert_eq!(
+            (faults.disk_delay(), faults.pause_remaining()),
+            (Duration::ZERO, Duration::ZERO)
+        );
     }
 
     #[test]
-    fn a_fault_ends_by_itself_when_its_time_is_over_fl1() {
-        let (clock, faults) = lab();
-        faults.begin(Effect::Disconnect(everybody()), SECOND * 10);
+    fn a_fault_expires_at_its_deadline_fl1() {
+        let (clock, faults) = setup();
+        faults.inject(Effect::Disconnect(all_peers()), SECOND * 10);
         clock.advance(SECOND * 9);
-        assert_eq!(faults.fate(MessageDirection::Out, PeerRef::Id(RaftId::new(2))), Delivery::Lost);
-        let left: Vec<_> = faults.active().into_iter().map(|active| active.left).collect();
-        assert_eq!(left, [SECOND]);
+        assert_eq!(
+            faults.delivery(MessageDirection::Out, PeerRef::Id(RaftId::new(2))),
+            Delivery::Lost
+        );
+        let remaining: Vec<_> =
+            faults.active().into_iter().map(|active| active.remaining).collect();
+        assert_eq!(remaining, [SECOND]);
         clock.advance(SECOND);
-        assert_eq!(faults.fate(MessageDirection::Out, PeerRef::Id(RaftId::new(2))), NOW);
+        assert_eq!(faults.delivery(MessageDirection::Out, PeerRef::Id(RaftId::new(2))), NOW);
         assert_eq!(faults.active(), []);
     }
 
     #[test]
-    fn the_same_kind_replaces_the_former_and_others_stay_fl2() {
-        let (clock, faults) = lab();
-        let former = faults.begin(Effect::Disconnect(everybody()), SECOND * 60);
-        let slow = faults.begin(Effect::SlowDisk(SECOND), SECOND * 60);
-        faults.begin(Effect::Disconnect(link(Some(peer(2)), Direction::Both)), SECOND);
+    fn a_fault_replaces_only_one_of_the_same_kind_fl2() {
+        let (clock, faults) = setup();
+        let former = faults.inject(Effect::Disconnect(all_peers()), SECOND * 60);
+        let slow = faults.inject(Effect::SlowDisk(SECOND), SECOND * 60);
+        faults.inject(Effect::Disconnect(link(Some(peer(2)), Direction::Both)), SECOND);
         assert_eq!(faults.active().len(), 2);
-        assert_eq!((faults.left(former), faults.left(slow)), (None, Some(SECOND * 60)));
-        assert_eq!(faults.fate(MessageDirection::Out, PeerRef::Name("node3")), NOW);
-        assert_eq!(faults.fate(MessageDirection::Out, PeerRef::Name("node2")), Delivery::Lost);
+        assert_eq!((faults.remaining(former), faults.remaining(slow)), (None, Some(SECOND * 60)));
+        assert_eq!(faults.delivery(MessageDirection::Out, PeerRef::Name("node3")), NOW);
+        assert_eq!(faults.delivery(MessageDirection::Out, PeerRef::Name("node2")), Delivery::Lost);
         clock.advance(SECOND);
         let kinds: Vec<_> = faults.active().iter().map(|active| active.effect.kind()).collect();
         assert_eq!(kinds, [FaultKind::SlowDisk]);
     }
 
     #[test]
-    fn ending_them_all_says_what_was_on() {
-        let (_, faults) = lab();
-        faults.begin(Effect::Pause, SECOND);
-        faults.begin(Effect::SlowDisk(SECOND), SECOND);
-        let kinds: Vec<_> = faults.end().iter().map(|active| active.effect.kind()).collect();
+    fn clear_returns_the_active_faults() {
+        let (_, faults) = setup();
+        faults.inject(Effect::Pause, SECOND);
+        faults.inject(Effect::SlowDisk(SECOND), SECOND);
+        let kinds: Vec<_> = faults.clear().iter().map(|active| active.effect.kind()).collect();
         assert_eq!(kinds, [FaultKind::Pause, FaultKind::SlowDisk]);
-        assert_eq!(faults.end(), []);
+        assert_eq!(faults.clear(), []);
     }
 
     #[test]
-    fn one_peer_is_cut_off_by_whatever_name_it_is_known() {
-        let (_, faults) = lab();
-        faults.begin(Effect::Disconnect(link(Some(peer(2)), Direction::Both)), SECOND);
+    fn disconnect_matches_a_peer_by_id_url_or_name() {
+        let (_, faults) = setup();
+        faults.inject(Effect::Disconnect(link(Some(peer(2)), Direction::Both)), SECOND);
         let (two, three) = (peer(2), peer(3));
         for other in
             [PeerRef::Id(two.node), PeerRef::Url(&two.url), PeerRef::Name(two.name.as_str())]
         {
-            assert_eq!(faults.fate(MessageDirection::In, other), Delivery::Lost, "{other:?}");
+            assert_eq!(faults.delivery(MessageDirection::In, other), Delivery::Lost, "{other:?}");
         }
         for other in [PeerRef::Id(three.node), PeerRef::Url(&three.url), PeerRef::Unknown] {
-            assert_eq!(faults.fate(MessageDirection::In, other), NOW, "{other:?}");
+            assert_eq!(faults.delivery(MessageDirection::In, other), NOW, "{other:?}");
         }
     }
 
     #[test]
-    fn one_way_leaves_the_other_way_open() {
-        let (_, faults) = lab();
-        faults.begin(Effect::Disconnect(link(None, Direction::Out)), SECOND);
-        assert_eq!(faults.fate(MessageDirection::Out, PeerRef::Unknown), Delivery::Lost);
-        assert_eq!(faults.fate(MessageDirection::In, PeerRef::Unknown), NOW);
-        faults.begin(Effect::Disconnect(link(None, Direction::In)), SECOND);
-        assert_eq!(faults.fate(MessageDirection::Out, PeerRef::Unknown), NOW);
-        assert_eq!(faults.fate(MessageDirection::In, PeerRef::Unknown), Delivery::Lost);
+    fn one_way_disconnect_leaves_the_other_direction_open() {
+        let (_, faults) = setup();
+        faults.inject(Effect::Disconnect(link(None, Direction::Out)), SECOND);
+        assert_eq!(faults.delivery(MessageDirection::Out, PeerRef::Unknown), Delivery::Lost);
+        assert_eq!(faults.delivery(MessageDirection::In, PeerRef::Unknown), NOW);
+        faults.inject(Effect::Disconnect(link(None, Direction::In)), SECOND);
+        assert_eq!(faults.delivery(MessageDirection::Out, PeerRef::Unknown), NOW);
+        assert_eq!(faults.delivery(MessageDirection::In, PeerRef::Unknown), Delivery::Lost);
     }
 
     #[test]
-    fn that_share_of_the_messages_is_lost_and_all_or_none_at_the_ends() {
-        let (_, faults) = lab();
+    fn drop_loses_the_given_percentage_of_messages() {
+        let (_, faults) = setup();
         let lost = |percent| {
-            faults.begin(Effect::Drop(everybody(), percent), SECOND);
-            let fates = (0..10_000).map(|_| faults.fate(MessageDirection::In, PeerRef::Unknown));
-            fates.filter(|fate| *fate == Delivery::Lost).count()
+            faults.inject(Effect::Drop(all_peers(), percent), SECOND);
+            let deliveries =
+                (0..10_000).map(|_| faults.delivery(MessageDirection::In, PeerRef::Unknown));
+            deliveries.filter(|delivery| *delivery == Delivery::Lost).count()
         };
         assert!((2_700..3_300).contains(&lost(30)), "{}", lost(30));
         assert_eq!((lost(0), lost(100)), (0, 10_000));
     }
 
     #[test]
-    fn a_slow_peer_is_late_and_a_lost_message_is_lost_however_late() {
-        let (_, faults) = lab();
-        faults.begin(Effect::SlowPeer(everybody(), SECOND), SECOND * 9);
-        assert_eq!(faults.fate(MessageDirection::In, PeerRef::Unknown), Delivery::After(SECOND));
-        faults.begin(Effect::Drop(everybody(), 100), SECOND * 9);
-        assert_eq!(faults.fate(MessageDirection::In, PeerRef::Unknown), Delivery::Lost);
+    fn slow_peer_delays_messages_and_drop_takes_precedence() {
+        let (_, faults) = setup();
+        faults.inject(Effect::SlowPeer(all_peers(), SECOND), SECOND * 9);
+        assert_eq!(
+            faults.delivery(MessageDirection::In, PeerRef::Unknown),
+            Delivery::After(SECOND)
+        );
+        faults.inject(Effect::Drop(all_peers(), 100), SECOND * 9);
+        assert_eq!(faults.delivery(MessageDirection::In, PeerRef::Unknown), Delivery::Lost);
     }
 
     #[test]
-    fn a_sync_takes_longer_but_not_beyond_the_end_and_a_pause_holds_it_too() {
-        let (clock, faults) = lab();
-        faults.begin(Effect::SlowDisk(SECOND * 2), SECOND * 3);
+    fn disk_delay_is_capped_by_the_deadline_and_includes_pauses() {
+        let (clock, faults) = setup();
+        faults.inject(Effect::SlowDisk(SECOND * 2), SECOND * 3);
         assert_eq!(faults.disk_delay(), SECOND * 2);
         clock.advance(SECOND * 2);
         assert_eq!(faults.disk_delay(), SECOND);
-        faults.begin(Effect::Pause, SECOND * 5);
-        assert_eq!((faults.disk_delay(), faults.pause_left()), (SECOND * 5, SECOND * 5));
+        faults.inject(Effect::Pause, SECOND * 5);
+        assert_eq!((faults.disk_delay(), faults.pause_remaining()), (SECOND * 5, SECOND * 5));
     }
 }

@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_time_has_a_text() {
+    fn rfc3339_formats_and_saturates() {
         assert_eq!(rfc3339(1_709_164_800_007), "2024-02-29T00:00:00.007Z");
         assert_eq!(rfc3339(u64::MAX), "9999-12-31T23:59:59.999Z");
     }

@@ -42,7 +42,7 @@ pub struct FileMetadata {
     /// Length in bytes.
     pub length: u64,
     /// Time of the last write in milliseconds since 1970; 0 if unknown.
-    pub written_unix_ms: u64,
+    pub modified_unix_ms: u64,
     /// False for a directory, a device, a pipe or a symbolic link.
     pub is_file: bool,
 }
@@ -55,7 +55,7 @@ pub trait Disk: Send + Sync + 'static {
     /// The names of the regular files in a directory, sorted.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
     /// Opens a file.
-    fn open(&self, path: &Path, how: OpenMode) -> io::Result<Arc<dyn DiskFile>>;
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>>;
     /// Renames a file and replaces an existing one. Durable after [`Disk::sync_dir`].
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Removes a file. Durable after [`Disk::sync_dir`].
@@ -65,7 +65,7 @@ pub trait Disk: Send + Sync + 'static {
     /// Free space and size of the file system of a directory.
     fn space(&self, dir: &Path) -> io::Result<Space>;
     /// Metadata of a file.
-    fn about(&self, path: &Path) -> io::Result<FileMetadata>;
+    fn metadata(&self, path: &Path) -> io::Result<FileMetadata>;
     /// Locks a file for this process until the guard is dropped, and creates it if necessary.
     /// Returns `WouldBlock` if another process holds the lock.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>>;
@@ -90,7 +90,7 @@ pub trait DiskFile: Send + Sync + 'static {
 }
 
 /// A large file is synced at this interval while it is written.
-pub const SYNC_EVERY_BYTES: u64 = 512 << 10;
+pub const SYNC_INTERVAL_BYTES: u64 = 512 << 10;
 /// The errno of a failing device.
 pub const EIO: i32 = 5;
 
@@ -101,59 +101,65 @@ pub fn is_full(error: &io::Error) -> bool {
 
 /// Whether the cause of the error is the disk and not the caller: the disk fails, is full, or does
 /// not allow a file of this size.
-pub fn has_failed(error: &io::Error) -> bool {
+pub fn is_disk_failure(error: &io::Error) -> bool {
     is_full(error)
         || error.raw_os_error() == Some(EIO)
         || error.kind() == io::ErrorKind::FileTooLarge
 }
 
 /// The error for a write that is refused in advance for lack of space.
-pub fn no_room(wanted: u64, free: u64) -> io::Error {
-    let why = format!("no space left on device: {wanted} bytes needed, {free} free");
-    io::Error::new(io::ErrorKind::StorageFull, why)
+pub fn no_space_error(needed_bytes: u64, free: u64) -> io::Error {
+    let message = format!("no space left on device: {needed_bytes} bytes needed, {free} free");
+    io::Error::new(io::ErrorKind::StorageFull, message)
 }
 
-/// Returns an error if this process may not write a file of `wanted` bytes.
-pub fn check_length(wanted: u64) -> io::Result<()> {
-    if wanted > process::longest_file() { Err(too_long(wanted)) } else { Ok(()) }
+/// Returns an error if this process may not write a file of `needed_bytes` bytes.
+pub fn check_file_size_limit(needed_bytes: u64) -> io::Result<()> {
+    if needed_bytes > process::file_size_limit() {
+        Err(file_too_large_error(needed_bytes))
+    } else {
+        Ok(())
+    }
 }
 
-fn too_long(wanted: u64) -> io::Error {
-    let most = process::longest_file();
-    let why = format!(
-        "a file of {wanted} bytes is needed, this process may write {most}: raise `ulimit -f` \
-         or `LimitFSIZE=`"
+fn file_too_large_error(needed_bytes: u64) -> io::Error {
+    let limit = process::file_size_limit();
+    let message = format!(
+        "a file of {needed_bytes} bytes is needed, this process may write {limit}: raise `ulimit \
+         -f` or `LimitFSIZE=`"
     );
-    io::Error::new(io::ErrorKind::FileTooLarge, why)
+    io::Error::new(io::ErrorKind::FileTooLarge, message)
 }
 
 /// Refuses a file that does not fit, so that no incomplete file uses up the free space.
-pub fn look_for_room(disk: &dyn Disk, dir: &Path, wanted: u64) -> io::Result<()> {
-    check_length(wanted)?;
+pub fn check_free_space(disk: &dyn Disk, dir: &Path, needed_bytes: u64) -> io::Result<()> {
+    check_file_size_limit(needed_bytes)?;
     let Ok(space) = disk.space(dir) else { return Ok(()) };
-    if space.free >= wanted { Ok(()) } else { Err(no_room(wanted, space.free)) }
+    if space.free >= needed_bytes { Ok(()) } else { Err(no_space_error(needed_bytes, space.free)) }
 }
 
-/// Writes a file of `length` bytes under a temporary name, and syncs it. Replaces an existing file. An
-/// incomplete file is removed. Blocks.
+/// Writes a file of `length` bytes under a temporary name, and syncs it. Replaces an existing file.
+/// An incomplete file is removed. Blocks.
 pub fn write_new(
     disk: &dyn Disk,
     path: &Path,
     length: u64,
     chunks: impl Iterator<Item = Bytes>,
 ) -> io::Result<Arc<dyn DiskFile>> {
-    remove_if_there(disk, path)?;
-    look_for_room(disk, path.parent().unwrap_or(path), length)?;
+    remove_if_exists(disk, path)?;
+    check_free_space(disk, path.parent().unwrap_or(path), length)?;
     let file = disk.open(path, OpenMode::CreateNew)?;
     let write = || {
-        let end = chunks.into_iter().try_fold(0, |end, part| write_in_steps(&*file, &part, end))?;
+        let end = chunks
+            .into_iter()
+            .try_fold(0, |end, chunk| write_with_periodic_sync(&*file, &chunk, end))?;
         debug_assert_eq!(end, length);
         file.sync_data()
     };
     match write() {
         Ok(()) => Ok(file),
         Err(error) => {
-            remove_if_there(disk, path)?;
+            remove_if_exists(disk, path)?;
             Err(error)
         }
     }
@@ -161,13 +167,13 @@ pub fn write_new(
 
 /// Writes the next bytes of a large file and returns the new end offset. Syncs periodically,
 /// because one large sync at the end would stall the log syncs that clients wait for.
-pub fn write_in_steps(file: &dyn DiskFile, bytes: &[u8], offset: u64) -> io::Result<u64> {
+pub fn write_with_periodic_sync(file: &dyn DiskFile, bytes: &[u8], offset: u64) -> io::Result<u64> {
     let mut end = offset;
-    for part in bytes.chunks(usize::try_from(SYNC_EVERY_BYTES).unwrap_or(usize::MAX)) {
-        let begin = end;
-        file.write_all_at(part, begin)?;
-        end = begin.saturating_add(part.len() as u64);
-        if begin / SYNC_EVERY_BYTES != end / SYNC_EVERY_BYTES {
+    for chunk in bytes.chunks(usize::try_from(SYNC_INTERVAL_BYTES).unwrap_or(usize::MAX)) {
+        let start = end;
+        file.write_all_at(chunk, start)?;
+        end = start.saturating_add(chunk.len() as u64);
+        if start / SYNC_INTERVAL_BYTES != end / SYNC_INTERVAL_BYTES {
             file.sync_data()?;
         }
     }
@@ -175,15 +181,15 @@ pub fn write_in_steps(file: &dyn DiskFile, bytes: &[u8], offset: u64) -> io::Res
 }
 
 /// Syncs `dir` and its ancestors, so that the whole path is durable.
-pub fn sync_names(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+pub fn sync_ancestors(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported};
-    let needs_none =
+    let is_ignorable =
         |kind| matches!(kind, InvalidInput | PermissionDenied | ReadOnlyFilesystem | Unsupported);
     for dir in dir.ancestors() {
         match disk.sync_dir(dir) {
             // A directory that this process may not open or change existed before, and needs no
             // sync. Some shared file systems do not sync directories.
-            Err(error) if !needs_none(error.kind()) => return Err(error),
+            Err(error) if !is_ignorable(error.kind()) => return Err(error),
             _ => {}
         }
     }
@@ -191,7 +197,7 @@ pub fn sync_names(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
 }
 
 /// Removes a file, if it exists.
-pub fn remove_if_there(disk: &dyn Disk, path: &Path) -> io::Result<()> {
+pub fn remove_if_exists(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     match disk.remove(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
@@ -204,7 +210,7 @@ pub enum Failure {
     /// A call to the operating system failed.
     Io(String),
     /// The data on the disk is not what was written.
-    Damage(String),
+    Corruption(String),
 }
 
 /// The state of the disk, as reported by the code that uses it. Clones share it.
@@ -213,13 +219,13 @@ pub struct DiskHealth(Arc<(OnceLock<Failure>, AtomicBool)>);
 
 impl DiskHealth {
     /// Reports a failure. Only the first one is kept, because the later ones follow from it.
-    pub fn failed(&self, failure: &dyn std::fmt::Display) {
+    pub fn report_failure(&self, failure: &dyn std::fmt::Display) {
         self.0.0.get_or_init(|| Failure::Io(failure.to_string()));
     }
 
     /// Reports corrupt data. Only the first failure is kept.
-    pub fn damaged(&self, what: &dyn std::fmt::Display) {
-        self.0.0.get_or_init(|| Failure::Damage(what.to_string()));
+    pub fn report_corruption(&self, details: &dyn std::fmt::Display) {
+        self.0.0.get_or_init(|| Failure::Corruption(details.to_string()));
     }
 
     /// The first failure, if there was one.
@@ -243,8 +249,8 @@ pub fn read_exact_at(file: &dyn DiskFile, offset: u64, length: usize) -> io::Res
     let mut buffer = vec![0; length];
     let read = file.read_at(&mut buffer, offset)?;
     if read < length {
-        let why = format!("expected {length} bytes at offset {offset}, found {read}");
-        return Err(io::Error::new(io::ErrorKind::UnexpectedEof, why));
+        let message = format!("expected {length} bytes at offset {offset}, found {read}");
+        return Err(io::Error::new(io::ErrorKind::UnexpectedEof, message));
     }
     Ok(buffer)
 }
@@ -271,7 +277,7 @@ pub fn open_append(path: &Path) -> io::Result<File> {
 }
 
 /// Reads a whole file that the user named. Also works with pipes.
-pub fn read_whole(path: &Path) -> io::Result<Vec<u8>> {
+pub fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     std::fs::read(path)
 }
 
@@ -295,12 +301,12 @@ impl Disk for SystemDisk {
         Ok(names)
     }
 
-    fn open(&self, path: &Path, how: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let mut options = OpenOptions::new();
         options
             .read(true)
-            .write(how != OpenMode::Read)
-            .create_new(how == OpenMode::CreateNew)
+            .write(mode != OpenMode::Read)
+            .create_new(mode == OpenMode::CreateNew)
             .mode(0o600);
         Ok(Arc::new(SystemFile(options.open(path)?)))
     }
@@ -319,19 +325,19 @@ impl Disk for SystemDisk {
     }
 
     fn space(&self, dir: &Path) -> io::Result<Space> {
-        let found = rustix::fs::statvfs(dir)?;
-        let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
-        Ok(Space { free: bytes(found.f_bavail), size: bytes(found.f_blocks) })
+        let stat = rustix::fs::statvfs(dir)?;
+        let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
+        Ok(Space { free: bytes(stat.f_bavail), size: bytes(stat.f_blocks) })
     }
 
-    fn about(&self, path: &Path) -> io::Result<FileMetadata> {
-        let found = std::fs::symlink_metadata(path)?;
-        let written = found.modified().ok();
+    fn metadata(&self, path: &Path) -> io::Result<FileMetadata> {
+        let stat = std::fs::symlink_metadata(path)?;
+        let written = stat.modified().ok();
         let since = written.and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok());
         Ok(FileMetadata {
-            length: found.len(),
-            written_unix_ms: since.map_or(0, whole_ms),
-            is_file: found.is_file(),
+            length: stat.len(),
+            modified_unix_ms: since.map_or(0, whole_ms),
+            is_file: stat.is_file(),
         })
     }
 
@@ -364,7 +370,9 @@ impl DiskFile for SystemFile {
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.0.write_all_at(bytes, offset).map_err(|error| match error.kind() {
-            io::ErrorKind::FileTooLarge => too_long(offset.saturating_add(bytes.len() as u64)),
+            io::ErrorKind::FileTooLarge => {
+                file_too_large_error(offset.saturating_add(bytes.len() as u64))
+            }
             _ => error,
         })
     }
@@ -398,30 +406,30 @@ mod tests {
     }
 
     #[test]
-    fn the_first_failure_is_kept_and_lack_of_space_is_told_from_other_failures() {
+    fn first_failure_is_kept_and_errors_are_classified() {
         let health = DiskHealth::default();
         assert_eq!(health.failure(), None);
-        health.clone().failed(&"one");
-        health.damaged(&"two");
+        health.clone().report_failure(&"one");
+        health.report_corruption(&"two");
         assert_eq!(health.failure(), Some(&Failure::Io("one".to_owned())));
         // ENOSPC, EDQUOT, EIO.
         let is_full = |errno| is_full(&io::Error::from_raw_os_error(errno));
         assert_eq!([28, 122, 5].map(is_full), [true, true, false]);
-        assert!(super::is_full(&no_room(2, 1)));
+        assert!(super::is_full(&no_space_error(2, 1)));
         // And EFBIG, ENOENT.
-        let has_failed = |errno| has_failed(&io::Error::from_raw_os_error(errno));
-        assert_eq!([28, 122, 5, 27, 2].map(has_failed), [true, true, true, true, false]);
+        let is_disk_failure = |errno| is_disk_failure(&io::Error::from_raw_os_error(errno));
+        assert_eq!([28, 122, 5, 27, 2].map(is_disk_failure), [true, true, true, true, false]);
     }
 
     #[test]
-    fn a_file_system_and_a_file_say_how_large_they_are() {
+    fn space_and_metadata_report_sizes() {
         let dir = tempfile::tempdir().unwrap();
         let space = SystemDisk.space(dir.path()).unwrap();
         assert!(space.size > 0 && space.free <= space.size, "{space:?}");
         replace_file(&SystemDisk, dir.path(), "file", b"twelve bytes").unwrap();
-        let about = SystemDisk.about(&dir.path().join("file")).unwrap();
+        let about = SystemDisk.metadata(&dir.path().join("file")).unwrap();
         assert_eq!(about.length, 12);
-        assert!(about.written_unix_ms > 1_600_000_000_000, "{about:?}");
+        assert!(about.modified_unix_ms > 1_600_000_000_000, "{about:?}");
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //!
 //! [`MemDisk`] keeps the bytes of each file and how to undo its pending writes, and the pending
 //! name changes of each directory. [`MemDisk::after_crash`] returns the disk after a power loss,
-//! according to a [`Tear`] policy.
+//! according to a [`TearPolicy`] policy.
 //!
 //! # Invariants
 //! - A write of one sector of [`SECTOR_BYTES`] is atomic. Synced bytes survive a torn write in the
@@ -35,7 +35,7 @@ use super::{LockGuard, lock};
 mod file;
 
 use self::file::{Inode, MemFile, tear_inode};
-pub use self::file::{SECTOR_BYTES, Tear};
+pub use self::file::{SECTOR_BYTES, TearPolicy};
 
 /// Reported size of a disk without a size limit.
 const SIZE_BYTES: u64 = 1 << 40;
@@ -68,13 +68,13 @@ impl Clock for ManualClock {
 }
 
 #[derive(Debug, Clone)]
-enum NameChange {
+enum DirEntryChange {
     Link(PathBuf, u64),
     Rename(PathBuf, PathBuf),
     Unlink(PathBuf),
 }
 
-impl NameChange {
+impl DirEntryChange {
     fn apply(&self, names: &mut BTreeMap<PathBuf, u64>) {
         match self {
             Self::Link(path, inode) => {
@@ -99,13 +99,13 @@ impl NameChange {
 }
 
 #[derive(Debug, Default)]
-struct Machine {
+struct DiskState {
     /// Shared with copies of this disk until one of them is changed.
     inodes: BTreeMap<u64, Arc<Inode>>,
     next_inode: u64,
     names: BTreeMap<PathBuf, u64>,
     durable_names: BTreeMap<PathBuf, u64>,
-    pending_names: Vec<NameChange>,
+    pending_names: Vec<DirEntryChange>,
     locked: BTreeSet<PathBuf>,
     calls: u64,
     fail_at: Option<u64>,
@@ -115,49 +115,49 @@ struct Machine {
     size: Option<u64>,
 }
 
-impl Machine {
-    fn used(&self) -> u64 {
+impl DiskState {
+    fn used_bytes(&self) -> u64 {
         let named: BTreeSet<u64> = self.names.values().copied().collect();
-        let is_there = |id: &u64, inode: &Inode| named.contains(id) || inode.is_open();
-        let there = self.inodes.iter().filter(|(id, inode)| is_there(id, inode));
-        there.map(|(_, inode)| inode.bytes.len() as u64).sum()
+        let is_live = |id: &u64, inode: &Inode| named.contains(id) || inode.is_open();
+        let live = self.inodes.iter().filter(|(id, inode)| is_live(id, inode));
+        live.map(|(_, inode)| inode.bytes.len() as u64).sum()
     }
 
     /// Whether a file of `old` bytes may grow to `new` bytes.
-    fn has_room(&self, old: usize, new: u64) -> bool {
-        let more = new.saturating_sub(old as u64);
-        more == 0 || self.size.is_none_or(|size| more <= size.saturating_sub(self.used()))
+    fn can_grow(&self, old: usize, new: u64) -> bool {
+        let growth = new.saturating_sub(old as u64);
+        growth == 0 || self.size.is_none_or(|size| growth <= size.saturating_sub(self.used_bytes()))
     }
 
     /// Removes inodes that have no name, now or after a crash, and that are not open.
-    fn forget_unnamed(&mut self) {
+    fn drop_orphan_inodes(&mut self) {
         let mut named: BTreeSet<u64> = self.names.values().copied().collect();
         named.extend(self.durable_names.values());
         named.extend(self.pending_names.iter().filter_map(|change| match change {
-            NameChange::Link(_, inode) => Some(*inode),
-            NameChange::Rename(..) | NameChange::Unlink(_) => None,
+            DirEntryChange::Link(_, inode) => Some(*inode),
+            DirEntryChange::Rename(..) | DirEntryChange::Unlink(_) => None,
         }));
         self.inodes.retain(|id, inode| named.contains(id) || inode.is_open());
     }
 
     fn inode_mut(&mut self, id: u64) -> io::Result<&mut Inode> {
-        self.inodes.get_mut(&id).map(Arc::make_mut).ok_or_else(failed)
+        self.inodes.get_mut(&id).map(Arc::make_mut).ok_or_else(eio)
     }
 
     /// Counts a call that changes something. Returns whether it has an effect, and its result. If
     /// the machine crashes during the call, the change may have happened in part.
-    fn count(&mut self) -> (bool, io::Result<()>) {
+    fn count_call(&mut self) -> (bool, io::Result<()>) {
         let call = self.calls;
         self.calls += 1;
         match self.crash_at {
-            Some(at) if call >= at => return (call == at, Err(failed())),
+            Some(at) if call >= at => return (call == at, Err(eio())),
             _ => {}
         }
         if self.fail_at != Some(call) {
             return (true, Ok(()));
         }
         self.has_failed = true;
-        (false, Err(failed()))
+        (false, Err(eio()))
     }
 
     fn has_crashed(&self) -> bool {
@@ -179,35 +179,35 @@ impl Machine {
         MemDisk(Arc::new(Mutex::new(image)))
     }
 
-    fn change_name(&mut self, change: NameChange) -> io::Result<()> {
-        let (happens, result) = self.count();
-        if happens {
+    fn change_dir_entry(&mut self, change: DirEntryChange) -> io::Result<()> {
+        let (takes_effect, result) = self.count_call();
+        if takes_effect {
             change.apply(&mut self.names);
             self.pending_names.push(change);
         }
         result
     }
 
-    fn inode_of(&self, path: &Path) -> io::Result<u64> {
+    fn lookup(&self, path: &Path) -> io::Result<u64> {
         self.names.get(path).copied().ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
     /// Removes the files of directories that are not in `names` any more.
     fn drop_lost_directories(&self, names: &mut BTreeMap<PathBuf, u64>) {
-        let made = self.names.iter().filter(|(_, inode)| **inode == DIRECTORY);
+        let created = self.names.iter().filter(|(_, inode)| **inode == DIRECTORY);
         let lost: Vec<&PathBuf> =
-            made.map(|(path, _)| path).filter(|path| !names.contains_key(*path)).collect();
+            created.map(|(path, _)| path).filter(|path| !names.contains_key(*path)).collect();
         names.retain(|path, _| !lost.iter().any(|directory| path.starts_with(directory)));
     }
 }
 
-fn failed() -> io::Error {
+fn eio() -> io::Error {
     io::Error::from_raw_os_error(EIO)
 }
 
 /// An in-memory disk. Clones share it.
 #[derive(Clone, Default)]
-pub struct MemDisk(Arc<Mutex<Machine>>);
+pub struct MemDisk(Arc<Mutex<DiskState>>);
 
 impl MemDisk {
     /// An empty disk.
@@ -215,119 +215,119 @@ impl MemDisk {
         Self::default()
     }
 
-    fn machine(&self) -> LockGuard<'_, Machine> {
+    fn state(&self) -> LockGuard<'_, DiskState> {
         lock(&self.0)
     }
 
     /// Number of calls so far that changed or synced something.
     pub fn calls(&self) -> u64 {
-        self.machine().calls
+        self.state().calls
     }
 
     /// Makes the call with this number fail without an effect. Calls that change or sync something
     /// are counted from 0. Later calls work.
     pub fn fail_at(&self, call: u64) {
-        self.machine().fail_at = Some(call);
+        self.state().fail_at = Some(call);
     }
 
     /// Whether the call of [`Self::fail_at`] has failed.
     pub fn has_failed(&self) -> bool {
-        self.machine().has_failed
+        self.state().has_failed
     }
 
     /// Limits the disk to this many bytes. Writes that do not fit are refused. `u64::MAX` removes
     /// the limit.
     pub fn set_size(&self, bytes: u64) {
-        self.machine().size = Some(bytes).filter(|bytes| *bytes != u64::MAX);
+        self.state().size = Some(bytes).filter(|bytes| *bytes != u64::MAX);
     }
 
     /// Total size of all files in bytes.
-    pub fn used(&self) -> u64 {
-        self.machine().used()
+    pub fn used_bytes(&self) -> u64 {
+        self.state().used_bytes()
     }
 
     /// Crashes the machine during the call with this number, counted like in [`Self::fail_at`].
     pub fn crash_at(&self, call: u64) {
-        self.machine().crash_at = Some(call);
+        self.state().crash_at = Some(call);
     }
 
     /// Whether the machine has crashed because of [`Self::crash_at`].
     pub fn has_crashed(&self) -> bool {
-        self.machine().has_crashed()
+        self.state().has_crashed()
     }
 
     /// From now on, syncs return `Ok` but make nothing durable.
     pub fn ignore_syncs(&self) {
-        self.machine().ignores_syncs = true;
+        self.state().ignores_syncs = true;
     }
 
     /// The disk as found on restart after a crash.
     #[must_use]
-    pub fn after_crash(&self, tear: Tear, seed: u64) -> Self {
-        let machine = self.machine();
-        if tear == Tear::Everything {
-            return machine.after_kill();
+    pub fn after_crash(&self, tear: TearPolicy, seed: u64) -> Self {
+        let state = self.state();
+        if tear == TearPolicy::Everything {
+            return state.after_kill();
         }
         let mut random = StdRng::seed_from_u64(seed);
-        let mut names = machine.durable_names.clone();
-        let changes = machine.pending_names.len();
+        let mut names = state.durable_names.clone();
+        let changes = state.pending_names.len();
         let prefix = random.random_range(0..=changes);
-        for (at, change) in machine.pending_names.iter().enumerate() {
+        for (at, change) in state.pending_names.iter().enumerate() {
             let survives = match tear {
-                Tear::Nothing => false,
-                Tear::Prefix => at < prefix,
-                Tear::Sectors | Tear::Zeroed | Tear::Garbage => random.random(),
-                Tear::Everything => true,
+                TearPolicy::Nothing => false,
+                TearPolicy::Prefix => at < prefix,
+                TearPolicy::Sectors | TearPolicy::Zeroed | TearPolicy::Garbage => random.random(),
+                TearPolicy::Everything => true,
             };
             if survives {
                 change.apply(&mut names);
             }
         }
-        machine.drop_lost_directories(&mut names);
+        state.drop_lost_directories(&mut names);
         let mut inodes = BTreeMap::new();
         let named: BTreeSet<u64> = names.values().copied().collect();
-        for (id, inode) in machine.inodes.iter().filter(|(id, _)| named.contains(id)) {
-            let left = if inode.is_durable() {
+        for (id, inode) in state.inodes.iter().filter(|(id, _)| named.contains(id)) {
+            let surviving = if inode.is_durable() {
                 inode.clone()
             } else {
                 Arc::new(Inode::durable(tear_inode(inode, tear, &mut random)))
             };
-            inodes.insert(*id, left);
+            inodes.insert(*id, surviving);
         }
-        let image = Machine {
+        let image = DiskState {
             inodes,
-            next_inode: machine.next_inode,
+            next_inode: state.next_inode,
             durable_names: names.clone(),
             names,
-            size: machine.size,
-            ..Machine::default()
+            size: state.size,
+            ..DiskState::default()
         };
         Self(Arc::new(Mutex::new(image)))
     }
 
     /// The bytes of a file, as programs see them.
     pub fn bytes(&self, path: &Path) -> io::Result<Vec<u8>> {
-        let machine = self.machine();
-        let inode = machine.inode_of(path)?;
-        machine.inodes.get(&inode).map(|inode| inode.bytes.clone()).ok_or_else(failed)
+        let state = self.state();
+        let inode = state.lookup(path)?;
+        state.inodes.get(&inode).map(|inode| inode.bytes.clone()).ok_or_else(eio)
     }
 
     /// Creates or replaces a file. Durable at once.
     pub fn put(&self, path: &Path, bytes: &[u8]) {
-        let mut machine = self.machine();
-        let id = machine.next_inode;
-        machine.next_inode = id.saturating_add(1);
-        machine.inodes.insert(id, Arc::new(Inode::durable(bytes.to_vec())));
-        machine.names.insert(path.to_owned(), id);
-        machine.durable_names.insert(path.to_owned(), id);
+        let mut state = self.state();
+        let id = state.next_inode;
+        state.next_inode = id.saturating_add(1);
+        state.inodes.insert(id, Arc::new(Inode::durable(bytes.to_vec())));
+        state.names.insert(path.to_owned(), id);
+        state.durable_names.insert(path.to_owned(), id);
     }
 
     /// Flips bits of one byte, also on the disk. Returns the old byte.
-    pub fn flip(&self, path: &Path, offset: u64, mask: u8) -> io::Result<u8> {
-        let mut machine = self.machine();
-        let inode = machine.inode_of(path)?;
+    pub fn flip_bits(&self, path: &Path, offset: u64, mask: u8) -> io::Result<u8> {
+        let mut state = self.state();
+        let inode = state.lookup(path)?;
         let at = usize::try_from(offset).unwrap_or(usize::MAX);
-        machine.inode_mut(inode)?.flip(at, mask).ok_or_else(failed)
+        state.inode_mut(inode)?.flip_bits(at, mask).ok_or_else(eio)
     }
 
     /// Shortens a file. Durable at once.
@@ -340,118 +340,118 @@ impl MemDisk {
 
     /// Removes a name. Durable at once.
     pub fn erase(&self, path: &Path) {
-        let mut machine = self.machine();
-        machine.names.remove(path);
-        machine.durable_names.remove(path);
+        let mut state = self.state();
+        state.names.remove(path);
+        state.durable_names.remove(path);
     }
 
     /// The length of every file, by path.
     pub fn lengths(&self) -> Vec<(PathBuf, u64)> {
-        let machine = self.machine();
-        let length = |id: &u64| machine.inodes.get(id).map(|inode| inode.bytes.len() as u64);
+        let state = self.state();
+        let length = |id: &u64| state.inodes.get(id).map(|inode| inode.bytes.len() as u64);
         let named = |(path, id): (&PathBuf, &u64)| Some((path.clone(), length(id)?));
-        machine.names.iter().filter_map(named).collect()
+        state.names.iter().filter_map(named).collect()
     }
 
     /// The content of every file, by path.
     pub fn contents(&self) -> BTreeMap<PathBuf, Vec<u8>> {
-        let machine = self.machine();
-        let bytes = |id: &u64| machine.inodes.get(id).map(|inode| inode.bytes.clone());
+        let state = self.state();
+        let bytes = |id: &u64| state.inodes.get(id).map(|inode| inode.bytes.clone());
         let named = |(path, id): (&PathBuf, &u64)| Some((path.clone(), bytes(id)?));
-        machine.names.iter().filter_map(named).collect()
+        state.names.iter().filter_map(named).collect()
     }
 }
 
 impl Disk for MemDisk {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        let mut machine = self.machine();
-        if machine.names.contains_key(dir) {
+        let mut state = self.state();
+        if state.names.contains_key(dir) {
             return Ok(());
         }
-        machine.change_name(NameChange::Link(dir.to_owned(), DIRECTORY))
+        state.change_dir_entry(DirEntryChange::Link(dir.to_owned(), DIRECTORY))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        let machine = self.machine();
-        if machine.has_crashed() {
-            return Err(failed());
+        let state = self.state();
+        if state.has_crashed() {
+            return Err(eio());
         }
         let is_here =
             |(path, inode): &(&PathBuf, &u64)| path.parent() == Some(dir) && **inode != DIRECTORY;
         let name =
             |(path, _): (&PathBuf, _)| Some(path.file_name()?.to_string_lossy().into_owned());
-        Ok(machine.names.iter().filter(is_here).filter_map(name).collect())
+        Ok(state.names.iter().filter(is_here).filter_map(name).collect())
     }
 
-    fn open(&self, path: &Path, how: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
-        let mut machine = self.machine();
-        if machine.has_crashed() {
-            return Err(failed());
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
+        let mut state = self.state();
+        if state.has_crashed() {
+            return Err(eio());
         }
-        if how == OpenMode::CreateNew {
-            if machine.names.contains_key(path) {
+        if mode == OpenMode::CreateNew {
+            if state.names.contains_key(path) {
                 return Err(io::ErrorKind::AlreadyExists.into());
             }
-            let id = machine.next_inode;
-            machine.next_inode += 1;
-            machine.inodes.insert(id, Arc::default());
-            machine.change_name(NameChange::Link(path.to_owned(), id))?;
+            let id = state.next_inode;
+            state.next_inode += 1;
+            state.inodes.insert(id, Arc::default());
+            state.change_dir_entry(DirEntryChange::Link(path.to_owned(), id))?;
         }
-        let inode = machine.inode_of(path)?;
-        let is_writable = how != OpenMode::Read;
-        let open = machine.inodes.get(&inode).ok_or_else(failed)?.open.clone();
+        let inode = state.lookup(path)?;
+        let is_writable = mode != OpenMode::Read;
+        let open = state.inodes.get(&inode).ok_or_else(eio)?.open.clone();
         Ok(Arc::new(MemFile { disk: self.clone(), inode, is_writable, _open: open }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let mut machine = self.machine();
-        machine.inode_of(from)?;
-        machine.change_name(NameChange::Rename(from.to_owned(), to.to_owned()))
+        let mut state = self.state();
+        state.lookup(from)?;
+        state.change_dir_entry(DirEntryChange::Rename(from.to_owned(), to.to_owned()))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        let mut machine = self.machine();
-        machine.inode_of(path)?;
-        machine.change_name(NameChange::Unlink(path.to_owned()))
+        let mut state = self.state();
+        state.lookup(path)?;
+        state.change_dir_entry(DirEntryChange::Unlink(path.to_owned()))
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        let mut machine = self.machine();
-        machine.count().1?;
-        if machine.ignores_syncs {
+        let mut state = self.state();
+        state.count_call().1?;
+        if state.ignores_syncs {
             return Ok(());
         }
-        let pending = std::mem::take(&mut machine.pending_names);
+        let pending = std::mem::take(&mut state.pending_names);
         for change in pending {
             if change.dir() == Some(dir) {
-                change.apply(&mut machine.durable_names);
+                change.apply(&mut state.durable_names);
             } else {
-                machine.pending_names.push(change);
+                state.pending_names.push(change);
             }
         }
-        machine.forget_unnamed();
+        state.drop_orphan_inodes();
         Ok(())
     }
 
     fn space(&self, _dir: &Path) -> io::Result<Space> {
-        let machine = self.machine();
-        let size = machine.size.unwrap_or(SIZE_BYTES);
-        Ok(Space { free: size.saturating_sub(machine.used()), size })
+        let state = self.state();
+        let size = state.size.unwrap_or(SIZE_BYTES);
+        Ok(Space { free: size.saturating_sub(state.used_bytes()), size })
     }
 
     /// The time of the last write is unknown, because the disk has no clock.
-    fn about(&self, path: &Path) -> io::Result<FileMetadata> {
-        let machine = self.machine();
-        let inode = machine.inode_of(path)?;
-        let length = machine.inodes.get(&inode).map_or(0, |inode| inode.bytes.len() as u64);
-        Ok(FileMetadata { length, written_unix_ms: 0, is_file: inode != DIRECTORY })
+    fn metadata(&self, path: &Path) -> io::Result<FileMetadata> {
+        let state = self.state();
+        let inode = state.lookup(path)?;
+        let length = state.inodes.get(&inode).map_or(0, |inode| inode.bytes.len() as u64);
+        Ok(FileMetadata { length, modified_unix_ms: 0, is_file: inode != DIRECTORY })
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
-        if !self.machine().locked.insert(path.to_owned()) {
+        if !self.state().locked.insert(path.to_owned()) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        if self.about(path).is_err() {
+        if self.metadata(path).is_err() {
             self.put(path, &[]);
         }
         Ok(Box::new(FileLock { disk: self.clone(), path: path.to_owned() }))
@@ -465,7 +465,7 @@ struct FileLock {
 
 impl Drop for FileLock {
     fn drop(&mut self) {
-        self.disk.machine().locked.remove(&self.path);
+        self.disk.state().locked.remove(&self.path);
     }
 }
 
@@ -483,19 +483,19 @@ mod tests {
     fn bytes_survive_a_crash_only_after_both_syncs() {
         let disk = MemDisk::new();
         let file = write(&disk, "d/a", b"first");
-        assert!(disk.after_crash(Tear::Nothing, 0).contents().is_empty());
+        assert!(disk.after_crash(TearPolicy::Nothing, 0).contents().is_empty());
         disk.sync_dir(Path::new("d")).unwrap();
-        assert_eq!(disk.after_crash(Tear::Nothing, 0).bytes(Path::new("d/a")).unwrap(), b"");
+        assert_eq!(disk.after_crash(TearPolicy::Nothing, 0).bytes(Path::new("d/a")).unwrap(), b"");
         file.sync_data().unwrap();
         file.write_all_at(b"again", 5).unwrap();
-        let left = |tear| disk.after_crash(tear, 0).bytes(Path::new("d/a")).unwrap();
-        assert_eq!(left(Tear::Nothing), b"first");
-        assert_eq!(left(Tear::Everything), b"firstagain");
-        assert_eq!(&left(Tear::Garbage)[..5], b"first");
+        let surviving = |tear| disk.after_crash(tear, 0).bytes(Path::new("d/a")).unwrap();
+        assert_eq!(surviving(TearPolicy::Nothing), b"first");
+        assert_eq!(surviving(TearPolicy::Everything), b"firstagain");
+        assert_eq!(&surviving(TearPolicy::Garbage)[..5], b"first");
     }
 
     #[test]
-    fn a_crash_stops_everything_and_a_failure_only_itself() {
+    fn a_crash_fails_all_later_calls_and_an_io_error_only_one() {
         let disk = MemDisk::new();
         let file = write(&disk, "d/a", b"x");
         disk.fail_at(disk.calls());
@@ -504,16 +504,19 @@ mod tests {
         disk.crash_at(disk.calls());
         assert!(file.write_all_at(b"y", 1).is_err());
         assert!(file.read_at(&mut [0], 0).is_err());
-        assert_eq!(disk.after_crash(Tear::Everything, 0).bytes(Path::new("d/a")).unwrap(), b"xy");
+        assert_eq!(
+            disk.after_crash(TearPolicy::Everything, 0).bytes(Path::new("d/a")).unwrap(),
+            b"xy"
+        );
     }
 
     #[test]
-    fn what_a_failed_sync_was_to_write_is_seen_until_a_power_loss_unless_it_is_written_again() {
+    fn data_of_a_failed_sync_is_readable_but_not_durable_until_rewritten() {
         let (disk, path) = (MemDisk::new(), Path::new("d/a"));
         let file = write(&disk, "d/a", &[1; 600]);
         disk.sync_dir(Path::new("d")).unwrap();
         file.sync_data().unwrap();
-        let after_power_loss = || disk.after_crash(Tear::Nothing, 0).bytes(path).unwrap();
+        let after_power_loss = || disk.after_crash(TearPolicy::Nothing, 0).bytes(path).unwrap();
         let mut lost = 0;
         for new in 2..20 {
             let old = after_power_loss();
@@ -522,17 +525,22 @@ mod tests {
             assert!(file.sync_data().is_err());
             // The next sync succeeds, and a restart of the process changes nothing.
             file.sync_data().unwrap();
-            assert_eq!(disk.after_crash(Tear::Everything, 0).bytes(path).unwrap(), [new; 600]);
-            let left = after_power_loss();
-            let sectors = left.chunks(512).zip(old.chunks(512));
-            assert!(sectors.into_iter().all(|(left, old)| left == old || left[0] == new));
-            lost += u32::from(left != [new; 600]);
+            assert_eq!(
+                disk.after_crash(TearPolicy::Everything, 0).bytes(path).unwrap(),
+                [new; 600]
+            );
+            let surviving = after_power_loss();
+            let sectors = surviving.chunks(512).zip(old.chunks(512));
+            assert!(
+                sectors.into_iter().all(|(surviving, old)| surviving == old || surviving[0] == new)
+            );
+            lost += u32::from(surviving != [new; 600]);
             file.write_all_at(&[new; 300], 0).unwrap();
             file.sync_data().unwrap();
             assert_eq!(after_power_loss()[..300], [new; 300]);
             assert_eq!(
                 after_power_loss()[300..],
-                left[300..],
+                surviving[300..],
                 "only the bytes that were written again are saved"
             );
         }
@@ -540,33 +548,33 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_whose_name_was_not_synced_is_lost_with_all_in_it() {
+    fn an_unsynced_directory_is_lost_with_its_files() {
         let disk = MemDisk::new();
         disk.create_dir_all(Path::new("/d")).unwrap();
         write(&disk, "/d/a", b"x").sync_data().unwrap();
         disk.sync_dir(Path::new("/d")).unwrap();
-        assert!(disk.after_crash(Tear::Nothing, 0).contents().is_empty());
+        assert!(disk.after_crash(TearPolicy::Nothing, 0).contents().is_empty());
         disk.sync_dir(Path::new("/")).unwrap();
-        let left = disk.after_crash(Tear::Nothing, 0);
-        assert_eq!(left.list(Path::new("/d")).unwrap(), ["a"]);
+        let surviving = disk.after_crash(TearPolicy::Nothing, 0);
+        assert_eq!(surviving.list(Path::new("/d")).unwrap(), ["a"]);
         assert!(
-            left.list(Path::new("/")).unwrap().is_empty(),
+            surviving.list(Path::new("/")).unwrap().is_empty(),
             "a directory is not listed as a file"
         );
     }
 
     #[test]
-    fn a_lying_sync_keeps_nothing() {
+    fn an_ignored_sync_persists_nothing() {
         let disk = MemDisk::new();
         disk.ignore_syncs();
         let file = write(&disk, "d/a", b"x");
         file.sync_data().unwrap();
         disk.sync_dir(Path::new("d")).unwrap();
-        assert!(disk.after_crash(Tear::Nothing, 0).contents().is_empty());
+        assert!(disk.after_crash(TearPolicy::Nothing, 0).contents().is_empty());
     }
 
     #[test]
-    fn the_clock_moves_only_when_told_to() {
+    fn manual_clock_moves_only_when_advanced() {
         let clock = ManualClock::default();
         assert_eq!(clock.monotonic(), Duration::ZERO);
         clock.advance(Duration::from_millis(5));

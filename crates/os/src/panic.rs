@@ -1,8 +1,8 @@
 //! Decides whether a panic may unwind, or must abort the process.
 //!
-//! A panic in the code of one request corrupts nothing else: its future is dropped, as if the client
-//! had disconnected. Any other panic may leave shared data half changed. The panic hook of a node
-//! (`telemetry::diagnostics`) calls [`may_unwind`]. See `docs/adr/0028-panics.md`.
+//! A panic in the code of one request corrupts nothing else: its future is dropped, as if the
+//! client had disconnected. Any other panic may leave shared data half changed. The panic hook of a
+//! node (`telemetry::diagnostics`) calls [`may_unwind`]. See `docs/adr/0028-panics.md`.
 //!
 //! # Invariants
 //! - PA1 A panic may unwind only inside [`OnPanic::Unwind`], and only if the thread holds no lock.

@@ -19,7 +19,7 @@ pub fn has_terminal() -> bool {
 }
 
 /// How often a process checks whether its parent still runs.
-const PARENT_LOOK: Duration = Duration::from_millis(200);
+const PARENT_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How to terminate a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,28 +40,28 @@ impl Termination {
 }
 
 /// Sends a signal to one process.
-pub fn send(pid: u32, ask: Termination) -> io::Result<()> {
-    Ok(rustix::process::kill_process(pid_of(pid)?, ask.signal())?)
+pub fn kill(pid: u32, termination: Termination) -> io::Result<()> {
+    Ok(rustix::process::kill_process(checked_pid(pid)?, termination.signal())?)
 }
 
 /// Sends a signal to the process group that `pid` leads.
-pub fn send_to_group(pid: u32, ask: Termination) -> io::Result<()> {
-    Ok(rustix::process::kill_process_group(pid_of(pid)?, ask.signal())?)
+pub fn kill_group(pid: u32, termination: Termination) -> io::Result<()> {
+    Ok(rustix::process::kill_process_group(checked_pid(pid)?, termination.signal())?)
 }
 
 /// Sends a signal to a process and to its descendants, if the system can list them.
-pub fn send_to_family(pid: u32, ask: Termination) -> io::Result<()> {
+pub fn kill_tree(pid: u32, termination: Termination) -> io::Result<()> {
     // Linux only. Read first: the children of a process that has exited are reparented.
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
-    let of_thread = |thread: std::fs::DirEntry| {
+    let read_children = |thread: std::fs::DirEntry| {
         std::fs::read_to_string(thread.path().join("children")).unwrap_or_default()
     };
-    let children: Vec<String> = threads.map(of_thread).collect();
-    let sent = send(pid, ask);
+    let children: Vec<String> = threads.map(read_children).collect();
+    let sent = kill(pid, termination);
     let children = children.iter().flat_map(|children| children.split_whitespace());
     for child in children.filter_map(|child| child.parse().ok()) {
         // Fails if the child has just exited.
-        let _ = send_to_family(child, ask);
+        let _ = kill_tree(child, termination);
     }
     sent
 }
@@ -69,30 +69,32 @@ pub fn send_to_family(pid: u32, ask: Termination) -> io::Result<()> {
 /// From now on, this process receives SIGTERM when its parent exits for any reason.
 ///
 /// `parent` is the expected parent. Returns an error if it has already exited. A thread polls for
-/// the parent: Linux could send a signal, but it does so when the thread that started this process exits, and other systems cannot.
-pub fn end_with_parent(parent: u32) -> io::Result<()> {
+/// the parent: Linux could send a signal, but it does so when the thread that started this process
+/// exits, and other systems cannot.
+pub fn exit_with_parent(parent: u32) -> io::Result<()> {
     let has_parent = move || std::os::unix::process::parent_id() == parent;
     if !has_parent() {
-        let why = format!("process {parent} is not the parent of this node, or has already exited");
-        return Err(io::Error::new(io::ErrorKind::NotFound, why));
+        let message =
+            format!("process {parent} is not the parent of this node, or has already exited");
+        return Err(io::Error::new(io::ErrorKind::NotFound, message));
     }
     let watch = move || {
         while has_parent() {
-            stand_still(PARENT_LOOK);
+            sleep_blocking(PARENT_POLL_INTERVAL);
         }
         // This cannot fail: a process with a parent is not the first process of a container.
-        let _ = send(std::process::id(), Termination::Terminate);
+        let _ = kill(std::process::id(), Termination::Terminate);
     };
     std::thread::Builder::new().name("parent".to_owned()).spawn(watch).map(drop)
 }
 
 /// Raises the limit of open files to the system's maximum. Returns the new limit.
-pub fn raise_open_files() -> u64 {
+pub fn raise_open_files_limit() -> u64 {
     let mut limit = rustix::process::getrlimit(Resource::Nofile);
-    let most = limit.maximum.unwrap_or(u64::MAX);
+    let max = limit.maximum.unwrap_or(u64::MAX);
     // macOS reports no maximum, but refuses more than this.
-    let most = if cfg!(target_vendor = "apple") { most.min(10_240) } else { most };
-    limit.current = Some(most);
+    let max = if cfg!(target_vendor = "apple") { max.min(10_240) } else { max };
+    limit.current = Some(max);
     // If this fails, the old limit remains.
     let _ = rustix::process::setrlimit(Resource::Nofile, limit);
     rustix::process::getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
@@ -100,7 +102,7 @@ pub fn raise_open_files() -> u64 {
 
 /// Memory of this machine, or of this container if that is less, in bytes. `None` if it is not
 /// known: on systems other than Linux.
-pub fn memory() -> Option<u64> {
+pub fn memory_limit_bytes() -> Option<u64> {
     let read = |path: &str| std::fs::read_to_string(path).ok();
     // The limits of cgroups of version 2 and 1. Without a limit, the first file contains a word.
     let limits = ["/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes"];
@@ -118,7 +120,7 @@ pub fn cores() -> u64 {
 }
 
 /// Maximum size of a file that this process may write (`ulimit -f`), in bytes.
-pub fn longest_file() -> u64 {
+pub fn file_size_limit() -> u64 {
     rustix::process::getrlimit(Resource::Fsize).current.unwrap_or(u64::MAX)
 }
 
@@ -188,7 +190,7 @@ const BACKGROUND_NICE: i32 = 5;
 ///
 /// # Errors
 /// The errors of `work`, or the error that no thread could be started.
-pub fn in_background<T, E>(work: impl FnOnce() -> Result<T, E> + Send) -> Result<T, E>
+pub fn run_at_low_priority<T, E>(work: impl FnOnce() -> Result<T, E> + Send) -> Result<T, E>
 where
     T: Send,
     E: Send + From<io::Error>,
@@ -209,7 +211,7 @@ where
 
 /// Runs `first` on this thread, and `second` meanwhile on another one. If no thread can be started,
 /// runs `second` afterwards.
-pub fn side_by_side(first: &mut dyn FnMut(), second: &mut (dyn FnMut() + Send)) {
+pub fn run_in_parallel(first: &mut dyn FnMut(), second: &mut (dyn FnMut() + Send)) {
     let has_run = std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().name("beside".to_owned());
         let started = thread.spawn_scoped(scope, &mut *second);
@@ -227,15 +229,15 @@ pub fn side_by_side(first: &mut dyn FnMut(), second: &mut (dyn FnMut() + Send)) 
     clippy::disallowed_methods,
     reason = "the thread must block, or sleeps for less than the runtime's resolution"
 )]
-pub fn stand_still(lasts: Duration) {
-    if !lasts.is_zero() {
-        std::thread::sleep(lasts);
+pub fn sleep_blocking(duration: Duration) {
+    if !duration.is_zero() {
+        std::thread::sleep(duration);
     }
 }
 
 /// Makes the sleeps of this thread precise. By default, Linux makes them 50 microseconds longer, to
 /// wake several threads together.
-pub fn wake_in_time() {
+pub fn minimize_timer_slack() {
     #[cfg(target_os = "linux")]
     let _ = rustix::thread::set_current_timer_slack(std::num::NonZeroU64::new(1));
 }
@@ -243,15 +245,15 @@ pub fn wake_in_time() {
 /// Terminates this process immediately, like `kill -9`: no leadership transfer, no flush.
 pub fn crash() -> ! {
     // The first process of a container cannot kill itself with a signal. Then `abort` ends it.
-    let _ = send(std::process::id(), Termination::Kill);
+    let _ = kill(std::process::id(), Termination::Kill);
     std::process::abort()
 }
 
-fn pid_of(pid: u32) -> io::Result<Pid> {
-    let wrong =
+fn checked_pid(pid: u32) -> io::Result<Pid> {
+    let invalid =
         || io::Error::new(io::ErrorKind::InvalidInput, format!("{pid} is not a valid process id"));
     // 0 and 1 mean the process group and init. They are never valid here.
-    i32::try_from(pid).ok().filter(|pid| *pid > 1).and_then(Pid::from_raw).ok_or_else(wrong)
+    i32::try_from(pid).ok().filter(|pid| *pid > 1).and_then(Pid::from_raw).ok_or_else(invalid)
 }
 
 #[cfg(test)]
@@ -269,43 +271,47 @@ mod tests {
     #[test]
     #[cfg(target_os = "linux")]
     fn the_memory_of_the_machine_is_known() {
-        assert!(memory().is_some_and(|bytes| bytes > 64 << 20), "{:?}", memory());
+        assert!(
+            memory_limit_bytes().is_some_and(|bytes| bytes > 64 << 20),
+            "{:?}",
+            memory_limit_bytes()
+        );
     }
 
     #[test]
     #[cfg(target_os = "linux")]
-    fn a_process_ends_with_all_that_it_has_started() {
+    fn kill_tree_kills_all_descendants() {
         use std::io::{BufRead, BufReader};
-        let mut family = std::process::Command::new("sh")
+        let mut root = std::process::Command::new("sh")
             .args(["-c", "sh -c 'echo $$; sleep 1000; true'; true"])
             .stdout(std::process::Stdio::piped())
             .spawn()
             .unwrap();
         let mut pid = String::new();
-        let mut output = BufReader::new(family.stdout.take().unwrap());
+        let mut output = BufReader::new(root.stdout.take().unwrap());
         output.read_line(&mut pid).unwrap();
-        send_to_family(family.id(), Termination::Kill).unwrap();
-        family.wait().unwrap();
+        kill_tree(root.id(), Termination::Kill).unwrap();
+        root.wait().unwrap();
         // EOF: every process that held the pipe has exited.
         assert_eq!(output.read_line(&mut pid).unwrap(), 0);
     }
 
     #[test]
     #[cfg(target_os = "linux")]
-    fn background_work_yields_and_nobody_else_does() {
+    fn only_the_background_thread_is_niced() {
         let before = niceness();
-        let inside = in_background(|| Ok::<_, io::Error>(niceness())).unwrap();
+        let inside = run_at_low_priority(|| Ok::<_, io::Error>(niceness())).unwrap();
         // The kernel limits the value to 19.
         assert_eq!(inside, (before + BACKGROUND_NICE).min(19));
         assert_eq!(niceness(), before);
     }
 
     #[test]
-    fn background_work_that_fails_or_panics_says_so() {
-        let failed = in_background(|| Err::<(), _>(io::Error::other("by design")));
+    fn background_work_propagates_errors_and_panics() {
+        let failed = run_at_low_priority(|| Err::<(), _>(io::Error::other("by design")));
         assert_eq!(failed.unwrap_err().to_string(), "by design");
         let panicked = std::panic::catch_unwind(|| {
-            in_background(|| -> io::Result<()> { panic!("by design") })
+            run_at_low_priority(|| -> io::Result<()> { panic!("by design") })
         });
         assert!(panicked.is_err());
     }
@@ -313,26 +319,26 @@ mod tests {
     #[test]
     fn a_signal_is_never_sent_to_a_group_or_to_init() {
         for pid in [0, 1, u32::MAX] {
-            let refused = send(pid, Termination::Terminate).unwrap_err();
+            let refused = kill(pid, Termination::Terminate).unwrap_err();
             assert_eq!(refused.kind(), io::ErrorKind::InvalidInput);
         }
     }
 
     #[test]
-    fn a_parent_may_be_the_first_process_of_a_container_and_must_be_there() {
-        end_with_parent(std::os::unix::process::parent_id()).unwrap();
+    fn exit_with_parent_requires_the_actual_parent() {
+        exit_with_parent(std::os::unix::process::parent_id()).unwrap();
         // The test is not a child of process 1, so that must be the only error.
-        assert_eq!(end_with_parent(1).unwrap_err().kind(), io::ErrorKind::NotFound);
+        assert_eq!(exit_with_parent(1).unwrap_err().kind(), io::ErrorKind::NotFound);
     }
 
     #[test]
-    fn the_limit_of_open_files_is_at_least_what_a_bench_needs_to_say_so() {
-        assert!(raise_open_files() >= 16);
+    fn open_files_limit_is_plausible() {
+        assert!(raise_open_files_limit() >= 16);
     }
 
     #[test]
     #[cfg(target_os = "linux")]
-    fn a_process_knows_what_it_uses() {
+    fn resource_usage_is_plausible() {
         let usage = usage().unwrap();
         assert!(usage.threads >= 1 && usage.resident > 100_000, "{usage:?}");
         assert!(usage.address_space > usage.resident, "{usage:?}");

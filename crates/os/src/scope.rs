@@ -1,10 +1,11 @@
 //! The tasks of one simulated process, which can be paused and killed together.
 //!
 //! The simulator runs many nodes on one runtime. Every task that a node spawns, directly or through
-//! openraft, belongs to the [`Scope`] in which it was spawned. So a simulated crash kills all of them, as in a real process.
+//! openraft, belongs to the [`Scope`] in which it was spawned. So a simulated crash kills all of
+//! them, as in a real process.
 //!
 //! # Invariants
-//! - OS1 After [`Scope::end`], no code of the scope's tasks runs, except destructors.
+//! - OS1 After [`Scope::kill`], no code of the scope's tasks runs, except destructors.
 //! - OS2 While a scope is paused, none of its tasks is polled, and no wake-up is lost.
 //! - OS3 Random numbers in a scope depend only on its seed and on the order of the calls.
 
@@ -24,9 +25,9 @@ use tokio::task::{AbortHandle, JoinHandle};
 use super::lock;
 use super::random::Random;
 
-const RUNS: u8 = 0;
-const HELD: u8 = 1;
-const ENDED: u8 = 2;
+const RUNNING: u8 = 0;
+const PAUSED: u8 = 1;
+const KILLED: u8 = 2;
 /// When there are this many task handles, those of finished tasks are removed.
 const HANDLES_MAX: usize = 512;
 
@@ -45,40 +46,40 @@ pub struct Scope(Arc<Inner>);
 struct Inner {
     state: AtomicU8,
     /// Number of tasks that have not been dropped.
-    alive: AtomicUsize,
+    live_tasks: AtomicUsize,
     /// Tasks that were woken while the scope was paused.
-    held: Mutex<Vec<Waker>>,
+    deferred_wakers: Mutex<Vec<Waker>>,
     tasks: Mutex<Vec<AbortHandle>>,
     random: Random,
     /// Duration of simulated background work, by name.
-    work: Mutex<BTreeMap<&'static str, Duration>>,
+    blocking_durations: Mutex<BTreeMap<&'static str, Duration>>,
 }
 
 impl Scope {
     /// Creates a process without tasks.
     pub fn new(seed: u64) -> Self {
         Self(Arc::new(Inner {
-            state: AtomicU8::new(RUNS),
-            alive: AtomicUsize::new(0),
-            held: Mutex::default(),
+            state: AtomicU8::new(RUNNING),
+            live_tasks: AtomicUsize::new(0),
+            deferred_wakers: Mutex::default(),
             tasks: Mutex::default(),
             random: Random::from_seed(seed),
-            work: Mutex::default(),
+            blocking_durations: Mutex::default(),
         }))
     }
 
     /// From now on, background work with this name takes this long.
-    pub fn set_work(&self, name: &'static str, takes: Duration) {
-        lock(&self.0.work).insert(name, takes);
+    pub fn set_blocking_duration(&self, name: &'static str, duration: Duration) {
+        lock(&self.0.blocking_durations).insert(name, duration);
     }
 
     /// Runs work that has its own thread in production. The simulator has only one thread, so it
     /// runs as a task.
-    pub fn work(&self, name: &'static str, work: Box<dyn FnOnce() + Send>) {
-        let takes = lock(&self.0.work).get(name).copied();
+    pub fn spawn_blocking(&self, name: &'static str, work: Box<dyn FnOnce() + Send>) {
+        let duration = lock(&self.0.blocking_durations).get(name).copied();
         let _task = self.spawn(async move {
-            if let Some(takes) = takes {
-                tokio::time::sleep(takes).await;
+            if let Some(duration) = duration {
+                tokio::time::sleep(duration).await;
             }
             work();
         });
@@ -96,7 +97,7 @@ impl Scope {
         F: Future + Send + 'static,
         F::Output: Send + 'static,
     {
-        self.0.alive.fetch_add(1, Ordering::Relaxed);
+        self.0.live_tasks.fetch_add(1, Ordering::Relaxed);
         let task = Scoped { scope: self.clone(), future: Box::pin(future) };
         let handle = tokio::spawn(task);
         let mut tasks = lock(&self.0.tasks);
@@ -108,30 +109,32 @@ impl Scope {
     }
 
     /// Pauses all tasks, like SIGSTOP.
-    pub fn hold(&self) {
-        let _ = self.0.state.compare_exchange(RUNS, HELD, Ordering::Relaxed, Ordering::Relaxed);
+    pub fn pause(&self) {
+        let _ =
+            self.0.state.compare_exchange(RUNNING, PAUSED, Ordering::Relaxed, Ordering::Relaxed);
     }
 
-    /// Resumes after [`Scope::hold`].
-    pub fn release(&self) {
-        let _ = self.0.state.compare_exchange(HELD, RUNS, Ordering::Relaxed, Ordering::Relaxed);
-        for waker in lock(&self.0.held).drain(..) {
+    /// Resumes after [`Scope::pause`].
+    pub fn resume(&self) {
+        let _ =
+            self.0.state.compare_exchange(PAUSED, RUNNING, Ordering::Relaxed, Ordering::Relaxed);
+        for waker in lock(&self.0.deferred_wakers).drain(..) {
             waker.wake();
         }
     }
 
     /// Kills all tasks, like SIGKILL.
-    pub fn end(&self) {
-        self.0.state.store(ENDED, Ordering::Relaxed);
-        lock(&self.0.held).clear();
+    pub fn kill(&self) {
+        self.0.state.store(KILLED, Ordering::Relaxed);
+        lock(&self.0.deferred_wakers).clear();
         for task in lock(&self.0.tasks).drain(..) {
             task.abort();
         }
     }
 
     /// Number of tasks that have not been dropped.
-    pub fn alive(&self) -> usize {
-        self.0.alive.load(Ordering::Relaxed)
+    pub fn live_tasks(&self) -> usize {
+        self.0.live_tasks.load(Ordering::Relaxed)
     }
 }
 
@@ -165,7 +168,7 @@ struct Scoped<T> {
 
 impl<T> Drop for Scoped<T> {
     fn drop(&mut self) {
-        self.scope.0.alive.fetch_sub(1, Ordering::Relaxed);
+        self.scope.0.live_tasks.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -175,9 +178,9 @@ impl<T> Future for Scoped<T> {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let scope = self.scope.clone();
         match scope.0.state.load(Ordering::Relaxed) {
-            RUNS => {}
-            HELD => {
-                lock(&scope.0.held).push(context.waker().clone());
+            RUNNING => {}
+            PAUSED => {
+                lock(&scope.0.deferred_wakers).push(context.waker().clone());
                 return Poll::Pending;
             }
             // The task was aborted. The runtime will drop it.
@@ -221,27 +224,27 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_a_process_started_ends_with_it_os1() {
+    async fn kill_stops_all_tasks_of_a_scope_os1() {
         let (one, other) = (Scope::new(1), Scope::new(2));
         let (counted, others) = (count(&one), count(&other));
         seconds(3).await;
-        assert_eq!((counted.load(Ordering::Relaxed), one.alive()), (3, 1));
-        one.end();
+        assert_eq!((counted.load(Ordering::Relaxed), one.live_tasks()), (3, 1));
+        one.kill();
         seconds(3).await;
-        assert_eq!((counted.load(Ordering::Relaxed), one.alive()), (3, 0));
-        assert_eq!((others.load(Ordering::Relaxed), other.alive()), (6, 1));
+        assert_eq!((counted.load(Ordering::Relaxed), one.live_tasks()), (3, 0));
+        assert_eq!((others.load(Ordering::Relaxed), other.live_tasks()), (6, 1));
         assert!(Scope::current().is_none());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_held_process_does_nothing_and_goes_on_where_it_was_os2() {
+    async fn a_paused_scope_runs_nothing_and_loses_no_wakeup_os2() {
         let scope = Scope::new(1);
         let counted = count(&scope);
         seconds(2).await;
-        scope.hold();
+        scope.pause();
         seconds(5).await;
         assert_eq!(counted.load(Ordering::Relaxed), 2);
-        scope.release();
+        scope.resume();
         seconds(1).await;
         assert_eq!(counted.load(Ordering::Relaxed), 4, "the overdue one and one more");
     }

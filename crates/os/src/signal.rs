@@ -24,7 +24,8 @@ impl StopSignal {
     }
 }
 
-/// Waits for SIGINT or SIGTERM. After the first call, these signals no longer terminate the process.
+/// Waits for SIGINT or SIGTERM. After the first call, these signals no longer terminate the
+/// process.
 pub async fn stop_requested() -> io::Result<StopSignal> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
@@ -37,7 +38,7 @@ pub async fn stop_requested() -> io::Result<StopSignal> {
 
 /// From now on, a write beyond the maximum file size of this process (`ulimit -f`) returns an
 /// error, as on a full disk. By default the system kills the process with SIGXFSZ.
-pub fn outlive_file_limit() -> io::Result<()> {
+pub fn ignore_sigxfsz() -> io::Result<()> {
     // The signal stays handled after the receiver is dropped.
     signal(SignalKind::from_raw(Signal::XFSZ.as_raw())).map(drop)
 }

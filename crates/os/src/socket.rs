@@ -10,7 +10,7 @@ use socket2::{SockRef, TcpKeepalive};
 /// Enables TCP keepalive: the kernel closes a connection whose peer is unresponsive for two
 /// minutes. Accepted connections inherit this. Without it, a client that has lost its network would
 /// keep a stream open forever.
-pub fn notice_dead_clients(socket: impl AsFd) -> io::Result<()> {
+pub fn enable_keepalive(socket: impl AsFd) -> io::Result<()> {
     let keepalive = TcpKeepalive::new()
         .with_time(Duration::from_mins(1))
         .with_interval(Duration::from_secs(15))
@@ -31,9 +31,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_accepted_connection_ends_when_the_other_machine_is_gone() {
+    fn accepted_connections_inherit_keepalive() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        notice_dead_clients(&listener).unwrap();
+        enable_keepalive(&listener).unwrap();
         let _client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (accepted, _) = listener.accept().unwrap();
         assert!(SockRef::from(&accepted).keepalive().unwrap());

@@ -1,11 +1,12 @@
-//! Sends messages to other nodes over HTTP/1.1, with connections of their own for each [`Lane`].
+//! Sends messages to other nodes over HTTP/1.1, with connections of their own for each
+//! [`TrafficClass`].
 //!
 //! A connection belongs to the thread that opens it. So one thread sends all messages, whichever
 //! thread calls: otherwise a heartbeat could wait for a thread that serves clients.
 //!
 //! # Invariants
-//! - PC1 A connection is used again only after the whole response to its last message was read. So a
-//!   late response never counts for another message.
+//! - PC1 A connection is used again only after the whole response to its last message was read. So
+//!   a late response never counts for another message.
 
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr};
@@ -22,7 +23,9 @@ use reqwest::header::HeaderMap;
 use tokio::net::{TcpStream, lookup_host};
 
 use super::pool::{Limits, Pool};
-use super::{BoxFuture, HttpRequest, HttpResponse, Lane, Message, PeerError, Transport, within};
+use super::{
+    BoxFuture, HttpRequest, HttpResponse, Message, PeerError, TrafficClass, Transport, with_timeout,
+};
 
 const LIMITS: Limits =
     Limits { response_max_bytes: 1 << 20, tcp_user_timeout: Duration::from_secs(30) };
@@ -42,11 +45,11 @@ impl HttpTransport {
         Self { log: pool(), control: pool(), snapshot: pool(), thread }
     }
 
-    fn pool(&self, lane: Lane) -> Arc<Pool> {
+    fn pool(&self, lane: TrafficClass) -> Arc<Pool> {
         match lane {
-            Lane::Log => self.log.clone(),
-            Lane::Control => self.control.clone(),
-            Lane::Snapshot => self.snapshot.clone(),
+            TrafficClass::Log => self.log.clone(),
+            TrafficClass::Control => self.control.clone(),
+            TrafficClass::Snapshot => self.snapshot.clone(),
         }
     }
 }
@@ -58,23 +61,25 @@ impl Transport for HttpTransport {
         message: Message,
         timeout: Duration,
     ) -> BoxFuture<Result<Bytes, PeerError>> {
-        let (thread, pool, to) = (self.thread.clone(), self.pool(message.rpc.lane()), to.clone());
-        let call = async move { body(within(timeout, pool.send(&to, &request(message))).await?) };
+        let (thread, pool, to) =
+            (self.thread.clone(), self.pool(message.rpc.traffic_class()), to.clone());
+        let call =
+            async move { body(with_timeout(timeout, pool.send(&to, &request(message))).await?) };
         let ended = || PeerError::Broken("this node is stopping".to_owned());
         Box::pin(async move { thread.run(call).await.unwrap_or_else(|| Err(ended())) })
     }
 
-    fn is_refused(&self, to: &NodeUrl, timeout: Duration) -> BoxFuture<bool> {
+    fn refuses_connections(&self, to: &NodeUrl, timeout: Duration) -> BoxFuture<bool> {
         let to = to.clone();
-        Box::pin(
-            async move { tokio::time::timeout(timeout, is_refused(&to)).await.unwrap_or(false) },
-        )
+        Box::pin(async move {
+            tokio::time::timeout(timeout, refuses_connections(&to)).await.unwrap_or(false)
+        })
     }
 }
 
 /// Whether every address of the URL refuses connections.
-async fn is_refused(to: &NodeUrl) -> bool {
-    let Ok(addresses) = addresses(to).await else { return false };
+async fn refuses_connections(to: &NodeUrl) -> bool {
+    let Ok(addresses) = resolve(to).await else { return false };
     let mut refused = 0;
     for address in addresses {
         match TcpStream::connect(address).await {
@@ -88,7 +93,7 @@ async fn is_refused(to: &NodeUrl) -> bool {
 }
 
 /// The addresses of a node, in the order in which they are tried.
-async fn addresses(node: &NodeUrl) -> io::Result<Vec<SocketAddr>> {
+async fn resolve(node: &NodeUrl) -> io::Result<Vec<SocketAddr>> {
     Ok(match node.authority().strip_prefix("localhost:").map(str::parse) {
         Some(Ok(port)) => LOCALHOST.map(|it| SocketAddr::new(it.ip(), port)).into(),
         _ => lookup_host(node.authority()).await?.collect(),
@@ -122,7 +127,7 @@ mod tests {
     use super::*;
     use crate::Rpc;
 
-    const PATIENCE: Duration = Duration::from_secs(30);
+    const TIMEOUT: Duration = Duration::from_secs(30);
 
     /// A transport, and the node that it calls.
     struct Pair {
@@ -135,23 +140,23 @@ mod tests {
         async fn new() -> Self {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let url = format!("http://localhost:{}", listener.local_addr().unwrap().port());
-            let transport = HttpTransport::new(Worker::here(), None);
+            let transport = HttpTransport::new(Worker::current(), None);
             Self { transport, listener, url: url.parse().unwrap() }
         }
 
         fn call(&self, rpc: Rpc) -> BoxFuture<Result<Bytes, PeerError>> {
-            self.transport.call(&self.url, Message::new(rpc, "message.".into()), PATIENCE)
+            self.transport.call(&self.url, Message::new(rpc, "message.".into()), TIMEOUT)
         }
 
         /// Accepts a connection and reads its first message.
         async fn accept(&self) -> TcpStream {
-            let (mut stream, _) = timeout(PATIENCE, self.listener.accept()).await.unwrap().unwrap();
-            hear(&mut stream).await;
+            let (mut stream, _) = timeout(TIMEOUT, self.listener.accept()).await.unwrap().unwrap();
+            read_request(&mut stream).await;
             stream
         }
 
         /// Sends a message, which must come over a new connection, and responds to it with `raw`.
-        async fn answer(&self, rpc: Rpc, raw: &str) -> (Result<Bytes, PeerError>, TcpStream) {
+        async fn round_trip(&self, rpc: Rpc, raw: &str) -> (Result<Bytes, PeerError>, TcpStream) {
             let node = async {
                 let mut stream = self.accept().await;
                 // The client may close the connection before the end.
@@ -162,10 +167,10 @@ mod tests {
         }
     }
 
-    async fn hear(stream: &mut TcpStream) {
+    async fn read_request(stream: &mut TcpStream) {
         let mut request = Vec::new();
         while !request.ends_with(b"\r\n\r\nmessage.") {
-            assert!(timeout(PATIENCE, stream.read_buf(&mut request)).await.unwrap().unwrap() > 0);
+            assert!(timeout(TIMEOUT, stream.read_buf(&mut request)).await.unwrap().unwrap() > 0);
         }
     }
 
@@ -176,44 +181,44 @@ mod tests {
     #[tokio::test]
     async fn messages_of_one_lane_share_a_connection_and_other_lanes_have_their_own() {
         let pair = Pair::new().await;
-        let (first, mut stream) = pair.answer(Rpc::Replicate, &ok("one")).await;
+        let (first, mut stream) = pair.round_trip(Rpc::Replicate, &ok("one")).await;
         assert_eq!(first.unwrap(), "one");
-        assert_eq!(pair.answer(Rpc::Heartbeat, &ok("two")).await.0.unwrap(), "two");
+        assert_eq!(pair.round_trip(Rpc::Heartbeat, &ok("two")).await.0.unwrap(), "two");
         let node = async {
-            hear(&mut stream).await;
+            read_request(&mut stream).await;
             stream.write_all(ok("three").as_bytes()).await.unwrap();
         };
         assert_eq!(tokio::join!(pair.call(Rpc::Replicate), node).0.unwrap(), "three");
     }
 
     #[tokio::test]
-    async fn a_late_answer_never_counts_for_the_next_message_pc1() {
+    async fn late_response_never_counts_for_the_next_message_pc1() {
         let pair = Pair::new().await;
         let mut slow = tokio::select! {
-            answer = pair.call(Rpc::Replicate) => panic!("nobody has answered: {answer:?}"),
+            response = pair.call(Rpc::Replicate) => panic!("nobody has answered: {response:?}"),
             stream = pair.accept() => stream,
         };
-        assert_eq!(timeout(PATIENCE, slow.read(&mut [0])).await.unwrap().unwrap(), 0, "closed");
-        let (twice, _open) = pair.answer(Rpc::Replicate, &(ok("one") + &ok("one more"))).await;
+        assert_eq!(timeout(TIMEOUT, slow.read(&mut [0])).await.unwrap().unwrap(), 0, "closed");
+        let (twice, _open) = pair.round_trip(Rpc::Replicate, &(ok("one") + &ok("one more"))).await;
         assert_eq!(twice.unwrap(), "one");
-        assert_eq!(pair.answer(Rpc::Replicate, &ok("two")).await.0.unwrap(), "two");
+        assert_eq!(pair.round_trip(Rpc::Replicate, &ok("two")).await.0.unwrap(), "two");
     }
 
     #[tokio::test]
     async fn a_connection_that_the_other_node_has_closed_is_replaced_without_an_error() {
         let pair = Pair::new().await;
-        let (_, mut stream) = pair.answer(Rpc::Vote, &ok("one")).await;
+        let (_, mut stream) = pair.round_trip(Rpc::Vote, &ok("one")).await;
         stream.shutdown().await.unwrap();
-        assert_eq!(timeout(PATIENCE, stream.read(&mut [0])).await.unwrap().unwrap(), 0, "noticed");
-        assert_eq!(pair.answer(Rpc::Vote, &ok("two")).await.0.unwrap(), "two");
+        assert_eq!(timeout(TIMEOUT, stream.read(&mut [0])).await.unwrap().unwrap(), 0, "noticed");
+        assert_eq!(pair.round_trip(Rpc::Vote, &ok("two")).await.0.unwrap(), "two");
     }
 
     #[tokio::test]
     async fn a_node_at_the_other_localhost_is_not_taken_for_dead() {
         let listener = TcpListener::bind("[::1]:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        assert!(!is_refused(&url.parse().unwrap()).await);
-        assert!(is_refused(&"http://localhost:1".parse().unwrap()).await);
+        assert!(!refuses_connections(&url.parse().unwrap()).await);
+        assert!(refuses_connections(&"http://localhost:1".parse().unwrap()).await);
     }
 
     #[tokio::test]
@@ -237,15 +242,16 @@ mod tests {
             stream.write_all(b"HTTP/1.1 503 No\r\ncontent-length: 0\r\n\r\n").await.unwrap();
             stream
         };
-        let (answer, _open) = tokio::join!(pair.transport.call(&pair.url, large, PATIENCE), node);
-        assert!(matches!(answer, Err(PeerError::Refused { status: 503, .. })), "{answer:?}");
+        let (response, _open) = tokio::join!(pair.transport.call(&pair.url, large, TIMEOUT), node);
+        assert!(matches!(response, Err(PeerError::Refused { status: 503, .. })), "{response:?}");
     }
 
     #[tokio::test]
-    async fn the_answers_of_other_servers_are_errors_and_fill_no_memory() {
+    async fn foreign_server_responses_are_errors_with_bounded_memory() {
         let pair = Pair::new().await;
         let chunks = "connection: close\r\ntransfer-encoding: chunked\r\n\r\n2\r\nno\r\n0\r\n\r\n";
-        let (page, _open) = pair.answer(Rpc::Found, &format!("HTTP/1.1 404 No\r\n{chunks}")).await;
+        let (page, _open) =
+            pair.round_trip(Rpc::Control, &format!("HTTP/1.1 404 No\r\n{chunks}")).await;
         assert!(matches!(page, Err(PeerError::Refused { status: 404, .. })), "{page:?}");
         let large = "x".repeat(LIMITS.response_max_bytes + 1);
         for (raw, why) in [
@@ -254,10 +260,10 @@ mod tests {
             (format!("HTTP/1.1 200 OK\r\nserver: {large}"), "too large"),
             ("SSH-2.0\r\n".to_owned(), "invalid HTTP"),
         ] {
-            let (answer, _) = pair.answer(Rpc::Found, &raw).await;
+            let (response, _) = pair.round_trip(Rpc::Control, &raw).await;
             assert!(
-                matches!(&answer, Err(PeerError::Broken(it)) if it.contains(why)),
-                "{answer:?}"
+                matches!(&response, Err(PeerError::Broken(it)) if it.contains(why)),
+                "{response:?}"
             );
         }
     }

@@ -12,7 +12,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::{Refusal, RefusalReason};
 
 /// Magic and version.
-const HEAD: &[u8; 4] = b"BPM\x02";
+const MAGIC: &[u8; 4] = b"BPM\x02";
 /// Bytes before the body.
 const ENVELOPE_BYTES: usize = 4 + 16 + 8 + 8;
 
@@ -28,7 +28,7 @@ pub struct Address {
 /// Puts `body` into an envelope.
 pub fn seal(from: Address, to: RaftId, body: &[u8]) -> Bytes {
     let mut sealed = BytesMut::with_capacity(ENVELOPE_BYTES.saturating_add(body.len()));
-    sealed.put_slice(HEAD);
+    sealed.put_slice(MAGIC);
     sealed.put_slice(&from.cluster.to_bytes());
     sealed.put_u64_le(from.node.get());
     sealed.put_u64_le(to.get());
@@ -39,10 +39,10 @@ pub fn seal(from: Address, to: RaftId, body: &[u8]) -> Bytes {
 /// Opens an envelope that is for `me`. Returns the sender and the body.
 pub fn open(me: Address, sealed: &Bytes) -> Result<(RaftId, Bytes), Refusal> {
     let malformed = |why: &str| Refusal::new(RefusalReason::Malformed, why);
-    let Some((head, rest)) = sealed.split_first_chunk::<4>() else {
+    let Some((magic, rest)) = sealed.split_first_chunk::<4>() else {
         return Err(malformed("a message between nodes has at least 36 bytes"));
     };
-    if head != HEAD {
+    if magic != MAGIC {
         return Err(malformed(
             "a message between nodes begins with BPM and version 2; clients write with POST /write \
              or /escribir",
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn every_cut_of_an_envelope_and_any_other_head_is_malformed() {
+    fn truncated_envelope_or_wrong_magic_is_malformed() {
         let sealed = seal(address(1, 7), RaftId::new(8), b"");
         for length in 0..sealed.len() {
             let refusal = open(address(1, 8), &sealed.slice(..length)).unwrap_err();

@@ -9,11 +9,11 @@ use bitacora_os::panic::OnPanic;
 use bytes::Bytes;
 
 use super::envelope::{self, Address};
-use super::faulty::LinkFaults;
+use super::fault_injection::LinkFaults;
 use super::{BoxFuture, Handler, Message, Refusal, RefusalReason, Rpc};
 
 /// How long the sender of a lost message gets no response. The sender gives up earlier.
-const LOST: Duration = Duration::from_secs(10);
+const DROPPED_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Receives the messages for this node, over HTTP or in a simulation.
 #[derive(Clone)]
@@ -21,26 +21,28 @@ pub struct Inbox {
     /// `None` until this node belongs to a cluster.
     me: Option<Address>,
     handler: Arc<dyn Handler>,
-    wire: LinkFaults,
+    link_faults: LinkFaults,
 }
 
 impl Inbox {
     /// Creates an inbox for the node with the address `me`.
     pub fn new(me: Option<Address>, handler: Arc<dyn Handler>) -> Self {
-        Self { me, handler, wire: LinkFaults::default() }
+        Self { me, handler, link_faults: LinkFaults::default() }
     }
 
     /// Enables fault injection.
     #[must_use]
-    pub fn over(mut self, wire: LinkFaults) -> Self {
-        self.wire = wire;
+    pub fn with_faults(mut self, link_faults: LinkFaults) -> Self {
+        self.link_faults = link_faults;
         self
     }
 
     /// Handles a message. A refused message changes nothing.
     pub async fn receive(&self, sealed: Message) -> Result<Bytes, Refusal> {
-        if sealed.rpc == Rpc::Found {
-            return self.answered(PeerRef::Unknown, || self.handler.found(sealed.body)).await;
+        if sealed.rpc == Rpc::Control {
+            return self
+                .dispatch(PeerRef::Unknown, || self.handler.handle_control(sealed.body))
+                .await;
         }
         let Some(me) = self.me else {
             let why = "this node belongs to no cluster yet";
@@ -48,27 +50,28 @@ impl Inbox {
         };
         let (from, body) = envelope::open(me, &sealed.body)?;
         let message = Message { body, ..sealed };
-        self.answered(PeerRef::Id(from), || self.handler.handle(from, message)).await
+        self.dispatch(PeerRef::Id(from), || self.handler.handle(from, message)).await
     }
 
-    /// Handles a message. Fault injection may delay or lose the message or its response. A lost message
-    /// is not handled.
-    async fn answered(
+    /// Handles a message. Fault injection may delay or lose the message or its response. A lost
+    /// message is not handled.
+    async fn dispatch(
         &self,
         from: PeerRef<'_>,
         handle: impl FnOnce() -> BoxFuture<Result<Bytes, Refusal>>,
     ) -> Result<Bytes, Refusal> {
         let handling = pin!(async {
-            self.wire.inject_panic();
+            self.link_faults.inject_panic();
             handle().await
         });
         // The message comes as a request, but its handler is a part of consensus.
         let handling = OnPanic::Abort.scope(handling);
-        let exchange = self.wire.exchange(MessageDirection::In, from, handling);
-        if !self.wire.is_under_the_lab() {
+        let exchange = self.link_faults.exchange(MessageDirection::In, from, handling);
+        if !self.link_faults.is_enabled() {
             return exchange.await;
         }
-        let lost = |_| Refusal::new(RefusalReason::NotReady, "fault injection dropped this message");
-        tokio::time::timeout(LOST, exchange).await.map_err(lost)?
+        let lost =
+            |_| Refusal::new(RefusalReason::NotReady, "fault injection dropped this message");
+        tokio::time::timeout(DROPPED_MESSAGE_TIMEOUT, exchange).await.map_err(lost)?
     }
 }

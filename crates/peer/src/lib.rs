@@ -9,7 +9,7 @@
 
 pub mod client;
 pub mod envelope;
-pub mod faulty;
+pub mod fault_injection;
 pub mod inbox;
 mod pool;
 pub mod proxy;
@@ -34,17 +34,17 @@ pub const MESSAGE_MAX_BYTES: u64 = 128 << 20;
 const SLOWEST_BYTES_PER_MS: u64 = 1000;
 
 /// The reason why two nodes cannot speak with each other.
-pub const OTHER_SECRET: &str =
+pub const SECRET_MISMATCH_MESSAGE: &str =
     "the two nodes have different cluster secrets; give both the same file";
 /// The reason why a node with a cluster secret cannot speak with one without it.
-pub const NO_SECRET: &str = "the other node speaks no TLS; give it the cluster secret too";
+pub const NO_SECRET_MESSAGE: &str = "the other node speaks no TLS; give it the cluster secret too";
 
 /// A future that may move between threads.
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// How much longer a message of `bytes` bytes may take than a small one. With the same time for
 /// all, a large message would be sent again and again over a slow network, and never arrive.
-pub fn travel_time(bytes: u64) -> Duration {
+pub fn transfer_time_max(bytes: u64) -> Duration {
     Duration::from_millis(bytes.min(MESSAGE_MAX_BYTES) / SLOWEST_BYTES_PER_MS)
 }
 
@@ -65,7 +65,7 @@ pub enum Rpc {
     /// The leader asks the receiver to take over.
     TransferLeader,
     /// A control request (bootstrap, membership, disk space): the only message without an envelope.
-    Found,
+    Control,
 }
 
 impl Rpc {
@@ -77,7 +77,7 @@ impl Rpc {
         Self::PreVote,
         Self::Snapshot,
         Self::TransferLeader,
-        Self::Found,
+        Self::Control,
     ];
 
     /// The path of the request.
@@ -89,25 +89,25 @@ impl Rpc {
             Self::PreVote => "/pre-vote",
             Self::Snapshot => "/snapshot",
             Self::TransferLeader => "/transfer-leader",
-            Self::Found => "/found",
+            Self::Control => "/found",
         }
     }
 
     /// The connections that carry it. A heartbeat never waits behind entries or a snapshot.
-    pub const fn lane(self) -> Lane {
+    pub const fn traffic_class(self) -> TrafficClass {
         match self {
-            Self::Replicate => Lane::Log,
-            Self::Heartbeat | Self::Vote | Self::PreVote | Self::TransferLeader | Self::Found => {
-                Lane::Control
+            Self::Replicate => TrafficClass::Log,
+            Self::Heartbeat | Self::Vote | Self::PreVote | Self::TransferLeader | Self::Control => {
+                TrafficClass::Control
             }
-            Self::Snapshot => Lane::Snapshot,
+            Self::Snapshot => TrafficClass::Snapshot,
         }
     }
 }
 
 /// Connections for some kinds of messages, which other kinds do not use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Lane {
+pub enum TrafficClass {
     /// Entries.
     Log,
     /// Heartbeats, votes.
@@ -149,15 +149,15 @@ pub trait Transport: Send + Sync + 'static {
 
     /// Whether the machine at `to` refuses a connection within `timeout`, because no process
     /// listens there. False in all other cases, also if the machine does not respond.
-    fn is_refused(&self, to: &NodeUrl, timeout: Duration) -> BoxFuture<bool>;
+    fn refuses_connections(&self, to: &NodeUrl, timeout: Duration) -> BoxFuture<bool>;
 }
 
 /// Waits for a response, at most `timeout`.
-async fn within<T>(
+async fn with_timeout<T>(
     timeout: Duration,
-    answer: impl Future<Output = Result<T, PeerError>>,
+    response: impl Future<Output = Result<T, PeerError>>,
 ) -> Result<T, PeerError> {
-    tokio::time::timeout(timeout, answer).await.unwrap_or(Err(PeerError::Timeout(timeout)))
+    tokio::time::timeout(timeout, response).await.unwrap_or(Err(PeerError::Timeout(timeout)))
 }
 
 /// Handles messages from other nodes.
@@ -166,26 +166,26 @@ pub trait Handler: Send + Sync + 'static {
     /// body is without its envelope.
     fn handle(&self, from: RaftId, message: Message) -> BoxFuture<Result<Bytes, Refusal>>;
 
-    /// Handles an [`Rpc::Found`].
-    fn found(&self, body: Bytes) -> BoxFuture<Result<Bytes, Refusal>>;
+    /// Handles an [`Rpc::Control`].
+    fn handle_control(&self, body: Bytes) -> BoxFuture<Result<Bytes, Refusal>>;
 }
 
 /// Refuses all messages while a member is still reading its log.
-pub struct NotReadyYet;
+pub struct NotReadyHandler;
 
-impl NotReadyYet {
+impl NotReadyHandler {
     fn refuse() -> BoxFuture<Result<Bytes, Refusal>> {
         let refusal = Refusal::new(RefusalReason::NotReady, "this node is still starting");
         Box::pin(std::future::ready(Err(refusal)))
     }
 }
 
-impl Handler for NotReadyYet {
+impl Handler for NotReadyHandler {
     fn handle(&self, _: RaftId, _: Message) -> BoxFuture<Result<Bytes, Refusal>> {
         Self::refuse()
     }
 
-    fn found(&self, _: Bytes) -> BoxFuture<Result<Bytes, Refusal>> {
+    fn handle_control(&self, _: Bytes) -> BoxFuture<Result<Bytes, Refusal>> {
         Self::refuse()
     }
 }

@@ -12,7 +12,7 @@ use reqwest::header::{AUTHORIZATION, HeaderMap};
 use reqwest::{Client, Method};
 
 use super::PeerError;
-use super::scheme::{Scheme, Schemes, unanswered, unconnected};
+use super::scheme::{Scheme, SchemeSelector, connect_error, request_error};
 
 /// How long an idle connection is used again: longer than any heartbeat interval, but shorter than
 /// the time after which the other node closes it. No request is sent over a connection that is
@@ -59,14 +59,14 @@ pub(super) struct Limits {
 /// Connections that no other pool uses.
 pub(super) struct Pool {
     limits: Limits,
-    schemes: Schemes,
+    schemes: SchemeSelector,
     /// With the version of the keys for which it was built.
     client: Mutex<Option<(u64, Client)>>,
 }
 
 impl Pool {
     pub(super) fn new(keyring: Option<&Keyring>, limits: Limits) -> Self {
-        Self { limits, schemes: Schemes::new(keyring), client: Mutex::default() }
+        Self { limits, schemes: SchemeSelector::new(keyring), client: Mutex::default() }
     }
 
     /// Sends a request and reads the whole response. The caller sets the deadline.
@@ -79,7 +79,7 @@ impl Pool {
         request: &HttpRequest,
     ) -> Result<HttpResponse, PeerError> {
         let send = |scheme| self.send_once(to, scheme, request.clone());
-        self.schemes.exchange(to, send, error_code).await
+        self.schemes.send_with_fallback(to, send, error_code).await
     }
 
     async fn send_once(
@@ -92,11 +92,11 @@ impl Pool {
             // A node that speaks no TLS yet needs no token, and others could read it.
             headers.remove(AUTHORIZATION);
         }
-        let client = self.client().map_err(|error| unconnected(&error))?;
+        let client = self.client().map_err(|error| connect_error(&error))?;
         let url = if scheme == Scheme::Https { to.with_tls() } else { to.to_string() };
         let request = client.request(method, url + &path_and_query).headers(headers).body(body);
         let failed = |error: reqwest::Error| {
-            if error.is_connect() { unconnected(&error) } else { unanswered(&error) }
+            if error.is_connect() { connect_error(&error) } else { request_error(&error) }
         };
         let mut response = request.send().await.map_err(failed)?;
         let mut body = Vec::new();
@@ -137,7 +137,7 @@ impl Pool {
             // The machine may have no CA certificates, and none are needed here.
             return builder.tls_certs_only([]).build();
         };
-        builder.tls_backend_preconfigured(keyring.current().to_nodes()).build()
+        builder.tls_backend_preconfigured(keyring.current().peer_client_config()).build()
     }
 }
 

@@ -10,9 +10,9 @@ use bitacora_faults::{MessageDirection, PeerRef};
 use bitacora_security::keyring::Keyring;
 use bitacora_types::NodeUrl;
 
-use super::faulty::LinkFaults;
+use super::fault_injection::LinkFaults;
 use super::pool::{Limits, Pool};
-use super::{BoxFuture, HttpRequest, HttpResponse, PeerError, within};
+use super::{BoxFuture, HttpRequest, HttpResponse, PeerError, with_timeout};
 
 const LIMITS: Limits = Limits {
     // A change can have two values of 1.5 MiB, and JSON needs up to six bytes for each of theirs.
@@ -28,7 +28,7 @@ pub trait Forwarder: Send + Sync + 'static {
     /// Sends the request and waits for the response without a time limit.
     ///
     /// Only [`PeerError::Unreachable`] proves that the leader has not received the request.
-    fn pass(
+    fn forward(
         &self,
         leader: &NodeUrl,
         request: HttpRequest,
@@ -46,7 +46,7 @@ impl HttpForwarder {
 }
 
 impl Forwarder for HttpForwarder {
-    fn pass(
+    fn forward(
         &self,
         leader: &NodeUrl,
         request: HttpRequest,
@@ -59,14 +59,14 @@ impl Forwarder for HttpForwarder {
 /// Forwards requests to the leader, with a timeout.
 #[derive(Clone)]
 pub struct Proxy {
-    passage: Arc<dyn Forwarder>,
-    wire: LinkFaults,
+    forwarder: Arc<dyn Forwarder>,
+    link_faults: LinkFaults,
 }
 
 impl Proxy {
     /// Creates a proxy that is subject to the given injected faults.
-    pub fn new(passage: Arc<dyn Forwarder>, wire: LinkFaults) -> Self {
-        Self { passage, wire }
+    pub fn new(forwarder: Arc<dyn Forwarder>, link_faults: LinkFaults) -> Self {
+        Self { forwarder, link_faults }
     }
 
     /// Sends the request and waits for the whole response, at most `timeout`.
@@ -79,18 +79,21 @@ impl Proxy {
         request: HttpRequest,
         timeout: Duration,
     ) -> Result<HttpResponse, PeerError> {
-        let passing = self.passage.pass(leader, request);
-        within(timeout, self.wire.exchange(MessageDirection::Out, PeerRef::Url(leader), passing))
-            .await
+        let forwarding = self.forwarder.forward(leader, request);
+        with_timeout(
+            timeout,
+            self.link_faults.exchange(MessageDirection::Out, PeerRef::Url(leader), forwarding),
+        )
+        .await
     }
 
     /// Like [`Proxy::send`], but bypasses fault injection.
-    pub async fn send_past_faults(
+    pub async fn send_bypassing_faults(
         &self,
         node: &NodeUrl,
         request: HttpRequest,
         timeout: Duration,
     ) -> Result<HttpResponse, PeerError> {
-        within(timeout, self.passage.pass(node, request)).await
+        with_timeout(timeout, self.forwarder.forward(node, request)).await
     }
 }

@@ -11,12 +11,12 @@ use bitacora_security::tls::TlsFailure;
 use bitacora_types::NodeUrl;
 use tokio::time::Instant;
 
-use super::{NO_SECRET, OTHER_SECRET, PeerError};
+use super::{NO_SECRET_MESSAGE, PeerError, SECRET_MISMATCH_MESSAGE};
 
 /// After this time, this node asks again whether a node speaks TLS.
-const PLAIN_FOR: Duration = Duration::from_secs(10);
+const TLS_REPROBE_INTERVAL: Duration = Duration::from_secs(10);
 /// The codes with which a node refuses a message or a request because it came over plain HTTP.
-const NEEDS_TLS: [&str; 3] = ["tls_needed", "no_such_route", "token_needed"];
+const TLS_REQUIRED_CODES: [&str; 3] = ["tls_needed", "no_such_route", "token_needed"];
 
 /// How to speak with a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,14 +26,14 @@ pub(super) enum Scheme {
 }
 
 /// Knows the scheme of each node.
-pub(super) struct Schemes {
+pub(super) struct SchemeSelector {
     /// `None`: this node has no cluster secret.
     pub(super) keyring: Option<Keyring>,
     /// The nodes that speak no TLS yet, and since when this node knows that.
     plain: Mutex<BTreeMap<NodeUrl, Instant>>,
 }
 
-impl Schemes {
+impl SchemeSelector {
     pub(super) fn new(keyring: Option<&Keyring>) -> Self {
         Self { keyring: keyring.cloned(), plain: Mutex::default() }
     }
@@ -46,35 +46,35 @@ impl Schemes {
 
     /// Lets `send` use TLS, or plain HTTP: a node that has no secret yet does not speak TLS.
     /// `error_code` finds the error code in a result.
-    pub(super) async fn exchange<T, F>(
+    pub(super) async fn send_with_fallback<T, F>(
         &self,
         to: &NodeUrl,
         send: impl Fn(Scheme) -> F,
-        code_of: fn(&Result<T, PeerError>) -> Option<&str>,
+        error_code: fn(&Result<T, PeerError>) -> Option<&str>,
     ) -> Result<T, PeerError>
     where
         F: Future<Output = Result<T, PeerError>>,
     {
         let Some(keyring) = &self.keyring else { return send(Scheme::Http).await };
-        if !keyring.takes_plain() {
+        if !keyring.allows_plaintext() {
             return send(Scheme::Https).await;
         }
         let plain_since = lock(&self.plain).get(to).copied();
-        if plain_since.is_none_or(|since| since.elapsed() > PLAIN_FOR) {
+        if plain_since.is_none_or(|since| since.elapsed() > TLS_REPROBE_INTERVAL) {
             let encrypted = send(Scheme::Https).await;
             if !is_plain(&encrypted) {
                 return encrypted;
             }
             lock(&self.plain).insert(to.clone(), Instant::now());
         }
-        let answer = send(Scheme::Http).await;
-        if !code_of(&answer).is_some_and(|code| NEEDS_TLS.contains(&code)) {
-            return answer;
+        let response = send(Scheme::Http).await;
+        if !error_code(&response).is_some_and(|code| TLS_REQUIRED_CODES.contains(&code)) {
+            return response;
         }
         // The node may have got the secret meanwhile. It has refused the request.
         let encrypted = send(Scheme::Https).await;
         if is_plain(&encrypted) {
-            return answer;
+            return response;
         }
         lock(&self.plain).remove(to);
         encrypted
@@ -83,29 +83,29 @@ impl Schemes {
 
 /// Whether the other side speaks no TLS.
 fn is_plain<T>(result: &Result<T, PeerError>) -> bool {
-    matches!(result, Err(PeerError::Unreachable(why)) if why == NO_SECRET)
+    matches!(result, Err(PeerError::Unreachable(why)) if why == NO_SECRET_MESSAGE)
 }
 
 /// Why no connection was made. Nothing was sent.
-pub(super) fn unconnected(error: &(dyn Error + 'static)) -> PeerError {
-    PeerError::Unreachable(match TlsFailure::of(error) {
-        Some(TlsFailure::Untrusted) => OTHER_SECRET.to_owned(),
-        Some(TlsFailure::Plain) => NO_SECRET.to_owned(),
-        None => innermost(error),
+pub(super) fn connect_error(error: &(dyn Error + 'static)) -> PeerError {
+    PeerError::Unreachable(match TlsFailure::from_error(error) {
+        Some(TlsFailure::Untrusted) => SECRET_MISMATCH_MESSAGE.to_owned(),
+        Some(TlsFailure::Plaintext) => NO_SECRET_MESSAGE.to_owned(),
+        None => root_cause(error),
     })
 }
 
 /// Why a request has no response.
-pub(super) fn unanswered(error: &(dyn Error + 'static)) -> PeerError {
-    match TlsFailure::of(error) {
+pub(super) fn request_error(error: &(dyn Error + 'static)) -> PeerError {
+    match TlsFailure::from_error(error) {
         // In TLS 1.3 a client learns only at its first read that its certificate was refused.
-        Some(TlsFailure::Untrusted) => unconnected(error),
-        _ => PeerError::Broken(innermost(error)),
+        Some(TlsFailure::Untrusted) => connect_error(error),
+        _ => PeerError::Broken(root_cause(error)),
     }
 }
 
 /// The innermost cause. The text of an outer error may only repeat the URL.
-fn innermost(error: &dyn Error) -> String {
+fn root_cause(error: &dyn Error) -> String {
     let mut cause = error;
     while let Some(source) = cause.source() {
         cause = source;

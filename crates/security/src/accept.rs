@@ -10,17 +10,17 @@ use tokio_rustls::server::{StartHandshake, TlsStream};
 
 use super::keyring::Keyring;
 use super::secret::KeyId;
-use super::tls::{HTTP2, OF_NODES};
+use super::tls::{ALPN_HTTP2, ALPN_PEER};
 
 /// The first byte of each TLS connection, and of no HTTP request: the type `handshake` (RFC 8446).
-pub const FIRST_BYTE: u8 = 22;
+pub const TLS_HANDSHAKE_BYTE: u8 = 22;
 
 /// An encrypted connection.
-pub type Encrypted<S> = TlsStream<S>;
+pub type ServerTlsStream<S> = TlsStream<S>;
 
 /// Whether ALPN selected HTTP/2.
-pub fn speaks_http2<S>(connection: &Encrypted<S>) -> bool {
-    connection.get_ref().1.alpn_protocol() == Some(HTTP2)
+pub fn negotiated_http2<S>(connection: &ServerTlsStream<S>) -> bool {
+    connection.get_ref().1.alpn_protocol() == Some(ALPN_HTTP2)
 }
 
 /// A connection whose `ClientHello` has arrived.
@@ -30,7 +30,7 @@ pub struct PendingHandshake<S>(StartHandshake<S>);
 ///
 /// # Errors
 /// The other side does not speak TLS, or has disconnected.
-pub async fn greet<S: AsyncRead + AsyncWrite + Unpin>(
+pub async fn read_client_hello<S: AsyncRead + AsyncWrite + Unpin>(
     stream: S,
 ) -> io::Result<PendingHandshake<S>> {
     LazyConfigAcceptor::new(Acceptor::default(), stream).await.map(PendingHandshake)
@@ -40,7 +40,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> PendingHandshake<S> {
     /// Whether the other side claims to be a node. It must prove that in the handshake.
     pub fn is_node(&self) -> bool {
         let hello = self.0.client_hello();
-        hello.alpn().is_some_and(|mut protocols| protocols.any(|protocol| protocol == OF_NODES))
+        hello.alpn().is_some_and(|mut protocols| protocols.any(|protocol| protocol == ALPN_PEER))
     }
 
     /// Finishes the handshake. Returns the key of the other side if it is a node. `local` is the
@@ -52,18 +52,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> PendingHandshake<S> {
         self,
         keyring: &Keyring,
         local: IpAddr,
-    ) -> io::Result<(Encrypted<S>, Option<KeyId>)> {
+    ) -> io::Result<(ServerTlsStream<S>, Option<KeyId>)> {
         let (tls, is_node) = (keyring.current(), self.is_node());
         let config = if is_node {
-            tls.serving_nodes()
+            tls.peer_server_config()
         } else {
             let hello = self.0.client_hello();
-            tls.serving_client(hello.server_name(), local, keyring.now())
+            tls.api_server_config(hello.server_name(), local, keyring.now())
                 .map_err(io::Error::other)?
         };
         let stream = self.0.into_stream(config).await?;
         let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let key = certificate.and_then(|certificate| tls.key_of(certificate));
+        let key = certificate.and_then(|certificate| tls.find_signer(certificate));
         if is_node && key.is_none() {
             return Err(io::Error::other("the certificate of a node has no known key"));
         }

@@ -1,8 +1,9 @@
 //! X.509 certificates (RFC 5280) that a node issues with a key of the cluster.
 //!
 //! Those between nodes are valid from 2020 to 2099: a node that knows the key can always issue
-//! another one, so a shorter validity would protect nothing, and a wrong clock would stop the cluster.
-//! Those for clients are valid for 90 days, because libraries and browsers refuse long-lived ones.
+//! another one, so a shorter validity would protect nothing, and a wrong clock would stop the
+//! cluster. Those for clients are valid for 90 days, because libraries and browsers refuse
+//! long-lived ones.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -22,18 +23,18 @@ use super::token::TokenText;
 pub(super) const NODE_NAME: &str = "node.bitacora.internal";
 const DAY: Duration = Duration::from_hours(24);
 /// How long a certificate for clients is valid, from the day before it is issued.
-const DAYS: u32 = 90;
+const VALIDITY_DAYS: u32 = 90;
 
 /// The certificate authority of a key.
-pub struct Authority {
+pub struct CertificateAuthority {
     id: KeyId,
     issuer: CertifiedIssuer<'static, KeyPair>,
     admin_token: TokenText,
 }
 
-impl Authority {
+impl CertificateAuthority {
     pub(super) fn new(key: KeyPair) -> Result<Self, Error> {
-        let (id, admin_token) = (KeyId::of(&key), admin_token(&key));
+        let (id, admin_token) = (KeyId::from_key(&key), admin_token(&key));
         let mut params = params("bitacora cluster");
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -60,7 +61,7 @@ impl Authority {
     }
 
     /// Issues the certificate with which a node proves to its peers that it has the key.
-    pub(super) fn for_nodes(&self, key: &KeyPair) -> Result<CertificateDer<'static>, Error> {
+    pub(super) fn issue_for_peers(&self, key: &KeyPair) -> Result<CertificateDer<'static>, Error> {
         let mut params = params("bitacora node");
         params.subject_alt_names = vec![SanType::DnsName(NODE_NAME.try_into()?)];
         params.extended_key_usages =
@@ -70,7 +71,7 @@ impl Authority {
 
     /// A certificate for clients that reach the node under one of these names. `now` is the time
     /// since 1970.
-    pub(super) fn for_clients(
+    pub(super) fn issue_for_clients(
         &self,
         key: &KeyPair,
         names: impl Iterator<Item = String>,
@@ -85,7 +86,7 @@ impl Authority {
         params.subject_alt_names = names.filter_map(name).collect();
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         params.not_before = date_time_ymd(1970, 1, 1) + now.saturating_sub(DAY);
-        params.not_after = params.not_before + DAY * DAYS;
+        params.not_after = params.not_before + DAY * VALIDITY_DAYS;
         self.issue(params, key)
     }
 

@@ -28,20 +28,20 @@ impl Connector {
     ///
     /// # Errors
     /// The node cannot be reached, or its certificate is not trusted.
-    pub async fn open(&self, url: &str) -> io::Result<Box<dyn ByteStream>> {
+    pub async fn connect(&self, url: &str) -> io::Result<Box<dyn ByteStream>> {
         let (scheme, authority) = url.split_once("://").unwrap_or(("http", url));
-        let speaks_tls = scheme == "https";
+        let uses_tls = scheme == "https";
         let (host, port) = match authority.rsplit_once(':') {
             // Otherwise the last colon belongs to an IPv6 address.
             Some((host, port)) if !port.ends_with(']') => {
                 (host, port.parse().map_err(io::Error::other)?)
             }
-            _ => (authority, if speaks_tls { 443 } else { 80 }),
+            _ => (authority, if uses_tls { 443 } else { 80 }),
         };
         let host = host.trim_matches(['[', ']']);
         let stream = TcpStream::connect((host, port)).await?;
         stream.set_nodelay(true)?;
-        if !speaks_tls {
+        if !uses_tls {
             return Ok(Box::new(stream));
         }
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;

@@ -8,22 +8,22 @@ use std::time::Duration;
 use bitacora_os::disk::{OpenMode, read_exact_at};
 use bitacora_os::{Os, lock};
 
-use super::own::{OwnCertificate, OwnError};
+use super::custom_certificate::{CustomCertificate, CustomCertificateError};
 use super::secret::{Secret, SecretError};
 use super::tls::{Tls, TlsError};
 
 /// How often the files are read.
-pub const LOOK: Duration = Duration::from_secs(2);
+pub const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum size of a key file.
 const FILE_MAX_BYTES: u64 = 1 << 20;
 
 /// The files with the keys of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Files {
+pub struct KeyFiles {
     /// `cluster_secret_file`.
     pub secret: PathBuf,
     /// `tls_cert` and `tls_key`.
-    pub own: Option<(PathBuf, PathBuf)>,
+    pub custom_certificate: Option<(PathBuf, PathBuf)>,
 }
 
 /// The current keys. Clones share them.
@@ -31,15 +31,15 @@ pub struct Files {
 pub struct Keyring(Arc<Inner>);
 
 struct Inner {
-    files: Files,
+    files: KeyFiles,
     /// The names of this node for clients.
     names: Vec<String>,
-    takes_plain: bool,
+    allows_plaintext: bool,
     os: Os,
-    current: Mutex<Current>,
+    current: Mutex<LoadedKeys>,
 }
 
-struct Current {
+struct LoadedKeys {
     tls: Arc<Tls>,
     /// The file contents at the last read, even if they were refused.
     contents: Vec<Vec<u8>>,
@@ -54,7 +54,7 @@ pub enum KeyringError {
     #[error("the cluster secret in {}: {source}", .path.display())]
     Secret { path: PathBuf, source: SecretError },
     #[error("the certificate of this node: {0}")]
-    Own(#[from] OwnError),
+    CustomCertificate(#[from] CustomCertificateError),
     #[error("the keys of this node: {0}")]
     Tls(#[from] TlsError),
 }
@@ -66,16 +66,17 @@ impl Keyring {
     /// # Errors
     /// [`KeyringError`].
     pub fn open(
-        files: Files,
+        files: KeyFiles,
         names: Vec<String>,
-        takes_plain: bool,
+        allows_plaintext: bool,
         os: Os,
     ) -> Result<Self, KeyringError> {
         let contents = read(&files, &os)?;
-        let (secret, own) = (secret(&files, &contents)?, own_certificate(&contents)?);
-        let tls = Arc::new(Tls::new(0, secret, own, names.clone())?);
-        let current = Mutex::new(Current { tls, contents });
-        Ok(Self(Arc::new(Inner { files, names, takes_plain, os, current })))
+        let (secret, custom_certificate) =
+            (secret(&files, &contents)?, parse_custom_certificate(&contents)?);
+        let tls = Arc::new(Tls::new(0, secret, custom_certificate, names.clone())?);
+        let current = Mutex::new(LoadedKeys { tls, contents });
+        Ok(Self(Arc::new(Inner { files, names, allows_plaintext, os, current })))
     }
 
     /// The TLS configuration for new connections.
@@ -84,8 +85,8 @@ impl Keyring {
     }
 
     /// Whether other nodes may speak plain HTTP.
-    pub fn takes_plain(&self) -> bool {
-        self.0.takes_plain
+    pub fn allows_plaintext(&self) -> bool {
+        self.0.allows_plaintext
     }
 
     /// The machine's clock: the time since 1970.
@@ -97,34 +98,35 @@ impl Keyring {
     ///
     /// # Errors
     /// The files cannot be used. Each content is reported once.
-    pub fn look_again(&self) -> Result<bool, KeyringError> {
+    pub fn reload(&self) -> Result<bool, KeyringError> {
         let contents = read(&self.0.files, &self.0.os)?;
-        let (known, version) = {
+        let (previous, version) = {
             let mut current = lock(&self.0.current);
             let version = current.tls.version().saturating_add(1);
             (std::mem::replace(&mut current.contents, contents.clone()), version)
         };
-        if known == contents {
+        if previous == contents {
             return Ok(false);
         }
         // A bad certificate for clients must not keep an old secret in use.
-        let (own, bad) = match own_certificate(&contents) {
-            Ok(own) => (own, None),
-            Err(why) => (self.current().own().cloned(), Some(why)),
+        let (custom_certificate, certificate_error) = match parse_custom_certificate(&contents) {
+            Ok(custom_certificate) => (custom_certificate, None),
+            Err(error) => (self.current().custom_certificate().cloned(), Some(error)),
         };
         let secret = secret(&self.0.files, &contents)?;
-        let tls = Tls::new(version, secret, own, self.0.names.clone())?;
+        let tls = Tls::new(version, secret, custom_certificate, self.0.names.clone())?;
         lock(&self.0.current).tls = Arc::new(tls);
-        bad.map_or(Ok(true), |why| Err(why.into()))
+        certificate_error.map_or(Ok(true), |error| Err(error.into()))
     }
 }
 
-fn read(files: &Files, os: &Os) -> Result<Vec<Vec<u8>>, KeyringError> {
-    let own = files.own.iter().flat_map(|(certificates, key)| [certificates, key]);
+fn read(files: &KeyFiles, os: &Os) -> Result<Vec<Vec<u8>>, KeyringError> {
+    let custom_certificate =
+        files.custom_certificate.iter().flat_map(|(certificates, key)| [certificates, key]);
     let read = |path: &PathBuf| {
         read_file(os, path).map_err(|source| KeyringError::Read { path: path.clone(), source })
     };
-    [&files.secret].into_iter().chain(own).map(read).collect()
+    [&files.secret].into_iter().chain(custom_certificate).map(read).collect()
 }
 
 fn read_file(os: &Os, path: &Path) -> io::Result<Vec<u8>> {
@@ -133,14 +135,16 @@ fn read_file(os: &Os, path: &Path) -> io::Result<Vec<u8>> {
     read_exact_at(&*file, 0, length)
 }
 
-fn secret(files: &Files, contents: &[Vec<u8>]) -> Result<Secret, KeyringError> {
+fn secret(files: &KeyFiles, contents: &[Vec<u8>]) -> Result<Secret, KeyringError> {
     let secret = Secret::parse(contents.first().map_or(&[][..], Vec::as_slice));
     secret.map_err(|source| KeyringError::Secret { path: files.secret.clone(), source })
 }
 
-fn own_certificate(contents: &[Vec<u8>]) -> Result<Option<OwnCertificate>, OwnError> {
+fn parse_custom_certificate(
+    contents: &[Vec<u8>],
+) -> Result<Option<CustomCertificate>, CustomCertificateError> {
     match contents {
-        [_, certificates, key] => OwnCertificate::parse(certificates, key).map(Some),
+        [_, certificates, key] => CustomCertificate::parse(certificates, key).map(Some),
         _ => Ok(None),
     }
 }
@@ -151,12 +155,12 @@ mod tests {
     use crate::secret::generate;
 
     fn keyring(dir: &Path) -> Keyring {
-        let files = Files { secret: dir.join("secret"), own: None };
+        let files = KeyFiles { secret: dir.join("secret"), custom_certificate: None };
         Keyring::open(files, Vec::new(), false, Os::system()).unwrap()
     }
 
     #[test]
-    fn a_new_secret_is_used_without_a_restart_and_a_damaged_one_never() {
+    fn reload_accepts_a_new_secret_and_refuses_a_corrupt_one() {
         let dir = tempfile::tempdir().unwrap();
         let write = |text: &str| std::fs::write(dir.path().join("secret"), text).unwrap();
         let [old, new] = [0; 2].map(|_| generate().unwrap());
@@ -164,14 +168,14 @@ mod tests {
         let keyring = keyring(dir.path());
         let first = |keyring: &Keyring| keyring.current().secret().keys()[0].id();
         let id = first(&keyring);
-        assert!(!keyring.look_again().unwrap());
+        assert!(!keyring.reload().unwrap());
         write(&format!("{new}{old}"));
-        assert!(keyring.look_again().unwrap());
+        assert!(keyring.reload().unwrap());
         assert!(first(&keyring) != id && keyring.current().trusts(id));
         write("a word");
-        assert!(keyring.look_again().is_err());
-        assert!(!keyring.look_again().unwrap(), "each content is reported once");
+        assert!(keyring.reload().is_err());
+        assert!(!keyring.reload().unwrap(), "each content is reported once");
         write(&new);
-        assert!(keyring.look_again().unwrap() && !keyring.current().trusts(id));
+        assert!(keyring.reload().unwrap() && !keyring.current().trusts(id));
     }
 }

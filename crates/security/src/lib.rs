@@ -13,8 +13,8 @@
 pub mod accept;
 pub mod certificates;
 pub mod connect;
+pub mod custom_certificate;
 pub mod keyring;
-pub mod own;
 pub mod secret;
 pub mod tls;
 pub mod token;

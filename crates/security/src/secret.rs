@@ -12,19 +12,19 @@ use ring::{digest, hkdf};
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::pki_types::pem::PemObject;
 
-use super::certificates::Authority;
+use super::certificates::CertificateAuthority;
 use super::token::TokenText;
 
 /// Maximum number of keys in the file. A third one would be a forgotten one.
 const KEYS_MAX: usize = 2;
 
 /// The comment at the top of a new file.
-const COMMENT: &str = "# The secret of a bitacora cluster. Each node needs this file. A program \
-                       that reads it can do everything.\n";
+const FILE_HEADER: &str = "# The secret of a bitacora cluster. Each node needs this file. A \
+                           program that reads it can do everything.\n";
 
 /// The keys of a cluster.
 pub struct Secret {
-    keys: Vec<Authority>,
+    keys: Vec<CertificateAuthority>,
 }
 
 /// Why a secret is refused.
@@ -37,8 +37,8 @@ pub enum SecretError {
     )]
     NotASecret,
     #[error(
-        "its key number {number} is corrupt or not a P-256 key; create a new one with `bitacora secret \
-         new`"
+        "its key number {number} is corrupt or not a P-256 key; create a new one with `bitacora \
+         secret new`"
     )]
     Key {
         number: usize,
@@ -46,9 +46,9 @@ pub enum SecretError {
         source: rcgen::Error,
     },
     #[error("expected one key, or the new and the old one during a rotation; found {0}")]
-    TooMany(usize),
+    TooManyKeys(usize),
     #[error("the same key appears twice; remove one of them")]
-    Twice,
+    DuplicateKey,
 }
 
 /// The fingerprint of a key: the first bytes of the SHA-256 of its public key.
@@ -62,7 +62,7 @@ impl fmt::Display for KeyId {
 }
 
 impl KeyId {
-    pub(super) fn of(key: &KeyPair) -> Self {
+    pub(super) fn from_key(key: &KeyPair) -> Self {
         let hash = digest::digest(&digest::SHA256, key.der_bytes());
         Self(hash.as_ref().first_chunk().copied().unwrap_or_default())
     }
@@ -73,7 +73,7 @@ impl KeyId {
 /// # Errors
 /// The system's random number generator failed.
 pub fn generate() -> Result<String, rcgen::Error> {
-    Ok(format!("{COMMENT}{}", KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?.serialize_pem()))
+    Ok(format!("{FILE_HEADER}{}", KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?.serialize_pem()))
 }
 
 impl Secret {
@@ -87,27 +87,29 @@ impl Secret {
         match found.len() {
             0 => return Err(SecretError::NotASecret),
             1..=KEYS_MAX => {}
-            many => return Err(SecretError::TooMany(many)),
+            many => return Err(SecretError::TooManyKeys(many)),
         }
         let key = |(der, number): (&PrivatePkcs8KeyDer<'_>, usize)| {
             let key = KeyPair::from_pkcs8_der_and_sign_algo(der, &PKCS_ECDSA_P256_SHA256);
-            key.and_then(Authority::new).map_err(|source| SecretError::Key { number, source })
+            key.and_then(CertificateAuthority::new)
+                .map_err(|source| SecretError::Key { number, source })
         };
-        let keys: Vec<Authority> = found.iter().zip(1..).map(key).collect::<Result<_, _>>()?;
+        let keys: Vec<CertificateAuthority> =
+            found.iter().zip(1..).map(key).collect::<Result<_, _>>()?;
         match &keys[..] {
-            [one, other] if one.id() == other.id() => Err(SecretError::Twice),
+            [one, other] if one.id() == other.id() => Err(SecretError::DuplicateKey),
             _ => Ok(Self { keys }),
         }
     }
 
     /// The keys. The first one signs.
-    pub fn keys(&self) -> &[Authority] {
+    pub fn keys(&self) -> &[CertificateAuthority] {
         &self.keys
     }
 
     /// The CA certificates of all keys, as PEM. Clients verify nodes against them.
-    pub fn certificates(&self) -> String {
-        self.keys.iter().map(Authority::pem).collect()
+    pub fn ca_bundle_pem(&self) -> String {
+        self.keys.iter().map(CertificateAuthority::pem).collect()
     }
 }
 
@@ -125,7 +127,7 @@ pub(super) fn admin_token(key: &KeyPair) -> TokenText {
 }
 
 /// Whether other users of the machine can access the file. Used for a warning.
-pub fn is_open(path: &Path) -> bool {
+pub fn is_world_accessible(path: &Path) -> bool {
     rustix::fs::stat(path).is_ok_and(|stat| stat.st_mode & 0o007 != 0)
 }
 
@@ -144,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_has_generated_is_refused_with_what_to_do() {
+    fn invalid_secrets_are_refused_with_advice() {
         let refused = |text: &str| Secret::parse(text.as_bytes()).err().unwrap().to_string();
         let [one, two, three] = [0; 3].map(|_| generate().unwrap());
         assert!(Secret::parse(format!("{one}{two}").as_bytes()).is_ok());

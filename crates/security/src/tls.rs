@@ -22,19 +22,19 @@ use rustls::{
     ServerConfig, SignatureScheme,
 };
 
-use super::certificates::{Authority, NODE_NAME};
-use super::own::OwnCertificate;
+use super::certificates::{CertificateAuthority, NODE_NAME};
+use super::custom_certificate::CustomCertificate;
 use super::provider;
 use super::secret::{KeyId, Secret};
 
 /// The protocol (ALPN) that a node offers when it connects to another node.
-pub(super) const OF_NODES: &[u8] = b"bitacora-node";
+pub(super) const ALPN_PEER: &[u8] = b"bitacora-node";
 /// Preferred if a client offers both.
-const HTTP: &[u8] = b"http/1.1";
+const ALPN_HTTP1: &[u8] = b"http/1.1";
 /// For clients of gRPC.
-pub(super) const HTTP2: &[u8] = b"h2";
+pub(super) const ALPN_HTTP2: &[u8] = b"h2";
 /// Certificates for clients are reissued after this time.
-const FRESH: Duration = Duration::from_hours(24);
+const REISSUE_INTERVAL: Duration = Duration::from_hours(24);
 /// Maximum number of names for which a certificate is cached.
 const LEAVES_MAX: usize = 64;
 
@@ -43,13 +43,13 @@ pub struct Tls {
     /// Increases when the keys change.
     pub(super) version: u64,
     secret: Secret,
-    own: Option<OwnCertificate>,
+    custom_certificate: Option<CustomCertificate>,
     /// The key of all certificates that this node issues to itself.
     key: KeyPair,
     names: Vec<String>,
-    from_nodes: Arc<ServerConfig>,
-    from_clients: ServerConfig,
-    to_nodes: ClientConfig,
+    peer_server_config: Arc<ServerConfig>,
+    api_server_config: ServerConfig,
+    peer_client_config: ClientConfig,
     verifiers: Vec<(KeyId, Arc<dyn ClientCertVerifier>)>,
     leaves: Mutex<BTreeMap<(String, IpAddr), Leaf>>,
 }
@@ -75,7 +75,7 @@ impl Tls {
     pub(super) fn new(
         version: u64,
         secret: Secret,
-        own: Option<OwnCertificate>,
+        custom_certificate: Option<CustomCertificate>,
         names: Vec<String>,
     ) -> Result<Self, TlsError> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
@@ -89,42 +89,43 @@ impl Tls {
             verifiers.push((authority.id(), only.build()?));
         }
         let roots = Arc::new(roots);
-        let chain = secret.keys().first().map(|first| first.for_nodes(&key)).transpose()?;
+        let chain = secret.keys().first().map(|first| first.issue_for_peers(&key)).transpose()?;
         let chain: Vec<_> = chain.into_iter().collect();
         let build = || ServerConfig::builder_with_details(provider(), Arc::new(FixedTime));
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider());
-        let mut from_nodes = build()
+        let mut peer_server_config = build()
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(verifier.build()?)
-            .with_single_cert(chain.clone(), private(&key))?;
-        from_nodes.alpn_protocols = vec![OF_NODES.to_vec()];
+            .with_single_cert(chain.clone(), private_key_der(&key))?;
+        peer_server_config.alpn_protocols = vec![ALPN_PEER.to_vec()];
         // A resumed session would present no certificate.
-        from_nodes.send_tls13_tickets = 0;
-        let mut from_clients = build()
+        peer_server_config.send_tls13_tickets = 0;
+        let mut api_server_config = build()
             .with_protocol_versions(&[&TLS13])?
             .with_no_client_auth()
-            .with_single_cert(chain.clone(), private(&key))?;
-        from_clients.alpn_protocols = vec![HTTP.to_vec(), HTTP2.to_vec()];
+            .with_single_cert(chain.clone(), private_key_der(&key))?;
+        api_server_config.alpn_protocols = vec![ALPN_HTTP1.to_vec(), ALPN_HTTP2.to_vec()];
         let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider()).build()?;
-        let mut to_nodes = ClientConfig::builder_with_details(provider(), Arc::new(FixedTime))
-            .with_protocol_versions(&[&TLS13])?
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(AnyNode(verifier)))
-            .with_client_auth_cert(chain, private(&key))?;
-        to_nodes.alpn_protocols = vec![OF_NODES.to_vec()];
-        to_nodes.resumption = rustls::client::Resumption::disabled();
+        let mut peer_client_config =
+            ClientConfig::builder_with_details(provider(), Arc::new(FixedTime))
+                .with_protocol_versions(&[&TLS13])?
+                .dangerous()
+                .with_custom_certificate_verifier(Arc::new(PeerVerifier(verifier)))
+                .with_client_auth_cert(chain, private_key_der(&key))?;
+        peer_client_config.alpn_protocols = vec![ALPN_PEER.to_vec()];
+        peer_client_config.resumption = rustls::client::Resumption::disabled();
         let leaves = Mutex::default();
-        let parts = (from_nodes.into(), from_clients, to_nodes);
-        let (from_nodes, from_clients, to_nodes) = parts;
+        let parts = (peer_server_config.into(), api_server_config, peer_client_config);
+        let (peer_server_config, api_server_config, peer_client_config) = parts;
         Ok(Self {
             version,
             secret,
-            own,
+            custom_certificate,
             key,
             names,
-            from_nodes,
-            from_clients,
-            to_nodes,
+            peer_server_config,
+            api_server_config,
+            peer_client_config,
             verifiers,
             leaves,
         })
@@ -141,33 +142,33 @@ impl Tls {
     }
 
     /// The operator-provided certificate for clients, if any.
-    pub fn own(&self) -> Option<&OwnCertificate> {
-        self.own.as_ref()
+    pub fn custom_certificate(&self) -> Option<&CustomCertificate> {
+        self.custom_certificate.as_ref()
     }
 
     /// For connections to other nodes.
-    pub fn to_nodes(&self) -> ClientConfig {
-        self.to_nodes.clone()
+    pub fn peer_client_config(&self) -> ClientConfig {
+        self.peer_client_config.clone()
     }
 
-    pub(super) fn serving_nodes(&self) -> Arc<ServerConfig> {
-        self.from_nodes.clone()
+    pub(super) fn peer_server_config(&self) -> Arc<ServerConfig> {
+        self.peer_server_config.clone()
     }
 
     /// The configuration for a client that sent this server name (SNI) and connected to the address
     /// `local`. `now` is the time since 1970.
-    pub(super) fn serving_client(
+    pub(super) fn api_server_config(
         &self,
-        asked: Option<&str>,
+        server_name: Option<&str>,
         local: IpAddr,
         now: Duration,
     ) -> Result<Arc<ServerConfig>, TlsError> {
-        let key = match &self.own {
+        let key = match &self.custom_certificate {
             // Commands on the node's own host trust only the cluster CA.
-            Some(own) if !local.is_loopback() => own.key(),
-            _ => self.leaf(asked.unwrap_or_default(), local, now)?,
+            Some(custom_certificate) if !local.is_loopback() => custom_certificate.key(),
+            _ => self.leaf(server_name.unwrap_or_default(), local, now)?,
         };
-        let mut config = self.from_clients.clone();
+        let mut config = self.api_server_config.clone();
         config.cert_resolver = Arc::new(SingleCertAndKey::from(key));
         Ok(Arc::new(config))
     }
@@ -176,33 +177,35 @@ impl Tls {
     /// node knows the key, so it can issue a certificate for each of them.
     fn leaf(
         &self,
-        asked: &str,
+        server_name: &str,
         local: IpAddr,
         now: Duration,
     ) -> Result<Arc<CertifiedKey>, TlsError> {
-        let place = (asked.to_ascii_lowercase(), local);
-        let known = lock(&self.leaves).get(&place).cloned();
-        if let Some((_, leaf)) = known.filter(|(issued, _)| now.abs_diff(*issued) < FRESH) {
+        let cache_key = (server_name.to_ascii_lowercase(), local);
+        let cached = lock(&self.leaves).get(&cache_key).cloned();
+        if let Some((_, leaf)) =
+            cached.filter(|(issued, _)| now.abs_diff(*issued) < REISSUE_INTERVAL)
+        {
             return Ok(leaf);
         }
-        let names = self.names.iter().cloned().chain([place.0.clone(), local.to_string()]);
+        let names = self.names.iter().cloned().chain([cache_key.0.clone(), local.to_string()]);
         let names = names.filter(|name| !name.is_empty());
         let Some(authority) = self.secret.keys().first() else {
             return Err(Error::NoCertificatesPresented.into());
         };
-        let chain = vec![authority.for_clients(&self.key, names, now)?];
-        let leaf = CertifiedKey::from_der(chain, private(&self.key), &provider())?;
+        let chain = vec![authority.issue_for_clients(&self.key, names, now)?];
+        let leaf = CertifiedKey::from_der(chain, private_key_der(&self.key), &provider())?;
         let leaf = Arc::new(leaf);
         let mut leaves = lock(&self.leaves);
         if leaves.len() >= LEAVES_MAX {
             leaves.clear();
         }
-        leaves.insert(place, (now, leaf.clone()));
+        leaves.insert(cache_key, (now, leaf.clone()));
         Ok(leaf)
     }
 
     /// The key that has signed the certificate of another node.
-    pub(super) fn key_of(&self, certificate: &CertificateDer<'_>) -> Option<KeyId> {
+    pub(super) fn find_signer(&self, certificate: &CertificateDer<'_>) -> Option<KeyId> {
         let is_signer = |verifier: &Arc<dyn ClientCertVerifier>| {
             verifier.verify_client_cert(certificate, &[], FixedTime::now()).is_ok()
         };
@@ -211,30 +214,30 @@ impl Tls {
 
     /// Whether this node trusts a key now (SC2).
     pub fn trusts(&self, key: KeyId) -> bool {
-        self.secret.keys().iter().map(Authority::id).any(|id| id == key)
+        self.secret.keys().iter().map(CertificateAuthority::id).any(|id| id == key)
     }
 }
 
-fn private(key: &KeyPair) -> PrivateKeyDer<'static> {
+fn private_key_der(key: &KeyPair) -> PrivateKeyDer<'static> {
     PrivatePkcs8KeyDer::from(key.serialize_der()).into()
 }
 
 /// Accepts the certificate of each node of the cluster, at any address.
 #[derive(Debug)]
-struct AnyNode(Arc<WebPkiServerVerifier>);
+struct PeerVerifier(Arc<WebPkiServerVerifier>);
 
-impl ServerCertVerifier for AnyNode {
+impl ServerCertVerifier for PeerVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         _dialled: &ServerName<'_>,
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let name =
-            ServerName::try_from(NODE_NAME).map_err(|why| Error::General(why.to_string()))?;
-        self.0.verify_server_cert(certificate, others, &name, ocsp, now)
+            ServerName::try_from(NODE_NAME).map_err(|error| Error::General(error.to_string()))?;
+        self.0.verify_server_cert(certificate, intermediates, &name, ocsp, now)
     }
 
     fn verify_tls12_signature(
@@ -281,7 +284,7 @@ impl TimeProvider for FixedTime {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TlsFailure {
     /// The other side does not speak TLS.
-    Plain,
+    Plaintext,
     /// One side does not trust the other one. In TLS 1.3, the side that connects learns this only
     /// after it has sent its request, which the other side has not read.
     Untrusted,
@@ -289,14 +292,14 @@ pub enum TlsFailure {
 
 impl TlsFailure {
     /// Searches the source chain of an error.
-    pub fn of(error: &(dyn StdError + 'static)) -> Option<Self> {
+    pub fn from_error(error: &(dyn StdError + 'static)) -> Option<Self> {
         let mut next = Some(error);
         while let Some(error) = next {
             // `source` of an I/O error leaves out the error that it contains.
             let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
             let tls = inner.and_then(|inner| inner.downcast_ref::<Error>());
             if let Some(tls) = tls.or_else(|| error.downcast_ref()) {
-                return Self::of_tls(tls);
+                return Self::from_rustls(tls);
             }
             next = match inner {
                 Some(inner) => Some(inner),
@@ -306,13 +309,13 @@ impl TlsFailure {
         None
     }
 
-    fn of_tls(error: &Error) -> Option<Self> {
+    fn from_rustls(error: &Error) -> Option<Self> {
         use AlertDescription::{
             BadCertificate, CertificateExpired, CertificateRequired, CertificateUnknown,
             DecryptError, UnknownCA,
         };
         match error {
-            Error::InvalidMessage(InvalidMessage::InvalidContentType) => Some(Self::Plain),
+            Error::InvalidMessage(InvalidMessage::InvalidContentType) => Some(Self::Plaintext),
             Error::InvalidCertificate(_)
             | Error::AlertReceived(
                 BadCertificate | CertificateExpired | CertificateRequired | CertificateUnknown

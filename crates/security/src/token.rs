@@ -16,8 +16,8 @@ use ring::rand::{SecureRandom, SystemRandom};
 const PREFIX: &str = "bita_";
 const ID_DIGITS: usize = 16;
 const SECRET_BYTES: usize = 32;
-const CHECK_DIGITS: usize = 8;
-const LENGTH: usize = PREFIX.len() + ID_DIGITS + 2 * SECRET_BYTES + CHECK_DIGITS;
+const CHECKSUM_DIGITS: usize = 8;
+const LENGTH: usize = PREFIX.len() + ID_DIGITS + 2 * SECRET_BYTES + CHECKSUM_DIGITS;
 
 /// A token, as its client presents it.
 #[derive(Clone, PartialEq, Eq)]
@@ -30,21 +30,21 @@ pub struct TokenText(String);
      be missing, or a character may have changed",
     LENGTH - PREFIX.len()
 )]
-pub struct NotAToken;
+pub struct ParseTokenError;
 
 /// The system's random number generator failed.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
 #[error("the system's random number generator failed")]
-pub struct NoRandomness;
+pub struct RngError;
 
 impl TokenText {
     /// A new token with a random secret. `id` names it in the log.
     ///
     /// # Errors
-    /// [`NoRandomness`].
-    pub fn generate(id: u64) -> Result<Self, NoRandomness> {
+    /// [`RngError`].
+    pub fn generate(id: u64) -> Result<Self, RngError> {
         let mut secret = [0; SECRET_BYTES];
-        SystemRandom::new().fill(&mut secret).map_err(|_| NoRandomness)?;
+        SystemRandom::new().fill(&mut secret).map_err(|_| RngError)?;
         Ok(Self::new(id, &secret))
     }
 
@@ -54,23 +54,23 @@ impl TokenText {
             // Writing to a String cannot fail.
             let _ = write!(text, "{byte:02x}");
         }
-        let check = crc32c::crc32c(text.as_bytes());
-        let _ = write!(text, "{check:08x}");
+        let checksum = crc32c::crc32c(text.as_bytes());
+        let _ = write!(text, "{checksum:08x}");
         Self(text)
     }
 
     /// Validates the format and the checksum.
     ///
     /// # Errors
-    /// [`NotAToken`].
-    pub fn parse(text: &str) -> Result<Self, NotAToken> {
+    /// [`ParseTokenError`].
+    pub fn parse(text: &str) -> Result<Self, ParseTokenError> {
         let is_hex = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
         let digits = text.strip_prefix(PREFIX).filter(|digits| digits.bytes().all(is_hex));
-        let is_whole = digits.is_some() && text.len() == LENGTH;
-        let parts = text.split_at_checked(LENGTH - CHECK_DIGITS).filter(|_| is_whole);
-        let (checked, check) = parts.ok_or(NotAToken)?;
-        if format!("{:08x}", crc32c::crc32c(checked.as_bytes())) != check {
-            return Err(NotAToken);
+        let is_complete = digits.is_some() && text.len() == LENGTH;
+        let parts = text.split_at_checked(LENGTH - CHECKSUM_DIGITS).filter(|_| is_complete);
+        let (payload, checksum) = parts.ok_or(ParseTokenError)?;
+        if format!("{:08x}", crc32c::crc32c(payload.as_bytes())) != checksum {
+            return Err(ParseTokenError);
         }
         Ok(Self(text.to_owned()))
     }
@@ -112,20 +112,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_recognised_by_its_hash_and_a_changed_letter_is_noticed() {
+    fn hash_identifies_a_token_and_checksum_detects_a_changed_character() {
         let (one, other) = (TokenText::generate(7).unwrap(), TokenText::generate(7).unwrap());
         assert_eq!((one.id(), one.as_str().len()), (7, LENGTH));
         assert_eq!(TokenText::parse(one.as_str()), Ok(one.clone()));
         assert!(one.has_hash(&one.hash()) && !one.has_hash(&other.hash()));
         assert!(!format!("{one:?}").contains(&one.as_str()[21..]));
-        for place in 0..LENGTH {
+        for position in 0..LENGTH {
             let mut wrong = one.as_str().to_owned();
-            let letter = if &wrong[place..=place] == "0" { "1" } else { "0" };
-            wrong.replace_range(place..=place, letter);
-            assert_eq!(TokenText::parse(&wrong), Err(NotAToken), "{place}");
+            let digit = if &wrong[position..=position] == "0" { "1" } else { "0" };
+            wrong.replace_range(position..=position, digit);
+            assert_eq!(TokenText::parse(&wrong), Err(ParseTokenError), "{position}");
         }
         for wrong in ["", "bita_", "é", &one.as_str().to_uppercase(), &one.as_str()[1..]] {
-            assert_eq!(TokenText::parse(wrong), Err(NotAToken), "{wrong}");
+            assert_eq!(TokenText::parse(wrong), Err(ParseTokenError), "{wrong}");
         }
     }
 }

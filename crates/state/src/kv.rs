@@ -10,50 +10,50 @@ use bitacora_types::{Index, Key, KeyEntry, KeyMetadata, LeaseId, Position, Value
 use imbl::OrdMap;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_128};
 
-use super::changes::{Changes, KeyChange};
+use super::changes::{ChangeHistory, KeyChange};
+use super::dedup::DedupTable;
 use super::leases::Leases;
 use super::tokens::Tokens;
-use super::writes::Writes;
 use crate::command::Format;
 use crate::command::txn::KeyRange;
 
 /// Memory of a key, besides its bytes and its value: 32 bytes in tree nodes that are about 60 %
 /// full, 64 before the value in its buffer, and what the allocator adds to buffers of usual
 /// size.
-const KEY_BYTES: u64 = 192;
+const KEY_OVERHEAD_BYTES: u64 = 192;
 /// Entries up to this size are hashed in one call.
 const SHORT_BYTES: usize = 512;
 
 /// The part of the state hash that belongs to an entry: 128 bits over the lengths, the numbers, the
 /// key and the value.
-fn digest_of(key: &Key, entry: &KeyEntry) -> u128 {
+fn entry_digest(key: &Key, entry: &KeyEntry) -> u128 {
     let value_len = entry.value().as_bytes().len() as u64;
     let content_type_len = entry.value().content_type().len() as u64;
-    let (key, value) = (key.as_bytes(), entry.value().stored());
-    let KeyMetadata { create_index, modify_index, version, lease } = entry.numbers();
+    let (key, value) = (key.as_bytes(), entry.value().stored_bytes());
+    let KeyMetadata { create_index, modify_index, version, lease } = entry.metadata();
     let (create, modify) = (create_index.get(), modify_index.get());
     let lease = lease.map_or(0, LeaseId::get);
     let key_len = key.len() as u64;
-    let numbers = [key_len, value_len, create, modify, version, lease, content_type_len];
-    let numbers = numbers.map(u64::to_le_bytes);
-    hash_of([numbers.as_flattened(), key, value])
+    let metadata = [key_len, value_len, create, modify, version, lease, content_type_len];
+    let metadata = metadata.map(u64::to_le_bytes);
+    hash_parts([metadata.as_flattened(), key, value])
 }
 
 /// The XXH3 hash of the concatenated parts. Short parts are copied into one buffer first: this
 /// takes half the time of hashing them one by one, and every write does it.
-fn hash_of(parts: [&[u8]; 3]) -> u128 {
+fn hash_parts(parts: [&[u8]; 3]) -> u128 {
     let mut short = [0; SHORT_BYTES];
     let mut length = 0_usize;
     for part in parts {
         let end = length.saturating_add(part.len());
-        let Some(place) = short.get_mut(length..end) else {
+        let Some(slot) = short.get_mut(length..end) else {
             let mut hasher = Xxh3Default::new();
             for part in parts {
                 hasher.update(part);
             }
             return hasher.digest128();
         };
-        place.copy_from_slice(part);
+        slot.copy_from_slice(part);
         length = end;
     }
     xxh3_128(short.get(..length).unwrap_or_default())
@@ -94,18 +94,18 @@ pub struct StateView {
     value_bytes: u64,
     /// Wrapping sum of the digests of all entries. It does not depend on their order, and a digest
     /// can be subtracted again.
-    digests: u128,
+    digest_sum: u128,
     /// See [`Self::compacted`].
     pub(super) compacted: Index,
-    pub(super) changes: Changes,
-    pub(super) writes: Writes,
+    pub(super) changes: ChangeHistory,
+    pub(super) writes: DedupTable,
     pub(super) leases: Leases,
     pub(super) tokens: Tokens,
 }
 
 /// The log entry that changes the state.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Source {
+pub(super) struct ChangeSource {
     pub index: Index,
     /// The leader's wall clock in milliseconds since 1970.
     pub wall_unix_ms: u64,
@@ -150,7 +150,7 @@ impl StateView {
     /// The memory that all keys, leases and tokens take, roughly.
     pub fn bytes(&self) -> u64 {
         let count = self.map.len().saturating_add(self.leases_len()) as u64;
-        let fixed = count.saturating_mul(KEY_BYTES).saturating_add(self.tokens.bytes());
+        let fixed = count.saturating_mul(KEY_OVERHEAD_BYTES).saturating_add(self.tokens.bytes());
         fixed.saturating_add(self.key_bytes).saturating_add(self.value_bytes)
     }
 
@@ -166,7 +166,7 @@ impl StateView {
 
     /// The revision: the index of the last entry that changed a key; 0 before the first one.
     pub fn revision(&self) -> Index {
-        self.changes.newest()
+        self.changes.last_index()
     }
 
     /// The index before which a client has compacted the history, or 0. The next log entries remove
@@ -179,14 +179,14 @@ impl StateView {
     pub fn hash(&self) -> StateHash {
         let applied = self.applied.map(|at| (at.term.get(), at.index.get()));
         let (term, index) = applied.unwrap_or_default();
-        let mut place = vec![u8::from(applied.is_some())];
-        place.extend([term, index].map(u64::to_le_bytes).as_flattened());
-        place.push(self.format.get());
-        place.extend(self.compacted.get().to_le_bytes());
-        let digests = self.digests.wrapping_add(self.writes.digests());
-        let digests = digests.wrapping_add(self.leases.digests());
-        let digests = digests.wrapping_add(self.tokens.digests());
-        StateHash(digests.wrapping_add(xxh3_128(&place)))
+        let mut header = vec![u8::from(applied.is_some())];
+        header.extend([term, index].map(u64::to_le_bytes).as_flattened());
+        header.push(self.format.get());
+        header.extend(self.compacted.get().to_le_bytes());
+        let digest_sum = self.digest_sum.wrapping_add(self.writes.digest_sum());
+        let digest_sum = digest_sum.wrapping_add(self.leases.digest_sum());
+        let digest_sum = digest_sum.wrapping_add(self.tokens.digest_sum());
+        StateHash(digest_sum.wrapping_add(xxh3_128(&header)))
     }
 
     pub(super) fn advance(&mut self, to: Position) {
@@ -201,40 +201,41 @@ impl StateView {
     /// twice, that counts as one change, and the second value wins. The lease must exist (KL1).
     pub(super) fn set(
         &mut self,
-        by: Source,
+        source: ChangeSource,
         key: &Key,
         value: Value,
         lease: Option<LeaseId>,
     ) -> Option<Index> {
-        let at = by.index;
-        let Some(place) = self.map.get_mut(key) else {
-            let numbers = KeyMetadata { create_index: at, modify_index: at, version: 1, lease };
-            let entry = with_digest(key, KeyEntry::new(value, numbers));
+        let at = source.index;
+        let Some(slot) = self.map.get_mut(key) else {
+            let metadata = KeyMetadata { create_index: at, modify_index: at, version: 1, lease };
+            let entry = with_digest(key, KeyEntry::new(value, metadata));
             self.insert_new(key.clone(), entry.clone());
-            self.changed(by, key, None, Some(entry));
+            self.record_change(source, key, None, Some(entry));
             return None;
         };
-        let old = place.numbers();
+        let old = slot.metadata();
         let version = old.version.saturating_add(u64::from(old.modify_index != at));
-        let numbers = KeyMetadata { modify_index: at, version, lease, ..old };
-        let entry = with_digest(key, KeyEntry::new(value, numbers));
-        let before = std::mem::replace(place, entry.clone());
+        let metadata = KeyMetadata { modify_index: at, version, lease, ..old };
+        let entry = with_digest(key, KeyEntry::new(value, metadata));
+        let before = std::mem::replace(slot, entry.clone());
         self.leases.move_key(key, old.lease, lease);
         self.value_bytes = self.value_bytes.saturating_sub(value_len(&before));
         self.value_bytes = self.value_bytes.saturating_add(value_len(&entry));
-        self.digests = self.digests.wrapping_sub(before.digest()).wrapping_add(entry.digest());
-        self.changed(by, key, Some(before), Some(entry));
+        self.digest_sum =
+            self.digest_sum.wrapping_sub(before.digest()).wrapping_add(entry.digest());
+        self.record_change(source, key, Some(before), Some(entry));
         Some(old.modify_index)
     }
 
-    fn changed(
+    fn record_change(
         &mut self,
-        by: Source,
+        source: ChangeSource,
         key: &Key,
         before: Option<KeyEntry>,
         after: Option<KeyEntry>,
     ) {
-        let Source { index, wall_unix_ms } = by;
+        let ChangeSource { index, wall_unix_ms } = source;
         self.changes.push(KeyChange { index, wall_unix_ms, key: key.clone(), before, after });
     }
 
@@ -242,33 +243,33 @@ impl StateView {
     pub(super) fn insert_new(&mut self, key: Key, entry: KeyEntry) {
         self.key_bytes = self.key_bytes.saturating_add(key.as_bytes().len() as u64);
         self.value_bytes = self.value_bytes.saturating_add(value_len(&entry));
-        self.digests = self.digests.wrapping_add(entry.digest());
-        self.leases.move_key(&key, None, entry.numbers().lease);
+        self.digest_sum = self.digest_sum.wrapping_add(entry.digest());
+        self.leases.move_key(&key, None, entry.metadata().lease);
         let replaced = self.map.insert(key, entry);
         debug_assert!(replaced.is_none(), "S4: the key already exists");
     }
 
     /// Removes a key and returns the index of its last change.
-    pub(super) fn remove(&mut self, by: Source, key: &Key) -> Option<Index> {
+    pub(super) fn remove(&mut self, source: ChangeSource, key: &Key) -> Option<Index> {
         let entry = self.map.remove(key)?;
         self.key_bytes = self.key_bytes.saturating_sub(key.as_bytes().len() as u64);
         self.value_bytes = self.value_bytes.saturating_sub(value_len(&entry));
-        self.digests = self.digests.wrapping_sub(entry.digest());
-        let old = entry.numbers();
+        self.digest_sum = self.digest_sum.wrapping_sub(entry.digest());
+        let old = entry.metadata();
         self.leases.move_key(key, old.lease, None);
-        self.changed(by, key, Some(entry), None);
+        self.record_change(source, key, Some(entry), None);
         Some(old.modify_index)
     }
 }
 
 /// Adds the digest to a new entry.
 pub(super) fn with_digest(key: &Key, mut entry: KeyEntry) -> KeyEntry {
-    entry.keep_digest(digest_of(key, &entry));
+    entry.set_digest(entry_digest(key, &entry));
     entry
 }
 
 fn value_len(entry: &KeyEntry) -> u64 {
-    entry.value().stored().len() as u64
+    entry.value().stored_bytes().len() as u64
 }
 
 impl PartialEq for StateView {
@@ -287,7 +288,7 @@ mod tests {
         for length in [0, 1, 200, SHORT_BYTES - 7, SHORT_BYTES - 6, SHORT_BYTES - 5, 5_000] {
             let value = vec![7; length];
             let whole = [&b"numkey"[..], &value].concat();
-            assert_eq!(hash_of([b"num", b"key", &value]), xxh3_128(&whole), "{length} bytes");
+            assert_eq!(hash_parts([b"num", b"key", &value]), xxh3_128(&whole), "{length} bytes");
         }
     }
 }

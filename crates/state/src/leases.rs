@@ -17,7 +17,7 @@ use crate::command::txn::TxnError;
 /// Maximum keys of a lease. They are removed in one entry, and other requests wait meanwhile.
 const KEYS_MAX: u32 = 10_000;
 /// The state can choose the ids of up to 2^12 new leases in one log entry.
-const IDS_BITS: u32 = 12;
+const ID_SEQUENCE_BITS: u32 = 12;
 
 /// A lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,9 +27,9 @@ pub struct Lease {
     /// The index of the entry that granted it.
     pub granted: Index,
     /// `PUT …?ttl=` created it for a single key.
-    pub is_of_key: bool,
+    pub is_implicit: bool,
     /// How many keys it has.
-    pub keys: u32,
+    pub key_count: u32,
 }
 
 /// All leases.
@@ -40,18 +40,18 @@ pub(super) struct Leases {
     granted: OrdSet<(Index, LeaseId)>,
     keys: OrdSet<(LeaseId, Key)>,
     /// Wrapping sum of the hashes of all leases.
-    digests: u128,
+    digest_sum: u128,
 }
 
 impl Leases {
-    pub(super) fn digests(&self) -> u128 {
-        self.digests
+    pub(super) fn digest_sum(&self) -> u128 {
+        self.digest_sum
     }
 
     /// An id that no lease has. A client may have chosen all ids of this entry; then there is none.
-    pub(super) fn free_id(&self, at: Index) -> Option<LeaseId> {
-        let first = at.get().max(1) << IDS_BITS;
-        let (first, end) = (LeaseId::new(first)?, LeaseId::new(first + (1 << IDS_BITS))?);
+    pub(super) fn next_free_id(&self, at: Index) -> Option<LeaseId> {
+        let first = at.get().max(1) << ID_SEQUENCE_BITS;
+        let (first, end) = (LeaseId::new(first)?, LeaseId::new(first + (1 << ID_SEQUENCE_BITS))?);
         let Some((last, _)) = self.by_id.range(first..end).next_back() else { return Some(first) };
         LeaseId::new(last.get().saturating_add(1)).filter(|next| *next < end)
     }
@@ -61,36 +61,36 @@ impl Leases {
         if self.by_id.contains_key(&id) {
             return false;
         }
-        let keys = u32::try_from(self.keys_of(id).count()).unwrap_or(u32::MAX);
-        self.by_id.insert(id, Lease { keys, ..lease });
+        let keys = u32::try_from(self.lease_keys(id).count()).unwrap_or(u32::MAX);
+        self.by_id.insert(id, Lease { key_count: keys, ..lease });
         self.granted.insert((lease.granted, id));
-        self.digests = self.digests.wrapping_add(digest_of(id, lease));
+        self.digest_sum = self.digest_sum.wrapping_add(lease_digest(id, lease));
         true
     }
 
     /// Whether KL1 and KL2 hold.
-    pub(super) fn is_whole(&self) -> bool {
+    pub(super) fn is_consistent(&self) -> bool {
         self.keys.iter().all(|(lease, _)| self.by_id.contains_key(lease))
-            && self.by_id.values().all(|lease| !lease.is_of_key || lease.keys == 1)
+            && self.by_id.values().all(|lease| !lease.is_implicit || lease.key_count == 1)
     }
 
     /// Checks that a key can be attached to this lease.
-    pub(super) fn takes(&self, id: LeaseId, key: &Key) -> Result<(), TxnError> {
+    pub(super) fn check_attach(&self, id: LeaseId, key: &Key) -> Result<(), TxnError> {
         match self.by_id.get(&id) {
-            Some(Lease { is_of_key: false, .. }) if self.keys.contains(&(id, key.clone())) => {
+            Some(Lease { is_implicit: false, .. }) if self.keys.contains(&(id, key.clone())) => {
                 Ok(())
             }
-            Some(Lease { is_of_key: false, keys: ..KEYS_MAX, .. }) => Ok(()),
-            Some(Lease { is_of_key: false, .. }) => Err(TxnError::LeaseFull(id)),
+            Some(Lease { is_implicit: false, key_count: ..KEYS_MAX, .. }) => Ok(()),
+            Some(Lease { is_implicit: false, .. }) => Err(TxnError::LeaseFull(id)),
             Some(_) | None => Err(TxnError::NoSuchLease(id)),
         }
     }
 
     /// Removes a lease that has no keys.
-    pub(super) fn forget(&mut self, id: LeaseId) {
+    pub(super) fn remove(&mut self, id: LeaseId) {
         if let Some(lease) = self.by_id.remove(&id) {
             self.granted.remove(&(lease.granted, id));
-            self.digests = self.digests.wrapping_sub(digest_of(id, lease));
+            self.digest_sum = self.digest_sum.wrapping_sub(lease_digest(id, lease));
         }
     }
 
@@ -102,23 +102,23 @@ impl Leases {
         if let Some(from) = from {
             self.keys.remove(&(from, key.clone()));
             let lease = self.by_id.get_mut(&from);
-            let is_over = lease.is_some_and(|lease| {
-                lease.keys = lease.keys.saturating_sub(1);
-                lease.is_of_key
+            let should_remove = lease.is_some_and(|lease| {
+                lease.key_count = lease.key_count.saturating_sub(1);
+                lease.is_implicit
             });
-            if is_over {
-                self.forget(from);
+            if should_remove {
+                self.remove(from);
             }
         }
         if let Some(to) = to {
             self.keys.insert((to, key.clone()));
             if let Some(lease) = self.by_id.get_mut(&to) {
-                lease.keys = lease.keys.saturating_add(1);
+                lease.key_count = lease.key_count.saturating_add(1);
             }
         }
     }
 
-    fn keys_of(&self, lease: LeaseId) -> impl Iterator<Item = &Key> {
+    fn lease_keys(&self, lease: LeaseId) -> impl Iterator<Item = &Key> {
         // A key has at least one byte, so no pair is smaller than this one.
         let smallest = Key::new([0]).ok().map(|key| (lease, key));
         let range = smallest.into_iter().flat_map(|first| self.keys.range(first..));
@@ -126,8 +126,8 @@ impl Leases {
     }
 }
 
-fn digest_of(id: LeaseId, Lease { ttl_ms, granted, is_of_key, .. }: Lease) -> u128 {
-    let numbers = [id.get(), ttl_ms, granted.get(), u64::from(is_of_key)];
+fn lease_digest(id: LeaseId, Lease { ttl_ms, granted, is_implicit, .. }: Lease) -> u128 {
+    let numbers = [id.get(), ttl_ms, granted.get(), u64::from(is_implicit)];
     xxh3_128(numbers.map(u64::to_le_bytes).as_flattened())
 }
 
@@ -150,7 +150,7 @@ impl StateView {
     }
 
     /// The leases that were granted after this one, the oldest first.
-    pub fn leases_after(
+    pub fn leases_granted_after(
         &self,
         last: Option<(Index, LeaseId)>,
     ) -> impl Iterator<Item = (LeaseId, Lease)> {
@@ -160,7 +160,7 @@ impl StateView {
     }
 
     /// The keys of a lease, in order.
-    pub fn keys_of(&self, lease: LeaseId) -> impl Iterator<Item = &Key> {
-        self.leases.keys_of(lease)
+    pub fn lease_keys(&self, lease: LeaseId) -> impl Iterator<Item = &Key> {
+        self.leases.lease_keys(lease)
     }
 }

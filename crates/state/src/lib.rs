@@ -1,8 +1,9 @@
 //! The deterministic state machine: it applies committed commands and returns their outcomes, which
 //! are the same on every node.
 //!
-//! `consensus` applies entries and builds snapshots; `store` reads through [`StateView`]. The effect
-//! of an entry depends only on the entries before it. There is no clock, I/O or randomness here.
+//! `consensus` applies entries and builds snapshots; `store` reads through [`StateView`]. The
+//! effect of an entry depends only on the entries before it. There is no clock, I/O or randomness
+//! here.
 //!
 //! # Invariants
 //! - S1 Entries are applied one by one in the order of their indexes. Applying an entry
@@ -18,24 +19,24 @@
 
 mod changes;
 pub mod command;
+mod dedup;
+mod history;
 mod kv;
 mod leases;
-mod past;
 pub mod snapshot;
 mod tokens;
 mod txn;
-mod writes;
 
 pub use self::changes::{KeyChange, UNSORTED_MAX};
+pub use self::dedup::{DEDUP_WRITES_MAX, WriteRecord};
+pub use self::history::HistoryCompacted;
 pub use self::kv::{StateHash, StateView};
 pub use self::leases::Lease;
-pub use self::past::Forgotten;
 pub use self::tokens::{TOKENS_MAX, Token};
-pub use self::writes::{KnownWrite, WRITES_MAX};
 
 use bitacora_types::{Key, Position, Value};
 
-use self::kv::Source;
+use self::kv::ChangeSource;
 use self::tokens::Tokens;
 use crate::command::txn::{Txn, TxnError, TxnKind};
 use crate::command::{Command, Expiry, Outcome, Precondition, Proposal, command_hash};
@@ -43,7 +44,7 @@ use crate::command::{Command, Expiry, Outcome, Precondition, Proposal, command_h
 /// The state after all entries up to `applied`.
 #[derive(Debug, Clone, Default)]
 pub struct State {
-    now: StateView,
+    current: StateView,
 }
 
 impl State {
@@ -55,112 +56,125 @@ impl State {
     /// Applies one committed entry. `entry` is `None` if the entry has no command. See S1 and S2.
     /// The state keeps the buffers of the values.
     pub fn apply(&mut self, at: Position, entry: Option<Proposal>) -> Outcome {
-        let is_new = self.now.applied().is_none_or(|applied| applied.index < at.index);
+        let is_new = self.current.applied().is_none_or(|applied| applied.index < at.index);
         debug_assert!(is_new, "S1: the entry at {at:?} was already applied");
         if !is_new {
-            return Outcome::Nothing;
+            return Outcome::Noop;
         }
-        self.now.advance(at);
-        let Some(proposal) = entry else { return Outcome::Nothing };
-        let Proposal { wall_unix_ms, by, command, .. } = proposal;
-        if let Some(denied) = by.and_then(|by| self.now.denied(by.token, &command)) {
+        self.current.advance(at);
+        let Some(proposal) = entry else { return Outcome::Noop };
+        let Proposal { wall_unix_ms, principal, command, .. } = proposal;
+        if let Some(denied) =
+            principal.and_then(|principal| self.current.denial_reason(principal.token, &command))
+        {
             return Outcome::Denied(denied);
         }
-        let outcome = self.run(Source { index: at.index, wall_unix_ms }, command);
-        self.now.changes.settle(self.now.compacted);
+        let outcome = self.execute(ChangeSource { index: at.index, wall_unix_ms }, command);
+        self.current.changes.finish_entry(self.current.compacted);
         outcome
     }
 
     /// Removes all tokens. They belong to the cluster that has created them.
-    pub fn forget_tokens(&mut self) {
-        self.now.tokens = Tokens::default();
+    pub fn clear_tokens(&mut self) {
+        self.current.tokens = Tokens::default();
     }
 
     /// Limits the memory for recent changes, in bytes. There is no limit before the first call.
-    pub fn limit_changes(&mut self, max_bytes: u64) {
-        self.now.changes.limit(max_bytes);
+    pub fn set_history_limit(&mut self, max_bytes: u64) {
+        self.current.changes.set_max_bytes(max_bytes);
     }
 
     /// Returns a view that later entries do not change (S7). O(1).
     pub fn view(&self) -> StateView {
-        self.now.clone()
+        self.current.clone()
     }
 
     /// The current state, without a copy.
     pub fn current(&self) -> &StateView {
-        &self.now
+        &self.current
     }
 
-    fn run(&mut self, by: Source, command: Command) -> Outcome {
+    fn execute(&mut self, source: ChangeSource, command: Command) -> Outcome {
         match command {
-            Command::Put { key, value, precondition, ends } => {
-                match self.check(0, &key, precondition) {
+            Command::Put { key, value, precondition, expiry } => {
+                match self.check_precondition(0, &key, precondition) {
                     Err(rejected) => rejected,
-                    Ok(()) => self.put(by, (&key, value), ends),
+                    Ok(()) => self.put(source, (&key, value), expiry),
                 }
             }
-            Command::Delete { key, precondition } => match self.check(0, &key, precondition) {
-                Err(rejected) => rejected,
-                Ok(()) => Outcome::Deleted { previous: self.now.remove(by, &key) },
-            },
-            Command::Txn(txn) => self.run_txn(by, &txn),
-            Command::Once { id, command } => {
+            Command::Delete { key, precondition } => {
+                match self.check_precondition(0, &key, precondition) {
+                    Err(rejected) => rejected,
+                    Ok(()) => Outcome::Deleted { previous: self.current.remove(source, &key) },
+                }
+            }
+            Command::Txn(txn) => self.execute_txn(source, &txn),
+            Command::Idempotent { id, command } => {
                 let hash = command_hash(&command);
-                if let Some(repeated) = self.now.writes.repeated(&id, hash) {
+                if let Some(repeated) = self.current.writes.duplicate_outcome(&id, hash) {
                     return repeated;
                 }
-                let outcome = self.run(by, *command);
-                self.now.remember(&id, hash, &outcome);
+                let outcome = self.execute(source, *command);
+                self.current.record_write(&id, hash, &outcome);
                 outcome
             }
             Command::Cancel { ref id } => {
-                let known = self.now.write(id).map(|known| (known.position, known.outcome()));
+                let known =
+                    self.current.find_write(id).map(|known| (known.position, known.outcome()));
                 match known {
                     Some((position, outcome)) if outcome != Outcome::Cancelled => {
-                        Outcome::Repeated { position, outcome: Box::new(outcome) }
+                        Outcome::Duplicate { position, outcome: Box::new(outcome) }
                     }
                     _ => {
-                        self.now.remember(id, command_hash(&command), &Outcome::Cancelled);
+                        self.current.record_write(id, command_hash(&command), &Outcome::Cancelled);
                         Outcome::Cancelled
                     }
                 }
             }
             Command::Upgrade { format } => {
-                self.now.upgrade(format);
-                Outcome::Nothing
+                self.current.upgrade(format);
+                Outcome::Noop
             }
-            Command::Token(change) => Outcome::Token(self.now.tokens.change(by.index, change)),
+            Command::Token(change) => {
+                Outcome::Token(self.current.tokens.apply(source.index, change))
+            }
         }
     }
 
-    fn put(&mut self, by: Source, (key, value): (&Key, Value), ends: Expiry) -> Outcome {
-        let lease = match ends {
+    fn put(
+        &mut self,
+        source: ChangeSource,
+        (key, value): (&Key, Value),
+        expiry: Expiry,
+    ) -> Outcome {
+        let lease = match expiry {
             Expiry::Never => None,
-            Expiry::With(lease) => match self.now.leases.takes(lease, key) {
-                Err(undone) => return Outcome::TxnFailed(undone),
+            Expiry::WithLease(lease) => match self.current.leases.check_attach(lease, key) {
+                Err(error) => return Outcome::TxnFailed(error),
                 Ok(()) => Some(lease),
             },
             Expiry::After { ttl_ms } => {
-                let Some(own) = self.now.leases.free_id(by.index) else {
-                    return Outcome::TxnFailed(TxnError::NoLeaseFree);
+                let Some(own) = self.current.leases.next_free_id(source.index) else {
+                    return Outcome::TxnFailed(TxnError::NoFreeLeaseId);
                 };
-                let lease = Lease { ttl_ms, granted: by.index, is_of_key: true, keys: 0 };
-                self.now.leases.grant(own, lease);
+                let lease =
+                    Lease { ttl_ms, granted: source.index, is_implicit: true, key_count: 0 };
+                self.current.leases.grant(own, lease);
                 Some(own)
             }
         };
-        Outcome::Put { previous: self.now.set(by, key, value, lease) }
+        Outcome::Put { previous: self.current.set(source, key, value, lease) }
     }
 
-    fn run_txn(&mut self, by: Source, txn: &Txn) -> Outcome {
-        let before = self.now.clone();
-        match txn::run(&mut self.now, &before, by, txn) {
-            Ok(done) if txn.kind == TxnKind::General => Outcome::Txn(done),
-            Ok(done) if done.succeeded => Outcome::Applied,
+    fn execute_txn(&mut self, source: ChangeSource, txn: &Txn) -> Outcome {
+        let before = self.current.clone();
+        match txn::execute(&mut self.current, &before, source, txn) {
+            Ok(result) if txn.kind == TxnKind::General => Outcome::Txn(result),
+            Ok(result) if result.succeeded => Outcome::Applied,
             Ok(_) => self.rejection(txn),
-            Err(undone) => {
-                self.now = before;
-                Outcome::TxnFailed(undone)
+            Err(error) => {
+                self.current = before;
+                Outcome::TxnFailed(error)
             }
         }
     }
@@ -169,14 +183,21 @@ impl State {
     fn rejection(&self, batch: &Txn) -> Outcome {
         (0..)
             .zip(batch.batch_operations())
-            .find_map(|(number, it)| self.check(number, &it.key, it.precondition).err())
+            .find_map(|(number, it)| {
+                self.check_precondition(number, &it.key, it.precondition).err()
+            })
             .unwrap_or(Outcome::Rejected { operation: 0, actual: None })
     }
 
     /// Checks the precondition of an operation. Most writes have none, and then the key is not
     /// looked up.
-    fn check(&self, operation: u32, key: &Key, precondition: Precondition) -> Result<(), Outcome> {
-        let actual = || self.now.get(key).map(|entry| entry.numbers().modify_index);
+    fn check_precondition(
+        &self,
+        operation: u32,
+        key: &Key,
+        precondition: Precondition,
+    ) -> Result<(), Outcome> {
+        let actual = || self.current.get(key).map(|entry| entry.metadata().modify_index);
         let holds = match precondition {
             Precondition::None => true,
             Precondition::Absent => actual().is_none(),

@@ -17,17 +17,17 @@ use std::io;
 use std::iter::once;
 
 use bitacora_types::{
-    Invalid, Key, KeyEntry, KeyMetadata, LeaseId, Position, TokenId, Value, WriteId,
+    Key, KeyEntry, KeyMetadata, LeaseId, Position, TokenId, ValidationError, Value, WriteId,
 };
 use bytes::{Bytes, BytesMut};
 
-pub use self::decode::{Join, decode, decode_with};
+pub use self::decode::{JoinFn, decode, decode_with};
 
 use super::changes::KeyChange;
+use super::dedup::WriteRecord;
 use super::kv::StateView;
 use super::leases::Lease;
 use super::tokens::Token;
-use super::writes::KnownWrite;
 use crate::command::UnsupportedFormat;
 
 /// Size of the chunks that [`encode`] returns. The last one may be smaller.
@@ -63,10 +63,10 @@ pub enum SnapshotError {
     Invalid {
         what: &'static str,
         #[source]
-        source: Invalid,
+        source: ValidationError,
     },
     #[error("the snapshot is corrupt: {0}")]
-    Damaged(&'static str),
+    Corrupt(&'static str),
     #[error("the snapshot is corrupt: expected CRC-32C {expected:08x}, found {found:08x}")]
     Checksum { expected: u32, found: u32 },
     #[error("the snapshot has additional bytes at its end")]
@@ -75,32 +75,32 @@ pub enum SnapshotError {
 
 /// Encodes a view and the caller's `extra` bytes, in chunks.
 pub fn encode<'a>(view: &'a StateView, extra: &'a [u8]) -> impl Iterator<Item = Bytes> + Send + 'a {
-    let mut head = Vec::with_capacity(64);
-    head.extend_from_slice(MAGIC);
-    head.push(view.format().get());
+    let mut header = Vec::with_capacity(64);
+    header.extend_from_slice(MAGIC);
+    header.push(view.format().get());
     let (term, index) =
         view.applied().map_or((0, 0), |applied| (applied.term.get(), applied.index.get()));
-    head.push(u8::from(view.applied().is_some()));
-    head.extend_from_slice(&term.to_le_bytes());
-    head.extend_from_slice(&index.to_le_bytes());
-    head.extend_from_slice(&(extra.len() as u64).to_le_bytes());
-    let number = |number: u64| once(Part::Bytes(number.to_le_bytes().to_vec()));
-    let parts = number(view.len() as u64)
-        .chain(view.iter().map(|(key, entry)| Part::Entry(key, entry)))
+    header.push(u8::from(view.applied().is_some()));
+    header.extend_from_slice(&term.to_le_bytes());
+    header.extend_from_slice(&index.to_le_bytes());
+    header.extend_from_slice(&(extra.len() as u64).to_le_bytes());
+    let number = |number: u64| once(Section::Bytes(number.to_le_bytes().to_vec()));
+    let sections = number(view.len() as u64)
+        .chain(view.iter().map(|(key, entry)| Section::Entry(key, entry)))
         .chain(number(view.writes.len() as u64))
-        .chain(view.writes.iter().map(|(id, write)| Part::Write(id, write)))
+        .chain(view.writes.iter().map(|(id, write)| Section::Write(id, write)))
         .chain(number(view.leases_len() as u64))
-        .chain(view.leases(None).map(|(id, lease)| Part::Lease(id, lease)))
+        .chain(view.leases(None).map(|(id, lease)| Section::Lease(id, lease)))
         .chain(number(view.tokens_len() as u64))
-        .chain(view.tokens().map(|(id, token)| Part::Token(id, token)))
+        .chain(view.tokens().map(|(id, token)| Section::Token(id, token)))
         .chain(number(view.compacted().get()))
-        .chain(once(Part::Bytes(view.hash().to_bytes().to_vec())))
+        .chain(once(Section::Bytes(view.hash().to_bytes().to_vec())))
         .chain(number(view.changes.complete_from().get()))
         .chain(number(view.changes.len()))
-        .chain(view.changes.iter().map(Part::Change))
-        .chain(once(Part::Checksum));
-    let mut chunks = Chunks { parts, pending: BytesMut::new(), crc: 0 };
-    chunks.put(&head);
+        .chain(view.changes.iter().map(Section::Change))
+        .chain(once(Section::Checksum));
+    let mut chunks = ChunkEncoder { sections, pending: BytesMut::new(), crc: 0 };
+    chunks.put(&header);
     chunks.put(extra);
     chunks
 }
@@ -127,9 +127,9 @@ pub fn encoded_len(view: &StateView, extra: &[u8]) -> u64 {
 }
 
 /// What follows the header of a snapshot.
-enum Part<'a> {
+enum Section<'a> {
     Entry(&'a Key, &'a KeyEntry),
-    Write(&'a WriteId, &'a KnownWrite),
+    Write(&'a WriteId, &'a WriteRecord),
     Lease(LeaseId, Lease),
     Token(TokenId, &'a Token),
     /// The fields between lists.
@@ -138,33 +138,33 @@ enum Part<'a> {
     Checksum,
 }
 
-struct Chunks<I> {
-    parts: I,
+struct ChunkEncoder<I> {
+    sections: I,
     pending: BytesMut,
     /// CRC of the chunks that were returned.
     crc: u32,
 }
 
-impl<I> Chunks<I> {
+impl<I> ChunkEncoder<I> {
     fn put(&mut self, bytes: &[u8]) {
         self.pending.extend_from_slice(bytes);
     }
 
-    fn put_part(&mut self, part: Part<'_>) {
-        match part {
-            Part::Entry(key, entry) => self.put_entry(key, Some(entry)),
-            Part::Bytes(bytes) => self.put(&bytes),
-            Part::Lease(id, Lease { ttl_ms, granted, is_of_key, .. }) => {
+    fn put_section(&mut self, section: Section<'_>) {
+        match section {
+            Section::Entry(key, entry) => self.put_entry(key, Some(entry)),
+            Section::Bytes(bytes) => self.put(&bytes),
+            Section::Lease(id, Lease { ttl_ms, granted, is_implicit: is_of_key, .. }) => {
                 self.put([id.get(), ttl_ms, granted.get()].map(u64::to_le_bytes).as_flattened());
                 self.put(&[u8::from(is_of_key)]);
             }
-            Part::Token(id, token) => {
+            Section::Token(id, token) => {
                 let encoded = token.encoded(id);
                 self.put(&token.created.get().to_le_bytes());
                 self.put(&u32::try_from(encoded.len()).unwrap_or(u32::MAX).to_le_bytes());
                 self.put(&encoded);
             }
-            Part::Write(id, write) => {
+            Section::Write(id, write) => {
                 let Position { term, index } = write.position;
                 self.put([term.get(), index.get()].map(u64::to_le_bytes).as_flattened());
                 self.put(&write.command_hash.to_le_bytes());
@@ -174,12 +174,12 @@ impl<I> Chunks<I> {
                 self.put(&u32::try_from(outcome.len()).unwrap_or(u32::MAX).to_le_bytes());
                 self.put(outcome);
             }
-            Part::Change(change) => {
+            Section::Change(change) => {
                 self.put(&change.index.get().to_le_bytes());
                 self.put(&change.wall_unix_ms.to_le_bytes());
                 self.put_entry(&change.key, change.before.as_ref());
             }
-            Part::Checksum => {
+            Section::Checksum => {
                 let crc = crc32c::crc32c_append(self.crc, &self.pending);
                 self.put(&crc.to_le_bytes());
             }
@@ -189,10 +189,10 @@ impl<I> Chunks<I> {
     fn put_entry(&mut self, key: &Key, entry: Option<&KeyEntry>) {
         let key = key.as_bytes();
         let value = entry.map(KeyEntry::value);
-        let stored = value.map_or(&[][..], Value::stored);
+        let stored = value.map_or(&[][..], Value::stored_bytes);
         let value_len = value.map_or(0, |value| value.as_bytes().len());
         let KeyMetadata { create_index, modify_index, version, lease } =
-            entry.map(KeyEntry::numbers).unwrap_or_default();
+            entry.map(KeyEntry::metadata).unwrap_or_default();
         let numbers = [create_index.get(), modify_index.get(), version];
         // The limits of keys and values are smaller than the maximum of these fields.
         self.put(&u16::try_from(key.len()).unwrap_or(u16::MAX).to_le_bytes());
@@ -206,14 +206,14 @@ impl<I> Chunks<I> {
     }
 }
 
-impl<'a, I: Iterator<Item = Part<'a>>> Iterator for Chunks<I> {
+impl<'a, I: Iterator<Item = Section<'a>>> Iterator for ChunkEncoder<I> {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
         while self.pending.len() < CHUNK_BYTES
-            && let Some(part) = self.parts.next()
+            && let Some(section) = self.sections.next()
         {
-            self.put_part(part);
+            self.put_section(section);
         }
         let length = self.pending.len().min(CHUNK_BYTES);
         if length == 0 {

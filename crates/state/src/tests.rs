@@ -19,7 +19,7 @@ use crate::command::txn::{
     Condition, Field, KeyRange, Operand, Relation, TxnError, TxnOp, TxnOpResult, TxnResult,
 };
 use crate::command::{
-    Denied, EndReason, Format, NewToken, Operation, Principal, TokenChange, TokenOutcome,
+    Denied, Format, NewToken, Operation, Principal, TokenChange, TokenOutcome, TokenRemovalReason,
     UnsupportedFormat, decode_proposal, encode_proposal,
 };
 
@@ -36,7 +36,7 @@ fn at(index: u64) -> Position {
 }
 
 fn proposal(command: Command) -> Proposal {
-    Proposal { wall_unix_ms: 0, origin: "node1".parse().unwrap(), by: None, command }
+    Proposal { wall_unix_ms: 0, origin: "node1".parse().unwrap(), principal: None, command }
 }
 
 fn put(name: &str, text: &str, precondition: Precondition) -> Option<Proposal> {
@@ -44,7 +44,7 @@ fn put(name: &str, text: &str, precondition: Precondition) -> Option<Proposal> {
         key: key(name),
         value: value(text),
         precondition,
-        ends: Expiry::Never,
+        expiry: Expiry::Never,
     }))
 }
 
@@ -60,9 +60,9 @@ fn write(pairs: &[(&str, &str)]) -> Option<Proposal> {
 /// Applies a history from index 0 and returns every outcome.
 fn run(history: &[Option<Proposal>]) -> (State, Vec<Outcome>) {
     let mut state = State::new();
-    let places = (0..).map(at);
+    let positions = (0..).map(at);
     let outcomes =
-        history.iter().zip(places).map(|(entry, at)| state.apply(at, entry.clone())).collect();
+        history.iter().zip(positions).map(|(entry, at)| state.apply(at, entry.clone())).collect();
     (state, outcomes)
 }
 
@@ -77,7 +77,7 @@ fn rejected(actual: Option<u64>) -> Outcome {
 #[test]
 fn an_entry_without_a_command_advances_applied_and_changes_nothing_s2() {
     let (state, outcomes) = run(&[None, None]);
-    assert_eq!(outcomes, [Outcome::Nothing, Outcome::Nothing]);
+    assert_eq!(outcomes, [Outcome::Noop, Outcome::Noop]);
     assert_eq!(state.current().applied(), Some(at(1)));
     assert!(state.current().is_empty());
 }
@@ -124,7 +124,7 @@ fn a_failed_precondition_changes_nothing_and_names_the_last_change() {
 }
 
 #[test]
-fn a_batch_is_done_whole_or_not_at_all() {
+fn a_batch_is_atomic() {
     let one = |name: &str, text: Option<&str>, precondition| Operation {
         key: key(name),
         value: text.map(value),
@@ -153,7 +153,7 @@ fn a_batch_is_done_whole_or_not_at_all() {
     assert_eq!(
         outcomes,
         [
-            Outcome::Nothing,
+            Outcome::Noop,
             done.clone(),
             rejected,
             done,
@@ -162,21 +162,21 @@ fn a_batch_is_done_whole_or_not_at_all() {
     );
     assert!(state.current().get(&key("a")).is_none());
     let b = state.current().get(&key("b")).unwrap();
-    assert_eq!((b.value(), b.numbers().version), (&value("3"), 2));
-    assert_eq!(b.numbers().modify_index, Index::new(3));
+    assert_eq!((b.value(), b.metadata().version), (&value("3"), 2));
+    assert_eq!(b.metadata().modify_index, Index::new(3));
 }
 
 #[test]
 #[should_panic(expected = "S1")]
 #[cfg(debug_assertions)]
-fn an_entry_that_comes_again_stops_a_debug_build_s1() {
+fn applying_an_entry_twice_panics_in_a_debug_build_s1() {
     let mut state = State::new();
     state.apply(at(1), None);
     state.apply(at(1), None);
 }
 
 #[test]
-fn a_view_stays_as_it_was_while_the_state_goes_on_s7() {
+fn a_view_is_unaffected_by_later_entries_s7() {
     let (mut state, _) = run(&[write(&[("a", "1")])]);
     let view = state.view();
     let before = snapshot_bytes(&view, b"");
@@ -196,7 +196,7 @@ fn a_value_that_is_read_and_written_again_changes_no_older_view_s7() {
     state.apply(at(1), Some(proposal(Command::write(pairs))));
     let numbers = |view: &StateView, name| {
         let entry = view.get(&key(name)).unwrap();
-        let KeyMetadata { create_index, modify_index, version, .. } = entry.numbers();
+        let KeyMetadata { create_index, modify_index, version, .. } = entry.metadata();
         (create_index.get(), modify_index.get(), version)
     };
     assert_eq!((numbers(&view, "a"), read), ((0, 0, 1), value("1")));
@@ -205,7 +205,7 @@ fn a_value_that_is_read_and_written_again_changes_no_older_view_s7() {
 }
 
 #[test]
-fn the_hash_covers_the_place_in_the_log_too() {
+fn the_hash_covers_the_log_position() {
     let hashes = [run(&[]), run(&[None]), run(&[None, None])].map(|(state, _)| state.view().hash());
     assert_ne!(hashes[0], hashes[1]);
     assert_ne!(hashes[1], hashes[2]);
@@ -215,8 +215,8 @@ fn the_hash_covers_the_place_in_the_log_too() {
 fn a_range_is_bounded_by_start_end_and_prefix_at_once() {
     let (state, _) = run(&[write(&[("a", ""), ("b/1", ""), ("b/2", ""), ("b/3", ""), ("c", "")])]);
     let names = |start: &str, end: Option<&str>, prefix: &str| {
-        let keys = KeyRange::prefix(prefix.into()).within(start.into(), end.map(Vec::from));
-        let keys = state.current().range(&keys).map(|(key, _)| key.text().into_owned());
+        let keys = KeyRange::prefix(prefix.into()).intersect(start.into(), end.map(Vec::from));
+        let keys = state.current().range(&keys).map(|(key, _)| key.to_string_lossy().into_owned());
         keys.collect::<Vec<_>>().join(" ")
     };
     assert_eq!(names("", None, ""), "a b/1 b/2 b/3 c");
@@ -257,10 +257,10 @@ fn a_snapshot_of_many_keys_is_read_as_the_same_state() {
 fn a_snapshot_whose_changes_contradict_its_keys_is_refused() {
     let set = put("k", "1", Precondition::None);
     let (mut removed, _) = run(&[set.clone(), delete("k", Precondition::None)]);
-    removed.limit_changes(200);
+    removed.set_history_limit(200);
     let decode = |view: &StateView| snapshot::decode(&*snapshot_bytes(view, b""), u64::MAX);
     let view = removed.view();
-    assert_eq!((view.changes_kept(), decode(&view).is_ok()), (1, true));
+    assert_eq!((view.history_len(), decode(&view).is_ok()), (1, true));
     let mut still_there = run(&[set, None]).0.view();
     still_there.changes = view.changes;
     assert!(decode(&still_there).is_err());
@@ -272,16 +272,16 @@ fn a_snapshot_with_any_byte_flipped_or_missing_or_added_is_refused_sn2() {
     let bytes = snapshot_bytes(state.current(), b"extra");
     for place in 0..bytes.len() {
         for bit in [0x01, 0x80, 0xff] {
-            let mut damaged = bytes.clone();
-            damaged[place] ^= bit;
-            assert!(snapshot::decode(&*damaged, u64::MAX).is_err(), "byte {place} xor {bit:#x}");
+            let mut corrupt = bytes.clone();
+            corrupt[place] ^= bit;
+            assert!(snapshot::decode(&*corrupt, u64::MAX).is_err(), "byte {place} xor {bit:#x}");
         }
         assert!(snapshot::decode(&bytes[..place], u64::MAX).is_err(), "cut at {place}");
     }
     let mut newer = bytes.clone();
     newer[8] = 9;
     let result = snapshot::decode(&*newer, u64::MAX);
-    assert!(matches!(result, Err(snapshot::SnapshotError::Damaged(_))));
+    assert!(matches!(result, Err(snapshot::SnapshotError::Corrupt(_))));
     let end = newer.len() - 4;
     let checksum = crc32c::crc32c(&newer[..end]).to_le_bytes();
     newer[end..].copy_from_slice(&checksum);
@@ -301,19 +301,19 @@ fn a_branch_checks_the_state_before_its_entry() {
     let conditions = vec![Condition { keys, relation: Relation::Equal, operand }];
     let if_missing = Txn { conditions, ..Txn::default() };
     let put = TxnOp::Put { key: key("a"), value: value("1"), lease: None };
-    let steps = vec![put, TxnOp::Branch(if_missing.clone()), TxnOp::Txn(if_missing)];
-    let (_, outcomes) = run(&[Some(proposal(Command::Txn(steps.into())))]);
+    let ops = vec![put, TxnOp::Branch(if_missing.clone()), TxnOp::Txn(if_missing)];
+    let (_, outcomes) = run(&[Some(proposal(Command::Txn(ops.into())))]);
     let did = |succeeded| TxnOpResult::Txn(TxnResult { succeeded, results: Vec::new() });
     let results = vec![TxnOpResult::Put { created: true }, did(true), did(false)];
     assert_eq!(outcomes, [Outcome::Txn(TxnResult { succeeded: true, results })]);
 }
 
 #[test]
-fn a_transaction_looks_at_a_limited_number_of_keys_and_bytes() {
+fn a_transaction_scans_a_limited_number_of_keys_and_bytes() {
     let keys: Vec<_> = (0..10_001).map(|number| format!("k{number:05}")).collect();
     let pairs: Vec<_> = keys.iter().map(|key| (&**key, "v")).collect();
     let delete = |start: &str| TxnOp::Delete { keys: KeyRange { start: start.into(), end: None } };
-    let then = |step| Some(proposal(Command::Txn(Txn { then: vec![step], ..Txn::default() })));
+    let then = |op| Some(proposal(Command::Txn(Txn { then: vec![op], ..Txn::default() })));
     let list = |start: &str| TxnOp::List {
         keys: KeyRange { start: start.into(), end: None },
         limit: u32::MAX,
@@ -344,15 +344,15 @@ fn a_transaction_looks_at_a_limited_number_of_keys_and_bytes() {
 }
 
 #[test]
-fn after_a_compaction_nobody_reads_what_was_before_it_and_the_rest_stays() {
+fn a_compaction_hides_only_the_history_before_it() {
     let compact = |before| {
-        let step = TxnOp::Compact { before: Index::new(before) };
-        Some(proposal(Command::Txn(vec![step].into())))
+        let op = TxnOp::Compact { before: Index::new(before) };
+        Some(proposal(Command::Txn(vec![op].into())))
     };
     let put = |value| write(&[("a", value)]);
     let history = [put("0"), put("1"), put("2"), put("3"), compact(2), compact(2), compact(9)];
     let (mut state, outcomes) = run(&history);
-    let refused = |index| Outcome::TxnFailed(TxnError::NotCompacted(Index::new(index)));
+    let refused = |index| Outcome::TxnFailed(TxnError::InvalidCompactionIndex(Index::new(index)));
     let mut digests = Vec::new();
     assert!(matches!(&outcomes[4], Outcome::Txn(done) if done.results == [TxnOpResult::Compacted]));
     assert_eq!(outcomes[5..], [refused(2), refused(9)]);
@@ -367,7 +367,7 @@ fn after_a_compaction_nobody_reads_what_was_before_it_and_the_rest_stays() {
         assert_eq!(values, [None, None, known("2"), known("3")], "after a snapshot: {again}");
         assert!(now.changes(Index::new(1), &all, 9, 9).is_err());
         assert_eq!(now.changes(Index::new(2), &all, 9, 99).unwrap().0.len(), 2);
-        assert_eq!((now.revision(), now.changes_kept()), (Index::new(3), 2));
+        assert_eq!((now.revision(), now.history_len()), (Index::new(3), 2));
         digests.push(now.range_at(Index::new(2), &all).unwrap().next().unwrap().1.digest());
         state = snapshot::decode(&*snapshot_bytes(now, b""), u64::MAX).unwrap().0;
     }
@@ -386,9 +386,9 @@ impl Model {
     /// If an entry sets a key twice, that counts as one change.
     fn set(&mut self, index: Index, key: &Key, value: &Value, lease: Option<LeaseId>) {
         let before = self.keys.remove(key);
-        let before = before.map(|before| before.numbers());
+        let before = before.map(|before| before.metadata());
         let old = before.and_then(|old| old.lease).filter(|old| Some(*old) != lease);
-        self.end_own(old);
+        self.remove_implicit_lease(old);
         let (create_index, changed, version) = before.map_or((index, None, 0), |old| {
             (old.create_index, Some(old.modify_index), old.version)
         });
@@ -400,21 +400,21 @@ impl Model {
     /// A lease of a single key ends with the key.
     fn remove(&mut self, key: &Key) -> Option<KeyEntry> {
         let entry = self.keys.remove(key)?;
-        self.end_own(entry.numbers().lease);
+        self.remove_implicit_lease(entry.metadata().lease);
         Some(entry)
     }
 
-    fn end_own(&mut self, lease: Option<LeaseId>) {
+    fn remove_implicit_lease(&mut self, lease: Option<LeaseId>) {
         if let Some(lease) = lease.filter(|lease| self.leases[lease]) {
             self.leases.remove(&lease);
         }
     }
 
-    fn lease_of(&mut self, index: Index, ends: Expiry) -> Result<Option<LeaseId>, TxnError> {
-        match ends {
+    fn resolve_lease(&mut self, index: Index, expiry: Expiry) -> Result<Option<LeaseId>, TxnError> {
+        match expiry {
             Expiry::Never => Ok(None),
-            Expiry::With(lease) if self.leases.get(&lease) == Some(&false) => Ok(Some(lease)),
-            Expiry::With(lease) => Err(TxnError::NoSuchLease(lease)),
+            Expiry::WithLease(lease) if self.leases.get(&lease) == Some(&false) => Ok(Some(lease)),
+            Expiry::WithLease(lease) => Err(TxnError::NoSuchLease(lease)),
             Expiry::After { .. } => {
                 let own = self.free_id(index);
                 self.leases.insert(own, true);
@@ -458,7 +458,7 @@ fn model_holds(model: &Model, condition: &Condition) -> bool {
                 Some(entry) => entry.value().as_bytes().cmp(wanted.as_bytes()),
             },
             Operand::Number(field, wanted) => entry
-                .map(KeyEntry::numbers)
+                .map(KeyEntry::metadata)
                 .map_or(0, |numbers| match field {
                     Field::Version => numbers.version,
                     Field::CreateIndex => numbers.create_index.get(),
@@ -478,8 +478,8 @@ fn model_holds(model: &Model, condition: &Condition) -> bool {
     if found.is_empty() { holds(None) } else { found.iter().all(|(_, entry)| holds(Some(entry))) }
 }
 
-fn model_lease(model: &mut Model, index: Index, step: &TxnOp) -> Result<TxnOpResult, TxnError> {
-    match step {
+fn model_lease(model: &mut Model, index: Index, op: &TxnOp) -> Result<TxnOpResult, TxnError> {
+    match op {
         TxnOp::Grant { lease, .. } => {
             let lease = lease.unwrap_or_else(|| model.free_id(index));
             if model.leases.insert(lease, false).is_some() {
@@ -489,7 +489,7 @@ fn model_lease(model: &mut Model, index: Index, step: &TxnOp) -> Result<TxnOpRes
         }
         TxnOp::Revoke { lease, granted: None } => {
             let exists = model.leases.contains_key(lease);
-            let count = model.remove_all(|_, entry| entry.numbers().lease == Some(*lease));
+            let count = model.remove_all(|_, entry| entry.metadata().lease == Some(*lease));
             model.leases.remove(lease);
             Ok(TxnOpResult::Revoked { keys: exists.then_some(count) })
         }
@@ -502,8 +502,8 @@ fn in_range(keys: &KeyRange, key: &Key) -> bool {
     bytes >= &*keys.start && keys.end.as_ref().is_none_or(|end| bytes < &**end)
 }
 
-fn model_read(model: &Model, step: &TxnOp) -> TxnOpResult {
-    match step {
+fn model_read(model: &Model, op: &TxnOp) -> TxnOpResult {
+    match op {
         TxnOp::Get { key } => {
             TxnOpResult::Got(model.keys.get(key).map(|found| (key.clone(), found.clone())))
         }
@@ -528,10 +528,10 @@ fn model_txn(
     txn: &Txn,
 ) -> Result<TxnResult, TxnError> {
     let succeeded = txn.conditions.iter().all(|condition| model_holds(seen, condition));
-    let steps = if succeeded { &txn.then } else { &txn.otherwise };
+    let ops = if succeeded { &txn.then } else { &txn.otherwise };
     let mut results = Vec::new();
-    for step in steps {
-        results.push(match step {
+    for op in ops {
+        results.push(match op {
             TxnOp::Put { key, value, lease } => {
                 if let Some(lease) = lease.filter(|lease| model.leases.get(lease) != Some(&false)) {
                     return Err(TxnError::NoSuchLease(lease));
@@ -540,10 +540,10 @@ fn model_txn(
                 model.set(index, key, value, *lease);
                 TxnOpResult::Put { created }
             }
-            TxnOp::Grant { .. } | TxnOp::Revoke { .. } => model_lease(model, index, step)?,
+            TxnOp::Grant { .. } | TxnOp::Revoke { .. } => model_lease(model, index, op)?,
             TxnOp::Add { key, amount } => {
                 let found = model.keys.get(key);
-                let lease = found.and_then(|found| found.numbers().lease);
+                let lease = found.and_then(|found| found.metadata().lease);
                 let text = found.map_or("0".into(), |found| {
                     String::from_utf8_lossy(found.value().as_bytes()).into_owned()
                 });
@@ -556,14 +556,14 @@ fn model_txn(
             TxnOp::Delete { keys } => {
                 TxnOpResult::Deleted { count: model.remove_all(|key, _| in_range(keys, key)) }
             }
-            TxnOp::Get { .. } | TxnOp::List { .. } => model_read(model, step),
+            TxnOp::Get { .. } | TxnOp::List { .. } => model_read(model, op),
             TxnOp::Update { key, value, lease } => {
                 let Some(found) = model.keys.get(key).cloned() else {
                     return Err(TxnError::NoSuchKey(key.clone()));
                 };
                 let is_free = |lease: &LeaseId| model.leases.get(lease) != Some(&false);
                 let lease = match lease {
-                    None => found.numbers().lease,
+                    None => found.metadata().lease,
                     Some(Some(lease)) if is_free(lease) => {
                         return Err(TxnError::NoSuchLease(*lease));
                     }
@@ -584,7 +584,7 @@ fn model_txn(
 
 fn model_apply(model: &mut Model, index: Index, command: &Command) -> Outcome {
     let holds = |model: &Model, key, precondition| {
-        let actual = model.keys.get(key).map(|entry| entry.numbers().modify_index);
+        let actual = model.keys.get(key).map(|entry| entry.metadata().modify_index);
         let holds = match precondition {
             Precondition::None => true,
             Precondition::Absent => actual.is_none(),
@@ -594,12 +594,13 @@ fn model_apply(model: &mut Model, index: Index, command: &Command) -> Outcome {
         (actual, holds)
     };
     match command {
-        Command::Put { key, value, precondition, ends } => match holds(model, key, *precondition) {
+        Command::Put { key, value, precondition, expiry } => match holds(model, key, *precondition)
+        {
             (actual, false) => Outcome::Rejected { operation: 0, actual },
             (previous, true) => {
-                let lease = match model.lease_of(index, *ends) {
+                let lease = match model.resolve_lease(index, *expiry) {
                     Ok(lease) => lease,
-                    Err(undone) => return Outcome::TxnFailed(undone),
+                    Err(error) => return Outcome::TxnFailed(error),
                 };
                 model.set(index, key, value, lease);
                 Outcome::Put { previous }
@@ -630,24 +631,24 @@ fn model_apply(model: &mut Model, index: Index, command: &Command) -> Outcome {
             let before = model.clone();
             match model_txn(model, [&before; 2], index, txn) {
                 Ok(done) => Outcome::Txn(done),
-                Err(undone) => {
+                Err(error) => {
                     *model = before;
-                    Outcome::TxnFailed(undone)
+                    Outcome::TxnFailed(error)
                 }
             }
         }
-        Command::Upgrade { .. } => Outcome::Nothing,
-        Command::Once { .. } | Command::Cancel { .. } | Command::Token(_) => {
+        Command::Upgrade { .. } => Outcome::Noop,
+        Command::Idempotent { .. } | Command::Cancel { .. } | Command::Token(_) => {
             unreachable!("the model has neither ids nor tokens")
         }
     }
 }
 
 #[test]
-fn an_id_belongs_to_one_write_and_the_oldest_are_forgotten_wr1() {
+fn an_id_belongs_to_one_write_and_the_oldest_are_evicted_wr1() {
     let once = |id: &str, name: &str| {
         let command = Box::new(put(name, "1", Precondition::None).unwrap().command);
-        proposal(Command::Once { id: id.parse().unwrap(), command })
+        proposal(Command::Idempotent { id: id.parse().unwrap(), command })
     };
     let cancel = |id: &str| proposal(Command::Cancel { id: id.parse().unwrap() });
     let (mut state, mut index) = (State::new(), 0);
@@ -656,25 +657,25 @@ fn an_id_belongs_to_one_write_and_the_oldest_are_forgotten_wr1() {
         state.apply(at(index), Some(entry.clone()))
     };
     assert_eq!(apply(&once("a", "k")), Outcome::Put { previous: None });
-    assert_eq!(apply(&once("a", "other")), Outcome::OtherWrite);
+    assert_eq!(apply(&once("a", "other")), Outcome::WriteIdConflict);
     let outcome = Box::new(Outcome::Put { previous: None });
-    assert_eq!(apply(&cancel("a")), Outcome::Repeated { position: at(1), outcome });
+    assert_eq!(apply(&cancel("a")), Outcome::Duplicate { position: at(1), outcome });
     assert_eq!(apply(&cancel("b")), Outcome::Cancelled);
     assert_eq!(apply(&once("b", "k")), Outcome::Cancelled);
-    for number in 0..WRITES_MAX {
+    for number in 0..DEDUP_WRITES_MAX {
         apply(&once(&format!("n{number}"), "k"));
     }
-    let is_known = |id: &str| state.current().write(&id.parse().unwrap()).is_some();
+    let is_known = |id: &str| state.current().find_write(&id.parse().unwrap()).is_some();
     assert!(!is_known("a") && !is_known("b") && is_known("n0"));
 }
 
 #[test]
-fn what_transactions_return_is_forgotten_before_their_ids_wr2() {
+fn transaction_results_are_evicted_before_their_ids_wr2() {
     const VALUE_BYTES: usize = 1 << 20;
     let once = |id: &str, command| {
-        proposal(Command::Once { id: id.parse().unwrap(), command: Box::new(command) })
+        proposal(Command::Idempotent { id: id.parse().unwrap(), command: Box::new(command) })
     };
-    let txn = |step| Command::Txn(Txn { then: vec![step], ..Txn::default() });
+    let txn = |op| Command::Txn(Txn { then: vec![op], ..Txn::default() });
     let value = "x".repeat(VALUE_BYTES);
     let mut state = State::new();
     let mut apply = |index, entry: &Proposal| state.apply(at(index), Some(entry.clone()));
@@ -687,7 +688,7 @@ fn what_transactions_return_is_forgotten_before_their_ids_wr2() {
         apply(index, &once(&format!("get{index}"), get()));
     }
     let repeated = |outcome| match outcome {
-        Outcome::Repeated { outcome, .. } => match *outcome {
+        Outcome::Duplicate { outcome, .. } => match *outcome {
             Outcome::Txn(TxnResult { succeeded: true, results }) => results,
             other => panic!("{other:?}"),
         },
@@ -695,7 +696,7 @@ fn what_transactions_return_is_forgotten_before_their_ids_wr2() {
     };
     let add = txn(TxnOp::Add { key: key("n"), amount: 1 });
     assert_eq!(repeated(apply(104, &once("first", add))), [TxnOpResult::Added { value: 1 }]);
-    assert_eq!(repeated(apply(105, &once("get4", get()))), [TxnOpResult::Forgotten]);
+    assert_eq!(repeated(apply(105, &once("get4", get()))), [TxnOpResult::Evicted]);
     let newest = repeated(apply(106, &once("get103", get())));
     assert!(matches!(&newest[..], [TxnOpResult::Got(Some(_))]));
     assert!(state.current().writes.bytes() <= 64 << 20);
@@ -704,7 +705,7 @@ fn what_transactions_return_is_forgotten_before_their_ids_wr2() {
 #[test]
 fn thousands_of_changes_are_found_again_kc2() {
     let mut state = State::new();
-    state.limit_changes(1 << 20);
+    state.set_history_limit(1 << 20);
     let mut seen = Vec::new();
     for index in 0..10_000 {
         let name = format!("key{}", index * 7 % 100);
@@ -712,7 +713,7 @@ fn thousands_of_changes_are_found_again_kc2() {
         seen.push((index, state.view()));
     }
     let (now, all) = (state.current(), KeyRange::prefix(vec![]));
-    let from = now.changes_from().get();
+    let from = now.history_start().get();
     assert!((3_000..7_000).contains(&from), "changes are kept from {from}");
     for (index, then) in seen.iter().filter(|(index, _)| *index >= from && index % 100 == 0) {
         assert!(now.range_at(Index::new(*index), &all).unwrap().eq(then.range(&all)), "{index}");
@@ -729,19 +730,19 @@ fn create(id: u64, name: &str, rights: Rights) -> Option<Proposal> {
 }
 
 fn end(id: u64) -> Option<Proposal> {
-    let (id, why) = (TokenId::new(id), EndReason::Revoked);
-    Some(proposal(Command::Token(TokenChange::End { id, why })))
+    let (id, why) = (TokenId::new(id), TokenRemovalReason::Revoked);
+    Some(proposal(Command::Token(TokenChange::Remove { id, reason: why })))
 }
 
 /// The same entry, requested with this token.
 fn by(token: u64, entry: Option<Proposal>) -> Option<Proposal> {
     let by = Some(Principal { token: TokenId::new(token), name: "ci".parse().unwrap() });
-    entry.map(|entry| Proposal { by, ..entry })
+    entry.map(|entry| Proposal { principal: by, ..entry })
 }
 
 #[test]
 fn the_ids_and_names_of_tokens_are_unique_tn1() {
-    use TokenOutcome::{Done, Exists, NotFound};
+    use TokenOutcome::{Applied, Exists, NotFound};
     let create = |id, name| create(id, name, Rights::default());
     let (state, outcomes) = run(&[
         create(1, "ci"),
@@ -755,7 +756,8 @@ fn the_ids_and_names_of_tokens_are_unique_tn1() {
         create(4, "ci"),
         end(1),
     ]);
-    let expected = [Done, Exists, Exists, Exists, Exists, Done, NotFound, Done, Done, NotFound];
+    let expected =
+        [Applied, Exists, Exists, Exists, Exists, Applied, NotFound, Applied, Applied, NotFound];
     assert_eq!(outcomes, expected.map(Outcome::Token));
     let now = state.current();
     let tokens = now.tokens().map(|(id, token)| (token.name.as_str(), id.get()));
@@ -774,28 +776,28 @@ fn there_are_at_most_10000_tokens_and_without_them_the_state_is_as_before() {
     let one_more = create(20_000, "more", Rights::default());
     assert_eq!(apply(20_000, one_more.clone()), Outcome::Token(TokenOutcome::TooMany));
     apply(20_001, end(7));
-    assert_eq!(apply(20_002, one_more), Outcome::Token(TokenOutcome::Done));
+    assert_eq!(apply(20_002, one_more), Outcome::Token(TokenOutcome::Applied));
     let mut empty = State::new();
     empty.apply(at(20_002), None);
     assert_ne!(state.current().hash(), empty.current().hash());
-    state.forget_tokens();
+    state.clear_tokens();
     assert_eq!(state.current().hash(), empty.current().hash());
     assert_eq!(state.current().bytes(), 0);
 }
 
 #[test]
-fn a_command_changes_nothing_if_its_token_lacks_a_right_or_has_ended_tn3() {
+fn a_command_changes_nothing_if_its_token_lacks_a_right_or_is_revoked_tn3() {
     let put = |name: &str| put(name, "1", Precondition::None);
     let lease = LeaseId::new(7).unwrap();
-    let then = |step| Some(proposal(Command::Txn(Txn { then: vec![step], ..Txn::default() })));
+    let then = |op| Some(proposal(Command::Txn(Txn { then: vec![op], ..Txn::default() })));
     let with_lease = |name: &str| {
-        let (key, ends) = (key(name), Expiry::With(lease));
+        let (key, expiry) = (key(name), Expiry::WithLease(lease));
         let (value, precondition) = (value("1"), Precondition::None);
-        Some(proposal(Command::Put { key, value, precondition, ends }))
+        Some(proposal(Command::Put { key, value, precondition, expiry }))
     };
     let revoke = || then(TxnOp::Revoke { lease, granted: None });
     let once = || {
-        let command = put("a/2").unwrap().command.once("id".parse().ok());
+        let command = put("a/2").unwrap().command.with_write_id("id".parse().ok());
         Some(proposal(command))
     };
     let rights = Rights { write: vec![Prefix::from(*b"a/")], ..Rights::default() };
@@ -820,19 +822,19 @@ fn a_command_changes_nothing_if_its_token_lacks_a_right_or_has_ended_tn3() {
     let keys = KeyRange::from(&key("b"));
     let done = |result| Outcome::Txn(TxnResult { succeeded: true, results: vec![result] });
     let expected = [
-        denied(Denied::Ended),
-        Outcome::Token(TokenOutcome::Done),
+        denied(Denied::ExpiredOrRevoked),
+        Outcome::Token(TokenOutcome::Applied),
         Outcome::Put { previous: None },
         denied(Denied::Keys { right: Right::Write, keys }),
         denied(Denied::NotAdmin),
         done(TxnOpResult::Granted { lease }),
         Outcome::Put { previous: Some(Index::new(2)) },
         Outcome::Put { previous: None },
-        denied(Denied::KeysOfLease(lease)),
+        denied(Denied::LeaseKeys(lease)),
         Outcome::Put { previous: None },
-        Outcome::Token(TokenOutcome::Done),
-        denied(Denied::Ended),
-        denied(Denied::Ended),
+        Outcome::Token(TokenOutcome::Applied),
+        denied(Denied::ExpiredOrRevoked),
+        denied(Denied::ExpiredOrRevoked),
         Outcome::Put { previous: Some(Index::new(6)) },
         done(TxnOpResult::Revoked { keys: Some(1) }),
     ];
@@ -841,7 +843,7 @@ fn a_command_changes_nothing_if_its_token_lacks_a_right_or_has_ended_tn3() {
 }
 
 #[test]
-fn a_snapshot_has_the_tokens_and_none_that_cannot_be() {
+fn a_snapshot_keeps_tokens_and_refuses_invalid_ones() {
     let admin = Rights { read: vec![Prefix::from(*b"a/")], ..Rights::ADMIN };
     let (state, _) = run(&[create(1, "ci", admin), create(2, "backup", Rights::default()), None]);
     let bytes = snapshot_bytes(state.current(), b"");
@@ -871,7 +873,8 @@ fn any_key() -> impl Strategy<Value = Key> {
 
 fn any_value() -> impl Strategy<Value = Value> {
     let plain = vec(any::<u8>(), 0..20).prop_map(|bytes| Value::new(bytes).unwrap());
-    (plain, "|a/b|text/plain").prop_map(|(value, media)| Value::typed(value, &media).unwrap())
+    (plain, "|a/b|text/plain")
+        .prop_map(|(value, media)| Value::with_content_type(value, &media).unwrap())
 }
 
 fn any_precondition() -> impl Strategy<Value = Precondition> {
@@ -894,7 +897,7 @@ fn any_range() -> impl Strategy<Value = KeyRange> {
         any_key().prop_map(|key| KeyRange::from(&key)),
         "[ab]{0,2}".prop_map(|prefix| KeyRange::prefix(prefix.into())),
         ("[ab]{0,2}", option::of("[ab]{0,2}")).prop_map(|(start, end)| {
-            KeyRange::prefix(Vec::new()).within(start.into(), end.map(Vec::from))
+            KeyRange::prefix(Vec::new()).intersect(start.into(), end.map(Vec::from))
         }),
     ]
 }
@@ -924,16 +927,16 @@ fn any_lease() -> impl Strategy<Value = LeaseId> {
         .prop_map(|number| LeaseId::new(number).unwrap())
 }
 
-fn any_end() -> impl Strategy<Value = Expiry> {
+fn any_expiry() -> impl Strategy<Value = Expiry> {
     prop_oneof![
         2 => Just(Expiry::Never),
-        1 => any_lease().prop_map(Expiry::With),
+        1 => any_lease().prop_map(Expiry::WithLease),
         1 => Just(Expiry::After { ttl_ms: 1000 }),
     ]
 }
 
 fn any_txn() -> impl Strategy<Value = Txn> {
-    let step = prop_oneof![
+    let op = prop_oneof![
         (any_key(), any_number(), option::of(any_lease()))
             .prop_map(|(key, value, lease)| TxnOp::Put { key, value, lease }),
         (any_key(), option::of(any_number()), option::of(option::of(any_lease())))
@@ -945,21 +948,21 @@ fn any_txn() -> impl Strategy<Value = Txn> {
         any_key().prop_map(|key| TxnOp::Get { key }),
         (any_range(), 1..4_u32).prop_map(|(keys, limit)| TxnOp::List { keys, limit }),
     ];
-    let txn = |step: BoxedStrategy<TxnOp>| {
-        (vec(any_condition(), 0..3), vec(step.clone(), 0..4), vec(step, 0..4)).prop_map(
+    let txn = |op: BoxedStrategy<TxnOp>| {
+        (vec(any_condition(), 0..3), vec(op.clone(), 0..4), vec(op, 0..4)).prop_map(
             |(conditions, then, otherwise)| Txn { conditions, then, otherwise, ..Txn::default() },
         )
     };
-    let inner = txn(step.clone().boxed()).prop_map(TxnOp::Txn);
-    let branch = txn(step.clone().boxed()).prop_map(TxnOp::Branch);
-    txn(prop_oneof![8 => step, 1 => inner, 1 => branch].boxed())
+    let inner = txn(op.clone().boxed()).prop_map(TxnOp::Txn);
+    let branch = txn(op.clone().boxed()).prop_map(TxnOp::Branch);
+    txn(prop_oneof![8 => op, 1 => inner, 1 => branch].boxed())
 }
 
 fn any_entry() -> impl Strategy<Value = Option<Proposal>> {
     let command = prop_oneof![
         vec((any_key(), any_value()), 0..5).prop_map(Command::write),
-        (any_key(), any_value(), any_precondition(), any_end()).prop_map(
-            |(key, value, precondition, ends)| Command::Put { key, value, precondition, ends }
+        (any_key(), any_value(), any_precondition(), any_expiry()).prop_map(
+            |(key, value, precondition, expiry)| Command::Put { key, value, precondition, expiry }
         ),
         (any_key(), any_precondition())
             .prop_map(|(key, precondition)| Command::Delete { key, precondition }),
@@ -985,8 +988,8 @@ fn any_token_change() -> impl Strategy<Value = TokenChange> {
     let create = (any_token(), name, rights).prop_map(|(id, name, rights)| {
         TokenChange::Create(NewToken { id, name, hash: [7; 32], rights, expires_unix_ms: 1 })
     });
-    let end =
-        (any_token(), select(EndReason::ALL)).prop_map(|(id, why)| TokenChange::End { id, why });
+    let end = (any_token(), select(TokenRemovalReason::ALL))
+        .prop_map(|(id, why)| TokenChange::Remove { id, reason: why });
     prop_oneof![2 => create, 1 => end]
 }
 
@@ -995,14 +998,14 @@ fn any_history() -> impl Strategy<Value = Vec<Option<Proposal>>> {
     let id = || select(vec!["a", "b", "c"]).prop_map(|id| id.parse::<WriteId>().unwrap());
     let once = (any_entry(), option::of(id())).prop_map(|(entry, id)| match (entry, id) {
         (Some(entry), Some(id)) if !matches!(entry.command, Command::Upgrade { .. }) => {
-            Some(proposal(Command::Once { id, command: Box::new(entry.command) }))
+            Some(proposal(Command::Idempotent { id, command: Box::new(entry.command) }))
         }
         (entry, _) => entry,
     });
     let cancel = id().prop_map(|id| Some(proposal(Command::Cancel { id })));
     let change = any_token_change().prop_map(|change| Some(proposal(Command::Token(change))));
     let compact = (0..40_u64).prop_map(|before| TxnOp::Compact { before: Index::new(before) });
-    let compact = compact.prop_map(|step| Some(proposal(Command::Txn(vec![step].into()))));
+    let compact = compact.prop_map(|op| Some(proposal(Command::Txn(vec![op].into()))));
     let entry = prop_oneof![9 => once, 1 => cancel, 1 => change, 1 => compact];
     let by = |(entry, token): (Option<Proposal>, Option<TokenId>)| match token {
         Some(token) => by(token.get(), entry),
@@ -1017,7 +1020,7 @@ proptest! {
         let (state, outcomes) = run(&history);
         let mut model = Model::default();
         for (number, (entry, outcome)) in history.iter().zip(outcomes).enumerate() {
-            let expected = entry.as_ref().map_or(Outcome::Nothing, |proposal| {
+            let expected = entry.as_ref().map_or(Outcome::Noop, |proposal| {
                 model_apply(&mut model, Index::new(number as u64), &proposal.command)
             });
             prop_assert_eq!(outcome, expected);
@@ -1025,19 +1028,19 @@ proptest! {
         let now = state.current();
         let seen = Model {
             keys: now.iter().map(|(key, entry)| (key.clone(), entry.clone())).collect(),
-            leases: now.leases(None).map(|(id, lease)| (id, lease.is_of_key)).collect(),
+            leases: now.leases(None).map(|(id, lease)| (id, lease.is_implicit)).collect(),
         };
         let lengths = |length: fn(&Key, &Value) -> usize| {
             model.keys.iter().map(|(key, entry)| length(key, entry.value()) as u64).sum::<u64>()
         };
         prop_assert_eq!(now.key_bytes(), lengths(|key, _| key.as_bytes().len()));
-        prop_assert_eq!(now.value_bytes(), lengths(|_, value| value.stored().len()));
+        prop_assert_eq!(now.value_bytes(), lengths(|_, value| value.stored_bytes().len()));
         prop_assert_eq!(now.len(), model.keys.len());
         prop_assert_eq!(seen, model);
     }
 
     #[test]
-    fn every_command_of_a_history_survives_its_bytes(history in any_history()) {
+    fn every_command_of_a_history_round_trips(history in any_history()) {
         for proposal in history.into_iter().flatten() {
             prop_assert_eq!(decode_proposal(&encode_proposal(&proposal)), Ok(proposal));
         }
@@ -1056,7 +1059,7 @@ proptest! {
     }
 
     #[test]
-    fn a_snapshot_survives_its_bytes_and_its_hash_is_computed_from_scratch_s4(
+    fn a_snapshot_round_trips_and_its_hash_is_recomputed_s4(
         history in any_history(), more in any_history(), extra in vec(any::<u8>(), 0..30)
     ) {
         let (mut state, _) = run(&history);
@@ -1093,7 +1096,7 @@ proptest! {
     }
 
     #[test]
-    fn the_past_is_what_a_reader_saw_then_also_after_snapshots_kc1_kc2(
+    fn historical_reads_match_old_views_across_snapshots_kc1_kc2(
         history in vec((any_entry(), any::<bool>()), 1..40), keys in any_range(),
     ) {
         let mut state = State::new();
@@ -1107,7 +1110,7 @@ proptest! {
             seen.push(state.view());
         }
         let (now, mut changed, mut revision) = (state.current(), 0, Index::default());
-        prop_assert_eq!(now.changes_from(), Index::new(0));
+        prop_assert_eq!(now.history_start(), Index::new(0));
         for ((index, then), place) in (0..).map(Index::new).zip(&seen).zip(0_usize..) {
             let range: Vec<_> = now.range_at(index, &keys).unwrap().collect();
             prop_assert_eq!(range, then.range(&keys).collect::<Vec<_>>());
@@ -1129,26 +1132,26 @@ proptest! {
             let all: BTreeSet<_> = old.chain(then.iter().map(|(key, _)| key)).collect();
             prop_assert_eq!(all.into_iter().filter(differ).count(), changes.len());
         }
-        prop_assert_eq!(now.changes_kept(), changed);
+        prop_assert_eq!(now.history_len(), changed);
     }
 
     #[test]
-    fn what_is_forgotten_is_forgotten_by_whole_entries_and_said_kc2(
+    fn history_is_evicted_by_whole_entries_and_reads_report_it_kc2(
         history in any_history(), max_bytes in 0..4_000_u64,
     ) {
         let (whole, _) = run(&history);
         let (mut state, all) = (State::new(), KeyRange::prefix(vec![]));
-        state.limit_changes(max_bytes);
+        state.set_history_limit(max_bytes);
         for (index, entry) in (0..).zip(&history) {
             state.apply(at(index), entry.clone());
         }
         prop_assert_eq!(state.current().revision(), whole.current().revision());
-        let from = state.current().changes_from();
+        let from = state.current().history_start();
         let kept = state.current().changes(from, &all, usize::MAX, usize::MAX);
         let whole = whole.current().changes(from, &all, usize::MAX, usize::MAX);
         prop_assert_eq!(kept, whole);
         if let Some(before) = from.previous() {
-            let forgotten = Some(Forgotten { complete_from: from });
+            let forgotten = Some(HistoryCompacted { complete_from: from });
             prop_assert_eq!(state.current().changes(before, &all, 1, 1).err(), forgotten);
             let is_compacted = before < state.current().compacted().min(state.current().revision());
             prop_assert_eq!(state.current().range_at(before, &all).is_err(), is_compacted);
@@ -1156,14 +1159,14 @@ proptest! {
     }
 
     #[test]
-    fn a_write_with_an_id_is_done_once_and_always_has_the_same_outcome_wr1(
+    fn a_write_with_an_id_is_applied_once_and_always_has_the_same_outcome_wr1(
         commands in vec(any_entry(), 1..30), again in vec(any::<Any>(), 1..20),
     ) {
         let once = |(number, entry): (usize, Option<Proposal>)| match entry?.command {
             Command::Upgrade { .. } => None,
             command => {
                 let id = number.to_string().parse().unwrap();
-                Some(proposal(Command::Once { id, command: Box::new(command) }))
+                Some(proposal(Command::Idempotent { id, command: Box::new(command) }))
             }
         };
         let history: Vec<_> = commands.into_iter().enumerate().map(once).collect();
@@ -1174,7 +1177,7 @@ proptest! {
             let Some(entry) = &history[number] else { continue };
             let repeated = state.apply(at(index), Some(entry.clone()));
             let outcome = Box::new(outcomes[number].clone());
-            prop_assert_eq!(repeated, Outcome::Repeated { position: at(number as u64), outcome });
+            prop_assert_eq!(repeated, Outcome::Duplicate { position: at(number as u64), outcome });
             state = snapshot::decode(&*snapshot_bytes(state.current(), b""), u64::MAX).unwrap().0;
         }
         let after: Vec<_> = state.current().iter().map(|(k, e)| (k.clone(), e.clone())).collect();
@@ -1191,12 +1194,12 @@ proptest! {
         }
         let bytes = snapshot_bytes(state.current(), b"");
         let decoded = snapshot::decode(&*bytes, max_bytes).unwrap().0;
-        state.limit_changes(max_bytes);
+        state.set_history_limit(max_bytes);
         let changes = |view: &StateView| {
             let all = KeyRange::prefix(Vec::new());
-            view.changes(view.changes_from(), &all, usize::MAX, usize::MAX).unwrap()
+            view.changes(view.history_start(), &all, usize::MAX, usize::MAX).unwrap()
         };
-        prop_assert_eq!(decoded.current().changes_from(), state.current().changes_from());
+        prop_assert_eq!(decoded.current().history_start(), state.current().history_start());
         prop_assert_eq!(changes(decoded.current()), changes(state.current()));
     }
 
@@ -1214,7 +1217,7 @@ proptest! {
                 && key.starts_with(prefix.as_bytes())
         };
         let wanted: Vec<_> = view.iter().map(|(key, _)| key).filter(in_range).cloned().collect();
-        let keys = KeyRange::prefix(prefix.into()).within(start.into(), end.map(Vec::from));
+        let keys = KeyRange::prefix(prefix.into()).intersect(start.into(), end.map(Vec::from));
         let found: Vec<_> = view.range(&keys).map(|(key, _)| key.clone()).collect();
         prop_assert_eq!(found, wanted);
     }

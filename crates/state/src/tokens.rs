@@ -19,7 +19,7 @@ use crate::command::{Command, Denied, NewToken, TokenChange, TokenOutcome, encod
 
 /// Maximum number of keys of leases that are checked for one command. Meanwhile, other requests
 /// wait.
-const LOOKS_MAX: u32 = 20_000;
+const KEY_CHECKS_MAX: u32 = 20_000;
 /// Maximum number of tokens.
 pub const TOKENS_MAX: usize = 10_000;
 
@@ -54,7 +54,7 @@ pub(super) struct Tokens {
     /// Sum of the lengths of all encoded tokens.
     bytes: u64,
     /// Wrapping sum of the hashes of all tokens.
-    digests: u128,
+    digest_sum: u128,
 }
 
 impl Tokens {
@@ -62,14 +62,14 @@ impl Tokens {
         self.bytes
     }
 
-    pub(super) fn digests(&self) -> u128 {
-        self.digests
+    pub(super) fn digest_sum(&self) -> u128 {
+        self.digest_sum
     }
 
-    pub(super) fn change(&mut self, at: Index, change: TokenChange) -> TokenOutcome {
+    pub(super) fn apply(&mut self, at: Index, change: TokenChange) -> TokenOutcome {
         match change {
             TokenChange::Create(new) => self.create(at, new),
-            TokenChange::End { id, .. } => self.end(id),
+            TokenChange::Remove { id, .. } => self.remove(id),
         }
     }
 
@@ -85,24 +85,24 @@ impl Tokens {
             return TokenOutcome::TooMany;
         }
         self.bytes = self.bytes.saturating_add(encoded.len() as u64);
-        self.digests = self.digests.wrapping_add(digest_of(created, &encoded));
+        self.digest_sum = self.digest_sum.wrapping_add(token_digest(created, &encoded));
         self.ids.insert(name.clone(), id);
         let token = Token { name, hash, rights, created, expires_unix_ms };
         self.by_id.insert(id, Arc::new(token));
-        TokenOutcome::Done
+        TokenOutcome::Applied
     }
 
-    fn end(&mut self, id: TokenId) -> TokenOutcome {
+    fn remove(&mut self, id: TokenId) -> TokenOutcome {
         let Some(token) = self.by_id.remove(&id) else { return TokenOutcome::NotFound };
         let encoded = token.encoded(id);
         self.bytes = self.bytes.saturating_sub(encoded.len() as u64);
-        self.digests = self.digests.wrapping_sub(digest_of(token.created, &encoded));
+        self.digest_sum = self.digest_sum.wrapping_sub(token_digest(token.created, &encoded));
         self.ids.remove(&token.name);
-        TokenOutcome::Done
+        TokenOutcome::Applied
     }
 }
 
-fn digest_of(created: Index, encoded: &[u8]) -> u128 {
+fn token_digest(created: Index, encoded: &[u8]) -> u128 {
     xxh3_128(&[&created.get().to_le_bytes()[..], encoded].concat())
 }
 
@@ -123,28 +123,28 @@ impl StateView {
     }
 
     /// Why the token of a request does not allow its command (TN3).
-    pub fn denied(&self, token: TokenId, command: &Command) -> Option<Denied> {
+    pub fn denial_reason(&self, token: TokenId, command: &Command) -> Option<Denied> {
         if token == TokenId::ADMIN {
             return None;
         }
-        let Some(token) = self.token(token) else { return Some(Denied::Ended) };
+        let Some(token) = self.token(token) else { return Some(Denied::ExpiredOrRevoked) };
         if token.rights.admin {
             return None;
         }
-        command.denied(&token.rights).or_else(|| {
-            let mut looks_left = LOOKS_MAX;
+        command.denial_reason(&token.rights).or_else(|| {
+            let mut checks_left = KEY_CHECKS_MAX;
             let is_denied = |lease: &LeaseId| {
-                let keys = self.lease(*lease).map_or(0, |lease| lease.keys);
-                let Some(left) = looks_left.checked_sub(keys) else { return true };
-                looks_left = left;
-                !self.may_end(&token.rights, *lease)
+                let keys = self.lease(*lease).map_or(0, |lease| lease.key_count);
+                let Some(left) = checks_left.checked_sub(keys) else { return true };
+                checks_left = left;
+                !self.may_revoke_lease(&token.rights, *lease)
             };
-            command.revoked().into_iter().find(is_denied).map(Denied::KeysOfLease)
+            command.revoked_leases().into_iter().find(is_denied).map(Denied::LeaseKeys)
         })
     }
 
     /// Whether a token may write all keys of a lease.
-    pub fn may_end(&self, rights: &Rights, lease: LeaseId) -> bool {
-        self.keys_of(lease).all(|key: &Key| KeyRange::from(key).is_allowed(Right::Write, rights))
+    pub fn may_revoke_lease(&self, rights: &Rights, lease: LeaseId) -> bool {
+        self.lease_keys(lease).all(|key: &Key| KeyRange::from(key).is_allowed(Right::Write, rights))
     }
 }

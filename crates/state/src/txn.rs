@@ -5,7 +5,7 @@
 
 use bitacora_types::{Index, Key, KeyEntry, LeaseId, Value};
 
-use super::kv::{Source, StateView};
+use super::kv::{ChangeSource, StateView};
 use super::leases::Lease;
 use crate::command::txn::{
     Condition, Field, KeyRange, Operand, Relation, Txn, TxnError, TxnOp, TxnOpResult, TxnResult,
@@ -20,18 +20,18 @@ const READ_MAX_BYTES: usize = 2 << 20;
 /// Maximum length of a number with white space around it.
 const NUMBER_MAX_BYTES: usize = 64;
 /// Counted for each key in a result, besides its key and its value.
-const ITEM_BYTES: usize = 100;
+const ITEM_OVERHEAD_BYTES: usize = 100;
 
-/// Executes a transaction. `before` is a copy of `state`. After an error, `state` has changed in part
-/// and must be thrown away.
-pub(super) fn run(
+/// Executes a transaction. `before` is a copy of `state`. After an error, `state` has changed in
+/// part and must be thrown away.
+pub(super) fn execute(
     state: &mut StateView,
     before: &StateView,
-    by: Source,
+    source: ChangeSource,
     txn: &Txn,
 ) -> Result<TxnResult, TxnError> {
     let (keys_left, deleted_left, bytes_left) = (KEYS_MAX, DELETED_MAX, READ_MAX_BYTES);
-    Run { state, before, by, keys_left, deleted_left, bytes_left }.txn(txn, None)
+    Executor { state, before, source, keys_left, deleted_left, bytes_left }.txn(txn, None)
 }
 
 impl StateView {
@@ -39,29 +39,34 @@ impl StateView {
     ///
     /// # Errors
     /// Returns the error with which the transaction would fail.
-    pub fn try_txn(&self, txn: &Txn) -> Result<TxnResult, TxnError> {
-        run(&mut self.clone(), self, Source { index: self.next_index(), wall_unix_ms: 0 }, txn)
+    pub fn dry_run_txn(&self, txn: &Txn) -> Result<TxnResult, TxnError> {
+        execute(
+            &mut self.clone(),
+            self,
+            ChangeSource { index: self.next_index(), wall_unix_ms: 0 },
+            txn,
+        )
     }
 }
 
-struct Run<'a> {
+struct Executor<'a> {
     state: &'a mut StateView,
     before: &'a StateView,
-    by: Source,
+    source: ChangeSource,
     keys_left: usize,
     deleted_left: usize,
     bytes_left: usize,
 }
 
-impl Run<'_> {
+impl Executor<'_> {
     /// The conditions are evaluated on `seen`, or else at the current state.
     fn txn(&mut self, txn: &Txn, seen: Option<&StateView>) -> Result<TxnResult, TxnError> {
         let mut succeeded = true;
         for condition in &txn.conditions {
             succeeded = succeeded && self.holds(condition, seen)?;
         }
-        let steps = if succeeded { &txn.then } else { &txn.otherwise };
-        let results = steps.iter().map(|step| self.step(step)).collect::<Result<_, _>>()?;
+        let ops = if succeeded { &txn.then } else { &txn.otherwise };
+        let results = ops.iter().map(|op| self.op(op)).collect::<Result<_, _>>()?;
         Ok(TxnResult { succeeded, results })
     }
 
@@ -75,21 +80,21 @@ impl Run<'_> {
             Operand::Number(..) | Operand::Integer(_) => 0,
         };
         let mut seen = 0_usize;
-        let entries = state.unwrap_or(self.state).range(&condition.keys).take(self.one_too_many());
+        let entries = state.unwrap_or(self.state).range(&condition.keys).take(self.scan_limit());
         let holds = entries.map(|(_, entry)| entry).all(|entry| {
             seen = seen.saturating_add(1);
             compare(condition, Some(entry))
         });
-        self.look_at(seen)?;
-        self.read(seen.saturating_mul(compared))?;
+        self.charge_keys(seen)?;
+        self.charge_bytes(seen.saturating_mul(compared))?;
         Ok(if seen == 0 { compare(condition, None) } else { holds })
     }
 
-    fn step(&mut self, step: &TxnOp) -> Result<TxnOpResult, TxnError> {
-        match step {
+    fn op(&mut self, op: &TxnOp) -> Result<TxnOpResult, TxnError> {
+        match op {
             TxnOp::Put { key, value, lease } => {
-                lease.map_or(Ok(()), |lease| self.state.leases.takes(lease, key))?;
-                let created = self.state.set(self.by, key, value.clone(), *lease).is_none();
+                lease.map_or(Ok(()), |lease| self.state.leases.check_attach(lease, key))?;
+                let created = self.state.set(self.source, key, value.clone(), *lease).is_none();
                 Ok(TxnOpResult::Put { created })
             }
             TxnOp::Update { key, value, lease } => {
@@ -97,30 +102,30 @@ impl Run<'_> {
                     return Err(TxnError::NoSuchKey(key.clone()));
                 };
                 if let Some(Some(lease)) = lease {
-                    self.state.leases.takes(*lease, key)?;
+                    self.state.leases.check_attach(*lease, key)?;
                 }
                 if value.is_none() {
                     // The new entry gets a copy of the value.
-                    self.read(size_of(key, &entry))?;
+                    self.charge_bytes(item_bytes(key, &entry))?;
                 }
-                let lease = lease.unwrap_or(entry.numbers().lease);
+                let lease = lease.unwrap_or(entry.metadata().lease);
                 let value = value.clone().unwrap_or_else(|| entry.value().clone());
-                self.state.set(self.by, key, value, lease);
+                self.state.set(self.source, key, value, lease);
                 Ok(TxnOpResult::Put { created: false })
             }
             TxnOp::Compact { before } => {
-                let is_new = *before > self.state.compacted && *before <= self.by.index;
+                let is_new = *before > self.state.compacted && *before <= self.source.index;
                 if !is_new {
-                    return Err(TxnError::NotCompacted(*before));
+                    return Err(TxnError::InvalidCompactionIndex(*before));
                 }
                 self.state.compacted = *before;
                 Ok(TxnOpResult::Compacted)
             }
             TxnOp::Grant { lease, ttl_ms } => {
-                let (ttl_ms, granted) = (*ttl_ms, self.by.index);
-                let id = lease.or_else(|| self.state.leases.free_id(granted));
-                let lease = id.ok_or(TxnError::NoLeaseFree)?;
-                let new = Lease { ttl_ms, granted, is_of_key: false, keys: 0 };
+                let (ttl_ms, granted) = (*ttl_ms, self.source.index);
+                let id = lease.or_else(|| self.state.leases.next_free_id(granted));
+                let lease = id.ok_or(TxnError::NoFreeLeaseId)?;
+                let new = Lease { ttl_ms, granted, is_implicit: false, key_count: 0 };
                 let is_new = self.state.leases.grant(lease, new);
                 is_new.then_some(TxnOpResult::Granted { lease }).ok_or(TxnError::LeaseExists(lease))
             }
@@ -131,7 +136,7 @@ impl Run<'_> {
                 let Some(entry) = self.state.get(key).cloned() else {
                     return Ok(TxnOpResult::Got(None));
                 };
-                self.read(size_of(key, &entry))?;
+                self.charge_bytes(item_bytes(key, &entry))?;
                 Ok(TxnOpResult::Got(Some((key.clone(), entry))))
             }
             TxnOp::List { keys, limit } => self.list(keys, *limit),
@@ -144,12 +149,12 @@ impl Run<'_> {
         let (before, lease) = match self.state.get(key) {
             None => (0, None),
             Some(entry) => {
-                let found = number(entry.value());
-                (found.ok_or_else(|| TxnError::NotANumber(key.clone()))?, entry.numbers().lease)
+                let found = parse_integer(entry.value());
+                (found.ok_or_else(|| TxnError::NotANumber(key.clone()))?, entry.metadata().lease)
             }
         };
         let value = before.checked_add(amount).ok_or_else(|| TxnError::Overflow(key.clone()))?;
-        self.state.set(self.by, key, Value::from(value), lease);
+        self.state.set(self.source, key, Value::from(value), lease);
         Ok(TxnOpResult::Added { value })
     }
 
@@ -159,11 +164,11 @@ impl Run<'_> {
         if found.is_none_or(|found| granted.is_some_and(|granted| granted != found.granted)) {
             return TxnOpResult::Revoked { keys: None };
         }
-        let keys: Vec<Key> = self.state.keys_of(lease).cloned().collect();
+        let keys: Vec<Key> = self.state.lease_keys(lease).cloned().collect();
         for key in &keys {
-            self.state.remove(self.by, key);
+            self.state.remove(self.source, key);
         }
-        self.state.leases.forget(lease);
+        self.state.leases.remove(lease);
         TxnOpResult::Revoked { keys: Some(keys.len() as u64) }
     }
 
@@ -173,42 +178,42 @@ impl Run<'_> {
         let found: Vec<Key> = found.take(left.saturating_add(1)).collect();
         *left = left.checked_sub(found.len()).ok_or(TxnError::TooManyKeys(DELETED_MAX))?;
         for key in &found {
-            self.state.remove(self.by, key);
+            self.state.remove(self.source, key);
         }
         Ok(TxnOpResult::Deleted { count: found.len() as u64 })
     }
 
     fn list(&mut self, keys: &KeyRange, limit: u32) -> Result<TxnOpResult, TxnError> {
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-        let needed = limit.saturating_add(1).min(self.one_too_many());
+        let needed = limit.saturating_add(1).min(self.scan_limit());
         let found = self.state.range(keys).take(needed);
         let mut items: Vec<_> = found.map(|(key, entry)| (key.clone(), entry.clone())).collect();
         let next = if items.len() > limit { items.pop().map(|(key, _)| key) } else { None };
-        self.look_at(items.len())?;
-        self.read(items.iter().map(|(key, entry)| size_of(key, entry)).sum())?;
+        self.charge_keys(items.len())?;
+        self.charge_bytes(items.iter().map(|(key, entry)| item_bytes(key, entry)).sum())?;
         Ok(TxnOpResult::Listed { items, next })
     }
 
     /// One more than the remaining key budget.
-    fn one_too_many(&self) -> usize {
+    fn scan_limit(&self) -> usize {
         self.keys_left.saturating_add(1)
     }
 
-    fn look_at(&mut self, keys: usize) -> Result<(), TxnError> {
+    fn charge_keys(&mut self, keys: usize) -> Result<(), TxnError> {
         self.keys_left = self.keys_left.checked_sub(keys).ok_or(TxnError::TooManyKeys(KEYS_MAX))?;
         Ok(())
     }
 
-    fn read(&mut self, bytes: usize) -> Result<(), TxnError> {
+    fn charge_bytes(&mut self, bytes: usize) -> Result<(), TxnError> {
         let left = self.bytes_left.checked_sub(bytes);
         self.bytes_left = left.ok_or(TxnError::TooManyBytes(READ_MAX_BYTES))?;
         Ok(())
     }
 }
 
-fn size_of(key: &Key, entry: &KeyEntry) -> usize {
-    let bytes = key.as_bytes().len().saturating_add(entry.value().stored().len());
-    bytes.saturating_add(ITEM_BYTES)
+fn item_bytes(key: &Key, entry: &KeyEntry) -> usize {
+    let bytes = key.as_bytes().len().saturating_add(entry.value().stored_bytes().len());
+    bytes.saturating_add(ITEM_OVERHEAD_BYTES)
 }
 
 fn compare(condition: &Condition, entry: Option<&KeyEntry>) -> bool {
@@ -217,15 +222,15 @@ fn compare(condition: &Condition, entry: Option<&KeyEntry>) -> bool {
         (Operand::Value(wanted), Some(entry)) => entry.value().as_bytes().cmp(wanted.as_bytes()),
         (Operand::Number(_, wanted), None) => 0.cmp(wanted),
         (Operand::Integer(wanted), None) => 0.cmp(wanted),
-        (Operand::Integer(wanted), Some(entry)) => match number(entry.value()) {
+        (Operand::Integer(wanted), Some(entry)) => match parse_integer(entry.value()) {
             Some(found) => found.cmp(wanted),
             None => return false,
         },
         (Operand::Number(field, wanted), Some(entry)) => match field {
-            Field::Version => entry.numbers().version.cmp(wanted),
-            Field::CreateIndex => entry.numbers().create_index.get().cmp(wanted),
-            Field::ModifyIndex => entry.numbers().modify_index.get().cmp(wanted),
-            Field::Lease => entry.numbers().lease.map_or(0, LeaseId::get).cmp(wanted),
+            Field::Version => entry.metadata().version.cmp(wanted),
+            Field::CreateIndex => entry.metadata().create_index.get().cmp(wanted),
+            Field::ModifyIndex => entry.metadata().modify_index.get().cmp(wanted),
+            Field::Lease => entry.metadata().lease.map_or(0, LeaseId::get).cmp(wanted),
         },
     };
     match condition.relation {
@@ -237,7 +242,7 @@ fn compare(condition: &Condition, entry: Option<&KeyEntry>) -> bool {
 }
 
 /// Parses a value as an integer. A long value is not parsed, to bound the time of a transaction.
-fn number(value: &Value) -> Option<i64> {
+fn parse_integer(value: &Value) -> Option<i64> {
     let text = Some(value.as_bytes()).filter(|bytes| bytes.len() <= NUMBER_MAX_BYTES)?;
     std::str::from_utf8(text.trim_ascii()).ok()?.parse().ok()
 }

@@ -64,7 +64,7 @@ pub struct Tasks {
 
 struct Shared {
     /// The runtime of the first task: a node's main thread. The threads of clients may end first.
-    home: OnceLock<Handle>,
+    main_runtime: OnceLock<Handle>,
     /// Cancels its token also when the last clone of `Tasks` is dropped.
     stop: DropGuard,
     failed: watch::Sender<Option<TaskFailure>>,
@@ -76,7 +76,7 @@ struct Shared {
 #[derive(Default)]
 struct Running {
     /// Set when the tasks that were late are aborted. Later tasks are aborted at once.
-    is_over: bool,
+    is_aborted: bool,
     next_id: u64,
     tasks: BTreeMap<u64, (&'static str, Option<AbortHandle>)>,
 }
@@ -85,7 +85,7 @@ impl Tasks {
     /// Starts without any task.
     pub fn new() -> Self {
         let shared = Shared {
-            home: OnceLock::new(),
+            main_runtime: OnceLock::new(),
             stop: CancellationToken::new().drop_guard(),
             failed: watch::Sender::new(None),
             is_idle: watch::Sender::new(true),
@@ -101,12 +101,12 @@ impl Tasks {
     }
 
     /// The token that signals shutdown to a task.
-    pub fn stop(&self) -> Stop {
-        Stop(self.shared.stop.token().clone())
+    pub fn stop_token(&self) -> StopToken {
+        StopToken(self.shared.stop.token().clone())
     }
 
     /// Starts a task on the main thread, whichever thread calls this. The task should end soon
-    /// after [`Stop::requested`]. A task that ends without an error has not failed.
+    /// after [`StopToken::requested`]. A task that ends without an error has not failed.
     pub fn spawn<F, E>(&self, name: &'static str, on_error: OnError, future: F)
     where
         F: Future<Output = Result<(), E>> + Send + 'static,
@@ -114,7 +114,7 @@ impl Tasks {
     {
         self.start(name, on_error, future, |run| match scope::Scope::current() {
             Some(process) => process.spawn(run).abort_handle(),
-            None => self.home().spawn(run).abort_handle(),
+            None => self.main_runtime().spawn(run).abort_handle(),
         });
     }
 
@@ -139,21 +139,21 @@ impl Tasks {
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: fmt::Display + Send + 'static,
     {
-        let (entered, tasks) = (self.enter(name), self.clone());
-        let id = entered.id;
+        let (guard, tasks) = (self.register(name), self.clone());
+        let id = guard.id;
         let run = async move {
             // Dropped last, also if the task is aborted. Then the task no longer counts as running.
-            let _entered = entered;
+            let _guard = guard;
             let cause = match AssertUnwindSafe(future).catch_unwind().await {
                 Ok(Ok(())) => return,
                 Ok(Err(error)) => error.to_string(),
-                Err(panic) => panic_text(&*panic),
+                Err(panic) => panic_message(&*panic),
             };
             tasks.report(TaskFailure { task: name, cause }, on_error);
         };
         let handle = start(self.on_panic.scope(run.boxed()).boxed());
         let mut running = lock(&self.shared.running);
-        if running.is_over {
+        if running.is_aborted {
             handle.abort();
         }
         // If the task has already ended, there is nothing to abort.
@@ -173,16 +173,16 @@ impl Tasks {
         T: Send + 'static,
         F: FnOnce() -> T + Send + 'static,
     {
-        let entered = self.enter(name);
+        let guard = self.register(name);
         let tasks = self.clone();
         let (sender, receiver) = oneshot::channel();
         let span = tracing::Span::current();
         // Boxed, so that tokio's code for a task is compiled once for all closures.
         let run: Box<dyn FnOnce() + Send> = Box::new(move || {
-            let _entered = entered;
+            let _guard = guard;
             let closure = AssertUnwindSafe(|| tasks.on_panic.call(|| span.in_scope(closure)));
             let result = std::panic::catch_unwind(closure).map_err(|panic| {
-                let failure = TaskFailure { task: name, cause: panic_text(&*panic) };
+                let failure = TaskFailure { task: name, cause: panic_message(&*panic) };
                 tasks.report(failure.clone(), OnError::Log);
                 failure
             });
@@ -190,8 +190,8 @@ impl Tasks {
             let _ = sender.send(result);
         });
         match scope::Scope::current() {
-            Some(process) => process.work(name, run),
-            None => drop(self.home().spawn_blocking(run)),
+            Some(process) => process.spawn_blocking(name, run),
+            None => drop(self.main_runtime().spawn_blocking(run)),
         }
         let lost =
             move |_| Err(TaskFailure { task: name, cause: "the runtime has shut down".to_owned() });
@@ -214,38 +214,38 @@ impl Tasks {
 
     /// Signals all tasks to stop, waits until the deadline, and aborts the rest (TK3). Returns the
     /// names of the tasks that did not end by themselves.
-    pub async fn shutdown(&self, deadline: Duration) -> Vec<&'static str> {
+    pub async fn shutdown(&self, timeout: Duration) -> Vec<&'static str> {
         self.shared.stop.token().cancel();
-        if tokio::time::timeout(deadline, self.all_ended()).await.is_ok() {
+        if tokio::time::timeout(timeout, self.wait_idle()).await.is_ok() {
             return Vec::new();
         }
-        let mut late = Vec::new();
+        let mut overdue = Vec::new();
         {
             let mut running = lock(&self.shared.running);
-            running.is_over = true;
+            running.is_aborted = true;
             for (name, abort) in running.tasks.values() {
-                late.push(*name);
+                overdue.push(*name);
                 if let Some(abort) = abort {
                     abort.abort();
                 }
             }
         }
         // A closure that blocks still counts, and may run longer than this.
-        let _ = tokio::time::timeout(ABORT_GRACE, self.all_ended()).await;
-        late
+        let _ = tokio::time::timeout(ABORT_GRACE, self.wait_idle()).await;
+        overdue
     }
 
-    async fn all_ended(&self) {
+    async fn wait_idle(&self) {
         let mut is_idle = self.shared.is_idle.subscribe();
         // The sender lives in `self`, so this does not fail.
         let _ = is_idle.wait_for(|is_idle| *is_idle).await;
     }
 
-    fn home(&self) -> &Handle {
-        self.shared.home.get_or_init(Handle::current)
+    fn main_runtime(&self) -> &Handle {
+        self.shared.main_runtime.get_or_init(Handle::current)
     }
 
-    fn enter(&self, name: &'static str) -> TaskGuard {
+    fn register(&self, name: &'static str) -> TaskGuard {
         let mut running = lock(&self.shared.running);
         let id = running.next_id;
         running.next_id = id.wrapping_add(1);
@@ -297,7 +297,7 @@ impl Drop for TaskGuard {
     }
 }
 
-fn panic_text(panic: &(dyn Any + Send)) -> String {
+fn panic_message(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().copied();
     let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
     format!("it panicked: {}", text.unwrap_or("no message"))
@@ -305,16 +305,16 @@ fn panic_text(panic: &(dyn Any + Send)) -> String {
 
 /// Signals shutdown to a task. Clones share the same signal.
 #[derive(Debug, Clone)]
-pub struct Stop(CancellationToken);
+pub struct StopToken(CancellationToken);
 
-impl Stop {
+impl StopToken {
     /// Waits until shutdown is requested. Cancel-safe.
     pub async fn requested(&self) {
         self.0.cancelled().await;
     }
 
     /// Sleeps for this time, or until shutdown. Returns whether the task should continue.
-    pub async fn pause(&self, time: Duration) -> bool {
+    pub async fn sleep(&self, time: Duration) -> bool {
         tokio::time::timeout(time, self.requested()).await.is_err()
     }
 
@@ -334,20 +334,20 @@ mod tests {
     const MINUTE: Duration = Duration::from_mins(1);
 
     #[tokio::test(start_paused = true)]
-    async fn a_task_that_hears_the_stop_ends_and_nothing_is_aborted() {
+    async fn a_cooperative_task_is_not_aborted() {
         let tasks = Tasks::new();
         let ended = Arc::new(AtomicBool::new(false));
-        let (stop, flag) = (tasks.stop(), Arc::clone(&ended));
+        let (stop, flag) = (tasks.stop_token(), Arc::clone(&ended));
         tasks.spawn("listener", OnError::StopNode, async move {
             stop.requested().await;
             tokio::time::sleep(MINUTE / 2).await;
             flag.store(true, Ordering::SeqCst);
             Ok::<(), Infallible>(())
         });
-        assert!(!tasks.stop().is_requested());
+        assert!(!tasks.stop_token().is_requested());
         assert_eq!(tasks.shutdown(MINUTE).await, Vec::<&str>::new());
         assert!(ended.load(Ordering::SeqCst));
-        assert!(tasks.stop().is_requested());
+        assert!(tasks.stop_token().is_requested());
     }
 
     #[tokio::test(start_paused = true)]
@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_blocking_closure_answers_or_says_why_not() {
+    async fn a_blocking_closure_returns_its_result_or_failure() {
         let tasks = Tasks::new();
         assert_eq!(tasks.spawn_blocking("sum", || 1 + 1).await, Ok(2));
         let failure = tasks.spawn_blocking("broken", || -> u8 { panic!("by design") }).await;
@@ -409,8 +409,8 @@ mod tests {
         };
         let (span, found) = tracing::dispatcher::with_default(&registry, || {
             let (span, registry) = (tracing::info_span!("request"), registry.clone());
-            let look = move || current(&registry);
-            (span.id(), span.in_scope(|| Tasks::new().spawn_blocking("look", look)))
+            let probe = move || current(&registry);
+            (span.id(), span.in_scope(|| Tasks::new().spawn_blocking("look", probe)))
         });
         assert!(span.is_some());
         assert_eq!(found.await, Ok(span));
@@ -421,14 +421,14 @@ mod tests {
         let tasks = Tasks::new();
         let worker = Worker::start("test-worker".to_owned()).unwrap();
         let (alive, dropped) = oneshot::channel::<()>();
-        let (tell, told) = oneshot::channel();
+        let (name_tx, name_rx) = oneshot::channel();
         tasks.spawn_on(&worker, "deaf", OnError::Log, async move {
             let _alive = alive;
             let thread = std::thread::current();
-            tell.send(thread.name().map(str::to_owned)).unwrap();
+            name_tx.send(thread.name().map(str::to_owned)).unwrap();
             std::future::pending::<Result<(), Infallible>>().await
         });
-        assert_eq!(told.await.unwrap().as_deref(), Some("test-worker"));
+        assert_eq!(name_rx.await.unwrap().as_deref(), Some("test-worker"));
         assert_eq!(tasks.shutdown(Duration::from_millis(1)).await, ["deaf"]);
         assert!(dropped.await.is_err(), "the future was dropped");
     }

@@ -34,7 +34,7 @@ impl Worker {
     }
 
     /// The thread of the caller, which runs a runtime.
-    pub fn here() -> Self {
+    pub fn current() -> Self {
         Self { runtime: Handle::current(), alive: None }
     }
 
@@ -70,18 +70,18 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn every_task_that_another_thread_wakes_goes_on() {
+    async fn no_cross_thread_wakeup_is_lost() {
         let worker = Worker::start("test-worker".to_owned()).unwrap();
-        let (tell, mut told) = mpsc::unbounded_channel();
+        let (done_tx, mut done_rx) = mpsc::unbounded_channel();
         let senders: Vec<_> = (0..1000)
             .map(|number| {
                 let (sender, receiver) = oneshot::channel();
-                let tell = tell.clone();
+                let done_tx = done_tx.clone();
                 worker.spawn(Box::pin(async move {
                     receiver.await.unwrap();
                     // Woken by its own thread.
                     tokio::task::yield_now().await;
-                    tell.send(number).unwrap();
+                    done_tx.send(number).unwrap();
                 }));
                 sender
             })
@@ -90,16 +90,16 @@ mod tests {
             sender.send(()).unwrap();
         }
         let mut numbers = Vec::new();
-        told.recv_many(&mut numbers, 1).await;
+        done_rx.recv_many(&mut numbers, 1).await;
         while numbers.len() < 1000 {
-            told.recv_many(&mut numbers, 1000).await;
+            done_rx.recv_many(&mut numbers, 1000).await;
         }
         numbers.sort_unstable();
         assert_eq!(numbers, (0..1000).collect::<Vec<_>>());
     }
 
     #[tokio::test]
-    async fn work_for_another_thread_ends_with_its_caller() {
+    async fn run_is_cancelled_with_its_caller() {
         let worker = Worker::start("test-worker".to_owned()).unwrap();
         assert_eq!(worker.run(async { 7 }).await, Some(7));
         let (alive, dropped) = oneshot::channel::<()>();

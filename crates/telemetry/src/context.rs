@@ -67,7 +67,7 @@ mod tests {
     const SAMPLED: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 
     #[test]
-    fn a_header_is_read_and_written_as_it_was() {
+    fn header_round_trips() {
         let context = TraceContext::parse(SAMPLED).unwrap();
         assert_eq!(context.trace.to_string(), "4bf92f3577b34da6a3ce929d0e0e4736");
         assert_eq!(context.span, 0x00f0_67aa_0ba9_02b7);
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn other_flags_and_later_versions_are_understood_as_far_as_they_go() {
+    fn unknown_flags_and_later_versions_are_accepted() {
         let parse = |text: &str| TraceContext::parse(text).unwrap();
         assert!(parse(&SAMPLED.replace("-01", "-03")).is_sampled);
         assert!(!parse(&SAMPLED.replace("-01", "-02")).is_sampled);
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_header_is_none() {
+    fn invalid_headers_are_ignored() {
         for text in [
             "",
             "00",

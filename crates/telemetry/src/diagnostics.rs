@@ -7,7 +7,7 @@
 //! # Invariants
 //! - An event costs only its formatting and a short lock, never a write.
 //! - G2 At most [`QUEUE_BYTES`] of lines wait in the queue. Every lost line is counted.
-//! - G3 Dropping the guard waits until all lines are written, but at most for [`FLUSH_DEADLINE`].
+//! - G3 Dropping the guard waits until all lines are written, but at most for [`FLUSH_TIMEOUT`].
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fmt;
@@ -33,11 +33,11 @@ use super::recorder::{Counter, Labeled};
 use super::traces::{RequestLayer, current_trace};
 
 /// Estimated size of what is added to an event.
-const HEAD_BYTES: usize = 80;
+const LINE_OVERHEAD_BYTES: usize = 80;
 /// Maximum size of the waiting lines.
 pub const QUEUE_BYTES: usize = 2 << 20;
 /// How long the guard waits for the last lines to be written.
-pub const FLUSH_DEADLINE: Duration = Duration::from_secs(2);
+pub const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why the diagnostics could not start.
 #[derive(Debug, thiserror::Error)]
@@ -65,9 +65,9 @@ pub fn start(
     node: Option<&NodeName>,
     metrics: &Metrics,
     traces: Option<RequestLayer>,
-) -> Result<Guard, DiagnosticsError> {
-    let guard = Guard::start(io::stderr(), metrics)?;
-    let mut layers = vec![printer(config, node, &guard, metrics)?];
+) -> Result<FlushGuard, DiagnosticsError> {
+    let guard = FlushGuard::start(io::stderr(), metrics)?;
+    let mut layers = vec![fmt_layer(config, node, &guard, metrics)?];
     layers.extend(traces);
     tracing::subscriber::set_global_default(Registry::default().with(layers))
         .map_err(DiagnosticsError::AlreadyStarted)?;
@@ -96,17 +96,17 @@ fn on_panic(info: &PanicHookInfo<'_>, queue: &Queue) {
 }
 
 /// Creates the layer that formats events as configured, queues the lines and counts the events.
-fn printer(
+fn fmt_layer(
     config: &TelemetryConfig,
     node: Option<&NodeName>,
-    guard: &Guard,
+    guard: &FlushGuard,
     metrics: &Metrics,
 ) -> Result<Box<dyn Layer<Registry> + Send + Sync>, DiagnosticsError> {
     // openraft logs every message and every retry, and bitacora logs what operators need to know.
     // So only errors of openraft are printed, unless the filter names openraft. Spaces in the
     // filter are allowed.
-    let wanted: String = config.log_level.split_whitespace().collect();
-    let filter = format!("openraft=error,{wanted}");
+    let directives: String = config.log_level.split_whitespace().collect();
+    let filter = format!("openraft=error,{directives}");
     let filter = filter
         .parse::<Targets>()
         .map_err(|source| DiagnosticsError::Filter { found: config.log_level.clone(), source })?;
@@ -140,12 +140,12 @@ fn time_of_day(out: &mut Writer<'_>) -> fmt::Result {
 
 /// When dropped, waits until the last lines are written (G3).
 #[must_use = "dropping the guard ends the diagnostics"]
-pub struct Guard(Arc<Queue>);
+pub struct FlushGuard(Arc<Queue>);
 
-impl Guard {
+impl FlushGuard {
     /// Starts the thread that writes the lines.
     fn start(
-        mut to: impl Write + Send + 'static,
+        mut sink: impl Write + Send + 'static,
         metrics: &Metrics,
     ) -> Result<Self, DiagnosticsError> {
         let dropped = metrics.output.log_lines_dropped.clone();
@@ -154,8 +154,8 @@ impl Guard {
         let write = move || {
             while let Some(lines) = waiting.take() {
                 // If standard error is closed, there is nowhere to report the error.
-                let _ = to.write_all(&lines);
-                let _ = to.flush();
+                let _ = sink.write_all(&lines);
+                let _ = sink.flush();
             }
             waiting.lock().closed = true;
             waiting.changed.notify_all();
@@ -166,7 +166,7 @@ impl Guard {
     }
 }
 
-impl Drop for Guard {
+impl Drop for FlushGuard {
     fn drop(&mut self) {
         self.0.close();
     }
@@ -197,7 +197,7 @@ impl Queue {
         let mut state = self.lock();
         state.closing = true;
         self.changed.notify_all();
-        drop(self.changed.wait_timeout_while(state, FLUSH_DEADLINE, |state| !state.closed));
+        drop(self.changed.wait_timeout_while(state, FLUSH_TIMEOUT, |state| !state.closed));
     }
 
     /// Waits for lines and returns all of them; `None` when the queue is closed and empty.
@@ -252,7 +252,7 @@ impl<'a> MakeWriter<'a> for LineWriter {
 
 impl Write for &LineWriter {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
-        let mut line = Vec::with_capacity(event.len() + HEAD_BYTES);
+        let mut line = Vec::with_capacity(event.len() + LINE_OVERHEAD_BYTES);
         let (node, trace) = (&self.node, current_trace());
         if self.is_json {
             line.push(b'{');
@@ -282,9 +282,9 @@ mod tests {
     use crate::traces::requests;
 
     #[derive(Clone, Default)]
-    struct Shared(Arc<Mutex<Vec<u8>>>);
+    struct SharedBuffer(Arc<Mutex<Vec<u8>>>);
 
-    impl Write for Shared {
+    impl Write for SharedBuffer {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             self.0.lock().unwrap().extend_from_slice(bytes);
             Ok(bytes.len())
@@ -296,18 +296,18 @@ mod tests {
     }
 
     fn printed(format: LogFormat, level: &str, log: impl FnOnce()) -> String {
-        let out = Shared::default();
+        let out = SharedBuffer::default();
         let config = TelemetryConfig {
             log_level: level.to_owned(),
             log_format: format,
             ..TelemetryConfig::default()
         };
         let metrics = Metrics::new();
-        let guard = Guard::start(out.clone(), &metrics).unwrap();
+        let guard = FlushGuard::start(out.clone(), &metrics).unwrap();
         let node = "node1".parse().unwrap();
         let layers = vec![
-            printer(&config, Some(&node), &guard, &metrics).unwrap(),
-            requests::tests::collecting().0,
+            fmt_layer(&config, Some(&node), &guard, &metrics).unwrap(),
+            requests::tests::collecting_layer().0,
         ];
         tracing::subscriber::with_default(Registry::default().with(layers), log);
         drop(guard);
@@ -332,7 +332,7 @@ mod tests {
     #[test]
     fn a_line_about_a_recorded_request_has_its_trace() {
         let log = || {
-            let request = requests::open("GET /v1/kv", None);
+            let request = requests::request_span("GET /v1/kv", None);
             let trace = request.in_scope(|| {
                 tracing::warn!("one");
                 current_trace().unwrap()
@@ -350,18 +350,18 @@ mod tests {
     }
 
     #[test]
-    fn the_first_check_of_a_line_knows_the_configured_level() {
+    fn max_level_hint_is_the_configured_level() {
         for (log_level, expected) in [("info", Level::INFO), ("warn,h2=debug", Level::DEBUG)] {
             let (metrics, log_level) = (Metrics::new(), log_level.to_owned());
-            let guard = Guard::start(io::sink(), &metrics).unwrap();
+            let guard = FlushGuard::start(io::sink(), &metrics).unwrap();
             let config = TelemetryConfig {
                 log_level,
                 log_format: LogFormat::Json,
                 ..TelemetryConfig::default()
             };
-            let printer = printer(&config, None, &guard, &metrics).unwrap();
+            let fmt_layer = fmt_layer(&config, None, &guard, &metrics).unwrap();
             let subscriber =
-                Registry::default().with(vec![printer, requests::tests::collecting().0]);
+                Registry::default().with(vec![fmt_layer, requests::tests::collecting_layer().0]);
             assert_eq!(tracing::Subscriber::max_level_hint(&subscriber), Some(expected.into()));
         }
     }
@@ -378,9 +378,9 @@ mod tests {
     }
 
     /// A writer that blocks until the test releases it.
-    struct Stuck(std::sync::mpsc::Receiver<()>);
+    struct BlockedWriter(std::sync::mpsc::Receiver<()>);
 
-    impl Write for Stuck {
+    impl Write for BlockedWriter {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             let _ = self.0.recv();
             Ok(bytes.len())
@@ -394,8 +394,8 @@ mod tests {
     #[test]
     fn lines_for_a_stuck_reader_are_dropped_and_counted_and_nobody_waits_g2() {
         let metrics = Metrics::new();
-        let (let_go, stuck) = std::sync::mpsc::channel();
-        let guard = Guard::start(Stuck(stuck), &metrics).unwrap();
+        let (release, stuck) = std::sync::mpsc::channel();
+        let guard = FlushGuard::start(BlockedWriter(stuck), &metrics).unwrap();
         let line = [b'x'; 1 << 10];
         let fit = QUEUE_BYTES / line.len();
         for _ in 0..3 * fit {
@@ -406,7 +406,7 @@ mod tests {
             text.lines().find(|line| line.starts_with("bitacora_log_lines_dropped_total"));
         let dropped: usize = dropped.unwrap().rsplit(' ').next().unwrap().parse().unwrap();
         assert!((fit..=2 * fit).contains(&dropped), "{dropped}");
-        drop(let_go);
+        drop(release);
         drop(guard);
     }
 
@@ -420,9 +420,9 @@ mod tests {
                 ..TelemetryConfig::default()
             },
         );
-        let guard = Guard::start(io::sink(), &metrics).unwrap();
-        let printer = printer(&config, None, &guard, &metrics).unwrap();
-        tracing::subscriber::with_default(Registry::default().with(printer), || {
+        let guard = FlushGuard::start(io::sink(), &metrics).unwrap();
+        let fmt_layer = fmt_layer(&config, None, &guard, &metrics).unwrap();
+        tracing::subscriber::with_default(Registry::default().with(fmt_layer), || {
             tracing::info!("not asked for");
             tracing::warn!("one");
             tracing::error!("two");
@@ -437,15 +437,15 @@ mod tests {
     }
 
     #[test]
-    fn a_filter_that_is_none_is_refused() {
+    fn an_invalid_filter_is_refused() {
         let config = TelemetryConfig {
             log_level: "a=b=c".to_owned(),
             log_format: LogFormat::Json,
             ..TelemetryConfig::default()
         };
         let metrics = Metrics::new();
-        let guard = Guard::start(io::sink(), &metrics).unwrap();
-        let refused = printer(&config, None, &guard, &metrics).err().unwrap();
+        let guard = FlushGuard::start(io::sink(), &metrics).unwrap();
+        let refused = fmt_layer(&config, None, &guard, &metrics).err().unwrap();
         assert!(matches!(refused, DiagnosticsError::Filter { .. }));
     }
 }

@@ -22,10 +22,10 @@ pub(super) struct HistogramExemplars {
 
 impl HistogramExemplars {
     pub(super) fn record(&self, value: f64, exemplar: Exemplar) {
-        lock(&self.buckets).insert(self.bucket_of(value), (value, exemplar));
+        lock(&self.buckets).insert(self.bucket_index(value), (value, exemplar));
     }
 
-    fn bucket_of(&self, value: f64) -> usize {
+    fn bucket_index(&self, value: f64) -> usize {
         self.bounds.partition_point(|bound| *bound < value)
     }
 }
@@ -51,10 +51,10 @@ impl Exemplars {
     }
 
     /// The value and the exemplar of the bucket that this line of text shows, if it has one.
-    pub(super) fn of_line(&self, line: &str) -> Option<(f64, Exemplar)> {
+    pub(super) fn find_for_line(&self, line: &str) -> Option<(f64, Exemplar)> {
         let (prefix, rest) = line.rsplit_once("le=\"")?;
         let bound = rest.split_once('"')?.0.parse().ok()?;
         let histogram = lock(&self.0).get(prefix)?.clone();
-        lock(&histogram.buckets).get(&histogram.bucket_of(bound)).copied()
+        lock(&histogram.buckets).get(&histogram.bucket_index(bound)).copied()
     }
 }

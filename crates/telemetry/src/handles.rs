@@ -7,17 +7,17 @@ use std::sync::{Arc, Mutex};
 
 use bitacora_types::{ClusterId, NodeName};
 
+use super::exposition::{self, Format};
 use super::metrics::{
     ApiMetrics, BUILD_INFO, CLUSTER_INFO, FaultMetrics, FollowerMetrics, METRICS, MachineMetrics,
     OutputMetrics, RaftMetrics, StateMetrics, WalMetrics,
 };
 use super::peers::Peer;
 use super::recorder::{Gauge, Recorder, Series};
-use super::text::{self, Format};
 use super::vitals::Vitals;
 
-/// All metrics of one node. Share it in an `Arc`. The help texts in [`super::metrics`] describe what
-/// each metric means.
+/// All metrics of one node. Share it in an `Arc`. The help texts in [`super::metrics`] describe
+/// what each metric means.
 pub struct Metrics {
     /// Recent measurements, for the doctor.
     pub vitals: Vitals,
@@ -65,25 +65,25 @@ impl Metrics {
     }
 
     /// Publishes the id of the cluster and the name of this node.
-    pub fn show_cluster(&self, cluster: ClusterId, name: &NodeName) {
+    pub fn set_cluster_info(&self, cluster: ClusterId, name: &NodeName) {
         let cluster = cluster.to_string();
         let labels = [("cluster_id", cluster.as_str()), ("node_id", name.as_str())];
         Gauge::new(&self.recorder, &CLUSTER_INFO, &labels).set(1);
     }
 
     /// Returns the metrics of injected faults. Their series exist from the first call on.
-    pub fn fault_lab(&self) -> FaultMetrics {
+    pub fn faults(&self) -> FaultMetrics {
         FaultMetrics::new(&self.recorder, &[])
     }
 
     /// All series in the Prometheus text format.
     pub fn render(&self) -> String {
-        text::render(&self.recorder, Format::Prometheus, &self.hidden_peers())
+        exposition::render(&self.recorder, Format::Prometheus, &self.hidden_peers())
     }
 
     /// All series in the OpenMetrics format, which can link buckets to traces.
     pub fn render_open_metrics(&self) -> String {
-        text::render(&self.recorder, Format::OpenMetrics, &self.hidden_peers())
+        exposition::render(&self.recorder, Format::OpenMetrics, &self.hidden_peers())
     }
 
     /// Sorts the observations of histograms into their buckets. Call it regularly: until then, or

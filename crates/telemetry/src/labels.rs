@@ -65,7 +65,7 @@ label! { /// The role of a member.
 "role" MemberRole { Voter = "voter", Learner = "learner", } }
 label! { /// A group of files of a node.
 "component" StorageComponent {
-    Log = "log", Snapshots = "snapshots", SetAside = "set_aside",
+    Log = "log", Snapshots = "snapshots", Quarantine = "set_aside",
 } }
 label! { /// The level of a diagnostic event.
 "level" EventLevel { Error = "error", Warn = "warn", Info = "info", } }
@@ -87,7 +87,7 @@ label! { /// The consistency of a read.
 label! { /// The result of a read.
 "result" ReadResult { Ok = "ok", NotFound = "not_found", Error = "error", } }
 label! { /// An injected fault that lasts for some time. A crash does not.
-"kind" LastingFault {
+"kind" TimedFault {
     Disconnect = "disconnect", Pause = "pause", SlowDisk = "slow-disk", SlowPeer = "slow-peer",
     Drop = "drop", Panic = "panic",
 } }
@@ -98,7 +98,7 @@ label! { /// Why a message from another node was refused.
 
 impl OkOrError {
     /// `Ok` or `Error`, like the result.
-    pub fn of<T, E>(result: &Result<T, E>) -> Self {
+    pub fn from_result<T, E>(result: &Result<T, E>) -> Self {
         if result.is_ok() { Self::Ok } else { Self::Error }
     }
 }

@@ -7,12 +7,12 @@ mod context;
 pub mod diagnostics;
 pub mod endpoints;
 mod exemplars;
+mod exposition;
 mod handles;
 mod labels;
 pub mod metrics;
 mod peers;
 mod recorder;
-mod text;
 pub mod traces;
 pub mod vitals;
 

@@ -15,7 +15,7 @@ use std::fmt::Write as _;
 use bitacora_config::TimingConfig;
 
 pub use super::labels::*;
-pub use super::recorder::{Buckets, MetricKind, Row};
+pub use super::recorder::{Buckets, MetricKind, MetricSpec};
 
 use super::recorder::{Counter, Gauge, Histogram, Labeled, Recorder, SecondsCounter, Series};
 
@@ -28,7 +28,7 @@ macro_rules! handle {
 macro_rules! row {
     ($kind:ident $(($buckets:ident))? [$($text:literal)* $($label:ident)*]
         $name:literal $help:literal) => {
-        Row {
+        MetricSpec {
             name: $name,
             kind: MetricKind::$kind $((Buckets::$buckets))?,
             labels: &[$($text,)* $($label::NAME,)*],
@@ -47,11 +47,11 @@ macro_rules! table {
                 = $name:literal $help:literal;)+
         })+
     ) => {
-        $(pub(super) const $row: Row =
+        $(pub(super) const $row: MetricSpec =
             row!($row_kind $(($row_buckets))? [$($row_label)*] $row_name $row_help);)+
 
         /// All metrics.
-        pub const METRICS: &[Row] = &[
+        pub const METRICS: &[MetricSpec] = &[
             $($row,)+
             $($(row!($kind $(($buckets))? [$($text)* $($label)*] $name $help),)+)+
         ];
@@ -119,7 +119,8 @@ table! {
             "Size of the bodies of the writes in progress. The option `proposals_max_bytes` limits \
              it.";
         forwarded: Counter [OkOrError] = "bitacora_forwarded_requests_total"
-            "Requests that this node forwarded to the leader. `error`: the other node did not respond, or was not the leader.";
+            "Requests that this node forwarded to the leader. `error`: the other node did not \
+             respond, or was not the leader.";
         reads: Counter [ReadConsistency ReadResult] = "bitacora_reads_total"
             "Reads by consistency and result, counted on the node that served them.";
         read_duration: Histogram(Net) [ReadConsistency] = "bitacora_read_duration_seconds"
@@ -133,7 +134,8 @@ table! {
         log_entries_served: Counter [] = "bitacora_log_entries_served_total"
             "Entries read for clients of the log. Clients that follow it share them.";
         peer_messages_refused: Counter [RefusedReason] = "bitacora_peer_messages_refused_total"
-            "Messages from other nodes that were refused: sent to the wrong node or cluster, or malformed.";
+            "Messages from other nodes that were refused: sent to the wrong node or cluster, or \
+             malformed.";
     }
     /// Leadership, elections and the log indexes.
     RaftMetrics {
@@ -192,7 +194,8 @@ table! {
     /// What the leader measures about one other node.
     PeerMetrics {
         acks: Counter ["peer" AckResult] = "bitacora_replication_acks_total"
-            "Append requests with entries to a follower, by result: `timeout` and `error` have failed.";
+            "Append requests with entries to a follower, by result: `timeout` and `error` have \
+             failed.";
         ack_duration: Histogram(Net) ["peer"] = "bitacora_replication_ack_duration_seconds"
             "Time from sending entries to a follower until it acknowledges them as durable.";
         entries: Counter ["peer"] = "bitacora_replication_entries_total"
@@ -281,7 +284,8 @@ table! {
             "1 if the last start truncated a torn write at the end of the log, otherwise 0. \
              This can happen after a crash.";
         lost_entries: Gauge [] = "bitacora_wal_lost_entries"
-            "Entries that this node had acknowledged but that are missing on its disk; reset to 0 when the node has rejoined the cluster.";
+            "Entries that this node had acknowledged but that are missing on its disk; reset to 0 \
+             when the node has rejoined the cluster.";
     }
     /// The state and its snapshots.
     StateMetrics {
@@ -331,8 +335,8 @@ table! {
         storage: Gauge [StorageComponent] = "bitacora_storage_size_bytes"
             "Size of this node's files, including preallocated log segments.";
         insecure: Gauge [] = "bitacora_config_insecure"
-            "Who may use this node without authentication: 0 nobody, 1 clients, 2 clients and nodes. A \
-             node that only its own machine can reach has 0.";
+            "Who may use this node without authentication: 0 nobody, 1 clients, 2 clients and \
+             nodes. A node that only its own machine can reach has 0.";
         certificate_expires: Gauge [] = "bitacora_tls_certificate_expires_seconds"
             "Unix time at which the certificate of `tls_cert` expires; 0 without one.";
         loop_lag: Histogram(Disk) [] = "bitacora_runtime_loop_lag_seconds"
@@ -364,12 +368,12 @@ table! {
         trace_spans_exported: Counter [] = "bitacora_trace_spans_exported_total"
             "Spans sent to the trace collector.";
         trace_spans_dropped: Counter [] = "bitacora_trace_spans_dropped_total"
-            "Spans that were dropped because the queue was full or the trace collector did not accept \
-             them.";
+            "Spans that were dropped because the queue was full or the trace collector did not \
+             accept them.";
     }
     /// Injected faults. These series exist only with `enable_faults`.
     FaultMetrics {
-        active: Gauge [LastingFault] = "bitacora_fault_active"
+        active: Gauge [TimedFault] = "bitacora_fault_active"
             "1 while an injected fault of this kind is active, otherwise 0. Only exists with the \
              option `enable_faults`.";
         start: Gauge [] = "bitacora_fault_start_timestamp_seconds"
@@ -381,7 +385,7 @@ table! {
 impl FollowerMetrics {
     /// Publishes the options for heartbeats and elections, so that dashboards can compare with
     /// them.
-    pub fn show_timing(&self, timing: &TimingConfig) {
+    pub fn set_timing(&self, timing: &TimingConfig) {
         self.heartbeat_interval.set_duration(timing.heartbeat_interval);
         self.election_timeout_min.set_duration(timing.election_timeout_min);
         self.election_timeout_max.set_duration(timing.election_timeout_max);
@@ -389,7 +393,7 @@ impl FollowerMetrics {
 }
 
 /// The content of `docs/metrics.md`.
-pub fn reference() -> String {
+pub fn reference_markdown() -> String {
     let mut out = String::from(
         "# Metrics\n\n\
          <!-- Generated from crates/telemetry/src/metrics.rs by:\n\

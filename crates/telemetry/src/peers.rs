@@ -16,36 +16,36 @@ use super::metrics::PeerMetrics;
 /// Another node that is or was a member.
 pub(super) struct Peer {
     metrics: Arc<PeerMetrics>,
-    is_shown: bool,
+    is_visible: bool,
 }
 
 impl Metrics {
     /// Returns the metrics of a peer. Keep the handle. Its series are visible after
-    /// [`Metrics::show_peers`].
+    /// [`Metrics::set_visible_peers`].
     pub fn peer(&self, name: &NodeName) -> Arc<PeerMetrics> {
         let new = || {
             let metrics = PeerMetrics::new(&self.recorder, &[("peer", name.as_str())]);
-            Peer { metrics: Arc::new(metrics), is_shown: false }
+            Peer { metrics: Arc::new(metrics), is_visible: false }
         };
         lock(&self.peers).entry(name.clone()).or_insert_with(new).metrics.clone()
     }
 
     /// Makes the series of these peers visible, and hides those of all others. The leader passes
     /// its followers, other nodes pass none.
-    pub fn show_peers(&self, names: &[&NodeName]) {
+    pub fn set_visible_peers(&self, names: &[&NodeName]) {
         for (name, peer) in lock(&self.peers).iter_mut() {
-            let is_shown = names.contains(&name);
-            if peer.is_shown && !is_shown {
-                peer.metrics.forget();
+            let is_visible = names.contains(&name);
+            if peer.is_visible && !is_visible {
+                peer.metrics.reset_gauges();
             }
-            peer.is_shown = is_shown;
+            peer.is_visible = is_visible;
         }
     }
 
     /// The label prefixes of all hidden series.
     pub(super) fn hidden_peers(&self) -> Vec<String> {
         let peers = lock(&self.peers);
-        let hidden = peers.iter().filter(|(_, peer)| !peer.is_shown);
+        let hidden = peers.iter().filter(|(_, peer)| !peer.is_visible);
         hidden.map(|(name, _)| format!("{{peer=\"{name}\"")).collect()
     }
 }
@@ -53,7 +53,7 @@ impl Metrics {
 impl PeerMetrics {
     /// Resets the values that are only valid while this node leads. `inflight` is not reset,
     /// because it is decremented when a response arrives.
-    fn forget(&self) {
+    fn reset_gauges(&self) {
         let lag = [&self.match_index, &self.lag_entries, &self.lag_bytes, &self.lag_seconds];
         let snapshot = [&self.snapshot_size, &self.snapshot_received, &self.snapshot_decoded];
         for gauge in lag.into_iter().chain(snapshot).chain([&self.last_ack]) {

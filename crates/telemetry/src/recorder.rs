@@ -78,7 +78,7 @@ impl Buckets {
 
 /// The definition of one metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Row {
+pub struct MetricSpec {
     /// Its full name.
     pub name: &'static str,
     /// Its kind.
@@ -97,7 +97,7 @@ pub(super) struct Recorder {
 
 impl Recorder {
     /// Registers the help text and the buckets of every row. There are no series yet.
-    pub(super) fn new(rows: &[Row]) -> Self {
+    pub(super) fn new(rows: &[MetricSpec]) -> Self {
         let mut builder = PrometheusBuilder::new();
         for row in rows {
             if let MetricKind::Histogram(buckets) = row.kind {
@@ -132,7 +132,7 @@ impl Recorder {
     }
 }
 
-fn key(row: &Row, labels: &[(&'static str, &str)]) -> Key {
+fn key(row: &MetricSpec, labels: &[(&'static str, &str)]) -> Key {
     let names: Vec<_> = labels.iter().map(|(name, _)| *name).collect();
     debug_assert_eq!(names, row.labels, "{}: the labels must be those of its row", row.name);
     let label =
@@ -143,7 +143,7 @@ fn key(row: &Row, labels: &[(&'static str, &str)]) -> Key {
 /// A handle to one series, or to several.
 pub(super) trait Series {
     /// Creates the series of this metric, with the given fixed labels.
-    fn new(recorder: &Recorder, row: &Row, with: &[(&'static str, &str)]) -> Self;
+    fn new(recorder: &Recorder, row: &MetricSpec, fixed_labels: &[(&'static str, &str)]) -> Self;
 }
 
 /// A value that only increases.
@@ -151,8 +151,8 @@ pub(super) trait Series {
 pub struct Counter(metrics::Counter);
 
 impl Series for Counter {
-    fn new(recorder: &Recorder, row: &Row, with: &[(&'static str, &str)]) -> Self {
-        Self(recorder.inner.register_counter(&key(row, with), &METADATA))
+    fn new(recorder: &Recorder, row: &MetricSpec, fixed_labels: &[(&'static str, &str)]) -> Self {
+        Self(recorder.inner.register_counter(&key(row, fixed_labels), &METADATA))
     }
 }
 
@@ -163,8 +163,8 @@ impl Counter {
     }
 
     /// Adds the given amount.
-    pub fn add(&self, more: u64) {
-        self.0.increment(more);
+    pub fn add(&self, amount: u64) {
+        self.0.increment(amount);
     }
 }
 
@@ -173,8 +173,8 @@ impl Counter {
 pub struct Gauge(metrics::Gauge);
 
 impl Series for Gauge {
-    fn new(recorder: &Recorder, row: &Row, with: &[(&'static str, &str)]) -> Self {
-        let gauge = recorder.inner.register_gauge(&key(row, with), &METADATA);
+    fn new(recorder: &Recorder, row: &MetricSpec, fixed_labels: &[(&'static str, &str)]) -> Self {
+        let gauge = recorder.inner.register_gauge(&key(row, fixed_labels), &METADATA);
         // The system may not report a value of the process. An unknown value must not look like 0.
         if row.name.starts_with("process_") && row.kind == MetricKind::Gauge {
             gauge.set(f64::NAN);
@@ -205,7 +205,7 @@ impl Gauge {
         self.set(u64::from(value));
     }
 
-    /// Adds 1. See also [`Gauge::hold`].
+    /// Adds 1. See also [`Gauge::increment_scoped`].
     pub fn increment(&self) {
         self.0.increment(1.0);
     }
@@ -217,7 +217,7 @@ impl Gauge {
 
     /// Adds 1 until the guard is dropped.
     #[must_use]
-    pub fn hold(&self) -> GaugeGuard {
+    pub fn increment_scoped(&self) -> GaugeGuard {
         self.increment();
         GaugeGuard(self.clone())
     }
@@ -240,8 +240,8 @@ pub struct SecondsCounter {
 }
 
 impl Series for SecondsCounter {
-    fn new(recorder: &Recorder, row: &Row, with: &[(&'static str, &str)]) -> Self {
-        Self { gauge: Gauge::new(recorder, row, with), total: Arc::default() }
+    fn new(recorder: &Recorder, row: &MetricSpec, fixed_labels: &[(&'static str, &str)]) -> Self {
+        Self { gauge: Gauge::new(recorder, row, fixed_labels), total: Arc::default() }
     }
 }
 
@@ -262,11 +262,11 @@ pub struct Histogram {
 }
 
 impl Series for Histogram {
-    fn new(recorder: &Recorder, row: &Row, with: &[(&'static str, &str)]) -> Self {
+    fn new(recorder: &Recorder, row: &MetricSpec, fixed_labels: &[(&'static str, &str)]) -> Self {
         let bounds =
             if let MetricKind::Histogram(buckets) = row.kind { buckets.bounds() } else { &[] };
-        let inner = recorder.inner.register_histogram(&key(row, with), &METADATA);
-        Self { inner, exemplars: recorder.exemplars.register(row.name, with, bounds) }
+        let inner = recorder.inner.register_histogram(&key(row, fixed_labels), &METADATA);
+        Self { inner, exemplars: recorder.exemplars.register(row.name, fixed_labels, bounds) }
     }
 }
 
@@ -278,7 +278,7 @@ impl Histogram {
 
     /// Records a duration. If it was measured in a recorded trace, `exemplar` links its bucket to
     /// that trace.
-    pub fn observe_in(&self, duration: Duration, exemplar: Option<Exemplar>) {
+    pub fn observe_with_exemplar(&self, duration: Duration, exemplar: Option<Exemplar>) {
         self.observe(duration);
         if let Some(exemplar) = exemplar {
             self.exemplars.record(duration.as_secs_f64(), exemplar);
@@ -297,8 +297,10 @@ impl Histogram {
 pub struct Labeled<L, S>(Vec<S>, PhantomData<L>);
 
 impl<L: Label, S: Series> Series for Labeled<L, S> {
-    fn new(recorder: &Recorder, row: &Row, with: &[(&'static str, &str)]) -> Self {
-        let one = |value: &L| S::new(recorder, row, &[with, &[(L::NAME, value.as_str())]].concat());
+    fn new(recorder: &Recorder, row: &MetricSpec, fixed_labels: &[(&'static str, &str)]) -> Self {
+        let one = |value: &L| {
+            S::new(recorder, row, &[fixed_labels, &[(L::NAME, value.as_str())]].concat())
+        };
         Self(L::ALL.iter().map(one).collect(), PhantomData)
     }
 }
@@ -323,16 +325,16 @@ impl<A: Label, B: Label> Labeled<A, Labeled<B, Counter>> {
 
 impl<L: Label> Labeled<L, Gauge> {
     /// Sets the gauge of this value.
-    pub fn set(&self, of: L, value: u64) {
-        if let Some(gauge) = self.0.get(of.ordinal()) {
+    pub fn set(&self, label: L, value: u64) {
+        if let Some(gauge) = self.0.get(label.ordinal()) {
             gauge.set(value);
         }
     }
 
     /// Sets the gauge of this value to 1 and the others to 0.
-    pub fn set_only(&self, of: L) {
-        for (place, gauge) in self.0.iter().enumerate() {
-            gauge.set_bool(place == of.ordinal());
+    pub fn set_only(&self, label: L) {
+        for (ordinal, gauge) in self.0.iter().enumerate() {
+            gauge.set_bool(ordinal == label.ordinal());
         }
     }
 }
@@ -340,13 +342,13 @@ impl<L: Label> Labeled<L, Gauge> {
 impl<L: Label> Labeled<L, Histogram> {
     /// Records a duration in the histogram of this value.
     pub fn observe(&self, value: L, duration: Duration) {
-        self.observe_in(value, duration, None);
+        self.observe_with_exemplar(value, duration, None);
     }
 
-    /// Like [`Histogram::observe_in`].
-    pub fn observe_in(&self, value: L, duration: Duration, exemplar: Option<Exemplar>) {
+    /// Like [`Histogram::observe_with_exemplar`].
+    pub fn observe_with_exemplar(&self, value: L, duration: Duration, exemplar: Option<Exemplar>) {
         if let Some(histogram) = self.0.get(value.ordinal()) {
-            histogram.observe_in(duration, exemplar);
+            histogram.observe_with_exemplar(duration, exemplar);
         }
     }
 }

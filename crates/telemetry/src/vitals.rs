@@ -13,7 +13,7 @@ use bitacora_os::disk::Space;
 use bitacora_os::lock;
 
 /// Maximum number of samples of each kind.
-const KEPT: usize = 1024;
+const SAMPLES_MAX: usize = 1024;
 
 /// The last durations of one kind, each with the time at which it ended.
 #[derive(Default)]
@@ -23,32 +23,32 @@ pub struct DurationWindow(Mutex<VecDeque<(Duration, Duration)>>);
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct DurationStats {
     /// The median.
-    pub usual: Duration,
+    pub median: Duration,
     /// The 95th percentile.
     pub p95: Duration,
     /// The maximum.
-    pub worst: Duration,
+    pub max: Duration,
 }
 
 impl DurationWindow {
     /// Adds a duration that ended at `at`, on this node's monotonic clock.
-    pub fn add(&self, at: Duration, took: Duration) {
+    pub fn add(&self, at: Duration, elapsed: Duration) {
         let mut samples = lock(&self.0);
-        if samples.len() >= KEPT {
+        if samples.len() >= SAMPLES_MAX {
             samples.pop_front();
         }
-        samples.push_back((at, took));
+        samples.push_back((at, elapsed));
     }
 
     /// Statistics of the durations that ended at `since` or later; `None` if there are none.
-    pub fn pace(&self, since: Duration) -> Option<DurationStats> {
+    pub fn stats_since(&self, since: Duration) -> Option<DurationStats> {
         let samples = lock(&self.0);
         let recent = samples.iter().filter(|(at, _)| *at >= since);
-        let mut took: Vec<_> = recent.map(|(_, took)| *took).collect();
+        let mut elapsed: Vec<_> = recent.map(|(_, elapsed)| *elapsed).collect();
         drop(samples);
-        took.sort_unstable();
-        let at = |of_hundred: usize| took.get(took.len() * of_hundred / 100).copied();
-        Some(DurationStats { usual: at(50)?, p95: at(95)?, worst: *took.last()? })
+        elapsed.sort_unstable();
+        let at = |percentile: usize| elapsed.get(elapsed.len() * percentile / 100).copied();
+        Some(DurationStats { median: at(50)?, p95: at(95)?, max: *elapsed.last()? })
     }
 }
 
@@ -58,9 +58,9 @@ pub struct Vitals {
     /// Durations of syncs of the log.
     pub syncs: DurationWindow,
     /// Event loop lag of the main thread and the client threads.
-    pub lateness: DurationWindow,
+    pub loop_lag: DurationWindow,
     /// Size of the data that the node has quarantined, because its disk lost entries.
-    pub set_aside_bytes: AtomicU64,
+    pub quarantined_bytes: AtomicU64,
     space: Mutex<Option<Space>>,
 }
 
@@ -87,33 +87,33 @@ mod tests {
     #[test]
     fn only_what_is_recent_counts_and_memory_is_bounded_mv1() {
         let recent = DurationWindow::default();
-        assert_eq!(recent.pace(ms(0)), None);
-        for (at, took) in [(10, 900), (100, 1), (110, 7), (120, 3)] {
-            recent.add(ms(at), ms(took));
+        assert_eq!(recent.stats_since(ms(0)), None);
+        for (at, elapsed) in [(10, 900), (100, 1), (110, 7), (120, 3)] {
+            recent.add(ms(at), ms(elapsed));
         }
         assert_eq!(
-            recent.pace(ms(50)),
-            Some(DurationStats { usual: ms(3), p95: ms(7), worst: ms(7) })
+            recent.stats_since(ms(50)),
+            Some(DurationStats { median: ms(3), p95: ms(7), max: ms(7) })
         );
-        for at in 0..2 * KEPT as u64 {
+        for at in 0..2 * SAMPLES_MAX as u64 {
             recent.add(ms(1000 + at), ms(2));
         }
         assert_eq!(
-            recent.pace(ms(0)),
-            Some(DurationStats { usual: ms(2), p95: ms(2), worst: ms(2) })
+            recent.stats_since(ms(0)),
+            Some(DurationStats { median: ms(2), p95: ms(2), max: ms(2) })
         );
     }
 
     #[test]
-    fn one_that_took_long_is_the_worst_and_only_one_in_twenty_is_a_habit() {
-        let pace = |long: u64| {
+    fn a_single_outlier_changes_max_but_not_p95() {
+        let stats_since = |long: u64| {
             let recent = DurationWindow::default();
             for at in 0..100 {
                 recent.add(ms(at), ms(if at < long { 90 } else { 1 }));
             }
-            recent.pace(ms(0)).unwrap()
+            recent.stats_since(ms(0)).unwrap()
         };
-        assert_eq!(pace(1), DurationStats { usual: ms(1), p95: ms(1), worst: ms(90) });
-        assert_eq!(pace(5), DurationStats { usual: ms(1), p95: ms(90), worst: ms(90) });
+        assert_eq!(stats_since(1), DurationStats { median: ms(1), p95: ms(1), max: ms(90) });
+        assert_eq!(stats_since(5), DurationStats { median: ms(1), p95: ms(90), max: ms(90) });
     }
 }

@@ -11,75 +11,75 @@ use std::hash::{Hash, Hasher};
 use std::str::FromStr;
 use std::sync::Arc;
 
-use super::{Invalid, KEY_MAX_BYTES};
+use super::{KEY_MAX_BYTES, ValidationError};
 
 /// Maximum length of a short key in bytes. With its length and the tag of the enum, it makes
 /// [`Key`] 24 bytes large: a long key needs as much for its pointer, its length and the tag.
-const SHORT_BYTES: usize = 22;
+const INLINE_BYTES: usize = 22;
 
 /// A key: 1 to [`KEY_MAX_BYTES`] bytes, which are usually UTF-8 text. Ordered by its bytes. Cloning
 /// is cheap.
 #[derive(Clone)]
-pub struct Key(Bytes);
+pub struct Key(Repr);
 
 #[derive(Clone)]
-enum Bytes {
-    Short { length: u8, bytes: [u8; SHORT_BYTES] },
-    Long(Arc<[u8]>),
+enum Repr {
+    Inline { length: u8, bytes: [u8; INLINE_BYTES] },
+    Heap(Arc<[u8]>),
 }
 
 impl Key {
     /// Checks the length, and copies the bytes.
-    pub fn new(bytes: impl AsRef<[u8]>) -> Result<Self, Invalid> {
+    pub fn new(bytes: impl AsRef<[u8]>) -> Result<Self, ValidationError> {
         let bytes = bytes.as_ref();
         if bytes.is_empty() {
-            return Err(Invalid::KeyEmpty);
+            return Err(ValidationError::KeyEmpty);
         }
         if bytes.len() > KEY_MAX_BYTES {
-            return Err(Invalid::KeyTooLong(bytes.len()));
+            return Err(ValidationError::KeyTooLong(bytes.len()));
         }
-        Ok(Self(Bytes::of(bytes)))
+        Ok(Self(Repr::from_slice(bytes)))
     }
 
     /// The key as text. Bytes that are not UTF-8 become replacement characters.
-    pub fn text(&self) -> Cow<'_, str> {
+    pub fn to_string_lossy(&self) -> Cow<'_, str> {
         String::from_utf8_lossy(self.as_bytes())
     }
 
     /// The key's bytes.
     pub fn as_bytes(&self) -> &[u8] {
         match &self.0 {
-            Bytes::Short { length, bytes } => bytes.get(..usize::from(*length)).unwrap_or_default(),
-            Bytes::Long(bytes) => bytes,
+            Repr::Inline { length, bytes } => bytes.get(..usize::from(*length)).unwrap_or_default(),
+            Repr::Heap(bytes) => bytes,
         }
     }
 }
 
-impl Bytes {
-    fn of(key: &[u8]) -> Self {
-        let mut bytes = [0; SHORT_BYTES];
+impl Repr {
+    fn from_slice(key: &[u8]) -> Self {
+        let mut bytes = [0; INLINE_BYTES];
         match (bytes.get_mut(..key.len()), u8::try_from(key.len())) {
-            (Some(place), Ok(length)) => {
-                place.copy_from_slice(key);
-                Self::Short { length, bytes }
+            (Some(target), Ok(length)) => {
+                target.copy_from_slice(key);
+                Self::Inline { length, bytes }
             }
-            _ => Self::Long(key.into()),
+            _ => Self::Heap(key.into()),
         }
     }
 
     /// A short key as numbers with the same order, which need no call of `memcmp`. The bytes after
     /// the key are zero, so the length decides between `a` and `a\0`. The two chunks overlap.
-    fn as_numbers(&self) -> Option<(u128, u64, u8)> {
-        let Self::Short { length, bytes } = self else { return None };
+    fn as_integers(&self) -> Option<(u128, u64, u8)> {
+        let Self::Inline { length, bytes } = self else { return None };
         let (first, last) = (bytes.first_chunk()?, bytes.last_chunk()?);
         Some((u128::from_be_bytes(*first), u64::from_be_bytes(*last), *length))
     }
 }
 
 impl FromStr for Key {
-    type Err = Invalid;
+    type Err = ValidationError;
 
-    fn from_str(text: &str) -> Result<Self, Invalid> {
+    fn from_str(text: &str) -> Result<Self, ValidationError> {
         Self::new(text)
     }
 }
@@ -108,7 +108,7 @@ impl PartialOrd for Key {
 impl Ord for Key {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
-        match (self.0.as_numbers(), other.0.as_numbers()) {
+        match (self.0.as_integers(), other.0.as_integers()) {
             (Some(one), Some(other)) => one.cmp(&other),
             _ => self.as_bytes().cmp(other.as_bytes()),
         }
@@ -123,7 +123,7 @@ impl Hash for Key {
 
 impl fmt::Debug for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Key").field(&self.text()).finish()
+        f.debug_tuple("Key").field(&self.to_string_lossy()).finish()
     }
 }
 
@@ -133,17 +133,17 @@ mod tests {
 
     #[test]
     fn a_key_is_one_to_4096_bytes() {
-        assert_eq!(Key::new(""), Err(Invalid::KeyEmpty));
+        assert_eq!(Key::new(""), Err(ValidationError::KeyEmpty));
         assert!(Key::new("k".repeat(KEY_MAX_BYTES)).is_ok());
         let long = "k".repeat(KEY_MAX_BYTES + 1);
-        assert_eq!(Key::new(long), Err(Invalid::KeyTooLong(KEY_MAX_BYTES + 1)));
+        assert_eq!(Key::new(long), Err(ValidationError::KeyTooLong(KEY_MAX_BYTES + 1)));
         assert_eq!(Key::new(b"a\xff").unwrap().as_bytes(), b"a\xff");
     }
 
     #[test]
     fn keys_that_differ_in_one_byte_or_in_zeros_at_their_end_are_ordered_like_their_bytes() {
         let mut all = Vec::new();
-        for zeros in 0..=SHORT_BYTES + 1 {
+        for zeros in 0..=INLINE_BYTES + 1 {
             for end in [&[0][..], &[1], &[0x80], &[1, 0], &[1, 0xff]] {
                 all.push(Key::new([&vec![0; zeros], end].concat()).unwrap());
             }
@@ -155,12 +155,13 @@ mod tests {
 
     #[test]
     fn short_and_long_keys_are_one_order() {
-        let lengths = [1, SHORT_BYTES - 1, SHORT_BYTES, SHORT_BYTES + 1, 255, 256, KEY_MAX_BYTES];
+        let lengths =
+            [1, INLINE_BYTES - 1, INLINE_BYTES, INLINE_BYTES + 1, 255, 256, KEY_MAX_BYTES];
         let texts: Vec<_> = ["a", "b"].iter().flat_map(|c| lengths.map(|n| c.repeat(n))).collect();
         let keys: Vec<Key> = texts.iter().map(|text| text.parse().unwrap()).collect();
         assert!(keys.is_sorted());
         for (key, text) in keys.iter().zip(&texts) {
-            assert_eq!(key.text(), *text);
+            assert_eq!(key.to_string_lossy(), *text);
             assert_eq!(keys.iter().filter(|other| *other == key).count(), 1);
         }
     }

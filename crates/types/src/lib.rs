@@ -41,8 +41,8 @@ pub const NODE_URL_MAX_BYTES: usize = 512;
 /// The port of a URL without a port.
 const HTTP_PORT: &str = "80";
 
-impl From<Invalid> for String {
-    fn from(invalid: Invalid) -> Self {
+impl From<ValidationError> for String {
+    fn from(invalid: ValidationError) -> Self {
         invalid.to_string()
     }
 }
@@ -107,7 +107,7 @@ json_string!(TokenName, {"type": "string", "maxLength": NODE_NAME_MAX_BYTES});
 /// Why a value was refused. The text says what is allowed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages explain the errors")]
-pub enum Invalid {
+pub enum ValidationError {
     #[error("a key must have at least one byte")]
     KeyEmpty,
     #[error("a key may have at most {KEY_MAX_BYTES} bytes; this one has {0}")]
@@ -144,8 +144,8 @@ pub enum Invalid {
 }
 
 /// Parses a duration like `500ms`, `2s`, `1m` or `24h`. The unit is required.
-pub fn parse_duration(text: &str) -> Result<Duration, Invalid> {
-    let invalid = || Invalid::Duration(text.to_owned());
+pub fn parse_duration(text: &str) -> Result<Duration, ValidationError> {
+    let invalid = || ValidationError::Duration(text.to_owned());
     let unit_at = text.find(|c: char| !c.is_ascii_digit()).ok_or_else(invalid)?;
     let (number, unit) = text.split_at(unit_at);
     let number: u64 = number.parse().map_err(|_| invalid())?;
@@ -165,7 +165,7 @@ pub fn whole_ms(duration: Duration) -> u64 {
 }
 
 /// Whether a node or a token can have this name.
-fn is_name(text: &str) -> bool {
+fn is_valid_name(text: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     (1..=NODE_NAME_MAX_BYTES).contains(&text.len()) && text.bytes().all(is_allowed)
 }
@@ -182,10 +182,14 @@ impl NodeName {
 }
 
 impl FromStr for NodeName {
-    type Err = Invalid;
+    type Err = ValidationError;
 
-    fn from_str(text: &str) -> Result<Self, Invalid> {
-        if is_name(text) { Ok(Self(text.into())) } else { Err(Invalid::NodeName(text.to_owned())) }
+    fn from_str(text: &str) -> Result<Self, ValidationError> {
+        if is_valid_name(text) {
+            Ok(Self(text.into()))
+        } else {
+            Err(ValidationError::NodeName(text.to_owned()))
+        }
     }
 }
 
@@ -213,15 +217,19 @@ impl fmt::Display for WriteId {
 }
 
 impl FromStr for WriteId {
-    type Err = Invalid;
+    type Err = ValidationError;
 
-    fn from_str(text: &str) -> Result<Self, Invalid> {
+    fn from_str(text: &str) -> Result<Self, ValidationError> {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_~.:".contains(&byte);
         // A path with only dots means another directory.
         let is_valid = (1..=WRITE_ID_MAX_BYTES).contains(&text.len())
             && text.bytes().all(is_allowed)
             && text.bytes().any(|byte| byte != b'.');
-        if is_valid { Ok(Self(text.into())) } else { Err(Invalid::WriteId(text.to_owned())) }
+        if is_valid {
+            Ok(Self(text.into()))
+        } else {
+            Err(ValidationError::WriteId(text.to_owned()))
+        }
     }
 }
 
@@ -249,12 +257,12 @@ impl fmt::Display for LeaseId {
 }
 
 impl FromStr for LeaseId {
-    type Err = Invalid;
+    type Err = ValidationError;
 
-    fn from_str(text: &str) -> Result<Self, Invalid> {
+    fn from_str(text: &str) -> Result<Self, ValidationError> {
         let is_hex = (1..=16).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_hexdigit());
         let number = u64::from_str_radix(text, 16).ok().filter(|_| is_hex);
-        number.and_then(Self::new).ok_or_else(|| Invalid::LeaseId(text.to_owned()))
+        number.and_then(Self::new).ok_or_else(|| ValidationError::LeaseId(text.to_owned()))
     }
 }
 
@@ -275,10 +283,10 @@ impl ClusterId {
 }
 
 impl FromStr for ClusterId {
-    type Err = Invalid;
+    type Err = ValidationError;
 
-    fn from_str(text: &str) -> Result<Self, Invalid> {
-        let invalid = || Invalid::ClusterId(text.to_owned());
+    fn from_str(text: &str) -> Result<Self, ValidationError> {
+        let invalid = || ValidationError::ClusterId(text.to_owned());
         if text.len() != 32 || !text.chars().all(|c| c.is_ascii_hexdigit()) {
             return Err(invalid());
         }
@@ -334,7 +342,7 @@ number! {
 number! {
     /// A random number for one run of a node's process. A node that receives its own number from an
     /// address knows that the address is its own, however it was written.
-    Instance
+    InstanceId
 }
 number! {
     /// A period in which at most one node leads. Increases with every election.
@@ -371,7 +379,7 @@ pub struct Position {
 }
 
 /// The root of a node's HTTP server, in the normal form `http://host:port`. Two different URLs can
-/// still reach the same node (`localhost` and `127.0.0.1`); [`Instance`] detects that.
+/// still reach the same node (`localhost` and `127.0.0.1`); [`InstanceId`] detects that.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeUrl(Arc<str>);
 
@@ -405,15 +413,15 @@ impl NodeUrl {
 }
 
 impl FromStr for NodeUrl {
-    type Err = Invalid;
+    type Err = ValidationError;
 
-    fn from_str(text: &str) -> Result<Self, Invalid> {
+    fn from_str(text: &str) -> Result<Self, ValidationError> {
         // Membership entries store the length of a URL in two bytes, so longer texts are refused
         // here.
         if text.len() > NODE_URL_MAX_BYTES {
-            return Err(Invalid::NodeUrlTooLong(text.len()));
+            return Err(ValidationError::NodeUrlTooLong(text.len()));
         }
-        let invalid = |why| Invalid::NodeUrl(text.to_owned(), why);
+        let invalid = |reason| ValidationError::NodeUrl(text.to_owned(), reason);
         let scheme_and_rest = text.split_once("://");
         let rest = scheme_and_rest.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("http"));
         let Some((_, rest)) = rest else { return Err(invalid("it must begin with http://")) };
@@ -436,15 +444,15 @@ impl FromStr for NodeUrl {
         };
         let host = host.to_ascii_lowercase();
         let ipv6 = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-        let written = match ipv6.and_then(|ipv6| ipv6.parse::<Ipv6Addr>().ok()) {
+        let normalized = match ipv6.and_then(|ipv6| ipv6.parse::<Ipv6Addr>().ok()) {
             // Nodes and clients try all addresses of `localhost`, and a node listens at only one.
             Some(Ipv6Addr::LOCALHOST) => format!("http://localhost:{port}"),
             Some(ipv6) => format!("http://[{ipv6}]:{port}"),
             None => format!("http://{host}:{port}"),
         };
-        match written.len() {
-            0..=NODE_URL_MAX_BYTES => Ok(Self(written.into())),
-            long => Err(Invalid::NodeUrlTooLong(long)),
+        match normalized.len() {
+            0..=NODE_URL_MAX_BYTES => Ok(Self(normalized.into())),
+            long => Err(ValidationError::NodeUrlTooLong(long)),
         }
     }
 }
@@ -465,7 +473,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_name_is_a_label_and_the_seeds_names_are_valid() {
+    fn a_node_name_is_a_label_and_legacy_names_are_valid() {
         assert!("node_1".parse::<NodeName>().is_ok());
         for wrong in ["", "a b", "ñ", "a/b", &"x".repeat(64)] {
             assert!(wrong.parse::<NodeName>().is_err(), "{wrong:?}");
@@ -473,8 +481,8 @@ mod tests {
     }
 
     #[test]
-    fn a_node_url_is_written_in_one_way_however_it_was_given() {
-        for (given, written) in [
+    fn a_node_url_is_normalized() {
+        for (given, normalized) in [
             ("http://localhost:5001/", "http://localhost:5001"),
             ("HTTP://LocalHost:05001", "http://localhost:5001"),
             ("http://Node1.Example", "http://node1.example:80"),
@@ -482,8 +490,8 @@ mod tests {
             ("http://[0FD0:0::0001]/", "http://[fd0::1]:80"),
         ] {
             let url: NodeUrl = given.parse().unwrap();
-            assert_eq!(url.as_str(), written, "{given}");
-            assert_eq!(written.parse(), Ok(url));
+            assert_eq!(url.as_str(), normalized, "{given}");
+            assert_eq!(normalized.parse(), Ok(url));
         }
         for wrong in
             ["localhost:5000", "https://a:1", "http://", "http://:1", "http://a:0", "http://a:1/x"]
@@ -495,7 +503,7 @@ mod tests {
         assert!(foreign.contains("xn--"), "{foreign}");
         // An HTTP client ignores these zeros, so such a URL could even be reachable.
         let long = format!("http://{}127.0.0.1:5000", "0".repeat(70_000));
-        assert_eq!(long.parse::<NodeUrl>(), Err(Invalid::NodeUrlTooLong(70_021)));
+        assert_eq!(long.parse::<NodeUrl>(), Err(ValidationError::NodeUrlTooLong(70_021)));
     }
 
     #[test]
@@ -507,12 +515,12 @@ mod tests {
         let wrong =
             ["", "5", "s", "-1s", "+1s", "1.5s", "1 s", "1d", "1S", "18446744073709551615m"];
         for wrong in wrong {
-            assert_eq!(parse_duration(wrong), Err(Invalid::Duration(wrong.to_owned())));
+            assert_eq!(parse_duration(wrong), Err(ValidationError::Duration(wrong.to_owned())));
         }
     }
 
     #[test]
-    fn a_cluster_id_survives_its_text() {
+    fn a_cluster_id_round_trips_through_text() {
         let id = ClusterId::from_bytes([7; 16]);
         assert_eq!(id.to_string().parse::<ClusterId>(), Ok(id));
         assert!("+0000000000000000000000000000000".parse::<ClusterId>().is_err());

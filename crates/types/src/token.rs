@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use super::{Invalid, KEY_MAX_BYTES, is_name, names};
+use super::{KEY_MAX_BYTES, ValidationError, is_valid_name, names};
 
 /// Maximum number of prefixes in the rights of a token.
 pub const PREFIXES_MAX: usize = 100;
@@ -52,10 +52,14 @@ impl TokenName {
 }
 
 impl FromStr for TokenName {
-    type Err = Invalid;
+    type Err = ValidationError;
 
-    fn from_str(text: &str) -> Result<Self, Invalid> {
-        if is_name(text) { Ok(Self(text.into())) } else { Err(Invalid::TokenName(text.to_owned())) }
+    fn from_str(text: &str) -> Result<Self, ValidationError> {
+        if is_valid_name(text) {
+            Ok(Self(text.into()))
+        } else {
+            Err(ValidationError::TokenName(text.to_owned()))
+        }
     }
 }
 
@@ -97,14 +101,14 @@ impl Rights {
         Self { read: Vec::new(), write: Vec::new(), metrics: false, admin: true };
 
     /// Checks the number of the prefixes and their lengths.
-    pub fn checked(self) -> Result<Self, Invalid> {
+    pub fn validated(self) -> Result<Self, ValidationError> {
         let count = self.read.len().saturating_add(self.write.len());
         if count > PREFIXES_MAX {
-            return Err(Invalid::TooManyPrefixes(count));
+            return Err(ValidationError::TooManyPrefixes(count));
         }
         let mut lengths = self.read.iter().chain(&self.write).map(|prefix| prefix.len());
         match lengths.find(|length| *length > KEY_MAX_BYTES) {
-            Some(long) => Err(Invalid::KeyTooLong(long)),
+            Some(long) => Err(ValidationError::KeyTooLong(long)),
             None => Ok(self),
         }
     }
@@ -120,11 +124,17 @@ mod tests {
             let prefix: Prefix = vec![b'a'; length].into();
             let read = vec![prefix.clone(); count / 2];
             let write = vec![prefix; count - count / 2];
-            Rights { read, write, ..Rights::default() }.checked()
+            Rights { read, write, ..Rights::default() }.validated()
         };
         assert!(rights(PREFIXES_MAX, KEY_MAX_BYTES).is_ok());
-        assert_eq!(rights(PREFIXES_MAX + 1, 0), Err(Invalid::TooManyPrefixes(PREFIXES_MAX + 1)));
-        assert_eq!(rights(1, KEY_MAX_BYTES + 1), Err(Invalid::KeyTooLong(KEY_MAX_BYTES + 1)));
+        assert_eq!(
+            rights(PREFIXES_MAX + 1, 0),
+            Err(ValidationError::TooManyPrefixes(PREFIXES_MAX + 1))
+        );
+        assert_eq!(
+            rights(1, KEY_MAX_BYTES + 1),
+            Err(ValidationError::KeyTooLong(KEY_MAX_BYTES + 1))
+        );
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //!
 //! A state has millions of entries. The nodes of its map are about 60 % full, so each byte of an
 //! item takes almost two bytes of memory. For this reason, an entry is only a pointer to a buffer.
-//! The buffer has a counter, its length, a [`Head`], the value and its content type. With a value
+//! The buffer has a counter, its length, a [`Header`], the value and its content type. With a value
 //! of 256 bytes it has 320 bytes: exactly a block of the allocator.
 
 use std::fmt;
@@ -11,18 +11,18 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use triomphe::{Arc, ThinArc};
 
-use super::{Index, Invalid, LeaseId, VALUE_MAX_BYTES};
+use super::{Index, LeaseId, VALUE_MAX_BYTES, ValidationError};
 
-/// The highest version that fits into a [`Head`]. No key is set as often.
+/// The highest version that fits into a [`Header`]. No key is set as often.
 const VERSION_MAX: u64 = (1 << 56) - 1;
 
 /// All empty values without a content type share this buffer.
 static EMPTY: LazyLock<Value> =
-    LazyLock::new(|| Value(ThinArc::from_header_and_slice(Head::default(), &[])));
+    LazyLock::new(|| Value(ThinArc::from_header_and_slice(Header::default(), &[])));
 
 /// What a buffer has before the value. Only a [`KeyEntry`] uses the metadata and the digest.
 #[derive(Clone, Copy, Default)]
-struct Head {
+struct Header {
     create_index: Index,
     modify_index: Index,
     /// Little endian. It shares eight bytes with `content_type_len`.
@@ -37,7 +37,7 @@ struct Head {
 ///
 /// Its buffer has space for the metadata of a [`KeyEntry`], which equality ignores.
 #[derive(Clone)]
-pub struct Value(ThinArc<Head, u8>);
+pub struct Value(ThinArc<Header, u8>);
 
 impl Default for Value {
     fn default() -> Self {
@@ -55,36 +55,45 @@ impl From<i64> for Value {
 
 impl Value {
     /// Checks the length, and copies the bytes.
-    pub fn new(bytes: impl AsRef<[u8]>) -> Result<Self, Invalid> {
-        Self::joined(bytes.as_ref(), 0)
+    pub fn new(bytes: impl AsRef<[u8]>) -> Result<Self, ValidationError> {
+        Self::from_stored_bytes(bytes.as_ref(), 0)
     }
 
     /// The same with a content type; empty if it is not known.
-    pub fn typed(bytes: impl AsRef<[u8]>, content_type: &str) -> Result<Self, Invalid> {
+    pub fn with_content_type(
+        bytes: impl AsRef<[u8]>,
+        content_type: &str,
+    ) -> Result<Self, ValidationError> {
         if content_type.is_empty() {
             return Self::new(bytes);
         }
-        Self::joined(&[bytes.as_ref(), content_type.as_bytes()].concat(), content_type.len())
+        Self::from_stored_bytes(
+            &[bytes.as_ref(), content_type.as_bytes()].concat(),
+            content_type.len(),
+        )
     }
 
     /// A value that is followed by its content type, which has this length.
-    pub fn joined(both: &[u8], content_type_len: usize) -> Result<Self, Invalid> {
+    pub fn from_stored_bytes(
+        both: &[u8],
+        content_type_len: usize,
+    ) -> Result<Self, ValidationError> {
         let (bytes, content_type) = both.split_at(both.len().saturating_sub(content_type_len));
         if bytes.len() > VALUE_MAX_BYTES {
-            return Err(Invalid::ValueTooLong(bytes.len()));
+            return Err(ValidationError::ValueTooLong(bytes.len()));
         }
         if both.is_empty() {
             return Ok(Self::default());
         }
         let is_text = content_type.iter().all(|byte| *byte == b' ' || byte.is_ascii_graphic());
         let content_type_len = u8::try_from(content_type.len()).ok().filter(|_| is_text);
-        let content_type_len = content_type_len.ok_or(Invalid::ContentType)?;
-        let head = Head { content_type_len, ..Head::default() };
-        Ok(Self(ThinArc::from_header_and_slice(head, both)))
+        let content_type_len = content_type_len.ok_or(ValidationError::ContentType)?;
+        let header = Header { content_type_len, ..Header::default() };
+        Ok(Self(ThinArc::from_header_and_slice(header, both)))
     }
 
     /// The value, then its content type.
-    pub fn stored(&self) -> &[u8] {
+    pub fn stored_bytes(&self) -> &[u8] {
         &self.0.slice
     }
 
@@ -96,8 +105,8 @@ impl Value {
 
     /// The value and its content type.
     fn parts(&self) -> (&[u8], &[u8]) {
-        let both = self.stored();
-        both.split_at(both.len().saturating_sub(self.head().content_type_len.into()))
+        let both = self.stored_bytes();
+        both.split_at(both.len().saturating_sub(self.header().content_type_len.into()))
     }
 
     /// The bytes of the value. Shares the buffer.
@@ -110,17 +119,17 @@ impl Value {
         self.parts().0
     }
 
-    fn head(&self) -> Head {
+    fn header(&self) -> Header {
         self.0.header.header
     }
 
     /// Replaces the header. Copies the buffer if it is shared.
-    fn set_head(&mut self, head: Head) {
+    fn set_header(&mut self, header: Header) {
         let is_set = self.0.with_arc_mut(|buffer| {
-            Arc::get_mut(buffer).map(|own| *own.header_mut() = head).is_some()
+            Arc::get_mut(buffer).map(|own| *own.header_mut() = header).is_some()
         });
         if !is_set {
-            self.0 = ThinArc::from_header_and_slice(head, self.stored());
+            self.0 = ThinArc::from_header_and_slice(header, self.stored_bytes());
         }
     }
 }
@@ -164,22 +173,22 @@ pub struct KeyEntry(Value);
 
 impl KeyEntry {
     /// Writes the metadata into the buffer of the value, or into a copy if the buffer is shared.
-    pub fn new(mut value: Value, numbers: KeyMetadata) -> Self {
-        let KeyMetadata { create_index, modify_index, version, lease } = numbers;
+    pub fn new(mut value: Value, metadata: KeyMetadata) -> Self {
+        let KeyMetadata { create_index, modify_index, version, lease } = metadata;
         let [version @ .., _] = version.min(VERSION_MAX).to_le_bytes();
-        value.set_head(Head { create_index, modify_index, version, lease, ..value.head() });
+        value.set_header(Header { create_index, modify_index, version, lease, ..value.header() });
         Self(value)
     }
 
     /// Keeps a digest of the entry in its buffer. Without it, a key could only be removed after its
     /// whole value was hashed again. Copies the buffer if it is shared.
-    pub fn keep_digest(&mut self, digest: u128) {
-        self.0.set_head(Head { digest: digest.to_le_bytes(), ..self.0.head() });
+    pub fn set_digest(&mut self, digest: u128) {
+        self.0.set_header(Header { digest: digest.to_le_bytes(), ..self.0.header() });
     }
 
     /// The stored digest; 0 if none was set.
     pub fn digest(&self) -> u128 {
-        u128::from_le_bytes(self.0.head().digest)
+        u128::from_le_bytes(self.0.header().digest)
     }
 
     /// The value. Its clones share the buffer.
@@ -188,8 +197,8 @@ impl KeyEntry {
     }
 
     /// The metadata.
-    pub fn numbers(&self) -> KeyMetadata {
-        let Head { create_index, modify_index, version: low, lease, .. } = self.0.head();
+    pub fn metadata(&self) -> KeyMetadata {
+        let Header { create_index, modify_index, version: low, lease, .. } = self.0.header();
         let mut version = [0; 8];
         version[..7].copy_from_slice(&low);
         KeyMetadata { create_index, modify_index, version: u64::from_le_bytes(version), lease }
@@ -198,7 +207,7 @@ impl KeyEntry {
 
 impl PartialEq for KeyEntry {
     fn eq(&self, other: &Self) -> bool {
-        self.numbers() == other.numbers() && self.value() == other.value()
+        self.metadata() == other.metadata() && self.value() == other.value()
     }
 }
 
@@ -206,7 +215,7 @@ impl Eq for KeyEntry {}
 
 impl fmt::Debug for KeyEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Entry").field(&self.numbers()).field(self.value()).finish()
+        f.debug_tuple("Entry").field(&self.metadata()).field(self.value()).finish()
     }
 }
 
@@ -214,7 +223,7 @@ impl fmt::Debug for KeyEntry {
 mod tests {
     use super::*;
 
-    fn numbers(number: u64) -> KeyMetadata {
+    fn metadata(number: u64) -> KeyMetadata {
         KeyMetadata {
             create_index: Index::new(number),
             modify_index: Index::new(number + 1),
@@ -226,14 +235,14 @@ mod tests {
     #[test]
     fn a_buffer_has_64_bytes_before_the_value() {
         let value = Value::new("x").unwrap();
-        assert_eq!(value.stored().as_ptr().addr() - value.0.heap_ptr().addr(), 64);
+        assert_eq!(value.stored_bytes().as_ptr().addr() - value.0.heap_ptr().addr(), 64);
     }
 
     #[test]
     fn the_highest_version_and_the_longest_content_type_do_not_disturb_each_other() {
-        let value = Value::typed("x", &"t".repeat(255)).unwrap();
-        let entry = KeyEntry::new(value.clone(), KeyMetadata { version: u64::MAX, ..numbers(1) });
-        assert_eq!((entry.value(), entry.numbers().version), (&value, VERSION_MAX));
+        let value = Value::with_content_type("x", &"t".repeat(255)).unwrap();
+        let entry = KeyEntry::new(value.clone(), KeyMetadata { version: u64::MAX, ..metadata(1) });
+        assert_eq!((entry.value(), entry.metadata().version), (&value, VERSION_MAX));
     }
 
     #[test]
@@ -246,61 +255,65 @@ mod tests {
     #[test]
     fn a_value_keeps_its_content_type_beside_its_bytes() {
         let plain = Value::new(b"{}").unwrap();
-        let json = Value::typed(&plain, "application/json").unwrap();
+        let json = Value::with_content_type(&plain, "application/json").unwrap();
         assert_eq!((json.as_bytes(), json.content_type()), (&b"{}"[..], "application/json"));
         assert_eq!(json.to_bytes(), plain.to_bytes());
-        assert_eq!(Value::typed(&json, "").unwrap(), plain);
+        assert_eq!(Value::with_content_type(&json, "").unwrap(), plain);
         assert_eq!(
-            (json.stored(), json.as_bytes()),
+            (json.stored_bytes(), json.as_bytes()),
             (&b"{}application/json"[..], plain.as_bytes())
         );
-        assert_eq!(Value::joined(json.stored(), 16).unwrap(), json);
-        let empty = Value::typed("", "text/plain").unwrap();
+        assert_eq!(Value::from_stored_bytes(json.stored_bytes(), 16).unwrap(), json);
+        let empty = Value::with_content_type("", "text/plain").unwrap();
         assert_eq!((empty.as_bytes(), empty.content_type()), (&b""[..], "text/plain"));
         assert_eq!(empty.as_bytes(), b"");
         for wrong in ["text/plain\n", "ñ", &"x".repeat(256)] {
-            assert_eq!(Value::typed(&plain, wrong), Err(Invalid::ContentType), "{wrong}");
+            assert_eq!(
+                Value::with_content_type(&plain, wrong),
+                Err(ValidationError::ContentType),
+                "{wrong}"
+            );
         }
     }
 
     #[test]
-    fn an_entry_keeps_its_value_and_its_numbers() {
-        let json = Value::typed("{}", "application/json").unwrap();
+    fn an_entry_keeps_its_value_and_its_metadata() {
+        let json = Value::with_content_type("{}", "application/json").unwrap();
         for value in [Value::default(), Value::from(-7_i64), json] {
-            let entry = KeyEntry::new(value.clone(), numbers(5));
-            assert_eq!((entry.value(), entry.numbers()), (&value, numbers(5)));
-            assert_eq!(entry.value().stored(), value.stored());
+            let entry = KeyEntry::new(value.clone(), metadata(5));
+            assert_eq!((entry.value(), entry.metadata()), (&value, metadata(5)));
+            assert_eq!(entry.value().stored_bytes(), value.stored_bytes());
             assert_eq!(
-                KeyEntry::new(value, KeyMetadata::default()).numbers(),
+                KeyEntry::new(value, KeyMetadata::default()).metadata(),
                 KeyMetadata::default()
             );
         }
     }
 
     #[test]
-    fn equal_values_of_entries_with_different_numbers_are_equal_but_the_entries_are_not() {
+    fn metadata_affects_the_equality_of_entries_but_not_of_values() {
         let (one, other) = (Value::new("one").unwrap(), Value::new("other").unwrap());
-        let entry = KeyEntry::new(one.clone(), numbers(1));
-        let later = KeyEntry::new(one.clone(), numbers(2));
+        let entry = KeyEntry::new(one.clone(), metadata(1));
+        let later = KeyEntry::new(one.clone(), metadata(2));
         assert_eq!((entry.value(), later.value()), (&one, &one));
         assert_ne!(entry, later);
-        assert_ne!(entry, KeyEntry::new(other, numbers(1)));
-        assert_eq!(entry, KeyEntry::new(one, numbers(1)));
+        assert_ne!(entry, KeyEntry::new(other, metadata(1)));
+        assert_eq!(entry, KeyEntry::new(one, metadata(1)));
     }
 
     #[test]
     fn an_entry_does_not_change_when_its_value_is_stored_again() {
-        let first = KeyEntry::new(Value::new("x").unwrap(), numbers(1));
+        let first = KeyEntry::new(Value::new("x").unwrap(), metadata(1));
         let read = first.value().clone();
-        let second = KeyEntry::new(read.clone(), numbers(2));
-        assert_eq!((first.numbers(), second.numbers()), (numbers(1), numbers(2)));
+        let second = KeyEntry::new(read.clone(), metadata(2));
+        assert_eq!((first.metadata(), second.metadata()), (metadata(1), metadata(2)));
         assert_eq!((read.as_bytes(), second.value()), (&b"x"[..], first.value()));
     }
 
     #[test]
     fn an_entry_takes_the_buffer_of_a_value_if_no_other_value_shares_it() {
         let value = Value::new("x").unwrap();
-        let place = value.as_bytes().as_ptr();
-        assert_eq!(KeyEntry::new(value, numbers(1)).value().as_bytes().as_ptr(), place);
+        let address = value.as_bytes().as_ptr();
+        assert_eq!(KeyEntry::new(value, metadata(1)).value().as_bytes().as_ptr(), address);
     }
 }

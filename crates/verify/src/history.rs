@@ -162,7 +162,7 @@ impl Condition {
     pub const fn holds(self, modified: Option<u64>) -> bool {
         match (self, modified) {
             (Self::None, _) | (Self::Absent, None) | (Self::Present, Some(_)) => true,
-            (Self::ModifiedAt(wanted), Some(at)) => wanted == at,
+            (Self::ModifiedAt(expected), Some(at)) => expected == at,
             (Self::Absent, Some(_)) | (Self::Present | Self::ModifiedAt(_), None) => false,
         }
     }
@@ -187,7 +187,7 @@ pub enum Outcome {
         /// The applied index of the state that was read.
         index: u64,
         /// The value and its index, if the key exists.
-        found: Option<Found>,
+        found: Option<VersionedValue>,
     },
     /// The change did not happen, because its condition did not hold.
     PreconditionFailed {
@@ -196,13 +196,14 @@ pub enum Outcome {
     },
     /// Nothing happened and nothing will.
     NotApplied,
-    /// For a change: it may happen once, at any time after the call, or never. For a read: no response.
+    /// For a change: it may happen once, at any time after the call, or never. For a read: no
+    /// response.
     Unknown,
 }
 
 /// A key that exists.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Found {
+pub struct VersionedValue {
     /// Its value.
     pub value: String,
     /// The index of its last change.
@@ -285,7 +286,7 @@ pub enum ParseError {
     #[error("line {line}: {source}")]
     Line { line: usize, source: serde_json::Error },
     #[error("it does not begin with the head of a history")]
-    NoHead,
+    MissingHead,
     #[error("it has version {0}, but this bitacora reads only version {VERSION}")]
     Version(u64),
 }
@@ -307,8 +308,8 @@ impl History {
     /// Reads the text form. A last line without a line end was cut off, so it is ignored.
     pub fn parse(text: &str) -> Result<Self, ParseError> {
         let mut history = Self::default();
-        let whole = text.rsplit_once('\n').map_or("", |(whole, _)| whole);
-        let lines = whole.lines().enumerate().filter(|(_, line)| !line.trim().is_empty());
+        let complete = text.rsplit_once('\n').map_or("", |(complete, _)| complete);
+        let lines = complete.lines().enumerate().filter(|(_, line)| !line.trim().is_empty());
         let mut has_head = false;
         for (number, line) in lines {
             let unreadable = |source| ParseError::Line { line: number.saturating_add(1), source };
@@ -320,14 +321,14 @@ impl History {
                     history.head = head;
                     has_head = true;
                 }
-                _ if !has_head => return Err(ParseError::NoHead),
+                _ if !has_head => return Err(ParseError::MissingHead),
                 Line::Operation(operation) => history.operations.push(operation),
                 Line::Log { node, entry } => history.push_entry(node, entry),
                 Line::Scan(scan) => history.scans.push(scan),
                 Line::Event(event) => history.events.push(event),
             }
         }
-        if has_head { Ok(history) } else { Err(ParseError::NoHead) }
+        if has_head { Ok(history) } else { Err(ParseError::MissingHead) }
     }
 
     fn push_entry(&mut self, node: String, entry: Entry) {

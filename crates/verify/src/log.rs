@@ -13,17 +13,21 @@ mod replay;
 
 use std::collections::{BTreeMap, HashMap};
 
-use super::facts::Facts;
 use super::history::{Change, Entry, History, NodeLog, Outcome};
 use super::verdict::Coverage;
-use super::violation::{Rule, Violation, change_text, shown};
+use super::violation::{Rule, Violation, describe_change, printable};
+use super::write_map::WriteMap;
 
 /// The entries of all nodes, by index.
-type Merged<'a> = BTreeMap<u64, &'a Entry>;
+type MergedLog<'a> = BTreeMap<u64, &'a Entry>;
 
 /// Checks the logs and scans of a history against its operations. Without logs, nothing is checked
 /// and [`Coverage::nodes`] is 0.
-pub(super) fn check(history: &History, facts: &Facts<'_>, out: &mut Vec<Violation>) -> Coverage {
+pub(super) fn check(
+    history: &History,
+    writes: &WriteMap<'_>,
+    out: &mut Vec<Violation>,
+) -> Coverage {
     if history.logs.is_empty() {
         return Coverage::default();
     }
@@ -36,142 +40,149 @@ pub(super) fn check(history: &History, facts: &Facts<'_>, out: &mut Vec<Violatio
         log.entries.first().map(|entry| entry.index) <= history.head.log_from
             && log.entries.last().map(|entry| entry.index) == last
     };
-    let written = Written::of(facts, &merged, out);
-    let begins = history.head.log_from.zip(first).is_some_and(|(from, first)| first <= from);
+    let owners = EntryOwners::build(writes, &merged, out);
+    let covers_start = history.head.log_from.zip(first).is_some_and(|(from, first)| first <= from);
     let mut coverage = Coverage {
         nodes: history.logs.len(),
         complete: history.logs.iter().filter(is_complete).count(),
         first,
         last,
         entries: merged.values().filter(|entry| entry.change.is_some()).count(),
-        trimmed: acknowledged(facts, &merged, &written, out),
-        replayed: has_no_gap && begins,
+        trimmed: check_acknowledged(writes, &merged, &owners, out),
+        replayed: has_no_gap && covers_start,
         ..Coverage::default()
     };
     if coverage.replayed {
-        replay::check(history, &merged, &written.by_index, &mut coverage, out);
+        replay::check(history, &merged, &owners.by_index, &mut coverage, out);
     }
     coverage
 }
 
 /// Merges the logs into one, and reports where they differ.
-fn merge<'a>(logs: &'a [NodeLog], out: &mut Vec<Violation>) -> Merged<'a> {
+fn merge<'a>(logs: &'a [NodeLog], out: &mut Vec<Violation>) -> MergedLog<'a> {
     let mut merged: BTreeMap<u64, (&'a Entry, &'a str)> = BTreeMap::new();
     for log in logs {
-        shape(log, out);
+        check_contiguous(log, out);
         for entry in &log.entries {
             let (known, node) = *merged.entry(entry.index).or_insert((entry, &log.node));
             if known != entry {
-                let says = format!(
+                let message = format!(
                     "index {} is {} on {}, but {} on {}",
                     entry.index,
-                    entry_text(known),
-                    shown(node),
-                    entry_text(entry),
-                    shown(&log.node)
+                    describe_entry(known),
+                    printable(node),
+                    describe_entry(entry),
+                    printable(&log.node)
                 );
-                out.push(Violation::new(Rule::LogsDiffer, [], says));
+                out.push(Violation::new(Rule::LogsDiffer, [], message));
             }
         }
     }
     let indexes: Vec<u64> = merged.keys().copied().collect();
     for [one, other] in indexes.array_windows::<2>() {
         if one.checked_add(1) != Some(*other) {
-            let says = format!("no node shows the entries between index {one} and {other}");
-            out.push(Violation::new(Rule::LogShape, [], says));
+            let message = format!("no node shows the entries between index {one} and {other}");
+            out.push(Violation::new(Rule::LogShape, [], message));
         }
     }
     merged.into_iter().map(|(index, (entry, _))| (index, entry)).collect()
 }
 
 /// The log of a node must have no gap, no entry twice, and no decreasing term.
-fn shape(NodeLog { node, entries }: &NodeLog, out: &mut Vec<Violation>) {
-    let node = shown(node);
+fn check_contiguous(NodeLog { node, entries }: &NodeLog, out: &mut Vec<Violation>) {
+    let node = printable(node);
     for [before, entry] in entries.array_windows::<2>() {
         let (one, other) = (before.index, entry.index);
         if one.checked_add(1) != Some(other) {
-            let says = format!("on {node} index {one} is followed by index {other}");
-            out.push(Violation::new(Rule::LogShape, [], says));
+            let message = format!("on {node} index {one} is followed by index {other}");
+            out.push(Violation::new(Rule::LogShape, [], message));
         }
         let (older, newer) = (before.term, entry.term);
         if newer < older {
-            let says = format!("on {node} the term decreases at {other}: {older} to {newer}");
-            out.push(Violation::new(Rule::Term, [], says));
+            let message = format!("on {node} the term decreases at {other}: {older} to {newer}");
+            out.push(Violation::new(Rule::Term, [], message));
         }
     }
 }
 
-fn entry_text(entry: &Entry) -> String {
-    let what = entry.change.as_ref().map_or_else(|| "something else".to_owned(), change_text);
+fn describe_entry(entry: &Entry) -> String {
+    let what = entry.change.as_ref().map_or_else(|| "something else".to_owned(), describe_change);
     format!("{what} of term {}", entry.term)
 }
 
 /// Which entry belongs to which operation.
-struct Written {
+struct EntryOwners {
     by_index: HashMap<u64, usize>,
     /// The index of each operation. If an operation has several, that is reported as a violation.
-    places: HashMap<usize, u64>,
+    positions: HashMap<usize, u64>,
 }
 
-impl Written {
-    fn of(facts: &Facts<'_>, merged: &Merged<'_>, out: &mut Vec<Violation>) -> Self {
-        let mut written = Self { by_index: HashMap::new(), places: HashMap::new() };
-        let mut nameless: HashMap<&Change, Vec<u64>> = HashMap::new();
+impl EntryOwners {
+    fn build(writes: &WriteMap<'_>, merged: &MergedLog<'_>, out: &mut Vec<Violation>) -> Self {
+        let mut owners = Self { by_index: HashMap::new(), positions: HashMap::new() };
+        let mut unmatched: HashMap<&Change, Vec<u64>> = HashMap::new();
         for (index, entry) in merged {
             let Some(change) = &entry.change else { continue };
-            if let Some(number) = identify(facts, *index, change, out) {
-                written.place(facts, *index, number, out);
+            if let Some(number) = find_operation(writes, *index, change, out) {
+                owners.record(writes, *index, number, out);
             } else if matches!(change, Change::Delete { .. }) {
-                nameless.entry(change).or_default().push(*index);
+                unmatched.entry(change).or_default().push(*index);
             }
         }
-        nameless_deletes(facts, &nameless, out);
-        written
+        check_unmatched_deletes(writes, &unmatched, out);
+        owners
     }
 
-    fn place(&mut self, facts: &Facts<'_>, index: u64, number: usize, out: &mut Vec<Violation>) {
+    fn record(
+        &mut self,
+        writes: &WriteMap<'_>,
+        index: u64,
+        number: usize,
+        out: &mut Vec<Violation>,
+    ) {
         self.by_index.insert(index, number);
-        if let Some(other) = self.places.insert(number, index) {
-            let says =
+        if let Some(other) = self.positions.insert(number, index) {
+            let message =
                 format!("the change is in the log twice, at index {other} and at index {index}");
-            out.push(Violation::new(Rule::Duplicate, [number], says));
+            out.push(Violation::new(Rule::Duplicate, [number], message));
         }
-        let outcome = facts.operations.get(number).map(|operation| &operation.outcome);
+        let outcome = writes.operations.get(number).map(|operation| &operation.outcome);
         if outcome == Some(&Outcome::NotApplied) {
-            let says = format!(
+            let message = format!(
                 "the change was reported as not applied, but is in the log at index {index}"
             );
-            out.push(Violation::new(Rule::NotApplied, [number], says));
+            out.push(Violation::new(Rule::NotApplied, [number], message));
         }
     }
 }
 
 /// Finds the operation of an entry: by its value, or by the index of an acknowledged delete.
-fn identify(
-    facts: &Facts<'_>,
+fn find_operation(
+    writes: &WriteMap<'_>,
     index: u64,
     change: &Change,
     out: &mut Vec<Violation>,
 ) -> Option<usize> {
-    let asked = |number: usize| facts.operations.get(number).and_then(|one| one.change());
+    let requested = |number: usize| writes.operations.get(number).and_then(|one| one.change());
     if let Change::Delete { .. } = change {
-        return facts.at(index).filter(|number| asked(*number) == Some(change));
+        return writes.operation_at(index).filter(|number| requested(*number) == Some(change));
     }
     let (key, value) = change.effects().next()?;
-    let writer = facts.writer(value?);
-    let Some((number, _)) =
-        writer.filter(|(number, _)| asked(*number).is_some_and(|asked| same(asked, change)))
-    else {
-        let says = format!("index {index} is {}, but no client requested it", change_text(change));
+    let writer = writes.writer(value?);
+    let Some((number, _)) = writer.filter(|(number, _)| {
+        requested(*number).is_some_and(|requested| is_same_change(requested, change))
+    }) else {
+        let message =
+            format!("index {index} is {}, but no client requested it", describe_change(change));
         let involved = writer.map(|(number, _)| number);
-        out.push(Violation::new(Rule::Phantom, involved, says).of_key(key));
+        out.push(Violation::new(Rule::Phantom, involved, message).with_key(key));
         return None;
     };
     Some(number)
 }
 
 /// Whether two changes are the same. The order of pairs in one entry does not matter.
-fn same(one: &Change, other: &Change) -> bool {
+fn is_same_change(one: &Change, other: &Change) -> bool {
     match (one, other) {
         (Change::Write { pairs: one }, Change::Write { pairs: other }) => {
             let (mut one, mut other) = (one.clone(), other.clone());
@@ -185,74 +196,75 @@ fn same(one: &Change, other: &Change) -> bool {
 
 /// Deletes have no value that identifies them. Those without an acknowledgement must belong to
 /// operations with an unknown outcome or a failed precondition.
-fn nameless_deletes(
-    facts: &Facts<'_>,
-    nameless: &HashMap<&Change, Vec<u64>>,
+fn check_unmatched_deletes(
+    writes: &WriteMap<'_>,
+    unmatched: &HashMap<&Change, Vec<u64>>,
     out: &mut Vec<Violation>,
 ) {
-    if nameless.is_empty() {
+    if unmatched.is_empty() {
         return;
     }
     let mut possible: HashMap<&Change, Vec<usize>> = HashMap::new();
-    for (number, operation) in facts.operations.iter().enumerate() {
-        let may =
+    for (number, operation) in writes.operations.iter().enumerate() {
+        let may_be_logged =
             matches!(operation.outcome, Outcome::Unknown | Outcome::PreconditionFailed { .. });
-        if let Some(change) = operation.change().filter(|_| may) {
+        if let Some(change) = operation.change().filter(|_| may_be_logged) {
             possible.entry(change).or_default().push(number);
         }
     }
-    for (change, indexes) in nameless {
+    for (change, indexes) in unmatched {
         let possible = possible.get(change).map_or(&[][..], Vec::as_slice);
         if indexes.len() > possible.len() {
-            let (what, there, asked) = (change_text(change), indexes.len(), possible.len());
-            let says = format!(
-                "{what} is in the log {there} times (at {indexes:?}), not counting the \
-                 acknowledged ones, but only {asked} operations can explain this"
+            let (what, logged, requested) =
+                (describe_change(change), indexes.len(), possible.len());
+            let message = format!(
+                "{what} is in the log {logged} times (at {indexes:?}), not counting the \
+                 acknowledged ones, but only {requested} operations can explain this"
             );
-            out.push(Violation::new(Rule::Duplicate, possible.iter().copied(), says));
+            out.push(Violation::new(Rule::Duplicate, possible.iter().copied(), message));
         }
     }
 }
 
 /// Each write that is known to have happened must be in the log, at its index. Returns how many are
 /// before the first index.
-fn acknowledged(
-    facts: &Facts<'_>,
-    merged: &Merged<'_>,
-    written: &Written,
+fn check_acknowledged(
+    writes: &WriteMap<'_>,
+    merged: &MergedLog<'_>,
+    owners: &EntryOwners,
     out: &mut Vec<Violation>,
 ) -> usize {
-    let place = |number| Some((number, facts.place(number)?));
-    let places = (0..facts.operations.len()).filter_map(place);
+    let position = |number| Some((number, writes.position(number)?));
+    let positions = (0..writes.operations.len()).filter_map(position);
     let (Some((first, _)), Some((last, _))) = (merged.first_key_value(), merged.last_key_value())
     else {
-        return places.count();
+        return positions.count();
     };
     let mut trimmed = 0;
-    for (number, place) in places {
-        if place.index < *first {
+    for (number, position) in positions {
+        if position.index < *first {
             trimmed += 1;
             continue;
         }
-        let told = match place.seen_by {
-            None => format!("the write was acknowledged at index {}", place.index),
-            Some(read) => format!("#{read} read the write with index {}", place.index),
+        let claim = match position.seen_by {
+            None => format!("the write was acknowledged at index {}", position.index),
+            Some(read) => format!("#{read} read the write with index {}", position.index),
         };
-        let found = match (written.by_index.get(&place.index), merged.get(&place.index)) {
-            (Some(at), Some(entry)) if *at == number => match place.term {
+        let found = match (owners.by_index.get(&position.index), merged.get(&position.index)) {
+            (Some(at), Some(entry)) if *at == number => match position.term {
                 Some(term) if term != entry.term => {
                     format!("in term {term}, but the log says term {}", entry.term)
                 }
                 _ => continue,
             },
             (_, None) => format!("but the logs ({first} to {last}) do not have this index"),
-            (_, Some(entry)) => match written.places.get(&number) {
+            (_, Some(entry)) => match owners.positions.get(&number) {
                 Some(other) => format!("but the log has it at index {other}"),
-                None => format!("but the log has {} there", entry_text(entry)),
+                None => format!("but the log has {} there", describe_entry(entry)),
             },
         };
-        let involved = [number].into_iter().chain(place.seen_by);
-        out.push(Violation::new(Rule::Lost, involved, format!("{told}, {found}")));
+        let involved = [number].into_iter().chain(position.seen_by);
+        out.push(Violation::new(Rule::Lost, involved, format!("{claim}, {found}")));
     }
     trimmed
 }

@@ -7,14 +7,14 @@ use std::fmt;
 
 use serde::Serialize;
 
-use super::facts::Facts;
 use super::history::{Action, Change, Consistency, History, Outcome};
-use super::linear::{self, Finding};
-use super::violation::{Rule, Violation, seconds, sentence};
+use super::linearizability::{self, SearchResult};
+use super::violation::{Rule, Violation, describe_operation, format_seconds};
+use super::write_map::WriteMap;
 use super::{log, order};
 
 /// Maximum violations of each rule that are printed. The others are only counted.
-const TOLD_MAX: usize = 5;
+const REPORTED_MAX: usize = 5;
 
 /// Maximum steps of the search for an order, for each key.
 const STEPS_MAX: u64 = 2_000_000;
@@ -97,21 +97,21 @@ impl Verdict {
 }
 
 /// Runs all checks on a history.
-pub fn judge(history: &History) -> Verdict {
-    judge_within(history, STEPS_MAX)
+pub fn check_history(history: &History) -> Verdict {
+    check_with_step_limit(history, STEPS_MAX)
 }
 
-pub(super) fn judge_within(history: &History, steps_max: u64) -> Verdict {
-    let (facts, mut violations) = Facts::gather(&history.operations);
-    order::check(&facts, &mut violations);
-    let log = log::check(history, &facts, &mut violations);
+pub(super) fn check_with_step_limit(history: &History, steps_max: u64) -> Verdict {
+    let (writes, mut violations) = WriteMap::build(&history.operations);
+    order::check(&writes, &mut violations);
+    let log = log::check(history, &writes, &mut violations);
     let mut keys_ordered: usize = 0;
     let mut keys_given_up = Vec::new();
-    for (key, finding) in linear::check(&facts, steps_max) {
+    for (key, finding) in linearizability::check(&writes, steps_max) {
         match finding {
-            Finding::Ordered => keys_ordered += 1,
-            Finding::GaveUp => keys_given_up.push(key.to_owned()),
-            Finding::Violated(violation) => violations.push(violation),
+            SearchResult::Linearizable => keys_ordered += 1,
+            SearchResult::Inconclusive => keys_given_up.push(key.to_owned()),
+            SearchResult::Violated(violation) => violations.push(violation),
         }
     }
     violations.sort_by_key(|violation| violation.rule);
@@ -122,22 +122,23 @@ pub(super) fn judge_within(history: &History, steps_max: u64) -> Verdict {
 
 /// The operations of the violations that are printed.
 fn involved(history: &History, violations: &[Violation]) -> BTreeMap<usize, String> {
-    let told = told(violations).flat_map(|(_, told, _)| told);
-    let numbers: BTreeSet<usize> = told.flat_map(|one| one.operations.iter().copied()).collect();
-    let in_words = |number: usize| {
+    let reported = reported(violations).flat_map(|(_, reported, _)| reported);
+    let numbers: BTreeSet<usize> =
+        reported.flat_map(|one| one.operations.iter().copied()).collect();
+    let describe = |number: usize| {
         let operation = history.operations.get(number)?;
-        Some((number, sentence(number, operation)))
+        Some((number, describe_operation(number, operation)))
     };
-    numbers.into_iter().filter_map(in_words).collect()
+    numbers.into_iter().filter_map(describe).collect()
 }
 
 /// For each rule: the violations that are printed, and how many there are.
-fn told(
+fn reported(
     violations: &[Violation],
 ) -> impl Iterator<Item = (Rule, impl Iterator<Item = &Violation>, usize)> {
-    violations
-        .chunk_by(|one, other| one.rule == other.rule)
-        .filter_map(|alike| Some((alike.first()?.rule, alike.iter().take(TOLD_MAX), alike.len())))
+    violations.chunk_by(|one, other| one.rule == other.rule).filter_map(|group| {
+        Some((group.first()?.rule, group.iter().take(REPORTED_MAX), group.len()))
+    })
 }
 
 fn count(history: &History) -> Counts {
@@ -149,7 +150,7 @@ fn count(history: &History) -> Counts {
         clients.insert(operation.client);
         keys.extend(operation.keys());
         let is_change = operation.change().is_some();
-        let asked = match &operation.action {
+        let requests = match &operation.action {
             Action::Get { consistency: Consistency::Stale, .. } => &mut counts.stale_gets,
             Action::Get { .. } => &mut counts.gets,
             Action::Change(Change::Delete { .. }) => &mut counts.deletes,
@@ -159,8 +160,8 @@ fn count(history: &History) -> Counts {
             }
             Action::Change(Change::Put { .. }) => &mut counts.conditional_puts,
         };
-        *asked += 1;
-        let answered = match operation.outcome {
+        *requests += 1;
+        let outcomes = match operation.outcome {
             Outcome::Changed { .. } => {
                 acknowledged.push(operation.return_ns);
                 &mut counts.acknowledged
@@ -171,7 +172,7 @@ fn count(history: &History) -> Counts {
             Outcome::Unknown if is_change => &mut counts.unknown,
             Outcome::Unknown => &mut counts.unanswered,
         };
-        *answered += 1;
+        *outcomes += 1;
     }
     counts.clients = clients.len();
     counts.keys = keys.len();
@@ -189,10 +190,10 @@ impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.counts.fmt(f)?;
         self.fmt_checks(f)?;
-        for (rule, told, count) in told(&self.violations) {
+        for (rule, reported, count) in reported(&self.violations) {
             writeln!(f, "\nVIOLATION: {} ({count} found)", rule.as_str())?;
-            for violation in told {
-                let key = violation.key.as_deref().map(super::violation::shown);
+            for violation in reported {
+                let key = violation.key.as_deref().map(super::violation::printable);
                 let about = key.map_or_else(String::new, |key| format!("{key}: "));
                 writeln!(f, "  - {about}{}", violation.says)?;
                 for number in &violation.operations {
@@ -229,7 +230,7 @@ impl Verdict {
         }
         writeln!(f, "ordered   {} of {} keys", self.keys_ordered, self.counts.keys)?;
         if let Some(key) = self.keys_given_up.first() {
-            let (count, key) = (self.keys_given_up.len(), super::violation::shown(key));
+            let (count, key) = (self.keys_given_up.len(), super::violation::printable(key));
             writeln!(
                 f,
                 "\nNOT PROVEN: the search for an order gave up on {count} keys, the first of them \
@@ -243,7 +244,7 @@ impl Verdict {
 impl fmt::Display for Counts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { operations, clients, keys, lasted_ns, .. } = self;
-        let lasted = seconds(*lasted_ns);
+        let lasted = format_seconds(*lasted_ns);
         writeln!(
             f,
             "run       {operations} operations, {clients} clients, {keys} keys, {lasted} s"
@@ -252,7 +253,7 @@ impl fmt::Display for Counts {
             let parts = parts.iter().filter(|(count, _)| *count > 0);
             parts.map(|(count, what)| format!("{count} {what}")).collect::<Vec<_>>().join(", ")
         };
-        let asked = list(&[
+        let requests = list(&[
             (self.puts, "puts"),
             (self.conditional_puts, "conditional puts"),
             (self.deletes, "deletes"),
@@ -260,8 +261,8 @@ impl fmt::Display for Counts {
             (self.gets, "linearizable gets"),
             (self.stale_gets, "stale gets"),
         ]);
-        writeln!(f, "requests  {asked}")?;
-        let answered = list(&[
+        writeln!(f, "requests  {requests}")?;
+        let outcomes = list(&[
             (self.acknowledged, "changes acknowledged"),
             (self.read, "reads served"),
             (self.precondition_failed, "preconditions failed"),
@@ -269,7 +270,11 @@ impl fmt::Display for Counts {
             (self.unknown, "changes unknown"),
             (self.unanswered, "reads without a response"),
         ]);
-        writeln!(f, "outcomes  {answered}")?;
-        writeln!(f, "pause     {} s without an acknowledgement", seconds(self.longest_pause_ns))
+        writeln!(f, "outcomes  {outcomes}")?;
+        writeln!(
+            f,
+            "pause     {} s without an acknowledgement",
+            format_seconds(self.longest_pause_ns)
+        )
     }
 }

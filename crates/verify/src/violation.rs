@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use super::history::{Action, Change, Condition, Found, Operation, Outcome};
+use super::history::{Action, Change, Condition, Operation, Outcome, VersionedValue};
 
 /// The rule that is broken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -73,70 +73,77 @@ impl Violation {
 
     /// Adds the key that it is about, if there is one.
     #[must_use]
-    pub fn of_key<'a>(mut self, key: impl Into<Option<&'a str>>) -> Self {
+    pub fn with_key<'a>(mut self, key: impl Into<Option<&'a str>>) -> Self {
         self.key = key.into().map(str::to_owned);
         self
     }
 }
 
 /// Longer keys and values are truncated.
-const SHOWN_MAX: usize = 60;
+const DISPLAY_CHARS_MAX: usize = 60;
 
 /// A key or value, escaped for a terminal and not too long.
-pub(super) fn shown(text: &str) -> String {
-    let mut out: String = text.chars().take(SHOWN_MAX).flat_map(char::escape_debug).collect();
-    if text.chars().nth(SHOWN_MAX).is_some() {
+pub(super) fn printable(text: &str) -> String {
+    let mut out: String =
+        text.chars().take(DISPLAY_CHARS_MAX).flat_map(char::escape_debug).collect();
+    if text.chars().nth(DISPLAY_CHARS_MAX).is_some() {
         out.push('…');
     }
     out
 }
 
 /// Describes an operation in one line: the client, the time, the request and the response.
-pub fn sentence(number: usize, operation: &Operation) -> String {
+pub fn describe_operation(number: usize, operation: &Operation) -> String {
     let Operation { client, node, call_ns, return_ns, action, outcome } = operation;
-    let via = node.as_ref().map_or_else(String::new, |node| format!(" on {}", shown(node)));
-    let asked = match action {
-        Action::Change(change) => change_text(change),
+    let via = node.as_ref().map_or_else(String::new, |node| format!(" on {}", printable(node)));
+    let request = match action {
+        Action::Change(change) => describe_change(change),
         Action::Get { key, consistency } => {
-            let how = match consistency {
+            let kind = match consistency {
                 super::Consistency::Linearizable => "get",
                 super::Consistency::Stale => "stale get",
             };
-            format!("{how} {}", shown(key))
+            format!("{kind} {}", printable(key))
         }
     };
     format!(
-        "#{number} client {client}{via}, {} to {} s: {asked} -> {}",
-        seconds(*call_ns),
-        seconds(*return_ns),
-        outcome_text(outcome)
+        "#{number} client {client}{via}, {} to {} s: {request} -> {}",
+        format_seconds(*call_ns),
+        format_seconds(*return_ns),
+        describe_outcome(outcome)
     )
 }
 
 /// A time in seconds, with six decimals.
-pub(super) fn seconds(ns: u64) -> String {
+pub(super) fn format_seconds(ns: u64) -> String {
     format!("{}.{:06}", ns / 1_000_000_000, ns / 1_000 % 1_000_000)
 }
 
 /// Describes a change.
-pub(super) fn change_text(change: &Change) -> String {
+pub(super) fn describe_change(change: &Change) -> String {
     match change {
         Change::Put { key, value, condition } => {
-            format!("put {} = {}{}", shown(key), shown(value), condition_text(*condition))
+            format!(
+                "put {} = {}{}",
+                printable(key),
+                printable(value),
+                describe_condition(*condition)
+            )
         }
         Change::Delete { key, condition } => {
-            format!("delete {}{}", shown(key), condition_text(*condition))
+            format!("delete {}{}", printable(key), describe_condition(*condition))
         }
         Change::Write { pairs } => {
-            let pair =
-                |(key, value): &(String, String)| format!("{} = {}", shown(key), shown(value));
+            let pair = |(key, value): &(String, String)| {
+                format!("{} = {}", printable(key), printable(value))
+            };
             let pairs: Vec<String> = pairs.iter().map(pair).collect();
             format!("write {}", pairs.join(", "))
         }
     }
 }
 
-fn condition_text(condition: Condition) -> String {
+fn describe_condition(condition: Condition) -> String {
     match condition {
         Condition::None => String::new(),
         Condition::Absent => " if absent".to_owned(),
@@ -145,7 +152,7 @@ fn condition_text(condition: Condition) -> String {
     }
 }
 
-fn outcome_text(outcome: &Outcome) -> String {
+fn describe_outcome(outcome: &Outcome) -> String {
     match outcome {
         Outcome::Changed { index, term, existed } => {
             let before = match existed {
@@ -156,8 +163,8 @@ fn outcome_text(outcome: &Outcome) -> String {
             format!("done at index {index}, term {term}{before}")
         }
         Outcome::Read { index, found: Some(found) } => {
-            let Found { value, modify_index } = found;
-            format!("{}, changed at {modify_index}, read at index {index}", shown(value))
+            let VersionedValue { value, modify_index } = found;
+            format!("{}, changed at {modify_index}, read at index {index}", printable(value))
         }
         Outcome::Read { index, found: None } => format!("no such key, read at index {index}"),
         Outcome::PreconditionFailed { actual: Some(actual) } => {

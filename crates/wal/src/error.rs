@@ -15,9 +15,9 @@ use bitacora_types::Index;
 #[expect(missing_docs, reason = "the messages explain the errors")]
 pub enum WalError {
     /// The operating system reported an error. After a failed write or sync the log stops (W3).
-    #[error("cannot {doing} {path}: {source}")]
+    #[error("cannot {operation} {path}: {source}")]
     Io {
-        doing: &'static str,
+        operation: &'static str,
         path: PathBuf,
         #[source]
         source: Arc<io::Error>,
@@ -30,7 +30,7 @@ pub enum WalError {
     #[error("the log is closed")]
     Closed,
     #[error("the log's queue is full")]
-    Full,
+    QueueFull,
     #[error("the next entry must have index {expected}, not {found}")]
     Gap { expected: Index, found: Index },
     #[error("the record has {bytes} bytes; the limit is {limit}")]
@@ -38,9 +38,9 @@ pub enum WalError {
     #[error("entries up to index {upto} are purged")]
     Purged { upto: Index },
     #[error("invalid log options: {0}")]
-    Options(&'static str),
+    InvalidOptions(&'static str),
     #[error(
-        "the log is corrupt in segment {segment} at byte {offset}{}: {damage}",
+        "the log is corrupt in segment {segment} at byte {offset}{}: {corruption}",
         at_index(*index)
     )]
     Corrupt {
@@ -48,18 +48,18 @@ pub enum WalError {
         offset: u64,
         /// The first entry that cannot be trusted, if known.
         index: Option<Index>,
-        damage: Damage,
+        corruption: Corruption,
     },
     #[error(
         "{file} belongs to {found}, but this is {expected}: the data directories of two nodes \
          were mixed up. Start this node with its own data directory"
     )]
-    Foreign { file: String, found: String, expected: String },
+    IdentityMismatch { file: String, found: String, expected: String },
     #[error(
         "{file} has format version {found}; this release reads versions up to {known}. Start this \
          node with the newer release"
     )]
-    Version { file: String, found: u16, known: u16 },
+    UnsupportedVersion { file: String, found: u16, known: u16 },
     #[error("unknown file {0:?} in the log directory: move it to another directory")]
     UnknownFile(String),
     #[error("no log in {0}, although this node has run before: its entries and votes are lost")]
@@ -68,45 +68,45 @@ pub enum WalError {
 
 impl WalError {
     /// Whether the files themselves are wrong, so that opening the log again does not help.
-    pub fn is_damage(&self) -> bool {
+    pub fn is_corruption(&self) -> bool {
         match self {
             Self::Corrupt { .. }
-            | Self::Foreign { .. }
-            | Self::Version { .. }
+            | Self::IdentityMismatch { .. }
+            | Self::UnsupportedVersion { .. }
             | Self::UnknownFile(_)
             | Self::Missing(_) => true,
             Self::Io { .. }
             | Self::Poisoned { .. }
             | Self::Closed
-            | Self::Full
+            | Self::QueueFull
             | Self::Gap { .. }
             | Self::TooLarge { .. }
             | Self::Purged { .. }
-            | Self::Options(_) => false,
+            | Self::InvalidOptions(_) => false,
         }
     }
 
     /// Whether the disk is full. This can be temporary, and does not corrupt the log.
-    pub fn is_full(&self) -> bool {
+    pub fn is_disk_full(&self) -> bool {
         match self {
             Self::Io { source, .. } => disk::is_full(source),
-            Self::Poisoned { first } => first.is_full(),
+            Self::Poisoned { first } => first.is_disk_full(),
             Self::Closed
-            | Self::Full
+            | Self::QueueFull
             | Self::Gap { .. }
             | Self::TooLarge { .. }
             | Self::Purged { .. }
-            | Self::Options(_)
+            | Self::InvalidOptions(_)
             | Self::Corrupt { .. }
-            | Self::Foreign { .. }
-            | Self::Version { .. }
+            | Self::IdentityMismatch { .. }
+            | Self::UnsupportedVersion { .. }
             | Self::UnknownFile(_)
             | Self::Missing(_) => false,
         }
     }
 
-    pub(crate) fn io(doing: &'static str, path: &Path, source: io::Error) -> Self {
-        Self::Io { doing, path: path.to_owned(), source: Arc::new(source) }
+    pub(crate) fn io(operation: &'static str, path: &Path, source: io::Error) -> Self {
+        Self::Io { operation, path: path.to_owned(), source: Arc::new(source) }
     }
 
     /// The error for requests that arrive after the failure `first`.
@@ -125,33 +125,33 @@ fn at_index(index: Option<Index>) -> String {
 /// What is wrong with a segment file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages explain the errors")]
-pub enum Damage {
+pub enum Corruption {
     #[error("the file's header is unreadable")]
-    Header,
+    InvalidHeader,
     #[error("the file has {found} bytes, expected {expected}")]
-    Length { expected: u64, found: u64 },
+    WrongLength { expected: u64, found: u64 },
     #[error("the header says that this is segment {0}: the file was renamed or copied")]
-    Name(u64),
+    WrongSegmentNumber(u64),
     /// A segment number is missing between the others.
     #[error("the file is missing")]
-    Absent,
+    MissingFile,
     #[error("the segment does not continue the one before it")]
-    Chain,
+    BrokenSegmentChain,
     /// Both batches are valid, but one between them is missing.
     #[error("a batch does not continue the one before it")]
-    BatchChain,
+    BrokenBatchChain,
     #[error("a batch is corrupt, although the batch at byte {later} says that it was durable")]
-    Rot { later: u64 },
+    CorruptDurableBatch { later: u64 },
     #[error("the segment has no seal, although the next segment contains data")]
     Unsealed,
     /// The oldest segment is empty. Older segments are removed only after the next one repeats
     /// their votes and purge frontier.
     #[error("the oldest segment has no valid batch")]
-    NoState,
+    NoValidBatch,
     #[error("{0}")]
-    Records(&'static str),
+    InvalidRecords(&'static str),
     #[error("the entry's checksum is wrong")]
-    Entry,
+    EntryChecksum,
     #[error("the entry is in none of the files")]
-    EntryAbsent,
+    MissingEntry,
 }

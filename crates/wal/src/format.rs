@@ -30,8 +30,8 @@
 //!
 //! # Invariants
 //! - The checksum of a batch covers the salt, the segment number and the offset. Bytes that were
-//!   written for another segment or another offset are therefore never valid. The checksum covers the
-//!   body through the body's CRC.
+//!   written for another segment or another offset are therefore never valid. The checksum covers
+//!   the body through the body's CRC.
 //! - Decoding accepts any input: it never panics, and never allocates memory for a length that it
 //!   read.
 
@@ -45,7 +45,7 @@ pub(crate) const HEADER_BYTES: u64 = 4096;
 pub(crate) const BATCH_HEADER_BYTES: usize = 40;
 pub(crate) const RECORD_HEADER_BYTES: usize = 20;
 /// Size of a batch with one empty record: a seal or a marker.
-pub(crate) const NOTE_BATCH_BYTES: u64 = 64;
+pub(crate) const CONTROL_BATCH_BYTES: u64 = 64;
 /// The offset of each batch is a multiple of this.
 pub(crate) const ALIGNMENT: u64 = 8;
 
@@ -55,7 +55,7 @@ const NONE: u64 = u64::MAX;
 
 /// The first block of a segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Header {
+pub(crate) struct SegmentHeader {
     pub(crate) cluster: ClusterId,
     pub(crate) node: RaftId,
     pub(crate) segment: u64,
@@ -73,12 +73,12 @@ pub(crate) struct Header {
 
 /// Why a header block could not be decoded.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum HeaderFault {
+pub(crate) enum HeaderError {
     Unreadable,
     Version(u16),
 }
 
-impl Header {
+impl SegmentHeader {
     /// Returns the block and its CRC. The first batch stores this CRC as the checksum of the batch
     /// before it.
     pub(crate) fn encode(&self) -> (Vec<u8>, u32) {
@@ -104,20 +104,20 @@ impl Header {
     }
 
     /// Decodes a block and returns its CRC too.
-    pub(crate) fn decode(block: &[u8]) -> Result<(Self, u32), HeaderFault> {
-        Self::parse(block).unwrap_or(Err(HeaderFault::Unreadable))
+    pub(crate) fn decode(block: &[u8]) -> Result<(Self, u32), HeaderError> {
+        Self::parse(block).unwrap_or(Err(HeaderError::Unreadable))
     }
 
-    fn parse(block: &[u8]) -> Option<Result<(Self, u32), HeaderFault>> {
+    fn parse(block: &[u8]) -> Option<Result<(Self, u32), HeaderError>> {
         let (head, rest) = (block.get(..12)?, block.get(16..4096)?);
         let crc = u32_at(block, 12)?;
-        let sound = crc32c::crc32c_append(crc32c::crc32c(head), rest) == crc;
-        if !sound || head.get(..8)? != MAGIC {
+        let is_valid = crc32c::crc32c_append(crc32c::crc32c(head), rest) == crc;
+        if !is_valid || head.get(..8)? != MAGIC {
             return None;
         }
         let version = u16::from_le_bytes(head.get(8..10)?.try_into().ok()?);
         if version != VERSION {
-            return Some(Err(HeaderFault::Version(version)));
+            return Some(Err(HeaderError::Version(version)));
         }
         let header = Self {
             cluster: ClusterId::from_bytes(block.get(16..32)?.try_into().ok()?),
@@ -150,7 +150,7 @@ impl SegmentRef {
 
 /// The type of a record, with its number in the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum RecordKind {
     /// A log entry.
     Entry = 1,
     /// Removes the entries from this index on.
@@ -167,9 +167,9 @@ pub(crate) enum Kind {
     Marker = 7,
 }
 
-impl Kind {
+impl RecordKind {
     fn from_code(code: u32) -> Option<Self> {
-        use Kind::{Committed, Entry, Marker, Purge, Seal, Truncate, Vote};
+        use RecordKind::{Committed, Entry, Marker, Purge, Seal, Truncate, Vote};
         let all = [Entry, Truncate, Vote, Committed, Purge, Seal, Marker];
         all.into_iter().find(|kind| *kind as u32 == code)
     }
@@ -178,7 +178,7 @@ impl Kind {
 /// A decoded record that borrows its payload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Record<'a> {
-    pub(crate) kind: Kind,
+    pub(crate) kind: RecordKind,
     pub(crate) index: Index,
     pub(crate) payload: &'a [u8],
 }
@@ -196,12 +196,12 @@ pub(crate) fn record_length(bytes: &[u8]) -> Option<usize> {
 /// Decodes the record at the start of `bytes` and verifies its checksum.
 pub(crate) fn decode_record(bytes: &[u8]) -> Option<Record<'_>> {
     let whole = bytes.get(..record_length(bytes)?)?;
-    let sound = crc32c::crc32c(whole.get(4..)?) == u32_at(whole, 0)?;
-    if sound { parse_record(whole) } else { None }
+    let is_valid = crc32c::crc32c(whole.get(4..)?) == u32_at(whole, 0)?;
+    if is_valid { parse_record(whole) } else { None }
 }
 
 fn parse_record(whole: &[u8]) -> Option<Record<'_>> {
-    let kind = Kind::from_code(u32_at(whole, 16)?)?;
+    let kind = RecordKind::from_code(u32_at(whole, 16)?)?;
     let index = Index::new(u64_at(whole, 8)?);
     Some(Record { kind, index, payload: whole.get(RECORD_HEADER_BYTES..)? })
 }
@@ -214,7 +214,7 @@ pub(crate) struct BatchBuilder {
 
 /// What connects a batch to the data before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Link {
+pub(crate) struct BatchLink {
     /// Checksum of the previous batch.
     pub(crate) previous: u32,
     /// Offset up to which this file is durable.
@@ -240,9 +240,9 @@ impl BatchBuilder {
     }
 
     /// Adds a record and returns its offset inside the batch.
-    pub(crate) fn push(&mut self, kind: Kind, index: Index, payload: &[u8]) -> usize {
-        let begin = self.bytes.len();
-        let fields = begin.saturating_add(4);
+    pub(crate) fn push(&mut self, kind: RecordKind, index: Index, payload: &[u8]) -> usize {
+        let start = self.bytes.len();
+        let fields = start.saturating_add(4);
         // Callers have limited the payload to the segment size, which fits in 32 bits.
         let length = u32::try_from(payload.len()).unwrap_or(u32::MAX);
         self.bytes.extend_from_slice(&[0; 4]);
@@ -251,19 +251,19 @@ impl BatchBuilder {
         self.bytes.extend_from_slice(&(kind as u32).to_le_bytes());
         self.bytes.extend_from_slice(payload);
         let crc = crc32c::crc32c(self.bytes.get(fields..).unwrap_or_default());
-        if let Some(place) = self.bytes.get_mut(begin..fields) {
-            place.copy_from_slice(&crc.to_le_bytes());
+        if let Some(field) = self.bytes.get_mut(start..fields) {
+            field.copy_from_slice(&crc.to_le_bytes());
         }
         self.records = self.records.saturating_add(1);
-        begin
+        start
     }
 
     /// Finishes the batch for its position in the file. Returns its bytes and its checksum.
     pub(crate) fn finish(
         &mut self,
-        place: SegmentRef,
+        segment_ref: SegmentRef,
         offset: u64,
-        link: Link,
+        link: BatchLink,
     ) -> (&mut Vec<u8>, u32) {
         let body = self.bytes.len().saturating_sub(BATCH_HEADER_BYTES);
         self.bytes.resize(self.bytes.len().next_multiple_of(8), 0);
@@ -277,13 +277,13 @@ impl BatchBuilder {
         out.put_u32_le(link.synced_offset);
         out.put_u32_le(0);
         out.put_u64_le(link.synced.map_or(NONE, Index::get));
-        let check = crc32c::crc32c_append(place.seed(offset), &tail);
+        let checksum = crc32c::crc32c_append(segment_ref.seed(offset), &tail);
         // The bytes start with space for the header.
         let mut header = self.bytes.as_mut_slice();
         header.put_slice(BATCH_MAGIC.as_slice());
-        header.put_u32_le(check);
+        header.put_u32_le(checksum);
         header.put_slice(&tail);
-        (&mut self.bytes, check)
+        (&mut self.bytes, checksum)
     }
 
     /// Removes the records and keeps the buffer.
@@ -297,8 +297,8 @@ impl BatchBuilder {
 /// A batch header whose checksum matches its position.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct BatchHeader {
-    pub(crate) check: u32,
-    pub(crate) link: Link,
+    pub(crate) checksum: u32,
+    pub(crate) link: BatchLink,
     pub(crate) records: u32,
     body: usize,
     body_crc: u32,
@@ -307,35 +307,41 @@ pub(crate) struct BatchHeader {
 impl BatchHeader {
     /// Decodes the header at `offset`. `None` if the bytes there were not written for this
     /// position.
-    pub(crate) fn decode(file: &[u8], offset: u64, place: SegmentRef) -> Option<Self> {
-        let begin = usize::try_from(offset).ok()?;
-        let bytes = file.get(begin..begin.checked_add(BATCH_HEADER_BYTES)?)?;
-        let check = u32_at(bytes, 4)?;
+    pub(crate) fn decode(file: &[u8], offset: u64, segment_ref: SegmentRef) -> Option<Self> {
+        let start = usize::try_from(offset).ok()?;
+        let bytes = file.get(start..start.checked_add(BATCH_HEADER_BYTES)?)?;
+        let checksum = u32_at(bytes, 4)?;
         if bytes.get(..4)? != BATCH_MAGIC {
             return None;
         }
-        if crc32c::crc32c_append(place.seed(offset), bytes.get(8..)?) != check {
+        if crc32c::crc32c_append(segment_ref.seed(offset), bytes.get(8..)?) != checksum {
             return None;
         }
-        let link = Link {
+        let link = BatchLink {
             previous: u32_at(bytes, 16)?,
             synced_offset: u32_at(bytes, 24)?,
             synced: optional(u64_at(bytes, 32)?),
         };
         let body = usize::try_from(u32_at(bytes, 8)?).ok()?;
-        Some(Self { check, link, records: u32_at(bytes, 12)?, body, body_crc: u32_at(bytes, 20)? })
+        Some(Self {
+            checksum,
+            link,
+            records: u32_at(bytes, 12)?,
+            body,
+            body_crc: u32_at(bytes, 20)?,
+        })
     }
 
     /// Size of the whole batch with its padding.
-    pub(crate) fn total(&self) -> usize {
+    pub(crate) fn total_bytes(&self) -> usize {
         self.body.saturating_add(BATCH_HEADER_BYTES).next_multiple_of(8)
     }
 
     /// The bytes of the records; `None` if they are incomplete or their checksum is wrong.
     pub(crate) fn body<'a>(&self, file: &'a [u8], offset: u64) -> Option<&'a [u8]> {
-        let begin = usize::try_from(offset).ok()?;
+        let start = usize::try_from(offset).ok()?;
         let padded = file
-            .get(begin..begin.checked_add(self.total())?)?
+            .get(start..start.checked_add(self.total_bytes())?)?
             .get(BATCH_HEADER_BYTES..)
             .filter(|padded| crc32c::crc32c(padded) == self.body_crc)?;
         padded.get(..self.body)
@@ -351,10 +357,10 @@ pub(crate) fn records(body: &[u8]) -> impl Iterator<Item = Option<(usize, Record
             let record = parse_record(rest.get(..length)?)?;
             Some((length, record))
         });
-        let begin = at;
+        let start = at;
         let step = found.as_ref().map_or(rest.len(), |(length, _)| *length);
         at = at.saturating_add(step);
-        Some(found.map(|(_, record)| (begin, record)))
+        Some(found.map(|(_, record)| (start, record)))
     })
 }
 
@@ -377,20 +383,20 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    const PLACE: SegmentRef = SegmentRef { salt: 7, segment: 3 };
-    const LINK: Link = Link { previous: 9, synced_offset: 4096, synced: None };
+    const SEGMENT: SegmentRef = SegmentRef { salt: 7, segment: 3 };
+    const LINK: BatchLink = BatchLink { previous: 9, synced_offset: 4096, synced: None };
 
     fn batch(payloads: &[&[u8]], offset: u64) -> Vec<u8> {
         let mut builder = BatchBuilder::default();
         for (n, payload) in payloads.iter().enumerate() {
-            builder.push(Kind::Entry, Index::new(n as u64), payload);
+            builder.push(RecordKind::Entry, Index::new(n as u64), payload);
         }
-        builder.finish(PLACE, offset, LINK).0.clone()
+        builder.finish(SEGMENT, offset, LINK).0.clone()
     }
 
     #[test]
-    fn a_header_survives_its_bytes_and_no_flipped_byte_does() {
-        let header = Header {
+    fn a_header_round_trips_and_any_flipped_byte_is_detected() {
+        let header = SegmentHeader {
             cluster: ClusterId::from_bytes([5; 16]),
             node: RaftId::new(2),
             segment: 9,
@@ -401,49 +407,49 @@ mod tests {
             chain: 4,
         };
         let (mut bytes, crc) = header.encode();
-        assert_eq!(Header::decode(&bytes), Ok((header, crc)));
+        assert_eq!(SegmentHeader::decode(&bytes), Ok((header, crc)));
         for at in 0..bytes.len() {
             bytes[at] ^= 0x10;
-            assert_eq!(Header::decode(&bytes), Err(HeaderFault::Unreadable), "byte {at}");
+            assert_eq!(SegmentHeader::decode(&bytes), Err(HeaderError::Unreadable), "byte {at}");
             bytes[at] ^= 0x10;
         }
     }
 
     #[test]
-    fn a_batch_validates_only_in_its_own_place() {
+    fn a_batch_is_valid_only_at_its_own_position() {
         let mut file = vec![0; 64];
         file.extend(batch(&[b"one", b"two"], 64));
-        let header = BatchHeader::decode(&file, 64, PLACE).unwrap();
+        let header = BatchHeader::decode(&file, 64, SEGMENT).unwrap();
         let body = header.body(&file, 64).unwrap();
         let payloads: Vec<_> = records(body).map(|found| found.unwrap().1.payload).collect();
         assert_eq!(payloads, [b"one", b"two"]);
-        for other in [SegmentRef { salt: 8, ..PLACE }, SegmentRef { segment: 4, ..PLACE }] {
+        for other in [SegmentRef { salt: 8, ..SEGMENT }, SegmentRef { segment: 4, ..SEGMENT }] {
             assert_eq!(BatchHeader::decode(&file, 64, other), None);
         }
         file.drain(..8);
-        assert_eq!(BatchHeader::decode(&file, 56, PLACE), None);
+        assert_eq!(BatchHeader::decode(&file, 56, SEGMENT), None);
     }
 
     #[test]
-    fn a_note_batch_has_the_length_that_is_reserved_for_it() {
+    fn a_control_batch_has_its_reserved_length() {
         let mut builder = BatchBuilder::default();
-        builder.push(Kind::Seal, Index::new(0), b"");
-        assert_eq!(builder.finish(PLACE, 0, LINK).0.len() as u64, NOTE_BATCH_BYTES);
+        builder.push(RecordKind::Seal, Index::new(0), b"");
+        assert_eq!(builder.finish(SEGMENT, 0, LINK).0.len() as u64, CONTROL_BATCH_BYTES);
     }
 
     #[test]
     fn a_length_bomb_is_refused_without_an_allocation() {
         let mut bytes = batch(&[b"x"], 0);
         bytes[8..12].copy_from_slice(&u32::MAX.to_le_bytes());
-        let check = crc32c::crc32c_append(PLACE.seed(0), &bytes[8..40]);
-        bytes[4..8].copy_from_slice(&check.to_le_bytes());
-        let header = BatchHeader::decode(&bytes, 0, PLACE).unwrap();
+        let checksum = crc32c::crc32c_append(SEGMENT.seed(0), &bytes[8..40]);
+        bytes[4..8].copy_from_slice(&checksum.to_le_bytes());
+        let header = BatchHeader::decode(&bytes, 0, SEGMENT).unwrap();
         assert_eq!(header.body(&bytes, 0), None);
     }
 
     proptest! {
         #[test]
-        fn any_flipped_bit_of_a_batch_is_seen(
+        fn any_flipped_bit_of_a_batch_is_detected(
             payload in proptest::collection::vec(any::<u8>(), 0..80),
             at in any::<prop::sample::Index>(),
             bit in 0_u8..8,
@@ -451,15 +457,15 @@ mod tests {
             let mut bytes = batch(&[&payload], 0);
             let at = at.index(bytes.len());
             bytes[at] ^= 1 << bit;
-            let body = BatchHeader::decode(&bytes, 0, PLACE)
+            let body = BatchHeader::decode(&bytes, 0, SEGMENT)
                 .and_then(|header| header.body(&bytes, 0).map(<[u8]>::to_vec));
             prop_assert_eq!(body, None);
         }
 
         #[test]
         fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
-            let _ = Header::decode(&bytes);
-            let _ = BatchHeader::decode(&bytes, 0, PLACE);
+            let _ = SegmentHeader::decode(&bytes);
+            let _ = BatchHeader::decode(&bytes, 0, SEGMENT);
             let _ = decode_record(&bytes);
             for record in records(&bytes) {
                 let _ = record;

@@ -21,25 +21,25 @@ use bitacora_types::{ClusterId, Index, RaftId};
 use bytes::{Buf, Bytes};
 
 use super::format::{
-    BATCH_HEADER_BYTES, BatchBuilder, BatchHeader, HEADER_BYTES, Header, Kind, Link,
-    RECORD_HEADER_BYTES, SegmentRef, decode_record, records as records_of,
+    BATCH_HEADER_BYTES, BatchBuilder, BatchHeader, BatchLink, HEADER_BYTES, RECORD_HEADER_BYTES,
+    RecordKind, SegmentHeader, SegmentRef, decode_record, records as records_of,
 };
 use super::{
-    Handle, NoObserver, Opened, Options, Presence, Queue, Recovered, Refused, Request, Slot,
-    Verdict, WalError, Writer, inspect, open,
+    CreatePolicy, Handle, NoopObserver, OpenedLog, Options, Queue, RecoveryReport, Request, Slot,
+    SubmitError, Verdict, WalError, Writer, inspect, open,
 };
 
 const DIR: &str = "log";
-const PLACE: SegmentRef = SegmentRef { salt: 0x5A17, segment: 3 };
+const SEGMENT: SegmentRef = SegmentRef { salt: 0x5A17, segment: 3 };
 const OFFSET: u64 = 8192;
 /// Maximum number of times that the files of a log are corrupted.
-const HARMS_MAX: usize = 16;
+const CORRUPTIONS_MAX: usize = 16;
 
-fn byte(input: &mut &[u8]) -> u8 {
+fn take_u8(input: &mut &[u8]) -> u8 {
     input.try_get_u8().unwrap_or_default()
 }
 
-fn short(input: &mut &[u8]) -> u16 {
+fn take_u16(input: &mut &[u8]) -> u16 {
     input.try_get_u16_le().unwrap_or_default()
 }
 
@@ -55,12 +55,12 @@ fn put(bytes: &mut [u8], at: usize, field: &[u8]) {
     }
 }
 
-fn crc_of(bytes: &[u8], from: usize) -> [u8; 4] {
+fn crc_from(bytes: &[u8], from: usize) -> [u8; 4] {
     crc32c::crc32c(bytes.get(from..).unwrap_or_default()).to_le_bytes()
 }
 
 /// Returns the bytes with one flipped bit, and its position, which depends on the bytes.
-fn with_a_flip(bytes: &[u8], skip: std::ops::Range<usize>) -> (usize, Vec<u8>) {
+fn flip_one_bit(bytes: &[u8], skip: std::ops::Range<usize>) -> (usize, Vec<u8>) {
     let mut flipped = bytes.to_vec();
     let choice = usize::try_from(crc32c::crc32c(bytes).rotate_left(7)).unwrap_or_default();
     let at = (choice >> 3).checked_rem(bytes.len()).unwrap_or_default();
@@ -77,7 +77,7 @@ fn with_a_flip(bytes: &[u8], skip: std::ops::Range<usize>) -> (usize, Vec<u8>) {
 /// If an invariant is broken.
 pub fn records(bytes: &[u8]) {
     let mut input = bytes;
-    match byte(&mut input) % 4 {
+    match take_u8(&mut input) % 4 {
         0 => record(input),
         1 => batch(input),
         2 => batch_header(input),
@@ -88,16 +88,16 @@ pub fn records(bytes: &[u8]) {
 fn record(bytes: &[u8]) {
     rewrite_record(bytes);
     let Some(payload) = bytes.len().checked_sub(RECORD_HEADER_BYTES) else { return };
-    let mut sound = bytes.to_vec();
-    put(&mut sound, 4, &u32::try_from(payload).unwrap_or(u32::MAX).to_le_bytes());
-    let crc = crc_of(&sound, 4);
-    put(&mut sound, 0, &crc);
-    let kind = sound.get(16..).unwrap_or_default().try_get_u32_le();
+    let mut valid = bytes.to_vec();
+    put(&mut valid, 4, &u32::try_from(payload).unwrap_or(u32::MAX).to_le_bytes());
+    let crc = crc_from(&valid, 4);
+    put(&mut valid, 0, &crc);
+    let kind = valid.get(16..).unwrap_or_default().try_get_u32_le();
     let is_known = kind.is_ok_and(|kind| (1..=7).contains(&kind));
-    assert_eq!(rewrite_record(&sound), is_known, "a valid record of a known kind is decoded");
+    assert_eq!(rewrite_record(&valid), is_known, "a valid record of a known kind is decoded");
     // With a changed length, the checksum covers other bytes. Then an error is likely but not
     // certain.
-    let (at, flipped) = with_a_flip(&sound, 4..8);
+    let (at, flipped) = flip_one_bit(&valid, 4..8);
     assert!(decode_record(&flipped).is_none(), "W12: bit flipped in byte {at}");
 }
 
@@ -105,15 +105,15 @@ fn record(bytes: &[u8]) {
 fn rewrite_record(bytes: &[u8]) -> bool {
     let Some(record) = decode_record(bytes) else { return false };
     let mut builder = BatchBuilder::default();
-    let begin = builder.push(record.kind, record.index, record.payload);
-    let (batch, _) = builder.finish(PLACE, OFFSET, link());
-    let end = begin.saturating_add(RECORD_HEADER_BYTES).saturating_add(record.payload.len());
-    assert_eq!(batch.get(begin..end), bytes.get(..end.saturating_sub(begin)), "W11: a record");
+    let start = builder.push(record.kind, record.index, record.payload);
+    let (batch, _) = builder.finish(SEGMENT, OFFSET, link());
+    let end = start.saturating_add(RECORD_HEADER_BYTES).saturating_add(record.payload.len());
+    assert_eq!(batch.get(start..end), bytes.get(..end.saturating_sub(start)), "W11: a record");
     true
 }
 
-fn link() -> Link {
-    Link { previous: 9, synced_offset: 4096, synced: Some(Index::new(7)) }
+fn link() -> BatchLink {
+    BatchLink { previous: 9, synced_offset: 4096, synced: Some(Index::new(7)) }
 }
 
 /// Builds a batch of records from the input, decodes it, and then moves and corrupts it.
@@ -123,47 +123,49 @@ fn batch(bytes: &[u8]) {
     let mut written = Vec::new();
     while !input.is_empty() && written.len() < 64 {
         let kinds = [
-            Kind::Entry,
-            Kind::Truncate,
-            Kind::Vote,
-            Kind::Committed,
-            Kind::Purge,
-            Kind::Seal,
-            Kind::Marker,
+            RecordKind::Entry,
+            RecordKind::Truncate,
+            RecordKind::Vote,
+            RecordKind::Committed,
+            RecordKind::Purge,
+            RecordKind::Seal,
+            RecordKind::Marker,
         ];
-        let kind = kinds.get(usize::from(byte(&mut input) % 7)).copied().unwrap_or(Kind::Entry);
-        let index = Index::new(input.try_get_u64_le().unwrap_or(u64::from(byte(&mut input))));
-        let length = usize::from(byte(&mut input));
+        let kind =
+            kinds.get(usize::from(take_u8(&mut input) % 7)).copied().unwrap_or(RecordKind::Entry);
+        let index = Index::new(input.try_get_u64_le().unwrap_or(u64::from(take_u8(&mut input))));
+        let length = usize::from(take_u8(&mut input));
         let payload = take(&mut input, length);
         builder.push(kind, index, payload);
         written.push((kind, index, payload));
     }
-    let (batch, check) = builder.finish(PLACE, OFFSET, link());
+    let (batch, check) = builder.finish(SEGMENT, OFFSET, link());
     let mut file = vec![0; usize::try_from(OFFSET).unwrap_or_default()];
     file.extend_from_slice(batch);
-    let read = BatchHeader::decode(&file, OFFSET, PLACE);
-    let facts = read.as_ref().map(|header| (header.check, header.link, header.total()));
+    let read = BatchHeader::decode(&file, OFFSET, SEGMENT);
+    let facts = read.as_ref().map(|header| (header.checksum, header.link, header.total_bytes()));
     assert_eq!(facts, Some((check, link(), batch.len())), "W11: a batch's header");
     let body = read.as_ref().and_then(|header| header.body(&file, OFFSET));
     let found: Option<Vec<_>> = body.map(|body| records_of(body).flatten().collect());
     let found = found.unwrap_or_default();
-    let same = |(one, other): (&(usize, super::format::Record<'_>), &(Kind, Index, &[u8]))| {
-        (one.1.kind, one.1.index, one.1.payload) == *other
-    };
+    let same =
+        |(one, other): (&(usize, super::format::Record<'_>), &(RecordKind, Index, &[u8]))| {
+            (one.1.kind, one.1.index, one.1.payload) == *other
+        };
     assert!(found.len() == written.len() && found.iter().zip(&written).all(same), "W11: records");
     assert!(
-        BatchHeader::decode(&file, OFFSET.saturating_sub(8), PLACE).is_none(),
+        BatchHeader::decode(&file, OFFSET.saturating_sub(8), SEGMENT).is_none(),
         "a moved batch is accepted"
     );
-    let elsewhere = SegmentRef { segment: 4, ..PLACE };
+    let elsewhere = SegmentRef { segment: 4, ..SEGMENT };
     assert!(
         BatchHeader::decode(&file, OFFSET, elsewhere).is_none(),
         "a batch of another segment is accepted"
     );
-    let (at, flipped) = with_a_flip(batch, 0..0);
+    let (at, flipped) = flip_one_bit(batch, 0..0);
     file.truncate(usize::try_from(OFFSET).unwrap_or_default());
     file.extend_from_slice(&flipped);
-    let header = BatchHeader::decode(&file, OFFSET, PLACE);
+    let header = BatchHeader::decode(&file, OFFSET, SEGMENT);
     let body = header.as_ref().and_then(|header| header.body(&file, OFFSET));
     assert!(body.is_none(), "W12: bit flipped in byte {at} of a batch");
 }
@@ -172,23 +174,23 @@ fn batch(bytes: &[u8]) {
 fn batch_header(bytes: &[u8]) {
     let mut file = bytes.to_vec();
     if file.len() >= BATCH_HEADER_BYTES {
-        seal_batch(&mut file, 0, PLACE);
+        fix_batch_checksums(&mut file, 0, SEGMENT);
     }
-    let Some(header) = BatchHeader::decode(&file, 0, PLACE) else { return };
-    assert!(header.total() >= BATCH_HEADER_BYTES, "a batch has at least its header");
+    let Some(header) = BatchHeader::decode(&file, 0, SEGMENT) else { return };
+    assert!(header.total_bytes() >= BATCH_HEADER_BYTES, "a batch has at least its header");
     if let Some(body) = header.body(&file, 0) {
         let read = records_of(body).count();
         assert!(read <= body.len(), "each record takes at least a byte");
     }
     // Also decode records from bytes without a valid checksum.
     for record in records_of(bytes) {
-        let Some((begin, record)) = record else { return };
-        assert!(begin.saturating_add(record.payload.len()) <= bytes.len());
+        let Some((start, record)) = record else { return };
+        assert!(start.saturating_add(record.payload.len()) <= bytes.len());
     }
 }
 
 /// Corrects both checksums of the batch at `at`.
-fn seal_batch(file: &mut [u8], at: usize, place: SegmentRef) {
+fn fix_batch_checksums(file: &mut [u8], at: usize, segment_ref: SegmentRef) {
     let body = at.saturating_add(BATCH_HEADER_BYTES);
     let length = file.get(at.saturating_add(8)..).unwrap_or_default().try_get_u32_le();
     let length = usize::try_from(length.unwrap_or_default()).unwrap_or(usize::MAX);
@@ -200,8 +202,8 @@ fn seal_batch(file: &mut [u8], at: usize, place: SegmentRef) {
     }
     put(file, at, b"BTCH");
     let tail = file.get(at.saturating_add(8)..body).unwrap_or_default();
-    let seed = crc32c::crc32c(&place.salt.to_le_bytes());
-    let seed = crc32c::crc32c_append(seed, &place.segment.to_le_bytes());
+    let seed = crc32c::crc32c(&segment_ref.salt.to_le_bytes());
+    let seed = crc32c::crc32c_append(seed, &segment_ref.segment.to_le_bytes());
     let seed = crc32c::crc32c_append(seed, &(at as u64).to_le_bytes());
     let check = crc32c::crc32c_append(seed, tail).to_le_bytes();
     put(file, at.saturating_add(4), &check);
@@ -209,22 +211,22 @@ fn seal_batch(file: &mut [u8], at: usize, place: SegmentRef) {
 
 /// Decodes a header block of the input and zeros, with a correct checksum and without.
 fn header(bytes: &[u8]) {
-    let _ = Header::decode(bytes);
+    let _ = SegmentHeader::decode(bytes);
     let mut block = bytes.to_vec();
     block.resize(usize::try_from(HEADER_BYTES).unwrap_or_default(), 0);
     put(&mut block, 0, b"BITACWAL\x01\0\0\0");
-    seal_header(&mut block);
-    let read = Header::decode(&block);
+    fix_header_checksum(&mut block);
+    let read = SegmentHeader::decode(&block);
     assert!(read.is_ok(), "W11: a header with a right checksum: {read:?}");
     let Ok((header, crc)) = read else { return };
     assert_eq!(crc.to_le_bytes().as_slice(), block.get(12..16).unwrap_or_default());
     let (again, _) = header.encode();
-    assert!(Header::decode(&again).is_ok_and(|(read, _)| read == header), "W11: a header");
-    let (at, flipped) = with_a_flip(&block, 0..0);
-    assert!(Header::decode(&flipped).is_err(), "W12: bit flipped in byte {at} of a header");
+    assert!(SegmentHeader::decode(&again).is_ok_and(|(read, _)| read == header), "W11: a header");
+    let (at, flipped) = flip_one_bit(&block, 0..0);
+    assert!(SegmentHeader::decode(&flipped).is_err(), "W12: bit flipped in byte {at} of a header");
 }
 
-fn seal_header(file: &mut [u8]) {
+fn fix_header_checksum(file: &mut [u8]) {
     let head = crc32c::crc32c(file.get(..12).unwrap_or_default());
     let crc = crc32c::crc32c_append(head, file.get(16..4096).unwrap_or_default());
     put(file, 12, &crc.to_le_bytes());
@@ -232,25 +234,25 @@ fn seal_header(file: &mut [u8]) {
 
 /// A queue that the test empties itself.
 #[derive(Default)]
-struct Waiting(Mutex<Vec<Request>>);
+struct ManualQueue(Mutex<Vec<Request>>);
 
-impl Queue for Waiting {
-    fn submit(&self, request: Request) -> Result<(), Refused> {
+impl Queue for ManualQueue {
+    fn submit(&self, request: Request) -> Result<(), SubmitError> {
         lock(&self.0).push(request);
         Ok(())
     }
 }
 
-struct Rig {
+struct TestLog {
     handle: Handle,
     writer: Writer,
-    recovered: Recovered,
-    queue: Arc<Waiting>,
+    recovered: RecoveryReport,
+    queue: Arc<ManualQueue>,
 }
 
 /// The content of a log.
 #[derive(Debug, PartialEq)]
-struct Held {
+struct LogContents {
     purged: Option<(Index, Bytes)>,
     first: Option<Index>,
     entries: Vec<Bytes>,
@@ -258,12 +260,12 @@ struct Held {
     committed: Option<Bytes>,
 }
 
-impl Rig {
+impl TestLog {
     fn open(disk: &MemDisk, options: &Options) -> Result<Self, WalError> {
         let (disk, clock) = (Arc::new(disk.clone()), Arc::new(ManualClock::default()));
-        let Opened { writer, log, recovered } =
-            open(disk, clock, Path::new(DIR), options, Arc::new(NoObserver))?;
-        let queue = Arc::new(Waiting::default());
+        let OpenedLog { writer, log, recovered } =
+            open(disk, clock, Path::new(DIR), options, Arc::new(NoopObserver))?;
+        let queue = Arc::new(ManualQueue::default());
         Ok(Self { handle: log.handle(queue.clone()), writer, recovered, queue })
     }
 
@@ -272,7 +274,7 @@ impl Rig {
         self.writer.process(&mut batch);
     }
 
-    fn held(&self) -> Result<Held, WalError> {
+    fn contents(&self) -> Result<LogContents, WalError> {
         let bounds = self.handle.bounds();
         let mut entries = Vec::new();
         if let (Some(first), Some(last)) = (bounds.first, bounds.last) {
@@ -284,7 +286,7 @@ impl Rig {
                 entries.extend(read);
             }
         }
-        Ok(Held {
+        Ok(LogContents {
             purged: self.handle.purged(),
             first: bounds.first,
             entries,
@@ -297,7 +299,7 @@ impl Rig {
     fn step(&mut self, input: &mut &[u8]) {
         let done = || Box::new(|_: Result<(), WalError>| ());
         let bounds = self.handle.bounds();
-        let (last, kind) = (bounds.last.or(bounds.purged), byte(input));
+        let (last, kind) = (bounds.last.or(bounds.purged), take_u8(input));
         let payload = || Bytes::from(vec![kind; usize::from(kind).saturating_mul(5)]);
         let back = |by: u8| last.map(|last| Index::new(last.get().saturating_sub(u64::from(by))));
         let _ = match kind % 10 {
@@ -305,19 +307,19 @@ impl Rig {
                 let next = last.map_or(Index::new(u64::from(kind)), Index::next);
                 self.handle.append(next, vec![payload()], done())
             }
-            4 => self.handle.truncate_after(back(byte(input) % 8), done()),
+            4 => self.handle.truncate_after(back(take_u8(input) % 8), done()),
             5 => self.handle.save(Slot::Vote, payload().split_to(usize::from(kind) / 4), done()),
             6 => {
                 let hint = payload().split_to(usize::from(kind) / 4);
                 self.handle.save(Slot::Committed, hint, done())
             }
-            7 => match back(byte(input) % 8) {
+            7 => match back(take_u8(input) % 8) {
                 Some(upto) => self.handle.purge(upto, Bytes::from_static(b"note"), done()),
                 None => Ok(()),
             },
             8 => {
                 self.process();
-                self.writer.idle();
+                self.writer.on_idle();
                 Ok(())
             }
             _ => {
@@ -334,59 +336,66 @@ impl Rig {
 /// If an invariant is broken.
 pub fn recovery(bytes: &[u8]) {
     let mut input = bytes;
-    let (how, steps) = (byte(&mut input), byte(&mut input) % 64);
+    let (flags, steps) = (take_u8(&mut input), take_u8(&mut input) % 64);
     let options = Options {
         segment_size_bytes: [8192, 12288, 16384, 8192]
-            .get(usize::from(how & 3))
+            .get(usize::from(flags & 3))
             .map_or(8192, |size| *size),
         cache_bytes: 512,
         cluster: ClusterId::from_bytes([0xC1; 16]),
         node: RaftId::new(3),
         salt_seed: 42,
-        presence: if how & 4 == 0 { Presence::MayBeNew } else { Presence::MustExist },
+        create_policy: if flags & 4 == 0 {
+            CreatePolicy::CreateIfMissing
+        } else {
+            CreatePolicy::MustExist
+        },
     };
     let disk = MemDisk::new();
-    let founding = Options { presence: Presence::MayBeNew, ..options.clone() };
-    let Ok(mut rig) = Rig::open(&disk, &founding) else { return };
-    let mut lived = vec![rig.held()];
+    let create_options =
+        Options { create_policy: CreatePolicy::CreateIfMissing, ..options.clone() };
+    let Ok(mut rig) = TestLog::open(&disk, &create_options) else { return };
+    let mut history = vec![rig.contents()];
     for _ in 0..steps {
         rig.step(&mut input);
-        lived.push(rig.held());
+        history.push(rig.contents());
     }
     rig.process();
-    let is_closed = how & 8 == 0;
+    let is_closed = flags & 8 == 0;
     if is_closed {
         assert!(rig.writer.close().is_ok(), "a log on a good disk closes");
     }
-    let repair = how & 16 != 0;
-    let harmed = !input.is_empty();
+    let repair = flags & 16 != 0;
+    let corrupted = !input.is_empty();
     // The in-memory disk keeps overwritten bytes, so the number of changes is limited to limit its
     // memory.
-    for _ in 0..HARMS_MAX {
+    for _ in 0..CORRUPTIONS_MAX {
         if input.is_empty() {
             break;
         }
-        harm(&disk, &mut input, repair);
+        corrupt_file(&disk, &mut input, repair);
     }
-    check(&disk, &options, &lived, harmed, repair);
+    check(&disk, &options, &history, corrupted, repair);
 }
 
 /// Corrupts one file. With `repair` the checksums are corrected afterwards.
-fn harm(disk: &MemDisk, input: &mut &[u8], repair: bool) {
+fn corrupt_file(disk: &MemDisk, input: &mut &[u8], repair: bool) {
     let files: Vec<(PathBuf, Vec<u8>)> = disk.contents().into_iter().collect();
-    let (kind, which) = (byte(input), usize::from(byte(input)));
-    let at = short(input);
+    let (kind, which) = (take_u8(input), usize::from(take_u8(input)));
+    let at = take_u16(input);
     let pick = |which: usize| files.get(which.checked_rem(files.len())?);
     let Some((path, found)) = pick(which) else { return };
     let mut bytes = found.clone();
-    let place = usize::from(at).checked_rem(bytes.len()).unwrap_or_default();
+    let offset = usize::from(at).checked_rem(bytes.len()).unwrap_or_default();
     match kind % 7 {
-        0 => put(&mut bytes, place, &[found.get(place).copied().unwrap_or_default() ^ (kind | 1)]),
-        1 => bytes.truncate(place),
+        0 => {
+            put(&mut bytes, offset, &[found.get(offset).copied().unwrap_or_default() ^ (kind | 1)])
+        }
+        1 => bytes.truncate(offset),
         2 => return disk.erase(path),
         3 => {
-            let piece = take(input, usize::from(kind));
-            put(&mut bytes, place, piece);
+            let chunk = take(input, usize::from(kind));
+            put(&mut bytes, offset, chunk);
         }
         4 => {
             let Some((_, other)) = pick(usize::from(at)) else { return };
@@ -394,7 +403,7 @@ fn harm(disk: &MemDisk, input: &mut &[u8], repair: bool) {
         }
         5 => {
             // Counts of batches and records are small numbers at multiples of four.
-            put(&mut bytes, place & !3, &u32::from(byte(input)).to_le_bytes());
+            put(&mut bytes, offset & !3, &u32::from(take_u8(input)).to_le_bytes());
         }
         _ => {
             let names = ["spare.1", "spare.9", "00000000000000000009.wal", "lost+found", "1.wal"];
@@ -403,45 +412,45 @@ fn harm(disk: &MemDisk, input: &mut &[u8], repair: bool) {
         }
     }
     if repair {
-        seal_file(&mut bytes);
+        fix_file_checksums(&mut bytes);
     }
     disk.put(path, &bytes);
 }
 
 /// Corrects the checksums of the header and of every batch.
-fn seal_file(file: &mut [u8]) {
-    seal_header(file);
-    let Ok((header, mut chain)) = Header::decode(file) else { return };
-    let place = SegmentRef { salt: header.salt, segment: header.segment };
+fn fix_file_checksums(file: &mut [u8]) {
+    fix_header_checksum(file);
+    let Ok((header, mut chain)) = SegmentHeader::decode(file) else { return };
+    let segment_ref = SegmentRef { salt: header.salt, segment: header.segment };
     let mut at = usize::try_from(HEADER_BYTES).unwrap_or_default();
     while file.get(at..at.saturating_add(4)).is_some_and(|magic| magic == b"BTCH") {
         put(file, at.saturating_add(16), &chain.to_le_bytes());
-        seal_batch(file, at, place);
-        let Some(header) = BatchHeader::decode(file, at as u64, place) else { return };
-        chain = header.check;
-        at = at.saturating_add(header.total());
+        fix_batch_checksums(file, at, segment_ref);
+        let Some(header) = BatchHeader::decode(file, at as u64, segment_ref) else { return };
+        chain = header.checksum;
+        at = at.saturating_add(header.total_bytes());
     }
 }
 
-type Life = [Result<Held, WalError>];
+type History = [Result<LogContents, WalError>];
 
-fn check(disk: &MemDisk, options: &Options, lived: &Life, harmed: bool, repaired: bool) {
+fn check(disk: &MemDisk, options: &Options, history: &History, corrupted: bool, repaired: bool) {
     let before = disk.contents();
     let seen = inspect(disk, Path::new(DIR));
     assert!(disk.contents() == before, "inspect changed a file");
-    let rig = match Rig::open(disk, options) {
+    let rig = match TestLog::open(disk, options) {
         Ok(rig) => rig,
         Err(error) => {
-            assert!(harmed, "an intact log is refused: {error}");
+            assert!(corrupted, "an intact log is refused: {error}");
             return;
         }
     };
-    let held = rig.held();
+    let contents = rig.contents();
     if !repaired {
-        let held = held.as_ref().map_err(ToString::to_string);
-        assert!(held.is_ok(), "W13: an opened log cannot be read: {held:?}");
-        let known = lived.iter().flatten().any(|state| Ok(state) == held.as_ref().copied());
-        assert!(known, "W13: the log has a content that it never had: {held:?}");
+        let contents = contents.as_ref().map_err(ToString::to_string);
+        assert!(contents.is_ok(), "W13: an opened log cannot be read: {contents:?}");
+        let known = history.iter().flatten().any(|state| Ok(state) == contents.as_ref().copied());
+        assert!(known, "W13: the log has a content that it never had: {contents:?}");
     }
     if let Ok(report) = &seen
         && !rig.recovered.created
@@ -454,17 +463,21 @@ fn check(disk: &MemDisk, options: &Options, lived: &Life, harmed: bool, repaired
         let cut = rig.recovered.torn.map(|torn| (torn.segment, torn.offset));
         assert_eq!(torn, Ok(cut), "W14: check and recovery disagree");
     }
-    check_again(disk, options, held.ok().as_ref());
+    check_second_recovery(disk, options, contents.ok().as_ref());
 }
 
-fn check_again(disk: &MemDisk, options: &Options, held: Option<&Held>) {
+fn check_second_recovery(disk: &MemDisk, options: &Options, contents: Option<&LogContents>) {
     let before = disk.contents();
-    let again = Rig::open(disk, options).map_err(|error| error.to_string());
+    let again = TestLog::open(disk, options).map_err(|error| error.to_string());
     assert!(again.is_ok(), "W14: it opens the first time but not the second: {:?}", again.err());
     let Ok(mut rig) = again else { return };
     assert!(rig.recovered.torn.is_none() && !rig.recovered.seal_finished, "W14: repaired twice");
     assert!(disk.contents() == before, "W14: the second recovery changes files");
-    assert_eq!(rig.held().ok().as_ref(), held, "W14: the second recovery changes the content");
+    assert_eq!(
+        rig.contents().ok().as_ref(),
+        contents,
+        "W14: the second recovery changes the content"
+    );
     let bounds = rig.handle.bounds();
     let last = bounds.last.or(bounds.purged);
     let next = last.map_or(Index::new(5), Index::next);
@@ -475,7 +488,7 @@ fn check_again(disk: &MemDisk, options: &Options, held: Option<&Held>) {
     let taken = rig.handle.append(next, vec![payload.clone()], Box::new(|_| ()));
     assert!(taken.is_ok(), "W14: a recovered log refuses an entry: {taken:?}");
     rig.process();
-    let again = Rig::open(disk, options);
+    let again = TestLog::open(disk, options);
     let kept = again.map(|again| again.handle.read(next, next.next(), 100));
     assert!(
         matches!(kept, Ok(Ok(ref read)) if *read == [payload]),

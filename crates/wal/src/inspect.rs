@@ -8,9 +8,9 @@ use std::path::Path;
 use bitacora_os::disk::{Disk, OpenMode};
 use bitacora_types::{ClusterId, Index, RaftId};
 
-use super::error::{Damage, WalError};
-use super::scan::{Listing, Loaded, Torn, Walk, remains};
-use super::segment::{Map, Segment};
+use super::error::{Corruption, WalError};
+use super::scan::{DirListing, LoadedSegment, LogScanner, TornTail, find_torn_tail};
+use super::segment::{OffsetIndex, Segment};
 
 /// What a log contains, and whether it is corrupt.
 #[derive(Debug, Clone, Default)]
@@ -62,7 +62,7 @@ pub enum Verdict {
     #[default]
     Clean,
     /// It opens after the incomplete last write is cut off.
-    TornTail(Torn),
+    TornTail(TornTail),
     /// It does not open.
     Refused(WalError),
 }
@@ -70,10 +70,10 @@ pub enum Verdict {
 /// Reads the whole log of a stopped node.
 ///
 /// # Errors
-/// The directory cannot be listed, or contains an unknown file. Corruption is not an error here: it is
-/// in the report.
+/// The directory cannot be listed, or contains an unknown file. Corruption is not an error here: it
+/// is in the report.
 pub fn inspect(disk: &dyn Disk, dir: &Path) -> Result<Report, WalError> {
-    let listing = Listing::read(disk, dir)?;
+    let listing = DirListing::read(disk, dir)?;
     let mut report = Report { spares: listing.spares.len(), ..Report::default() };
     let read = read_all(disk, dir, &listing, &mut report);
     report.verdict = read.unwrap_or_else(Verdict::Refused);
@@ -83,27 +83,27 @@ pub fn inspect(disk: &dyn Disk, dir: &Path) -> Result<Report, WalError> {
 fn read_all(
     disk: &dyn Disk,
     dir: &Path,
-    listing: &Listing,
+    listing: &DirListing,
     report: &mut Report,
 ) -> Result<Verdict, WalError> {
-    let mut walk: Option<Walk> = None;
-    let mut map = Map::default();
+    let mut scanner: Option<LogScanner> = None;
+    let mut map = OffsetIndex::default();
     let mut verdict = Verdict::Clean;
     for id in &listing.segments {
-        let loaded = Loaded::read(disk, dir, *id, OpenMode::Read)?;
+        let loaded = LoadedSegment::read(disk, dir, *id, OpenMode::Read)?;
         let owner = (loaded.header.cluster, loaded.header.node);
         report.owner.get_or_insert(owner);
-        let walk = walk.get_or_insert_with(|| Walk::new(owner.0, owner.1));
+        let scanner = scanner.get_or_insert_with(|| LogScanner::new(owner.0, owner.1));
         let is_last = Some(id) == listing.segments.last();
-        let stepped = walk.step(&loaded, is_last);
-        report.purged = walk.content.purged_upto();
-        report.first = walk.content.range.map(|(first, _)| first);
-        report.last = walk.content.range.map(|(_, last)| last);
-        report.has_vote = walk.content.vote.is_some();
-        report.has_committed = walk.content.committed.is_some();
+        let stepped = scanner.scan_segment(&loaded, is_last);
+        report.purged = scanner.content.purged_upto();
+        report.first = scanner.content.range.map(|(first, _)| first);
+        report.last = scanner.content.range.map(|(_, last)| last);
+        report.has_vote = scanner.content.vote.is_some();
+        report.has_committed = scanner.content.committed.is_some();
         let scan = stepped?;
         map.push_segment(Segment::new(*id, loaded.file.clone()));
-        walk.changes.drain(..).for_each(|change| map.change(change));
+        scanner.changes.drain(..).for_each(|change| map.apply(change));
         report.segments.push(SegmentReport {
             id: scan.id,
             first: scan.first,
@@ -113,16 +113,16 @@ fn read_all(
             size_bytes: loaded.header.size,
             sealed: scan.sealed,
         });
-        if is_last && let (_, Some(torn)) = remains(&loaded, &scan) {
+        if is_last && let (_, Some(torn)) = find_torn_tail(&loaded, &scan) {
             verdict = Verdict::TornTail(torn);
         }
     }
-    match walk {
-        Some(walk) => walk.check_complete(map.first_absent(walk.content.range))?,
+    match scanner {
+        Some(scanner) => scanner.check_complete(map.first_missing(scanner.content.range))?,
         None if listing.spares.is_empty() => {}
         None => {
-            let damage = Damage::Absent;
-            return Err(WalError::Corrupt { segment: 1, offset: 0, index: None, damage });
+            let corruption = Corruption::MissingFile;
+            return Err(WalError::Corrupt { segment: 1, offset: 0, index: None, corruption });
         }
     }
     Ok(verdict)

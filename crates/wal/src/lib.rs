@@ -38,12 +38,12 @@
 
 #![cfg_attr(not(test), deny(clippy::arithmetic_side_effects, clippy::indexing_slicing))]
 
-mod content;
 mod error;
 mod format;
 #[cfg(any(test, feature = "test-util"))]
 pub mod fuzzing;
 mod inspect;
+mod log_state;
 mod recovery;
 mod request;
 mod scan;
@@ -52,11 +52,11 @@ pub mod thread;
 mod view;
 mod writer;
 
-pub use error::{Damage, WalError};
+pub use error::{Corruption, WalError};
 pub use inspect::{Report, SegmentReport, Verdict, inspect};
-pub use recovery::{Opened, Recovered, open};
-pub use request::{Callback, Hints, Queue, Refused, Request, Slot};
-pub use scan::Torn;
+pub use recovery::{OpenedLog, RecoveryReport, open};
+pub use request::{Callback, CommitHintBuffer, Queue, Request, Slot, SubmitError};
+pub use scan::TornTail;
 pub use view::{Bounds, ENTRY_MAX_BYTES, Handle, Log, SLOT_MAX_BYTES};
 pub use writer::Writer;
 
@@ -85,26 +85,30 @@ pub struct Options {
     /// Random number from which the salts of the segments are computed.
     pub salt_seed: u64,
     /// Whether a missing log is an error.
-    pub presence: Presence,
+    pub create_policy: CreatePolicy,
 }
 
 /// Whether a missing log may be created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Presence {
+pub enum CreatePolicy {
     /// For a new node: an empty directory becomes an empty log.
-    MayBeNew,
+    CreateIfMissing,
     /// For a node that has run before: an empty directory means that its votes are lost.
     MustExist,
 }
 
 impl Options {
-    fn check(&self) -> Result<(), WalError> {
+    fn validate(&self) -> Result<(), WalError> {
         let size = self.segment_size_bytes;
         if !(SEGMENT_MIN_BYTES..=SEGMENT_MAX_BYTES).contains(&size) {
-            return Err(WalError::Options("the segment size must be between 8 KiB and 1 GiB"));
+            return Err(WalError::InvalidOptions(
+                "the segment size must be between 8 KiB and 1 GiB",
+            ));
         }
         if !size.is_multiple_of(4096) {
-            return Err(WalError::Options("the segment size must be a multiple of 4096 bytes"));
+            return Err(WalError::InvalidOptions(
+                "the segment size must be a multiple of 4096 bytes",
+            ));
         }
         Ok(())
     }
@@ -121,9 +125,9 @@ impl Options {
 
 /// One write and its sync, for metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Synced {
+pub struct SyncEvent {
     /// When the write began, on the clock that was given to [`open`].
-    pub began: Duration,
+    pub started: Duration,
     /// How long the write took, without the sync.
     pub write: Duration,
     /// How long the sync took.
@@ -141,7 +145,7 @@ pub struct Synced {
 /// Receives events of the writer. Called on the writer's thread, so it must return quickly.
 pub trait Observer: Send + Sync + 'static {
     /// A batch is durable.
-    fn synced(&self, _synced: Synced) {}
+    fn synced(&self, _synced: SyncEvent) {}
     /// The writer moved on to this segment.
     fn rolled(&self, _segment: u64) {}
     /// This segment was removed, or kept as a spare, after a purge.
@@ -150,15 +154,16 @@ pub trait Observer: Send + Sync + 'static {
     /// itself.
     fn spare_failed(&self, _error: &WalError) {}
     /// The current segment is full and the disk has no space for another one.
-    fn waits_for_room(&self, _error: &WalError) {}
+    fn waiting_for_space(&self, _error: &WalError) {}
     /// The log has stopped and accepts no more requests.
     fn failed(&self, _first: &WalError) {}
 }
 
 /// Runs the writer. Dropping it processes the queued requests and closes the log.
 pub trait Driver: Send + Sync {
-    /// If the log is waiting for space on a full disk, it fails now, so that its callers can return.
-    fn stop_waiting(&self);
+    /// If the log is waiting for space on a full disk, it fails now, so that its callers can
+    /// return.
+    fn stop_waiting_for_space(&self);
 
     /// Processes the queued requests and closes the log.
     ///
@@ -169,6 +174,6 @@ pub trait Driver: Send + Sync {
 
 /// Ignores all events.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct NoObserver;
+pub struct NoopObserver;
 
-impl Observer for NoObserver {}
+impl Observer for NoopObserver {}

@@ -17,30 +17,33 @@ use bitacora_os::clock::Clock;
 use bitacora_os::disk::{self, Disk, OpenMode};
 use bitacora_types::Index;
 
-use super::content::Content;
 use super::error::WalError;
-use super::format::{BATCH_HEADER_BYTES, BatchBuilder, HEADER_BYTES, Header, Kind, Link};
-use super::scan::{Listing, Loaded, Scan, Torn, Walk, remains};
+use super::format::{
+    BATCH_HEADER_BYTES, BatchBuilder, BatchLink, HEADER_BYTES, RecordKind, SegmentHeader,
+};
+use super::log_state::LogState;
+use super::scan::{DirListing, LoadedSegment, LogScanner, SegmentScan, TornTail, find_torn_tail};
 use super::segment::{
-    Change, Map, SPARES_MAX, Segment, Spares, create_zeroed, segment_name, spare_name,
+    OffsetChange, OffsetIndex, SPARES_MAX, Segment, SparePool, create_zeroed, segment_name,
+    spare_name,
 };
 use super::view::{ENTRY_MAX_BYTES, Log, View};
-use super::writer::{Active, Round, Writer};
-use super::{Observer, Options, Presence};
+use super::writer::{ActiveSegment, PendingBatch, Writer};
+use super::{CreatePolicy, Observer, Options};
 
 /// An opened log.
-pub struct Opened {
+pub struct OpenedLog {
     /// Writes the log. Run it with [`super::thread::spawn`], or call it directly.
     pub writer: Writer,
     /// Creates handles.
     pub log: Log,
     /// What recovery found.
-    pub recovered: Recovered,
+    pub recovered: RecoveryReport,
 }
 
 /// What recovery found and repaired.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Recovered {
+pub struct RecoveryReport {
     /// There was no log, so a new one was created.
     pub created: bool,
     /// Number of segment files.
@@ -48,7 +51,7 @@ pub struct Recovered {
     /// Number of entries read, including those that were truncated or purged later.
     pub entries: u64,
     /// The torn tail that was cut off.
-    pub torn: Option<Torn>,
+    pub torn: Option<TornTail>,
     /// A crash had interrupted the change to a new segment, which is now complete.
     pub seal_finished: bool,
     /// How long recovery took.
@@ -66,15 +69,15 @@ pub fn open(
     dir: &Path,
     options: &Options,
     observer: Arc<dyn Observer>,
-) -> Result<Opened, WalError> {
-    options.check()?;
+) -> Result<OpenedLog, WalError> {
+    options.validate()?;
     // Another node may accept the longest entry. A node that may not write it would exit each time
     // the leader sends it.
     let longest = options.segment_size_bytes.max(ENTRY_MAX_BYTES);
-    disk::check_length(longest).map_err(|e| WalError::io("open", dir, e))?;
+    disk::check_file_size_limit(longest).map_err(|e| WalError::io("open", dir, e))?;
     let started = clock.monotonic();
     disk.create_dir_all(dir).map_err(|e| WalError::io("create", dir, e))?;
-    let listing = Listing::read(&*disk, dir)?;
+    let listing = DirListing::read(&*disk, dir)?;
     for name in &listing.temporary {
         let path = dir.join(name);
         disk.remove(&path).map_err(|e| WalError::io("remove", &path, e))?;
@@ -82,51 +85,51 @@ pub fn open(
     // Sync the directory first: after a kill the name of the newest segment may not be durable. A
     // power loss must not leave the seal of the previous segment without its successor.
     disk.sync_dir(dir).map_err(|e| WalError::io("sync", dir, e))?;
-    let mut found = if listing.segments.is_empty() {
-        found_log(&disk, dir, options, &listing)?
+    let mut initial = if listing.segments.is_empty() {
+        create_log(&disk, dir, options, &listing)?
     } else {
         recover(&*disk, dir, options, &listing.segments)?
     };
     let spares = usable_spares(&*disk, dir, options.segment_size_bytes, &listing.spares)?;
-    found.recovered.duration = clock.monotonic().saturating_sub(started);
-    let view = Arc::new(View::new(found.content.clone(), found.map, options.cache_bytes));
-    let spares = Arc::new(Spares::new(disk, dir, options.segment_size_bytes, &spares));
-    spares.set_left(found.active.left());
+    initial.recovered.duration = clock.monotonic().saturating_sub(started);
+    let view = Arc::new(View::new(initial.content.clone(), initial.map, options.cache_bytes));
+    let spares = Arc::new(SparePool::new(disk, dir, options.segment_size_bytes, &spares));
+    spares.set_active_free_bytes(initial.active.free_bytes());
     // The last process may have crashed after it wrote a purge record and before it removed the
     // files.
-    found.active.retire_due = found.content.purged.is_some();
+    initial.active.retire_due = initial.content.purged.is_some();
     let writer = Writer {
         view: view.clone(),
         spares: spares.clone(),
         clock,
         observer,
         options: options.clone(),
-        active: found.active,
-        synced: found.content.last_or_purged(),
-        content: found.content,
-        round: Round::default(),
+        active: initial.active,
+        synced: initial.content.last_or_purged(),
+        content: initial.content,
+        pending: PendingBatch::default(),
         failed: None,
     };
-    Ok(Opened { writer, log: Log(view, spares), recovered: found.recovered })
+    Ok(OpenedLog { writer, log: Log(view, spares), recovered: initial.recovered })
 }
 
 /// The initial state of the writer and the view.
 struct InitialState {
-    active: Active,
-    content: Content,
-    map: Map,
-    recovered: Recovered,
+    active: ActiveSegment,
+    content: LogState,
+    map: OffsetIndex,
+    recovered: RecoveryReport,
 }
 
-fn found_log(
+fn create_log(
     disk: &Arc<dyn Disk>,
     dir: &Path,
     options: &Options,
-    listing: &Listing,
+    listing: &DirListing,
 ) -> Result<InitialState, WalError> {
     // Spares are created after the first segment is durable. If there are only spares, the segments
     // were lost.
-    if options.presence == Presence::MustExist || !listing.spares.is_empty() {
+    if options.create_policy == CreatePolicy::MustExist || !listing.spares.is_empty() {
         return Err(WalError::Missing(dir.to_owned()));
     }
     if let Some(parent) = dir.parent() {
@@ -135,7 +138,7 @@ fn found_log(
     let size = options.segment_size_bytes;
     let temporary = dir.join(format!("{}.tmp", segment_name(1)));
     create_zeroed(&**disk, &temporary, size)?;
-    let header = Header {
+    let header = SegmentHeader {
         cluster: options.cluster,
         node: options.node,
         segment: 1,
@@ -145,13 +148,13 @@ fn found_log(
         size,
         chain: 0,
     };
-    let spares = Spares::new(disk.clone(), dir, size, &[]);
+    let spares = SparePool::new(disk.clone(), dir, size, &[]);
     let (file, crc) = spares.install(&temporary, &header)?;
-    let mut map = Map::default();
+    let mut map = OffsetIndex::default();
     map.push_segment(Segment::new(1, file.clone()));
-    let recovered = Recovered { created: true, segments: 1, ..Recovered::default() };
-    let active = Active::begin(file, &header, crc);
-    Ok(InitialState { active, content: Content::default(), map, recovered })
+    let recovered = RecoveryReport { created: true, segments: 1, ..RecoveryReport::default() };
+    let active = ActiveSegment::new(file, &header, crc);
+    Ok(InitialState { active, content: LogState::default(), map, recovered })
 }
 
 fn recover(
@@ -160,68 +163,68 @@ fn recover(
     options: &Options,
     ids: &[u64],
 ) -> Result<InitialState, WalError> {
-    let mut walk = Walk::new(options.cluster, options.node);
-    let mut map = Map::default();
+    let mut scanner = LogScanner::new(options.cluster, options.node);
+    let mut map = OffsetIndex::default();
     // Nothing is written until all files are read: if a later file is corrupt, all files must stay
     // as they are.
-    let mut before: Option<(Loaded, Scan)> = None;
-    let mut newest: Option<(Loaded, Scan)> = None;
+    let mut before: Option<(LoadedSegment, SegmentScan)> = None;
+    let mut newest: Option<(LoadedSegment, SegmentScan)> = None;
     for id in ids {
         let is_last = Some(id) == ids.last();
-        let loaded = Loaded::read(disk, dir, *id, OpenMode::Write)?;
-        let scan = walk.step(&loaded, is_last)?;
+        let loaded = LoadedSegment::read(disk, dir, *id, OpenMode::Write)?;
+        let scan = scanner.scan_segment(&loaded, is_last)?;
         map.push_segment(Segment::new(*id, loaded.file.clone()));
-        walk.changes.drain(..).for_each(|change: Change| map.change(change));
+        scanner.changes.drain(..).for_each(|change: OffsetChange| map.apply(change));
         before = newest.replace((loaded, scan));
     }
-    walk.check_complete(map.first_absent(walk.content.range))?;
+    scanner.check_complete(map.first_missing(scanner.content.range))?;
     let Some((loaded, scan)) = newest else {
         return Err(WalError::Missing(dir.to_owned()));
     };
     if let Some((before, scan)) = &before {
-        if walk.unsealed.is_some() {
-            settle(dir, before, scan.end, &seal(before, scan))?;
+        if scanner.unsealed.is_some() {
+            rewrite_tail(dir, before, scan.end, &build_seal(before, scan))?;
         } else {
-            settle(dir, before, scan.proven, &tail(before, scan, &[]))?;
+            rewrite_tail(dir, before, scan.durable_offset, &tail(before, scan, &[]))?;
         }
     }
-    let (places, torn) = remains(&loaded, &scan);
-    settle(dir, &loaded, scan.proven, &tail(&loaded, &scan, &places))?;
-    let recovered = Recovered {
+    let (torn_offsets, torn) = find_torn_tail(&loaded, &scan);
+    rewrite_tail(dir, &loaded, scan.durable_offset, &tail(&loaded, &scan, &torn_offsets))?;
+    let recovered = RecoveryReport {
         segments: map.len(),
-        entries: walk.entries,
+        entries: scanner.entries,
         torn,
-        seal_finished: walk.unsealed.is_some(),
-        ..Recovered::default()
+        seal_finished: scanner.unsealed.is_some(),
+        ..RecoveryReport::default()
     };
-    let mut active = Active::begin(loaded.file.clone(), &loaded.header, loaded.header_crc);
+    let mut active = ActiveSegment::new(loaded.file.clone(), &loaded.header, loaded.header_crc);
     active.resume(&scan);
-    Ok(InitialState { active, content: walk.content, map, recovered })
+    Ok(InitialState { active, content: scanner.content, map, recovered })
 }
 
 /// The missing seal of a segment, if a crash came after the next segment got its name and before
 /// this seal was durable.
-fn seal(loaded: &Loaded, scan: &Scan) -> Vec<u8> {
+fn build_seal(loaded: &LoadedSegment, scan: &SegmentScan) -> Vec<u8> {
     let mut builder = BatchBuilder::default();
-    builder.push(Kind::Seal, Index::default(), b"");
+    builder.push(RecordKind::Seal, Index::default(), b"");
     let synced_offset = u32::try_from(scan.end).unwrap_or(u32::MAX);
-    let link = Link { previous: scan.chain, synced_offset, synced: None };
-    std::mem::take(builder.finish(loaded.place(), scan.end, link).0)
+    let link = BatchLink { previous: scan.chain, synced_offset, synced: None };
+    std::mem::take(builder.finish(loaded.segment_ref(), scan.end, link).0)
 }
 
 /// Returns the end of a file, from the point up to which a later batch proves it durable. Old batch
 /// headers that could become valid again after the next write are replaced with zeros.
-fn tail(loaded: &Loaded, scan: &Scan, remains: &[u64]) -> Vec<u8> {
+fn tail(loaded: &LoadedSegment, scan: &SegmentScan, torn_offsets: &[u64]) -> Vec<u8> {
     let index = |at: u64| usize::try_from(at).unwrap_or(usize::MAX);
     // Nothing is read after a seal.
     let next = (!scan.sealed).then_some(&scan.written);
-    let cleared = || remains.iter().chain(next).map(|at| index(*at));
+    let cleared = || torn_offsets.iter().chain(next).map(|at| index(*at));
     let end = cleared().map(|at| at.saturating_add(BATCH_HEADER_BYTES)).max();
     let end = end.unwrap_or(index(scan.written)).min(loaded.bytes.len());
-    let begin = index(scan.proven);
-    let mut tail = loaded.bytes.get(begin..end).unwrap_or_default().to_vec();
+    let start = index(scan.durable_offset);
+    let mut tail = loaded.bytes.get(start..end).unwrap_or_default().to_vec();
     for at in cleared() {
-        let rest = tail.iter_mut().skip(at.saturating_sub(begin));
+        let rest = tail.iter_mut().skip(at.saturating_sub(start));
         rest.take(BATCH_HEADER_BYTES).for_each(|byte| *byte = 0);
     }
     tail
@@ -230,15 +233,20 @@ fn tail(loaded: &Loaded, scan: &Scan, remains: &[u64]) -> Vec<u8> {
 /// Writes the end of a file and syncs the file (W10). Most of these bytes are the same as before. A
 /// power loss during the write does not corrupt those, because a disk writes a sector completely or
 /// not at all.
-fn settle(dir: &Path, loaded: &Loaded, from: u64, tail: &[u8]) -> Result<(), WalError> {
+fn rewrite_tail(
+    dir: &Path,
+    loaded: &LoadedSegment,
+    from: u64,
+    tail: &[u8],
+) -> Result<(), WalError> {
     let path = dir.join(segment_name(loaded.header.segment));
     let written = loaded.file.write_all_at(tail, from);
     written.map_err(|e| WalError::io("write", &path, e))?;
     loaded.file.sync_data().map_err(|error| {
         // The disk may still have the bytes that were replaced with zeros. Write them back to the
         // page cache, so that the next start sees them.
-        let begin = usize::try_from(from).unwrap_or(usize::MAX);
-        let old = loaded.bytes.get(begin..).unwrap_or_default();
+        let start = usize::try_from(from).unwrap_or(usize::MAX);
+        let old = loaded.bytes.get(start..).unwrap_or_default();
         let _ = loaded.file.write_all_at(old.get(..tail.len()).unwrap_or(old), from);
         WalError::io("sync", &path, error)
     })

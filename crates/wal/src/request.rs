@@ -27,7 +27,7 @@ pub enum Slot {
 
 /// What the writer should do.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Work {
+pub(crate) enum Operation {
     Append { first: Index, payloads: Vec<Bytes> },
     TruncateFrom(Index),
     Save(Slot, Bytes),
@@ -37,7 +37,7 @@ pub(crate) enum Work {
 /// The state that the caller saw. With it, the writer's report about an old request is not mistaken
 /// for one about current entries.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Stamp {
+pub(crate) struct ViewStamp {
     /// Increases when entries are removed from the end.
     pub(crate) generation: u64,
     /// The last entry, or the purge frontier, after this request.
@@ -46,33 +46,33 @@ pub(crate) struct Stamp {
 
 /// One request to the writer. A [`Queue`] only transports it.
 pub struct Request {
-    pub(crate) work: Work,
-    pub(crate) stamp: Stamp,
+    pub(crate) operation: Operation,
+    pub(crate) stamp: ViewStamp,
     pub(crate) completion: Completion,
 }
 
 impl Request {
     /// Number of payload bytes, for the limits of queues and batches.
     pub fn payload_bytes(&self) -> u64 {
-        let bytes = match &self.work {
-            Work::Append { payloads, .. } => {
+        let bytes = match &self.operation {
+            Operation::Append { payloads, .. } => {
                 payloads.iter().fold(0, |sum: usize, payload| sum.saturating_add(payload.len()))
             }
-            Work::TruncateFrom(_) => 0,
-            Work::Save(_, bytes) | Work::Purge { note: bytes, .. } => bytes.len(),
+            Operation::TruncateFrom(_) => 0,
+            Operation::Save(_, bytes) | Operation::Purge { note: bytes, .. } => bytes.len(),
         };
         u64::try_from(bytes).unwrap_or(u64::MAX)
     }
 
     /// Whether it may complete before a sync.
-    pub(crate) fn is_hint(&self) -> bool {
-        matches!(self.work, Work::Save(Slot::Committed, _))
+    pub(crate) fn is_commit_hint(&self) -> bool {
+        matches!(self.operation, Operation::Save(Slot::Committed, _))
     }
 }
 
 impl std::fmt::Debug for Request {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Request").field("work", &self.work).finish_non_exhaustive()
+        f.debug_struct("Request").field("work", &self.operation).finish_non_exhaustive()
     }
 }
 
@@ -116,18 +116,18 @@ impl Drop for Completion {
 /// request and costs no write of its own. A newer hint replaces an older one, and at most one is in
 /// the queue. Implementations of [`Queue`] call it with their lock held.
 #[derive(Debug, Default)]
-pub struct Hints {
+pub struct CommitHintBuffer {
     waiting: Option<Request>,
     /// A hint is in the queue or is being written.
     is_queued: Arc<AtomicBool>,
     writer_is_idle: bool,
 }
 
-impl Hints {
+impl CommitHintBuffer {
     /// Returns the request if it must be queued now. Hints are kept, unless the writer is idle:
     /// then there may be no next request for a long time.
-    pub fn keep(&mut self, mut request: Request) -> Option<Request> {
-        if !request.is_hint() {
+    pub fn defer(&mut self, mut request: Request) -> Option<Request> {
+        if !request.is_commit_hint() {
             return Some(request);
         }
         if let Some(older) = self.waiting.take() {
@@ -157,26 +157,26 @@ impl Hints {
     }
 
     /// Returns the remaining hint when the queue closes.
-    pub fn last(&mut self) -> Option<Request> {
+    pub fn take_remaining(&mut self) -> Option<Request> {
         self.waiting.take()
     }
 
     /// Called when the writer has had no requests for a while. Returns the hint that it should
     /// write now.
-    pub fn idle(&mut self) -> Option<Request> {
+    pub fn on_writer_idle(&mut self) -> Option<Request> {
         self.writer_is_idle = true;
         self.take()
     }
 
     /// Called when the writer has requests again.
-    pub fn busy(&mut self) {
+    pub fn on_writer_busy(&mut self) {
         self.writer_is_idle = false;
     }
 }
 
 /// Why a queue refused a request. It contains the request.
 #[derive(Debug)]
-pub enum Refused {
+pub enum SubmitError {
     /// Too many requests are waiting.
     Full(Request),
     /// The writer has stopped.
@@ -189,7 +189,7 @@ pub trait Queue: Send + Sync + 'static {
     ///
     /// # Errors
     /// Returns the request if the queue is full or closed.
-    fn submit(&self, request: Request) -> Result<(), Refused>;
+    fn submit(&self, request: Request) -> Result<(), SubmitError>;
 }
 
 #[cfg(test)]
@@ -198,53 +198,60 @@ mod tests {
     use std::sync::Mutex;
 
     #[test]
-    fn a_dropped_request_is_answered_with_an_error_w4() {
-        let heard = Arc::new(Mutex::new(Vec::new()));
-        let ear = heard.clone();
-        let done: Callback = Box::new(move |result| ear.lock().unwrap().push(result.is_ok()));
-        let work = Work::TruncateFrom(Index::new(0));
-        let stamp = Stamp::default();
-        drop(Request { work, stamp, completion: Completion::new(done) });
-        assert_eq!(*heard.lock().unwrap(), [false]);
+    fn a_dropped_request_completes_with_an_error_w4() {
+        let results = Arc::new(Mutex::new(Vec::new()));
+        let recorded = results.clone();
+        let done: Callback = Box::new(move |result| recorded.lock().unwrap().push(result.is_ok()));
+        let operation = Operation::TruncateFrom(Index::new(0));
+        let stamp = ViewStamp::default();
+        drop(Request { operation, stamp, completion: Completion::new(done) });
+        assert_eq!(*results.lock().unwrap(), [false]);
     }
 
-    fn request(work: Work, name: &'static str, heard: &Arc<Mutex<Vec<String>>>) -> Request {
-        let ear = heard.clone();
-        let done: Callback =
-            Box::new(move |result| ear.lock().unwrap().push(format!("{name} {}", result.is_ok())));
-        Request { work, stamp: Stamp::default(), completion: Completion::new(done) }
+    fn request(
+        operation: Operation,
+        name: &'static str,
+        results: &Arc<Mutex<Vec<String>>>,
+    ) -> Request {
+        let recorded = results.clone();
+        let done: Callback = Box::new(move |result| {
+            recorded.lock().unwrap().push(format!("{name} {}", result.is_ok()))
+        });
+        Request { operation, stamp: ViewStamp::default(), completion: Completion::new(done) }
     }
 
     #[test]
     fn the_newest_hint_waits_for_the_next_request_and_stands_for_those_before() {
-        let heard = Arc::default();
+        let results = Arc::default();
         let hint = |name: &'static str| {
-            let work = Work::Save(Slot::Committed, Bytes::from_static(name.as_bytes()));
-            request(work, name, &heard)
+            let operation = Operation::Save(Slot::Committed, Bytes::from_static(name.as_bytes()));
+            request(operation, name, &results)
         };
-        let mut hints = Hints::default();
+        let mut hints = CommitHintBuffer::default();
         for name in ["1", "2", "3"] {
-            assert!(hints.keep(hint(name)).is_none());
+            assert!(hints.defer(hint(name)).is_none());
         }
-        assert!(hints.keep(request(Work::TruncateFrom(Index::new(0)), "cut", &heard)).is_some());
+        assert!(
+            hints.defer(request(Operation::TruncateFrom(Index::new(0)), "cut", &results)).is_some()
+        );
         let newest = hints.take().unwrap();
-        assert_eq!(newest.work, Work::Save(Slot::Committed, Bytes::from_static(b"3")));
-        assert!(hints.keep(hint("4")).is_none());
+        assert_eq!(newest.operation, Operation::Save(Slot::Committed, Bytes::from_static(b"3")));
+        assert!(hints.defer(hint("4")).is_none());
         assert!(hints.take().is_none(), "one is in the queue");
         newest.completion.finish(Ok(()));
-        assert_eq!(*heard.lock().unwrap(), ["cut false", "1 true", "2 true", "3 true"]);
+        assert_eq!(*results.lock().unwrap(), ["cut false", "1 true", "2 true", "3 true"]);
         assert!(hints.take().is_some());
     }
 
     #[test]
     fn a_hint_does_not_wait_when_the_writer_has_nothing_to_do() {
-        let heard = Arc::default();
-        let hint = |name| request(Work::Save(Slot::Committed, Bytes::new()), name, &heard);
-        let mut hints = Hints::default();
-        assert!(hints.keep(hint("1")).is_none());
-        drop(hints.idle().unwrap());
-        drop(hints.keep(hint("2")).unwrap());
-        hints.busy();
-        assert!(hints.keep(hint("3")).is_none());
+        let results = Arc::default();
+        let hint = |name| request(Operation::Save(Slot::Committed, Bytes::new()), name, &results);
+        let mut hints = CommitHintBuffer::default();
+        assert!(hints.defer(hint("1")).is_none());
+        drop(hints.on_writer_idle().unwrap());
+        drop(hints.defer(hint("2")).unwrap());
+        hints.on_writer_busy();
+        assert!(hints.defer(hint("3")).is_none());
     }
 }

@@ -3,9 +3,9 @@
 //!
 //! # Torn or corrupt
 //! Batches are synced in order, so a crash can only affect what was written after the last sync.
-//! Each batch says how far its file was durable when the batch was written. A bad batch is corruption
-//! if a later header in the file says that it was durable, or if the next segment continues after
-//! it. Otherwise it was never acknowledged, and it is cut off.
+//! Each batch says how far its file was durable when the batch was written. A bad batch is
+//! corruption if a later header in the file says that it was durable, or if the next segment
+//! continues after it. Otherwise it was never acknowledged, and it is cut off.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,32 +14,32 @@ use bitacora_os::disk::{Disk, DiskFile, OpenMode, read_exact_at};
 use bitacora_types::{ClusterId, Index, RaftId};
 use bytes::Bytes;
 
-use super::content::Content;
-use super::error::{Damage, WalError};
+use super::error::{Corruption, WalError};
 use super::format::{
-    ALIGNMENT, BATCH_MAGIC, BatchHeader, HEADER_BYTES, Header, HeaderFault, Kind, Record,
-    SegmentRef, VERSION, records,
+    ALIGNMENT, BATCH_MAGIC, BatchHeader, HEADER_BYTES, HeaderError, Record, RecordKind,
+    SegmentHeader, SegmentRef, VERSION, records,
 };
+use super::log_state::LogState;
 use super::request::Slot;
-use super::segment::{Change, Name, segment_name};
+use super::segment::{FileName, OffsetChange, segment_name};
 
 /// The files in the log directory.
 #[derive(Debug, Default)]
-pub(crate) struct Listing {
+pub(crate) struct DirListing {
     pub(crate) segments: Vec<u64>,
     pub(crate) spares: Vec<u64>,
     pub(crate) temporary: Vec<String>,
 }
 
-impl Listing {
+impl DirListing {
     pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Self, WalError> {
         let names = disk.list(dir).map_err(|e| WalError::io("list", dir, e))?;
         let mut listing = Self::default();
         for name in names {
-            match Name::parse(&name) {
-                Some(Name::Segment(id)) => listing.segments.push(id),
-                Some(Name::Spare(number)) => listing.spares.push(number),
-                Some(Name::Temporary) => listing.temporary.push(name),
+            match FileName::parse(&name) {
+                Some(FileName::Segment(id)) => listing.segments.push(id),
+                Some(FileName::Spare(number)) => listing.spares.push(number),
+                Some(FileName::Temporary) => listing.temporary.push(name),
                 // Some systems leave hidden files, such as `.DS_Store`.
                 None if name.starts_with('.') => {}
                 None => return Err(WalError::UnknownFile(name)),
@@ -52,53 +52,54 @@ impl Listing {
 }
 
 /// A segment file in memory. Its header is verified.
-pub(crate) struct Loaded {
+pub(crate) struct LoadedSegment {
     pub(crate) file: Arc<dyn DiskFile>,
     pub(crate) bytes: Vec<u8>,
-    pub(crate) header: Header,
+    pub(crate) header: SegmentHeader,
     pub(crate) header_crc: u32,
 }
 
-impl Loaded {
+impl LoadedSegment {
     pub(crate) fn read(
         disk: &dyn Disk,
         dir: &Path,
         id: u64,
-        how: OpenMode,
+        mode: OpenMode,
     ) -> Result<Self, WalError> {
         let name = segment_name(id);
         let path = dir.join(&name);
-        let file = disk.open(&path, how).map_err(|e| WalError::io("open", &path, e))?;
+        let file = disk.open(&path, mode).map_err(|e| WalError::io("open", &path, e))?;
         let read = || {
             let length = usize::try_from(file.len()?).unwrap_or(usize::MAX);
             read_exact_at(&*file, 0, length)
         };
         let bytes = read().map_err(|e| WalError::io("read", &path, e))?;
-        let damaged = |damage| WalError::Corrupt { segment: id, offset: 0, index: None, damage };
-        let (header, header_crc) = match Header::decode(&bytes) {
+        let corrupt =
+            |corruption| WalError::Corrupt { segment: id, offset: 0, index: None, corruption };
+        let (header, header_crc) = match SegmentHeader::decode(&bytes) {
             Ok(decoded) => decoded,
-            Err(HeaderFault::Unreadable) => return Err(damaged(Damage::Header)),
-            Err(HeaderFault::Version(found)) => {
-                return Err(WalError::Version { file: name, found, known: VERSION });
+            Err(HeaderError::Unreadable) => return Err(corrupt(Corruption::InvalidHeader)),
+            Err(HeaderError::Version(found)) => {
+                return Err(WalError::UnsupportedVersion { file: name, found, known: VERSION });
             }
         };
         if header.segment != id {
-            return Err(damaged(Damage::Name(header.segment)));
+            return Err(corrupt(Corruption::WrongSegmentNumber(header.segment)));
         }
         let found = bytes.len() as u64;
         if header.size != found {
-            return Err(damaged(Damage::Length { expected: header.size, found }));
+            return Err(corrupt(Corruption::WrongLength { expected: header.size, found }));
         }
         Ok(Self { file, bytes, header, header_crc })
     }
 
-    pub(crate) fn place(&self) -> SegmentRef {
+    pub(crate) fn segment_ref(&self) -> SegmentRef {
         SegmentRef { salt: self.header.salt, segment: self.header.segment }
     }
 
     /// The valid batch headers from offset `from` on.
     pub(crate) fn headers_from(&self, from: u64) -> impl Iterator<Item = (u64, BatchHeader)> {
-        let place = self.place();
+        let segment_ref = self.segment_ref();
         let rest = usize::try_from(from).ok().and_then(|from| self.bytes.get(from..));
         // Search for the magic bytes instead of decoding at each offset, because most of a file is
         // zeros.
@@ -106,20 +107,20 @@ impl Loaded {
             .map(|at| at as u64)
             .filter(|at| at.is_multiple_of(ALIGNMENT))
             .map(move |at| from.saturating_add(at))
-            .filter_map(move |at| Some((at, BatchHeader::decode(&self.bytes, at, place)?)))
+            .filter_map(move |at| Some((at, BatchHeader::decode(&self.bytes, at, segment_ref)?)))
     }
 }
 
 /// The valid part of a segment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Scan {
+pub(crate) struct SegmentScan {
     pub(crate) id: u64,
     /// End of the last valid batch, not counting the seal.
     pub(crate) end: u64,
     /// End of the last valid batch, including the seal.
     pub(crate) written: u64,
     /// Everything before this offset was durable, according to the batches.
-    pub(crate) proven: u64,
+    pub(crate) durable_offset: u64,
     /// Checksum of the last valid batch, not counting the seal.
     pub(crate) chain: u32,
     pub(crate) sealed: bool,
@@ -130,22 +131,22 @@ pub(crate) struct Scan {
 }
 
 /// Reads a log from its oldest segment to its newest.
-pub(crate) struct Walk {
+pub(crate) struct LogScanner {
     identity: (ClusterId, RaftId),
-    pub(crate) content: Content,
-    pub(crate) changes: Vec<Change>,
+    pub(crate) content: LogState,
+    pub(crate) changes: Vec<OffsetChange>,
     pub(crate) entries: u64,
     oldest: Option<u64>,
-    previous: Option<Scan>,
+    previous: Option<SegmentScan>,
     /// The segment before the last one, if a crash came before its seal was durable.
-    pub(crate) unsealed: Option<Scan>,
+    pub(crate) unsealed: Option<SegmentScan>,
 }
 
-impl Walk {
+impl LogScanner {
     pub(crate) fn new(cluster: ClusterId, node: RaftId) -> Self {
         Self {
             identity: (cluster, node),
-            content: Content::default(),
+            content: LogState::default(),
             changes: Vec::new(),
             entries: 0,
             oldest: None,
@@ -154,16 +155,20 @@ impl Walk {
         }
     }
 
-    fn corrupt(&self, segment: u64, offset: u64, damage: Damage) -> WalError {
-        WalError::Corrupt { segment, offset, index: self.content.expected(), damage }
+    fn corrupt(&self, segment: u64, offset: u64, corruption: Corruption) -> WalError {
+        WalError::Corrupt { segment, offset, index: self.content.next_index(), corruption }
     }
 
     /// Reads the next segment. `is_last` says that no other follows.
-    pub(crate) fn step(&mut self, loaded: &Loaded, is_last: bool) -> Result<Scan, WalError> {
+    pub(crate) fn scan_segment(
+        &mut self,
+        loaded: &LoadedSegment,
+        is_last: bool,
+    ) -> Result<SegmentScan, WalError> {
         let header = &loaded.header;
         if (header.cluster, header.node) != self.identity {
             let owner = |cluster, node| format!("node {node} of cluster {cluster}");
-            return Err(WalError::Foreign {
+            return Err(WalError::IdentityMismatch {
                 file: segment_name(header.segment),
                 found: owner(header.cluster, header.node),
                 expected: owner(self.identity.0, self.identity.1),
@@ -172,12 +177,12 @@ impl Walk {
         self.oldest.get_or_insert(header.segment);
         let previous = self.previous.take();
         match &previous {
-            None => self.begin(header),
-            Some(previous) => self.join(previous, loaded, is_last)?,
+            None => self.start_at(header),
+            Some(previous) => self.check_continuity(previous, loaded, is_last)?,
         }
         let scan = self.scan(loaded)?;
         if previous.is_none() && header.segment > 1 && scan.batches == 0 {
-            return Err(self.corrupt(header.segment, scan.end, Damage::NoState));
+            return Err(self.corrupt(header.segment, scan.end, Corruption::NoValidBatch));
         }
         if is_last {
             self.check_tail(loaded, &scan)?;
@@ -188,122 +193,142 @@ impl Walk {
 
     /// Starts at the oldest remaining file. Everything before it is purged or repeated in its first
     /// batch.
-    fn begin(&mut self, header: &Header) {
+    fn start_at(&mut self, header: &SegmentHeader) {
         let last = header.next_index.and_then(Index::previous);
         self.content.range = header.first_index.zip(last);
     }
 
-    fn join(&mut self, previous: &Scan, loaded: &Loaded, is_last: bool) -> Result<(), WalError> {
+    fn check_continuity(
+        &mut self,
+        previous: &SegmentScan,
+        loaded: &LoadedSegment,
+        is_last: bool,
+    ) -> Result<(), WalError> {
         let id = loaded.header.segment;
         let wanted = previous.id.saturating_add(1);
         if id != wanted {
-            return Err(self.corrupt(wanted, 0, Damage::Absent));
+            return Err(self.corrupt(wanted, 0, Corruption::MissingFile));
         }
         let continues = loaded.header.chain == previous.chain
             && loaded.header.first_index == self.content.range.map(|(first, _)| first)
-            && loaded.header.next_index == self.content.expected();
+            && loaded.header.next_index == self.content.next_index();
         if previous.sealed {
-            let damage = Damage::Chain;
-            return if continues { Ok(()) } else { Err(self.corrupt(id, 0, damage)) };
+            let corruption = Corruption::BrokenSegmentChain;
+            return if continues { Ok(()) } else { Err(self.corrupt(id, 0, corruption)) };
         }
         // The seal is durable before the next segment gets its first batch.
         if !is_last || loaded.headers_from(HEADER_BYTES).next().is_some() {
-            return Err(self.corrupt(previous.id, previous.end, Damage::Unsealed));
+            return Err(self.corrupt(previous.id, previous.end, Corruption::Unsealed));
         }
         // All batches of this segment were durable before the header of the next one was written.
         if !continues {
-            return Err(self.corrupt(previous.id, previous.end, Damage::Chain));
+            return Err(self.corrupt(previous.id, previous.end, Corruption::BrokenSegmentChain));
         }
         self.unsealed = Some(previous.clone());
         Ok(())
     }
 
-    fn scan(&mut self, loaded: &Loaded) -> Result<Scan, WalError> {
+    fn scan(&mut self, loaded: &LoadedSegment) -> Result<SegmentScan, WalError> {
         let id = loaded.header.segment;
-        let mut scan = Scan {
+        let mut scan = SegmentScan {
             id,
             end: HEADER_BYTES,
             written: HEADER_BYTES,
-            proven: HEADER_BYTES,
+            durable_offset: HEADER_BYTES,
             chain: loaded.header_crc,
-            ..Scan::default()
+            ..SegmentScan::default()
         };
         while !scan.sealed {
-            let Some(header) = BatchHeader::decode(&loaded.bytes, scan.end, loaded.place()) else {
+            let Some(header) = BatchHeader::decode(&loaded.bytes, scan.end, loaded.segment_ref())
+            else {
                 break;
             };
             let Some(body) = header.body(&loaded.bytes, scan.end) else {
                 break;
             };
             if header.link.previous != scan.chain {
-                return Err(self.corrupt(id, scan.end, Damage::BatchChain));
+                return Err(self.corrupt(id, scan.end, Corruption::BrokenBatchChain));
             }
             let replayed = self.replay(body, header.records, &mut scan);
-            replayed.map_err(|why| self.corrupt(id, scan.end, Damage::Records(why)))?;
-            scan.proven = scan.proven.max(u64::from(header.link.synced_offset)).min(scan.end);
-            scan.written = scan.end.saturating_add(header.total() as u64);
+            replayed
+                .map_err(|reason| self.corrupt(id, scan.end, Corruption::InvalidRecords(reason)))?;
+            scan.durable_offset =
+                scan.durable_offset.max(u64::from(header.link.synced_offset)).min(scan.end);
+            scan.written = scan.end.saturating_add(header.total_bytes() as u64);
             if !scan.sealed {
                 scan.end = scan.written;
-                scan.chain = header.check;
+                scan.chain = header.checksum;
                 scan.batches = scan.batches.saturating_add(1);
             }
         }
         Ok(scan)
     }
 
-    fn replay(&mut self, body: &[u8], count: u32, scan: &mut Scan) -> Result<(), &'static str> {
+    fn replay(
+        &mut self,
+        body: &[u8],
+        count: u32,
+        scan: &mut SegmentScan,
+    ) -> Result<(), &'static str> {
         let body_at = scan.end.saturating_add(super::format::BATCH_HEADER_BYTES as u64);
         let mut seen = 0_u32;
         for found in records(body) {
             let (begin, record) = found.ok_or("a record cannot be decoded")?;
             seen = seen.saturating_add(1);
-            scan.ends_with_marker = record.kind == Kind::Marker;
+            scan.ends_with_marker = record.kind == RecordKind::Marker;
             let offset = u32::try_from(body_at.saturating_add(begin as u64));
-            self.take(record, offset.unwrap_or(u32::MAX), scan)?;
+            self.apply_record(record, offset.unwrap_or(u32::MAX), scan)?;
         }
         if seen == count { Ok(()) } else { Err("the number of records is wrong") }
     }
 
-    fn take(&mut self, it: Record<'_>, offset: u32, scan: &mut Scan) -> Result<(), &'static str> {
-        let payload = || Bytes::copy_from_slice(it.payload);
-        match it.kind {
-            Kind::Entry => {
-                if self.content.expected().is_some_and(|expected| expected != it.index) {
+    fn apply_record(
+        &mut self,
+        record: Record<'_>,
+        offset: u32,
+        scan: &mut SegmentScan,
+    ) -> Result<(), &'static str> {
+        let payload = || Bytes::copy_from_slice(record.payload);
+        match record.kind {
+            RecordKind::Entry => {
+                if self.content.next_index().is_some_and(|expected| expected != record.index) {
                     return Err("an entry does not follow the one before it");
                 }
-                self.content.append(it.index);
-                self.changes.push(Change::Entry(it.index, offset));
+                self.content.append(record.index);
+                self.changes.push(OffsetChange::Entry(record.index, offset));
                 self.entries = self.entries.saturating_add(1);
-                scan.first = scan.first.or(Some(it.index));
-                scan.last = Some(it.index);
+                scan.first = scan.first.or(Some(record.index));
+                scan.last = Some(record.index);
             }
-            Kind::Truncate => {
-                self.content.truncate_from(it.index);
-                self.changes.push(Change::TruncateFrom(it.index));
+            RecordKind::Truncate => {
+                self.content.truncate_from(record.index);
+                self.changes.push(OffsetChange::TruncateFrom(record.index));
             }
-            Kind::Vote => self.content.save(Slot::Vote, payload()),
-            Kind::Committed => self.content.save(Slot::Committed, payload()),
-            Kind::Purge => {
-                self.content.purge(it.index, payload());
+            RecordKind::Vote => self.content.save(Slot::Vote, payload()),
+            RecordKind::Committed => self.content.save(Slot::Committed, payload()),
+            RecordKind::Purge => {
+                self.content.purge(record.index, payload());
                 if self.content.range.is_none() {
-                    self.changes.push(Change::Clear);
+                    self.changes.push(OffsetChange::Clear);
                 }
             }
-            Kind::Seal => scan.sealed = true,
-            Kind::Marker => {}
+            RecordKind::Seal => scan.sealed = true,
+            RecordKind::Marker => {}
         }
         Ok(())
     }
 
     /// Checks the newest segment: there must be nothing durable after its valid part.
-    fn check_tail(&self, loaded: &Loaded, scan: &Scan) -> Result<(), WalError> {
+    fn check_tail(&self, loaded: &LoadedSegment, scan: &SegmentScan) -> Result<(), WalError> {
         if scan.sealed {
-            return Err(self.corrupt(scan.id.saturating_add(1), 0, Damage::Absent));
+            return Err(self.corrupt(scan.id.saturating_add(1), 0, Corruption::MissingFile));
         }
         let declares =
             |(_, header): &(u64, BatchHeader)| u64::from(header.link.synced_offset) > scan.end;
         match loaded.headers_from(scan.end).find(declares) {
-            Some((later, _)) => Err(self.corrupt(scan.id, scan.end, Damage::Rot { later })),
+            Some((later, _)) => {
+                Err(self.corrupt(scan.id, scan.end, Corruption::CorruptDurableBatch { later }))
+            }
             None => Ok(()),
         }
     }
@@ -316,7 +341,7 @@ impl Walk {
             segment: self.oldest.unwrap_or_default().saturating_sub(1),
             offset: 0,
             index: Some(index),
-            damage: Damage::EntryAbsent,
+            corruption: Corruption::MissingEntry,
         })
     }
 }
@@ -324,7 +349,7 @@ impl Walk {
 /// An incomplete last write. Either a crash interrupted it before it was acknowledged, or the disk
 /// corrupted it later. The files do not show which.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Torn {
+pub struct TornTail {
     /// Segment number.
     pub segment: u64,
     /// Offset of the incomplete write.
@@ -336,24 +361,27 @@ pub struct Torn {
 /// Finds what a crash left after the valid part of a segment: the offsets of bytes that look like
 /// the beginning of a batch. Old bytes of a reused file do not count: nothing is found if the next
 /// batch's position is zero and no valid header follows.
-pub(crate) fn remains(loaded: &Loaded, scan: &Scan) -> (Vec<u64>, Option<Torn>) {
+pub(crate) fn find_torn_tail(
+    loaded: &LoadedSegment,
+    scan: &SegmentScan,
+) -> (Vec<u64>, Option<TornTail>) {
     let end = scan.end;
     let rest = usize::try_from(end).ok().and_then(|at| loaded.bytes.get(at..)).unwrap_or_default();
-    let (mut places, mut bytes) = (Vec::new(), 0);
+    let (mut offsets, mut bytes) = (Vec::new(), 0);
     if rest.iter().take(8).any(|byte| *byte != 0) {
-        let ends = |piece: &[u8]| piece.iter().all(|byte| *byte == 0);
+        let ends = |chunk: &[u8]| chunk.iter().all(|byte| *byte == 0);
         let length = rest.chunks(8).position(ends).unwrap_or(rest.len().div_ceil(8));
         bytes = (length as u64).saturating_mul(ALIGNMENT).min(rest.len() as u64);
-        places.push(end);
+        offsets.push(end);
     }
     for (at, header) in loaded.headers_from(end) {
-        let deadline = at.saturating_add(header.total() as u64).min(loaded.header.size);
-        bytes = bytes.max(deadline.saturating_sub(end));
+        let batch_end = at.saturating_add(header.total_bytes() as u64).min(loaded.header.size);
+        bytes = bytes.max(batch_end.saturating_sub(end));
         if at != end {
-            places.push(at);
+            offsets.push(at);
         }
     }
-    let torn = Torn { segment: scan.id, offset: end, bytes };
-    let torn = (!places.is_empty()).then_some(torn);
-    (places, torn)
+    let torn = TornTail { segment: scan.id, offset: end, bytes };
+    let torn = (!offsets.is_empty()).then_some(torn);
+    (offsets, torn)
 }

@@ -16,7 +16,7 @@ use bitacora_types::Index;
 
 use super::Observer;
 use super::error::WalError;
-use super::format::Header;
+use super::format::SegmentHeader;
 
 /// Spare segments to keep when the disk is low on space.
 const SPARES_MIN: usize = 2;
@@ -25,24 +25,24 @@ const SPARES_MIN: usize = 2;
 pub(crate) const SPARES_MAX: usize = 8;
 /// New files are filled with zeros in chunks of this size. Linux may cache each chunk as one unit
 /// (a folio), and then visits all its blocks for each later write and sync of a single block.
-const ZERO_PIECE_BYTES: usize = 32 << 10;
+const ZERO_CHUNK_BYTES: usize = 32 << 10;
 /// While commits are running, zeros are synced in steps of this size, because the syncs of commits
 /// queue behind them in the disk.
-const GENTLE_STEP_BYTES: u64 = 8 * ZERO_PIECE_BYTES as u64;
+const THROTTLE_STEP_BYTES: u64 = 8 * ZERO_CHUNK_BYTES as u64;
 /// Pause after each of these steps.
-const GENTLE_PAUSE: Duration = Duration::from_millis(2);
+const THROTTLE_PAUSE: Duration = Duration::from_millis(2);
 /// How often to check whether a full disk has space again.
-const LOOK_FOR_ROOM: Duration = Duration::from_millis(100);
+const SPACE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What a file name in the log directory means.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Name {
+pub(crate) enum FileName {
     Segment(u64),
     Spare(u64),
     Temporary,
 }
 
-impl Name {
+impl FileName {
     pub(crate) fn parse(name: &str) -> Option<Self> {
         if let Some(digits) = name.strip_suffix(".wal") {
             let id = digits.parse().ok()?;
@@ -78,19 +78,19 @@ fn create_in_steps(
     disk: &dyn Disk,
     path: &Path,
     size: u64,
-    between: impl Fn(&dyn DiskFile) -> io::Result<()>,
+    after_step: impl Fn(&dyn DiskFile) -> io::Result<()>,
 ) -> Result<Arc<dyn DiskFile>, WalError> {
     let file = disk.open(path, OpenMode::CreateNew).map_err(|e| WalError::io("create", path, e))?;
     let write = || -> io::Result<()> {
-        let piece = vec![0; ZERO_PIECE_BYTES];
+        let chunk = vec![0; ZERO_CHUNK_BYTES];
         let mut at = 0_u64;
         while at < size {
             let wanted = usize::try_from(size.saturating_sub(at)).unwrap_or(usize::MAX);
-            let part = piece.get(..wanted.min(piece.len())).unwrap_or(&piece);
+            let part = chunk.get(..wanted.min(chunk.len())).unwrap_or(&chunk);
             file.write_all_at(part, at)?;
             at = at.saturating_add(part.len() as u64);
-            if at.is_multiple_of(GENTLE_STEP_BYTES) {
-                between(&*file)?;
+            if at.is_multiple_of(THROTTLE_STEP_BYTES) {
+                after_step(&*file)?;
             }
         }
         file.sync_data()
@@ -101,7 +101,7 @@ fn create_in_steps(
 
 /// Files that are ready to become the next segment. The writer shares them with the thread that
 /// prepares them, so that filling a file with zeros does not delay a commit.
-pub(crate) struct Spares {
+pub(crate) struct SparePool {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     size: u64,
@@ -110,14 +110,14 @@ pub(crate) struct Spares {
     changed: Condvar,
     next_number: AtomicU64,
     /// Whether to wait for space on a full disk and to prepare spares. False when the log closes.
-    waits: AtomicBool,
+    waits_for_space: AtomicBool,
     /// Free bytes in the current segment.
-    left: AtomicU64,
+    active_free_bytes: AtomicU64,
     /// Current maximum number of spares.
-    most: AtomicUsize,
+    spares_max: AtomicUsize,
 }
 
-impl Spares {
+impl SparePool {
     /// Starts with the spares found in the directory.
     pub(crate) fn new(disk: Arc<dyn Disk>, dir: &Path, size: u64, numbers: &[u64]) -> Self {
         let ready = numbers.iter().map(|number| dir.join(spare_name(*number))).collect();
@@ -129,45 +129,47 @@ impl Spares {
             ready: Mutex::new(ready),
             changed: Condvar::new(),
             next_number: AtomicU64::new(next),
-            waits: AtomicBool::new(false),
-            left: AtomicU64::new(0),
-            most: AtomicUsize::new(SPARES_MAX),
+            waits_for_space: AtomicBool::new(false),
+            active_free_bytes: AtomicU64::new(0),
+            spares_max: AtomicUsize::new(SPARES_MAX),
         }
     }
 
     /// Sets the number of free bytes in the current segment.
-    pub(crate) fn set_left(&self, bytes: u64) {
-        self.left.store(bytes, Ordering::Relaxed);
+    pub(crate) fn set_active_free_bytes(&self, bytes: u64) {
+        self.active_free_bytes.store(bytes, Ordering::Relaxed);
     }
 
     /// Bytes that the log can write without allocating more disk space.
-    pub(crate) fn room(&self) -> u64 {
+    pub(crate) fn preallocated_bytes(&self) -> u64 {
         let spares = lock(&self.ready).len() as u64;
-        spares.saturating_mul(self.size).saturating_add(self.left.load(Ordering::Relaxed))
+        spares
+            .saturating_mul(self.size)
+            .saturating_add(self.active_free_bytes.load(Ordering::Relaxed))
     }
 
     /// From now on, a full disk is waited for: the rest of the node may free space.
-    pub(crate) fn wait_for_room(&self) {
-        self.waits.store(true, Ordering::Relaxed);
+    pub(crate) fn enable_waiting_for_space(&self) {
+        self.waits_for_space.store(true, Ordering::Relaxed);
     }
 
     /// From now on, a full disk is an error, also for callers that are already waiting, and no
     /// spares are prepared.
-    pub(crate) fn stop_waiting(&self) {
-        self.waits.store(false, Ordering::Relaxed);
+    pub(crate) fn stop_waiting_for_space(&self) {
+        self.waits_for_space.store(false, Ordering::Relaxed);
         self.changed.notify_all();
     }
 
     /// Waits a moment for space on the disk or for a new spare.
-    pub(crate) fn pause(&self) {
-        self.wait(LOOK_FOR_ROOM);
+    pub(crate) fn wait_for_space(&self) {
+        self.wait(SPACE_POLL_INTERVAL);
     }
 
     /// Waits for a change, unless the log closes.
     fn wait(&self, timeout: Duration) {
         // Not `os::lock`, because a `Condvar` needs the plain guard.
         if let Ok(ready) = self.ready.lock()
-            && self.waits.load(Ordering::Relaxed)
+            && self.waits_for_space.load(Ordering::Relaxed)
         {
             drop(self.changed.wait_timeout(ready, timeout));
         }
@@ -188,24 +190,24 @@ impl Spares {
     /// Prepares one spare if there is none, in small steps, so that commits are hardly delayed.
     /// Without the pauses if the current segment is more than half full. Stops early when the log
     /// closes: the next start removes the incomplete file.
-    pub(crate) fn prepare_gently(&self) -> Result<(), WalError> {
-        let closes = || !self.waits.load(Ordering::Relaxed);
-        if closes() || !self.is_empty() {
+    pub(crate) fn prepare_throttled(&self) -> Result<(), WalError> {
+        let is_closing = || !self.waits_for_space.load(Ordering::Relaxed);
+        if is_closing() || !self.is_empty() {
             return Ok(());
         }
-        let made = self.make(self.size, |file| {
-            if closes() {
+        let result = self.create_spare(self.size, |file| {
+            if is_closing() {
                 return Err(io::ErrorKind::Interrupted.into());
             }
-            if self.left.load(Ordering::Relaxed) > self.size / 2 {
+            if self.active_free_bytes.load(Ordering::Relaxed) > self.size / 2 {
                 file.sync_data()?;
-                self.wait(GENTLE_PAUSE);
+                self.wait(THROTTLE_PAUSE);
             }
             Ok(())
         });
-        match made {
+        match result {
             Ok(path) => lock(&self.ready).push_back(path),
-            Err(_) if closes() => {}
+            Err(_) if is_closing() => {}
             Err(error) => return Err(error),
         }
         self.changed.notify_all();
@@ -214,20 +216,20 @@ impl Spares {
 
     /// Creates a file that can become a segment. Its name need not be durable: if it is lost,
     /// another spare is created.
-    fn make(
+    fn create_spare(
         &self,
         size: u64,
-        between: impl Fn(&dyn DiskFile) -> io::Result<()>,
+        after_step: impl Fn(&dyn DiskFile) -> io::Result<()>,
     ) -> Result<PathBuf, WalError> {
         let path = self.next_path();
         let mut temporary = path.clone().into_os_string();
         temporary.push(".tmp");
         let temporary = PathBuf::from(temporary);
-        self.look_for_room(&temporary, size)?;
-        let created = create_in_steps(&*self.disk, &temporary, size, between);
+        self.check_free_space(&temporary, size)?;
+        let created = create_in_steps(&*self.disk, &temporary, size, after_step);
         if let Err(error) = created {
             // An incomplete spare is useless and takes space on the full disk.
-            if error.is_full() {
+            if error.is_disk_full() {
                 let _ = self.disk.remove(&temporary);
             }
             return Err(error);
@@ -239,33 +241,35 @@ impl Spares {
 
     /// Checks the free space first, so that the last bytes of a disk are not spent on an incomplete
     /// spare.
-    fn look_for_room(&self, path: &Path, size: u64) -> Result<(), WalError> {
+    fn check_free_space(&self, path: &Path, size: u64) -> Result<(), WalError> {
         let Ok(space) = self.disk.space(&self.dir) else { return Ok(()) };
         if space.free >= size {
             return Ok(());
         }
-        Err(WalError::io("fill with zeros", path, disk::no_room(size, space.free)))
+        Err(WalError::io("fill with zeros", path, disk::no_space_error(size, space.free)))
     }
 
     /// Returns the file for the next segment: a spare, or a new file if no spare is ready or the
     /// segment must be larger. If the disk is full it waits for space, if allowed. Nothing can be
     /// lost meanwhile, because nothing was written yet.
     pub(crate) fn take(&self, size: u64, observer: &dyn Observer) -> Result<PathBuf, WalError> {
-        let mut is_told = false;
+        let mut is_reported = false;
         loop {
             if size == self.size
                 && let Some(path) = lock(&self.ready).pop_front()
             {
                 return Ok(path);
             }
-            match self.make(size, |_| Ok(())) {
-                Err(error) if error.is_full() && self.waits.load(Ordering::Relaxed) => {
-                    if !std::mem::replace(&mut is_told, true) {
-                        observer.waits_for_room(&error);
+            match self.create_spare(size, |_| Ok(())) {
+                Err(error)
+                    if error.is_disk_full() && self.waits_for_space.load(Ordering::Relaxed) =>
+                {
+                    if !std::mem::replace(&mut is_reported, true) {
+                        observer.waiting_for_space(&error);
                     }
-                    self.pause();
+                    self.wait_for_space();
                 }
-                made => return made,
+                result => return result,
             }
         }
     }
@@ -273,10 +277,10 @@ impl Spares {
     /// Sets whether the disk has space for the maximum number of spares. If not, surplus spares are
     /// removed. Returns whether any were removed.
     pub(crate) fn allow_many(&self, allowed: bool) -> Result<bool, WalError> {
-        let most = if allowed { SPARES_MAX } else { SPARES_MIN };
-        self.most.store(most, Ordering::Relaxed);
+        let spares_max = if allowed { SPARES_MAX } else { SPARES_MIN };
+        self.spares_max.store(spares_max, Ordering::Relaxed);
         let mut ready = lock(&self.ready);
-        let keep = ready.len().min(most);
+        let keep = ready.len().min(spares_max);
         // Files are removed without the lock, because this is slow and the writer must not wait for
         // it.
         let too_many = ready.split_off(keep);
@@ -296,8 +300,8 @@ impl Spares {
     pub(crate) fn retire(&self, segment: &Segment) -> Result<(), WalError> {
         let path = self.segment_path(segment.id);
         let length = segment.file.len().map_err(|e| WalError::io("stat", &path, e))?;
-        let wanted =
-            length == self.size && lock(&self.ready).len() < self.most.load(Ordering::Relaxed);
+        let wanted = length == self.size
+            && lock(&self.ready).len() < self.spares_max.load(Ordering::Relaxed);
         let kept = wanted.then(|| self.next_path());
         let result = match &kept {
             Some(spare) => self.disk.rename(&path, spare),
@@ -318,7 +322,7 @@ impl Spares {
     pub(crate) fn install(
         &self,
         from: &Path,
-        header: &Header,
+        header: &SegmentHeader,
     ) -> Result<(Arc<dyn DiskFile>, u32), WalError> {
         let to = self.segment_path(header.segment);
         let (block, crc) = header.encode();
@@ -377,7 +381,7 @@ impl Segment {
 
 /// A change to the positions of entries.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Change {
+pub(crate) enum OffsetChange {
     /// The entry at this index begins at this offset of the newest segment.
     Entry(Index, u32),
     /// Entries from this index on were removed.
@@ -388,26 +392,26 @@ pub(crate) enum Change {
 
 /// The position of each durable entry.
 #[derive(Default)]
-pub(crate) struct Map {
+pub(crate) struct OffsetIndex {
     segments: VecDeque<Segment>,
 }
 
-impl Map {
+impl OffsetIndex {
     pub(crate) fn push_segment(&mut self, segment: Segment) {
         self.segments.push_back(segment);
     }
 
-    pub(crate) fn change(&mut self, change: Change) {
+    pub(crate) fn apply(&mut self, change: OffsetChange) {
         match change {
-            Change::Entry(index, offset) => {
+            OffsetChange::Entry(index, offset) => {
                 if let Some(newest) = self.segments.back_mut() {
                     newest.push(index, offset);
                 }
             }
-            Change::TruncateFrom(from) => {
+            OffsetChange::TruncateFrom(from) => {
                 self.segments.iter_mut().for_each(|segment| segment.truncate_from(from));
             }
-            Change::Clear => {
+            OffsetChange::Clear => {
                 self.segments.iter_mut().for_each(|segment| segment.offsets.clear());
             }
         }
@@ -433,7 +437,7 @@ impl Map {
     }
 
     /// The first index of the range that is in no segment.
-    pub(crate) fn first_absent(&self, range: Option<(Index, Index)>) -> Option<Index> {
+    pub(crate) fn first_missing(&self, range: Option<(Index, Index)>) -> Option<Index> {
         let (mut wanted, last) = range?;
         for segment in &self.segments {
             let Some((first, end)) = segment.range() else {
@@ -462,15 +466,15 @@ mod tests {
         let (disk, dir) = (Arc::new(MemDisk::new()), Path::new("log"));
         // With the pauses, filling this file takes at least eight seconds.
         let size = 1 << 30;
-        let spares = Spares::new(disk.clone(), dir, size, &[]);
-        spares.wait_for_room();
-        spares.set_left(size);
+        let spares = SparePool::new(disk.clone(), dir, size, &[]);
+        spares.enable_waiting_for_space();
+        spares.set_active_free_bytes(size);
         std::thread::scope(|scope| {
-            let filled = scope.spawn(|| spares.prepare_gently());
+            let filled = scope.spawn(|| spares.prepare_throttled());
             while disk.list(dir).unwrap().is_empty() {
                 std::thread::yield_now();
             }
-            spares.stop_waiting();
+            spares.stop_waiting_for_space();
             filled.join().unwrap().unwrap();
         });
         assert!(spares.is_empty(), "the file was filled completely");
@@ -478,12 +482,12 @@ mod tests {
 
     #[test]
     fn only_names_that_we_write_are_ours() {
-        assert_eq!(Name::parse(&segment_name(7)), Some(Name::Segment(7)));
-        assert_eq!(Name::parse("spare.3"), Some(Name::Spare(3)));
-        assert_eq!(Name::parse("spare.3.tmp"), Some(Name::Temporary));
-        assert_eq!(Name::parse("00000000000000000001.wal.tmp"), Some(Name::Temporary));
+        assert_eq!(FileName::parse(&segment_name(7)), Some(FileName::Segment(7)));
+        assert_eq!(FileName::parse("spare.3"), Some(FileName::Spare(3)));
+        assert_eq!(FileName::parse("spare.3.tmp"), Some(FileName::Temporary));
+        assert_eq!(FileName::parse("00000000000000000001.wal.tmp"), Some(FileName::Temporary));
         for other in ["1.wal", "spare.03", "spare.x", "notes", "+0000000000000000001.wal", ".tmp"] {
-            assert_eq!(Name::parse(other), None, "{other}");
+            assert_eq!(FileName::parse(other), None, "{other}");
         }
     }
 }

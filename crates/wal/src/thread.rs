@@ -15,9 +15,9 @@ use std::time::Duration;
 use bitacora_os::lock;
 
 use super::error::WalError;
-use super::recovery::Opened;
-use super::request::{Hints, Queue, Refused, Request};
-use super::segment::Spares;
+use super::recovery::OpenedLog;
+use super::request::{CommitHintBuffer, Queue, Request, SubmitError};
+use super::segment::SparePool;
 use super::view::Handle;
 use super::{Driver, Observer, Writer};
 
@@ -44,38 +44,39 @@ pub struct LogThread {
     queue: Arc<ThreadQueue>,
     writer: Option<JoinHandle<Result<(), WalError>>>,
     spare: Option<JoinHandle<()>>,
-    spares: Arc<Spares>,
+    spares: Arc<SparePool>,
 }
 
 /// Starts the threads for an opened log.
 ///
 /// # Errors
 /// The operating system cannot start a thread.
-pub fn spawn(opened: Opened, limits: Limits) -> io::Result<(Handle, LogThread)> {
-    let Opened { writer, log, .. } = opened;
+pub fn spawn(opened: OpenedLog, limits: Limits) -> io::Result<(Handle, LogThread)> {
+    let OpenedLog { writer, log, .. } = opened;
     let (sender, receiver) = channel();
-    let end = Mutex::new(End { sender: Some(sender), hints: Hints::default() });
-    let (waiting, most) = (AtomicUsize::new(0), limits.queue_requests);
-    let queue = Arc::new(ThreadQueue { end, waiting, most });
+    let send_state =
+        Mutex::new(SendState { sender: Some(sender), hints: CommitHintBuffer::default() });
+    let (waiting, capacity) = (AtomicUsize::new(0), limits.queue_requests);
+    let queue = Arc::new(ThreadQueue { send_state, waiting, capacity });
     let handle = log.handle(queue.clone());
     let (wake, woken) = sync_channel(1);
-    let (spares, observer) = (writer.spare_maker(), writer.observer());
-    spares.wait_for_room();
-    let of_writer = spares.clone();
+    let (spares, observer) = (writer.spare_pool(), writer.observer());
+    spares.enable_waiting_for_space();
+    let spare_pool = spares.clone();
     let spare = Builder::new()
         .name("wal-spare".to_owned())
         .spawn(move || prepare_spares(&woken, &spares, &*observer))?;
     let writer = Builder::new().name("wal".to_owned()).spawn({
         let queue = queue.clone();
-        move || drive(writer, &receiver, &queue, &wake, limits)
+        move || run_writer(writer, &receiver, &queue, &wake, limits)
     })?;
-    let threads = LogThread { queue, writer: Some(writer), spare: Some(spare), spares: of_writer };
+    let threads = LogThread { queue, writer: Some(writer), spare: Some(spare), spares: spare_pool };
     Ok((handle, threads))
 }
 
 impl Driver for LogThread {
-    fn stop_waiting(&self) {
-        self.spares.stop_waiting();
+    fn stop_waiting_for_space(&self) {
+        self.spares.stop_waiting_for_space();
     }
 
     fn close(self: Box<Self>) -> Result<(), WalError> {
@@ -93,7 +94,7 @@ impl LogThread {
     }
 
     fn stop(&mut self) -> Result<(), WalError> {
-        self.spares.stop_waiting();
+        self.spares.stop_waiting_for_space();
         self.queue.close();
         let result = match self.writer.take().map(JoinHandle::join) {
             Some(Ok(result)) => result,
@@ -117,16 +118,16 @@ impl Drop for LogThread {
 /// The sending side of the queue. It enforces the limit itself: a bounded channel allocates all its
 /// slots at once, which took an eighth of an idle node's memory.
 struct ThreadQueue {
-    end: Mutex<End>,
+    send_state: Mutex<SendState>,
     /// Requests that the writer has not taken yet.
     waiting: AtomicUsize,
-    most: usize,
+    capacity: usize,
 }
 
-struct End {
+struct SendState {
     /// `None` when the log is closed.
     sender: Option<Sender<Queued>>,
-    hints: Hints,
+    hints: CommitHintBuffer,
 }
 
 /// A request, and the hint that is written before it. They travel together, so that the writer
@@ -139,21 +140,25 @@ struct Queued {
 impl ThreadQueue {
     /// The hint to write now, because no requests arrive. `None` while requests are queued: a hint
     /// must not be on disk before the entry that it refers to.
-    fn last_hint(&self) -> Option<Request> {
-        let mut end = lock(&self.end);
-        if self.waiting.load(Ordering::Relaxed) > 0 { None } else { end.hints.idle() }
+    fn take_idle_hint(&self) -> Option<Request> {
+        let mut send_state = lock(&self.send_state);
+        if self.waiting.load(Ordering::Relaxed) > 0 {
+            None
+        } else {
+            send_state.hints.on_writer_idle()
+        }
     }
 
     /// The writer took this many requests from the queue.
-    fn took(&self, requests: usize) {
+    fn release(&self, requests: usize) {
         self.waiting.fetch_sub(requests, Ordering::Relaxed);
     }
 
     fn close(&self) {
-        let mut end = lock(&self.end);
-        let last = (end.sender.take(), end.hints.last());
+        let mut send_state = lock(&self.send_state);
+        let last = (send_state.sender.take(), send_state.hints.take_remaining());
         // Callbacks run without the lock.
-        drop(end);
+        drop(send_state);
         if let (Some(sender), Some(hint)) = last {
             self.waiting.fetch_add(1, Ordering::Relaxed);
             // If this hint is lost, a restart only takes a little longer.
@@ -163,28 +168,28 @@ impl ThreadQueue {
 }
 
 impl Queue for ThreadQueue {
-    fn submit(&self, request: Request) -> Result<(), Refused> {
-        let mut end = lock(&self.end);
-        let End { sender: Some(sender), hints } = &mut *end else {
-            return Err(Refused::Closed(request));
+    fn submit(&self, request: Request) -> Result<(), SubmitError> {
+        let mut send_state = lock(&self.send_state);
+        let SendState { sender: Some(sender), hints } = &mut *send_state else {
+            return Err(SubmitError::Closed(request));
         };
-        let Some(request) = hints.keep(request) else { return Ok(()) };
+        let Some(request) = hints.defer(request) else { return Ok(()) };
         // Checked with the lock held, so that two callers cannot take the last slot.
-        if self.waiting.load(Ordering::Relaxed) >= self.most {
-            return Err(Refused::Full(request));
+        if self.waiting.load(Ordering::Relaxed) >= self.capacity {
+            return Err(SubmitError::Full(request));
         }
         self.waiting.fetch_add(1, Ordering::Relaxed);
         sender.send(Queued { hint: hints.take(), request }).map_err(|SendError(lost)| {
             if let Some(hint) = lost.hint {
                 hints.put_back(hint);
             }
-            Refused::Closed(lost.request)
+            SubmitError::Closed(lost.request)
         })
     }
 }
 
 /// Processes requests until the queue is closed and empty.
-fn drive(
+fn run_writer(
     mut writer: Writer,
     requests: &Receiver<Queued>,
     queue: &ThreadQueue,
@@ -194,10 +199,10 @@ fn drive(
     let mut batch = Vec::new();
     let mut is_idle = false;
     loop {
-        if writer.wants_spare() {
+        if writer.needs_spare() {
             // If the channel is full, the thread is already notified. If it is disconnected, the
             // thread has ended.
-            let _told = wake.try_send(());
+            let _notified = wake.try_send(());
         }
         let first = if is_idle {
             requests.recv().map_err(|_| RecvTimeoutError::Disconnected)
@@ -207,17 +212,17 @@ fn drive(
         match first {
             Ok(first) => {
                 if std::mem::take(&mut is_idle) {
-                    lock(&queue.end).hints.busy();
+                    lock(&queue.send_state).hints.on_writer_busy();
                 }
-                queue.took(gather(first, requests, &mut batch, limits));
+                queue.release(collect_batch(first, requests, &mut batch, limits));
                 writer.process(&mut batch);
             }
             Err(RecvTimeoutError::Timeout) => {
-                if let Some(hint) = queue.last_hint() {
+                if let Some(hint) = queue.take_idle_hint() {
                     batch.push(hint);
                     writer.process(&mut batch);
                 }
-                writer.idle();
+                writer.on_idle();
                 is_idle = true;
             }
             Err(RecvTimeoutError::Disconnected) => return writer.close(),
@@ -227,7 +232,7 @@ fn drive(
 
 /// Adds the requests that are already waiting, up to a size that does not delay the next batch for
 /// long. Never waits for more requests. Returns how many slots of the queue are free again.
-fn gather(
+fn collect_batch(
     first: Queued,
     more: &Receiver<Queued>,
     batch: &mut Vec<Request>,
@@ -246,21 +251,21 @@ fn gather(
 }
 
 /// Prepares a spare at each notification. After a failure because of a full disk it tries again,
-/// because there may be space later. Any other failure ends this thread. That breaks no promise: the
-/// writer then creates its own segments, and its failures are final.
-fn prepare_spares(woken: &Receiver<()>, spares: &Spares, observer: &dyn Observer) {
-    let mut is_told = false;
+/// because there may be space later. Any other failure ends this thread. That breaks no promise:
+/// the writer then creates its own segments, and its failures are final.
+fn prepare_spares(woken: &Receiver<()>, spares: &SparePool, observer: &dyn Observer) {
+    let mut is_reported = false;
     while woken.recv().is_ok() {
-        match spares.prepare_gently() {
-            Ok(()) => is_told = false,
+        match spares.prepare_throttled() {
+            Ok(()) => is_reported = false,
             Err(error) => {
-                if !std::mem::replace(&mut is_told, true) {
+                if !std::mem::replace(&mut is_reported, true) {
                     observer.spare_failed(&error);
                 }
-                if !error.is_full() {
+                if !error.is_disk_full() {
                     return;
                 }
-                spares.pause();
+                spares.wait_for_space();
             }
         }
     }
@@ -271,57 +276,63 @@ mod tests {
     use bitacora_types::Index;
     use bytes::Bytes;
 
-    use super::super::request::{Completion, Slot, Stamp, Work};
+    use super::super::request::{Completion, Operation, Slot, ViewStamp};
     use super::*;
 
-    fn queue(most: usize) -> (ThreadQueue, Receiver<Queued>) {
+    fn queue(capacity: usize) -> (ThreadQueue, Receiver<Queued>) {
         let (sender, requests) = channel();
-        let end = Mutex::new(End { sender: Some(sender), hints: Hints::default() });
-        (ThreadQueue { end, waiting: AtomicUsize::new(0), most }, requests)
+        let send_state =
+            Mutex::new(SendState { sender: Some(sender), hints: CommitHintBuffer::default() });
+        (ThreadQueue { send_state, waiting: AtomicUsize::new(0), capacity }, requests)
     }
 
-    fn submit(queue: &ThreadQueue, work: Work) -> Result<(), Refused> {
+    fn submit(queue: &ThreadQueue, work: Operation) -> Result<(), SubmitError> {
         let completion = Completion::new(Box::new(|_| ()));
-        queue.submit(Request { work, stamp: Stamp::default(), completion })
+        queue.submit(Request { operation: work, stamp: ViewStamp::default(), completion })
     }
 
     #[test]
     fn a_full_queue_gives_requests_back_until_the_writer_has_taken_some() {
         let (queue, requests) = queue(2);
-        let submit = || submit(&queue, Work::TruncateFrom(Index::new(0)));
+        let submit = || submit(&queue, Operation::TruncateFrom(Index::new(0)));
         assert!(submit().is_ok() && submit().is_ok());
-        assert!(matches!(submit(), Err(Refused::Full(_))));
+        assert!(matches!(submit(), Err(SubmitError::Full(_))));
         let mut batch = Vec::new();
-        queue.took(gather(requests.recv().unwrap(), &requests, &mut batch, Limits::default()));
+        queue.release(collect_batch(
+            requests.recv().unwrap(),
+            &requests,
+            &mut batch,
+            Limits::default(),
+        ));
         assert!(submit().is_ok() && submit().is_ok());
         drop(requests);
-        queue.took(2);
-        assert!(matches!(submit(), Err(Refused::Closed(_))));
+        queue.release(2);
+        assert!(matches!(submit(), Err(SubmitError::Closed(_))));
     }
 
     #[test]
     fn a_hint_comes_with_the_next_request_and_stays_if_that_is_refused() {
         let (queue, requests) = queue(1);
-        let submit_next = || submit(&queue, Work::TruncateFrom(Index::new(0)));
+        let submit_next = || submit(&queue, Operation::TruncateFrom(Index::new(0)));
         submit_next().unwrap();
-        submit(&queue, Work::Save(Slot::Committed, Bytes::from_static(b"7"))).unwrap();
-        assert!(matches!(submit_next(), Err(Refused::Full(_))));
+        submit(&queue, Operation::Save(Slot::Committed, Bytes::from_static(b"7"))).unwrap();
+        assert!(matches!(submit_next(), Err(SubmitError::Full(_))));
         assert!(requests.try_recv().unwrap().hint.is_none());
-        queue.took(1);
+        queue.release(1);
         submit_next().unwrap();
         let mut batch = Vec::new();
-        gather(requests.try_recv().unwrap(), &requests, &mut batch, Limits::default());
-        assert_eq!(batch.iter().map(Request::is_hint).collect::<Vec<_>>(), [true, false]);
+        collect_batch(requests.try_recv().unwrap(), &requests, &mut batch, Limits::default());
+        assert_eq!(batch.iter().map(Request::is_commit_hint).collect::<Vec<_>>(), [true, false]);
     }
 
     #[test]
     fn a_hint_does_not_overtake_the_entry_that_comes_when_the_writer_has_stopped_waiting() {
         let (queue, _requests) = queue(9);
         let payloads = vec![Bytes::from_static(b"entry")];
-        submit(&queue, Work::Append { first: Index::new(7), payloads }).unwrap();
-        submit(&queue, Work::Save(Slot::Committed, Bytes::from_static(b"7"))).unwrap();
-        assert!(queue.last_hint().is_none(), "the entry is not written yet");
-        queue.took(1);
-        assert!(queue.last_hint().is_some());
+        submit(&queue, Operation::Append { first: Index::new(7), payloads }).unwrap();
+        submit(&queue, Operation::Save(Slot::Committed, Bytes::from_static(b"7"))).unwrap();
+        assert!(queue.take_idle_hint().is_none(), "the entry is not written yet");
+        queue.release(1);
+        assert!(queue.take_idle_hint().is_some());
     }
 }

@@ -4,8 +4,8 @@
 //! is requested; the writer reports later that it is durable. Only [`Handle::read`] can block on
 //! the disk, for entries that are no longer in memory.
 //!
-//! Keeps invariants W7 and W8, listed in `lib.rs`. For W8, one lock covers the change and its position
-//! in the queue.
+//! Keeps invariants W7 and W8, listed in `lib.rs`. For W8, one lock covers the change and its
+//! position in the queue.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -15,11 +15,13 @@ use bitacora_os::lock;
 use bitacora_types::Index;
 use bytes::Bytes;
 
-use super::content::Content;
-use super::error::{Damage, WalError};
-use super::format::{Kind, RECORD_HEADER_BYTES, decode_record, record_length};
-use super::request::{Callback, Completion, Queue, Refused, Request, Slot, Stamp, Work};
-use super::segment::{Change, Map, Segment, Spares};
+use super::error::{Corruption, WalError};
+use super::format::{RECORD_HEADER_BYTES, RecordKind, decode_record, record_length};
+use super::log_state::LogState;
+use super::request::{
+    Callback, Completion, Operation, Queue, Request, Slot, SubmitError, ViewStamp,
+};
+use super::segment::{OffsetChange, OffsetIndex, Segment, SparePool};
 
 /// Maximum size of a vote, a committed hint or a purge note, in bytes. Each segment repeats them.
 pub const SLOT_MAX_BYTES: usize = 512;
@@ -53,20 +55,20 @@ pub(crate) struct View {
 
 #[derive(Default)]
 struct Inner {
-    content: Content,
+    content: LogState,
     generation: u64,
     synced: Option<Index>,
     /// The newest entries, without gaps up to the last one.
     cache: VecDeque<Bytes>,
     cached_bytes: u64,
-    map: Map,
+    map: OffsetIndex,
     failed: Option<WalError>,
 }
 
 impl Inner {
     /// All entries from this index on are in memory.
-    fn cache_begin(&self) -> Index {
-        let next = self.content.expected().unwrap_or_default();
+    fn cache_start(&self) -> Index {
+        let next = self.content.next_index().unwrap_or_default();
         Index::new(next.get().saturating_sub(self.cache.len() as u64))
     }
 
@@ -77,65 +79,65 @@ impl Inner {
     }
 
     fn evict(&mut self, limit: u64) {
-        while self.cached_bytes > limit && self.synced.is_some_and(|at| at >= self.cache_begin()) {
+        while self.cached_bytes > limit && self.synced.is_some_and(|at| at >= self.cache_start()) {
             self.drop_oldest_cached();
         }
     }
 
-    fn show(&mut self, work: &Work) {
-        let begin = self.cache_begin();
+    fn apply(&mut self, work: &Operation) {
+        let start = self.cache_start();
         let last_before = self.content.last_or_purged();
         self.content.apply(work);
         match work {
-            Work::Append { payloads, .. } => {
+            Operation::Append { payloads, .. } => {
                 for payload in payloads {
                     self.cached_bytes = self.cached_bytes.saturating_add(payload.len() as u64);
                     self.cache.push_back(payload.clone());
                 }
             }
-            Work::TruncateFrom(_) => {
+            Operation::TruncateFrom(_) => {
                 let kept = self
                     .content
                     .range
-                    .map_or(0, |(_, last)| last.next().get().saturating_sub(begin.get()));
+                    .map_or(0, |(_, last)| last.next().get().saturating_sub(start.get()));
                 while (self.cache.len() as u64) > kept {
                     let gone = self.cache.pop_back().map_or(0, |payload| payload.len());
                     self.cached_bytes = self.cached_bytes.saturating_sub(gone as u64);
                 }
-                self.take_back();
+                self.advance_generation();
             }
-            Work::Purge { .. } => {
+            Operation::Purge { .. } => {
                 let first = self.content.range.map(|(first, _)| first);
-                let mut at = begin;
+                let mut at = start;
                 while !self.cache.is_empty() && first.is_none_or(|first| at < first) {
                     self.drop_oldest_cached();
                     at = at.next();
                 }
                 if self.content.last_or_purged() != last_before {
-                    self.take_back();
+                    self.advance_generation();
                 }
             }
-            Work::Save(..) => {}
+            Operation::Save(..) => {}
         }
     }
 
     /// Called after entries were removed: what older requests report about durability no longer
     /// counts.
-    fn take_back(&mut self) {
+    fn advance_generation(&mut self) {
         self.generation = self.generation.saturating_add(1);
         self.synced = self.synced.min(self.content.last_or_purged());
     }
 }
 
 /// A part of a read. It is planned under the lock and read without it.
-enum Piece {
-    Nothing,
+enum ReadPlan {
+    Empty,
     Cached(Vec<Bytes>),
-    Stored { segment: u64, file: Arc<dyn DiskFile>, first: Index, offsets: Vec<u32> },
+    OnDisk { segment: u64, file: Arc<dyn DiskFile>, first: Index, offsets: Vec<u32> },
 }
 
 impl View {
-    pub(crate) fn new(content: Content, map: Map, cache_bytes: u64) -> Self {
+    pub(crate) fn new(content: LogState, map: OffsetIndex, cache_bytes: u64) -> Self {
         let synced = content.last_or_purged();
         let inner = Inner { content, synced, map, ..Inner::default() };
         Self { inner: Mutex::new(inner), cache_bytes }
@@ -143,9 +145,9 @@ impl View {
 
     /// Called by the writer: `changes` are the positions of durable entries, `stamp` is that of the
     /// last completed request.
-    pub(crate) fn publish(&self, changes: &mut Vec<Change>, stamp: Option<Stamp>) {
+    pub(crate) fn publish(&self, changes: &mut Vec<OffsetChange>, stamp: Option<ViewStamp>) {
         let mut inner = lock(&self.inner);
-        changes.drain(..).for_each(|change| inner.map.change(change));
+        changes.drain(..).for_each(|change| inner.map.apply(change));
         if let Some(stamp) = stamp.filter(|stamp| stamp.generation == inner.generation) {
             inner.synced = stamp.last;
         }
@@ -165,18 +167,23 @@ impl View {
         inner.failed.get_or_insert_with(|| first.clone());
     }
 
-    fn plan(&self, from: Index, to: Index, max_bytes: u64) -> Result<(Piece, u64), WalError> {
+    fn plan_read(
+        &self,
+        from: Index,
+        to: Index,
+        max_bytes: u64,
+    ) -> Result<(ReadPlan, u64), WalError> {
         let inner = lock(&self.inner);
         if let Some(upto) = inner.content.purged_upto().filter(|upto| from <= *upto) {
             return Err(WalError::Purged { upto });
         }
         let within = inner.content.range.filter(|(first, last)| *first <= from && from <= *last);
         let Some((_, last)) = within.filter(|_| from < to) else {
-            return Ok((Piece::Nothing, inner.generation));
+            return Ok((ReadPlan::Empty, inner.generation));
         };
         let count = to.get().min(last.next().get()).saturating_sub(from.get());
         let count = usize::try_from(count).unwrap_or(usize::MAX);
-        if let Some(skip) = from.get().checked_sub(inner.cache_begin().get()) {
+        if let Some(skip) = from.get().checked_sub(inner.cache_start().get()) {
             let skip = usize::try_from(skip).unwrap_or(usize::MAX);
             let mut sum = 0_u64;
             let fits = |payload: &&Bytes| {
@@ -185,26 +192,26 @@ impl View {
                 is_first || sum <= max_bytes
             };
             let found = inner.cache.iter().skip(skip).take(count).take_while(fits);
-            return Ok((Piece::Cached(found.cloned().collect()), inner.generation));
+            return Ok((ReadPlan::Cached(found.cloned().collect()), inner.generation));
         }
-        // Entries from `cache_begin` on may have an outdated position in the map, because they were
+        // Entries from `cache_start` on may have an outdated position in the map, because they were
         // replaced.
-        let stored = inner.cache_begin().get().saturating_sub(from.get());
+        let stored = inner.cache_start().get().saturating_sub(from.get());
         let count = count.min(usize::try_from(stored).unwrap_or(usize::MAX));
         let Some(segment) = inner.map.find(from) else {
-            return Err(corrupt(0, 0, from, Damage::EntryAbsent));
+            return Err(corrupt(0, 0, from, Corruption::MissingEntry));
         };
         let offsets = segment.offsets_from(from);
-        let begin = u64::from(offsets.first().copied().unwrap_or_default());
-        let near = |at: &&u32| u64::from(**at).saturating_sub(begin) < max_bytes.max(1);
+        let start = u64::from(offsets.first().copied().unwrap_or_default());
+        let near = |at: &&u32| u64::from(**at).saturating_sub(start) < max_bytes.max(1);
         let offsets: Vec<u32> = offsets.iter().take(count).take_while(near).copied().collect();
         let (id, file) = (segment.id, segment.file.clone());
-        Ok((Piece::Stored { segment: id, file, first: from, offsets }, inner.generation))
+        Ok((ReadPlan::OnDisk { segment: id, file, first: from, offsets }, inner.generation))
     }
 }
 
-fn corrupt(segment: u64, offset: u64, index: Index, damage: Damage) -> WalError {
-    WalError::Corrupt { segment, offset, index: Some(index), damage }
+fn corrupt(segment: u64, offset: u64, index: Index, corruption: Corruption) -> WalError {
+    WalError::Corrupt { segment, offset, index: Some(index), corruption }
 }
 
 /// Reads consecutive entries of one segment with one read and verifies each.
@@ -216,27 +223,28 @@ fn read_stored(
 ) -> Result<Vec<Bytes>, WalError> {
     let path = std::path::PathBuf::from(super::segment::segment_name(segment));
     let failed = |error| WalError::io("read", &path, error);
-    let (Some(begin), Some(end)) = (offsets.first(), offsets.last()) else {
+    let (Some(start), Some(end)) = (offsets.first(), offsets.last()) else {
         return Ok(Vec::new());
     };
-    let bad = |offset: u32, index| corrupt(segment, u64::from(offset), index, Damage::Entry);
-    let begin_at = u64::from(*begin);
+    let bad =
+        |offset: u32, index| corrupt(segment, u64::from(offset), index, Corruption::EntryChecksum);
+    let start_offset = u64::from(*start);
     let size = file.len().map_err(failed)?;
     let head = read_exact_at(file, u64::from(*end), RECORD_HEADER_BYTES).map_err(failed)?;
     let length = record_length(&head).unwrap_or(usize::MAX) as u64;
-    let room = size.saturating_sub(u64::from(*end));
-    if length > room {
+    let remaining = size.saturating_sub(u64::from(*end));
+    if length > remaining {
         return Err(bad(*end, first));
     }
-    let wanted = u64::from(*end).saturating_add(length).saturating_sub(begin_at);
+    let wanted = u64::from(*end).saturating_add(length).saturating_sub(start_offset);
     let wanted = usize::try_from(wanted).unwrap_or(usize::MAX);
-    let run = Bytes::from(read_exact_at(file, begin_at, wanted).map_err(failed)?);
+    let run = Bytes::from(read_exact_at(file, start_offset, wanted).map_err(failed)?);
     let mut found = Vec::with_capacity(offsets.len());
     let mut index = first;
     for offset in offsets {
-        let at = usize::try_from(offset.saturating_sub(*begin)).unwrap_or(usize::MAX);
+        let at = usize::try_from(offset.saturating_sub(*start)).unwrap_or(usize::MAX);
         let record = run.get(at..).and_then(decode_record);
-        let record = record.filter(|it| it.kind == Kind::Entry && it.index == index);
+        let record = record.filter(|it| it.kind == RecordKind::Entry && it.index == index);
         let payload = record.ok_or_else(|| bad(*offset, index))?.payload;
         found.push(run.slice_ref(payload));
         index = index.next();
@@ -246,7 +254,7 @@ fn read_stored(
 
 /// An opened log, from which handles are created.
 #[derive(Clone)]
-pub struct Log(pub(crate) Arc<View>, pub(crate) Arc<Spares>);
+pub struct Log(pub(crate) Arc<View>, pub(crate) Arc<SparePool>);
 
 impl Log {
     /// Returns a handle that sends its requests to the writer through `queue`.
@@ -259,7 +267,7 @@ impl Log {
 #[derive(Clone)]
 pub struct Handle {
     view: Arc<View>,
-    spares: Arc<Spares>,
+    spares: Arc<SparePool>,
     queue: Arc<dyn Queue>,
 }
 
@@ -276,7 +284,7 @@ impl Handle {
         payloads: Vec<Bytes>,
         done: Callback,
     ) -> Result<(), WalError> {
-        self.submit(&Work::Append { first, payloads }, done)
+        self.submit(&Operation::Append { first, payloads }, done)
     }
 
     /// Removes the entries after `after`, or all entries if it is `None`.
@@ -284,7 +292,7 @@ impl Handle {
     /// # Errors
     /// The queue is full, or the log is closed or has failed. `done` receives the same error.
     pub fn truncate_after(&self, after: Option<Index>, done: Callback) -> Result<(), WalError> {
-        self.submit(&Work::TruncateFrom(after.map_or(Index::default(), Index::next)), done)
+        self.submit(&Operation::TruncateFrom(after.map_or(Index::default(), Index::next)), done)
     }
 
     /// Saves bytes in a slot, in order with the other requests.
@@ -293,7 +301,7 @@ impl Handle {
     /// `bytes` exceeds [`SLOT_MAX_BYTES`], the queue is full, or the log is closed or has failed.
     /// `done` receives the same error.
     pub fn save(&self, slot: Slot, bytes: Bytes, done: Callback) -> Result<(), WalError> {
-        self.submit(&Work::Save(slot, bytes), done)
+        self.submit(&Operation::Save(slot, bytes), done)
     }
 
     /// Removes the entries up to `upto`. If `upto` is after the last entry, the log becomes empty
@@ -304,7 +312,7 @@ impl Handle {
     /// `note` exceeds [`SLOT_MAX_BYTES`], the queue is full, or the log is closed or has failed.
     /// `done` receives the same error.
     pub fn purge(&self, upto: Index, note: Bytes, done: Callback) -> Result<(), WalError> {
-        self.submit(&Work::Purge { upto, note }, done)
+        self.submit(&Operation::Purge { upto, note }, done)
     }
 
     /// The last bytes saved in a slot.
@@ -341,8 +349,8 @@ impl Handle {
     }
 
     /// Bytes that the log can write without allocating more disk space.
-    pub fn room(&self) -> u64 {
-        self.spares.room()
+    pub fn preallocated_bytes(&self) -> u64 {
+        self.spares.preallocated_bytes()
     }
 
     /// Sets whether the disk has space for many spare segments, which the log keeps for speed only.
@@ -356,7 +364,7 @@ impl Handle {
 
     /// Whether entries from this index on can be read without the disk.
     pub fn is_cached(&self, from: Index) -> bool {
-        from >= lock(&self.view.inner).cache_begin()
+        from >= lock(&self.view.inner).cache_start()
     }
 
     /// Returns the entries of `from..to` up to `max_bytes` in total, but at least one if there is
@@ -373,17 +381,17 @@ impl Handle {
         let mut at = from;
         while found.is_empty() || (sum < max_bytes && at < to) {
             let left = max_bytes.saturating_sub(sum);
-            let planned = self.view.plan(at, to, left);
+            let planned = self.view.plan_read(at, to, left);
             if planned.is_err() && !found.is_empty() {
                 break;
             }
-            let (piece, generation) = planned?;
+            let (plan, generation) = planned?;
             // The log was truncated between the two reads: entries read before and after do not
             // belong together.
             if *first_generation.get_or_insert(generation) != generation {
                 break;
             }
-            let payloads = self.fetch(piece)?;
+            let payloads = self.fetch(plan)?;
             if payloads.is_empty() {
                 break;
             }
@@ -399,11 +407,11 @@ impl Handle {
         Ok(found)
     }
 
-    fn fetch(&self, piece: Piece) -> Result<Vec<Bytes>, WalError> {
-        match piece {
-            Piece::Nothing => Ok(Vec::new()),
-            Piece::Cached(payloads) => Ok(payloads),
-            Piece::Stored { segment, file, first, offsets } => {
+    fn fetch(&self, plan: ReadPlan) -> Result<Vec<Bytes>, WalError> {
+        match plan {
+            ReadPlan::Empty => Ok(Vec::new()),
+            ReadPlan::Cached(payloads) => Ok(payloads),
+            ReadPlan::OnDisk { segment, file, first, offsets } => {
                 let read = read_stored(&*file, segment, first, &offsets);
                 // A purge may have reused the file during the read. Then a failed read does not
                 // mean corruption.
@@ -416,7 +424,7 @@ impl Handle {
         }
     }
 
-    fn submit(&self, work: &Work, done: Callback) -> Result<(), WalError> {
+    fn submit(&self, work: &Operation, done: Callback) -> Result<(), WalError> {
         let completion = Completion::new(done);
         // Callbacks run without the lock, because they may use the log.
         match self.try_submit(work, completion) {
@@ -430,34 +438,34 @@ impl Handle {
 
     fn try_submit(
         &self,
-        work: &Work,
+        work: &Operation,
         completion: Completion,
     ) -> Result<(), (Completion, WalError)> {
         let mut inner = lock(&self.view.inner);
-        if let Err(error) = Self::check(&inner, work) {
+        if let Err(error) = Self::validate(&inner, work) {
             return Err((completion, error));
         }
         let mut after = inner.content.clone();
         after.apply(work);
-        let takes_back = match work {
-            Work::TruncateFrom(_) => true,
-            Work::Purge { .. } => after.last_or_purged() != inner.content.last_or_purged(),
-            Work::Append { .. } | Work::Save(..) => false,
+        let advances_generation = match work {
+            Operation::TruncateFrom(_) => true,
+            Operation::Purge { .. } => after.last_or_purged() != inner.content.last_or_purged(),
+            Operation::Append { .. } | Operation::Save(..) => false,
         };
-        let generation = inner.generation.saturating_add(u64::from(takes_back));
-        let stamp = Stamp { generation, last: after.last_or_purged() };
-        let request = Request { work: work.clone(), stamp, completion };
+        let generation = inner.generation.saturating_add(u64::from(advances_generation));
+        let stamp = ViewStamp { generation, last: after.last_or_purged() };
+        let request = Request { operation: work.clone(), stamp, completion };
         match self.queue.submit(request) {
             Ok(()) => {
-                inner.show(work);
+                inner.apply(work);
                 Ok(())
             }
-            Err(Refused::Full(request)) => Err((request.completion, WalError::Full)),
-            Err(Refused::Closed(request)) => Err((request.completion, WalError::Closed)),
+            Err(SubmitError::Full(request)) => Err((request.completion, WalError::QueueFull)),
+            Err(SubmitError::Closed(request)) => Err((request.completion, WalError::Closed)),
         }
     }
 
-    fn check(inner: &Inner, work: &Work) -> Result<(), WalError> {
+    fn validate(inner: &Inner, work: &Operation) -> Result<(), WalError> {
         if let Some(first) = &inner.failed {
             return Err(WalError::poisoned(first));
         }
@@ -466,17 +474,17 @@ impl Handle {
             if bytes > limit { Err(WalError::TooLarge { bytes, limit }) } else { Ok(()) }
         };
         match work {
-            Work::Append { first, payloads } => {
-                if let Some(expected) = inner.content.expected().filter(|at| at != first) {
+            Operation::Append { first, payloads } => {
+                if let Some(expected) = inner.content.next_index().filter(|at| at != first) {
                     return Err(WalError::Gap { expected, found: *first });
                 }
                 let longest = payloads.iter().map(Bytes::len).max().unwrap_or_default();
                 too_large(longest, ENTRY_MAX_BYTES)
             }
-            Work::Save(_, bytes) | Work::Purge { note: bytes, .. } => {
+            Operation::Save(_, bytes) | Operation::Purge { note: bytes, .. } => {
                 too_large(bytes.len(), SLOT_MAX_BYTES as u64)
             }
-            Work::TruncateFrom(_) => Ok(()),
+            Operation::TruncateFrom(_) => Ok(()),
         }
     }
 }

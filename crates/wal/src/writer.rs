@@ -11,22 +11,22 @@ use bitacora_os::clock::Clock;
 use bitacora_os::disk::DiskFile;
 use bitacora_types::Index;
 
-use super::content::Content;
 use super::error::WalError;
 use super::format::{
-    BATCH_HEADER_BYTES, BatchBuilder, HEADER_BYTES, Header, Kind, Link, NOTE_BATCH_BYTES,
-    SegmentRef, record_bytes,
+    BATCH_HEADER_BYTES, BatchBuilder, BatchLink, CONTROL_BATCH_BYTES, HEADER_BYTES, RecordKind,
+    SegmentHeader, SegmentRef, record_bytes,
 };
-use super::request::{Completion, Request, Slot, Stamp, Work};
-use super::scan::Scan;
-use super::segment::{Change, Segment, Spares};
+use super::log_state::LogState;
+use super::request::{Completion, Operation, Request, Slot, ViewStamp};
+use super::scan::SegmentScan;
+use super::segment::{OffsetChange, Segment, SparePool};
 use super::view::{SLOT_MAX_BYTES, View};
-use super::{Observer, Options, Synced};
+use super::{Observer, Options, SyncEvent};
 
 /// A batch is written when it has this many bytes, even if more requests are waiting.
 const BATCH_MAX_BYTES: usize = 4 << 20;
 /// Space kept free at the end of a segment, for a marker and the seal.
-const TAIL_BYTES: u64 = NOTE_BATCH_BYTES * 2;
+const TAIL_BYTES: u64 = CONTROL_BATCH_BYTES * 2;
 /// Space that the first batch of a segment may need to repeat the vote, the committed hint and the
 /// purge frontier.
 const STATE_BYTES: usize = record_bytes(SLOT_MAX_BYTES) * 3;
@@ -42,9 +42,9 @@ fn file_bytes(payload: usize) -> u64 {
 }
 
 /// The segment that is being written.
-pub(crate) struct Active {
+pub(crate) struct ActiveSegment {
     file: Arc<dyn DiskFile>,
-    place: SegmentRef,
+    segment_ref: SegmentRef,
     size: u64,
     /// Offset of the next batch.
     end: u64,
@@ -57,12 +57,12 @@ pub(crate) struct Active {
     pub(super) retire_due: bool,
 }
 
-impl Active {
+impl ActiveSegment {
     /// Starts a segment that has no batches yet.
-    pub(crate) fn begin(file: Arc<dyn DiskFile>, header: &Header, header_crc: u32) -> Self {
+    pub(crate) fn new(file: Arc<dyn DiskFile>, header: &SegmentHeader, header_crc: u32) -> Self {
         Self {
             file,
-            place: SegmentRef { salt: header.salt, segment: header.segment },
+            segment_ref: SegmentRef { salt: header.salt, segment: header.segment },
             size: header.size,
             end: HEADER_BYTES,
             chain: header_crc,
@@ -73,34 +73,34 @@ impl Active {
     }
 
     /// Continues at the end that recovery found. Recovery has made everything before it durable.
-    pub(crate) fn resume(&mut self, scan: &Scan) {
+    pub(crate) fn resume(&mut self, scan: &SegmentScan) {
         self.end = scan.end;
         self.chain = scan.chain;
         self.synced_to = scan.end;
         self.ends_with_marker = scan.ends_with_marker;
     }
 
-    fn is_blank(&self) -> bool {
+    fn is_empty(&self) -> bool {
         self.end == HEADER_BYTES
     }
 
-    fn has_room(&self, bytes: usize, tail: u64) -> bool {
+    fn has_space(&self, bytes: usize, tail: u64) -> bool {
         let bytes = bytes.next_multiple_of(8) as u64;
         self.end.saturating_add(bytes).saturating_add(tail) <= self.size
     }
 
-    pub(crate) fn left(&self) -> u64 {
+    pub(crate) fn free_bytes(&self) -> u64 {
         self.size.saturating_sub(self.end).saturating_sub(TAIL_BYTES)
     }
 }
 
 /// The requests since the last write.
 #[derive(Default)]
-pub(crate) struct Round {
+pub(crate) struct PendingBatch {
     builder: BatchBuilder,
-    changes: Vec<Change>,
-    answers: Vec<Completion>,
-    stamp: Option<Stamp>,
+    changes: Vec<OffsetChange>,
+    completions: Vec<Completion>,
+    stamp: Option<ViewStamp>,
     entries: usize,
     /// Bytes that were written but not yet reported to the observer, because hints are written
     /// without a sync.
@@ -111,16 +111,16 @@ pub(crate) struct Round {
 /// Writes the log.
 pub struct Writer {
     pub(super) view: Arc<View>,
-    pub(super) spares: Arc<Spares>,
+    pub(super) spares: Arc<SparePool>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) observer: Arc<dyn Observer>,
     pub(super) options: Options,
-    pub(super) active: Active,
+    pub(super) active: ActiveSegment,
     /// What the file contains, including the pending batch.
-    pub(super) content: Content,
+    pub(super) content: LogState,
     /// The last durable index.
     pub(super) synced: Option<Index>,
-    pub(super) round: Round,
+    pub(super) pending: PendingBatch,
     pub(super) failed: Option<WalError>,
 }
 
@@ -137,11 +137,11 @@ impl Writer {
                 Ok(()) => {
                     // Also for a request that changes nothing, because `Ok` covers all requests
                     // before it.
-                    if !request.is_hint() {
-                        self.round.stamp = Some(request.stamp);
-                        self.round.needs_sync = true;
+                    if !request.is_commit_hint() {
+                        self.pending.stamp = Some(request.stamp);
+                        self.pending.needs_sync = true;
                     }
-                    self.round.answers.push(request.completion);
+                    self.pending.completions.push(request.completion);
                 }
                 Err(error) => {
                     self.fail(&error);
@@ -150,7 +150,7 @@ impl Writer {
             }
         }
         if self.failed.is_none()
-            && let Err(error) = self.flush().and_then(|()| self.retire())
+            && let Err(error) = self.flush().and_then(|()| self.retire_purged_segments())
         {
             self.fail(&error);
         }
@@ -159,9 +159,9 @@ impl Writer {
     /// Called when no request has arrived for a while. Writes a marker, which says that everything
     /// before it was durable. If the last batch is corrupted later, it is then not mistaken for a
     /// torn write. Needs no sync.
-    pub fn idle(&mut self) {
+    pub fn on_idle(&mut self) {
         if self.failed.is_none()
-            && let Err(error) = self.mark()
+            && let Err(error) = self.write_marker()
         {
             self.fail(&error);
         }
@@ -175,7 +175,7 @@ impl Writer {
         if let Some(first) = &self.failed {
             return Err(WalError::poisoned(first));
         }
-        let closed = self.mark().and_then(|()| self.sync_all()).map(|_| ());
+        let closed = self.write_marker().and_then(|()| self.sync_all()).map(|_| ());
         if let Err(error) = &closed {
             self.fail(error);
         } else {
@@ -186,12 +186,12 @@ impl Writer {
 
     /// Whether no spare segment is ready. Without one, the writer has to create the next segment
     /// itself.
-    pub fn wants_spare(&self) -> bool {
+    pub fn needs_spare(&self) -> bool {
         self.failed.is_none() && self.spares.is_empty()
     }
 
     /// Prepares spare segments, also from another thread.
-    pub(crate) fn spare_maker(&self) -> Arc<Spares> {
+    pub(crate) fn spare_pool(&self) -> Arc<SparePool> {
         self.spares.clone()
     }
 
@@ -200,38 +200,38 @@ impl Writer {
     }
 
     fn stage(&mut self, request: &Request) -> Result<(), WalError> {
-        match &request.work {
-            Work::Append { first, payloads } => {
+        match &request.operation {
+            Operation::Append { first, payloads } => {
                 let mut index = *first;
                 for payload in payloads {
-                    let offset = self.put(Kind::Entry, index, payload)?;
+                    let offset = self.push_record(RecordKind::Entry, index, payload)?;
                     self.content.append(index);
-                    self.round.changes.push(Change::Entry(index, offset));
-                    self.round.entries = self.round.entries.saturating_add(1);
+                    self.pending.changes.push(OffsetChange::Entry(index, offset));
+                    self.pending.entries = self.pending.entries.saturating_add(1);
                     index = index.next();
                 }
             }
-            Work::TruncateFrom(from) => {
-                self.put(Kind::Truncate, *from, b"")?;
+            Operation::TruncateFrom(from) => {
+                self.push_record(RecordKind::Truncate, *from, b"")?;
                 self.content.truncate_from(*from);
-                self.round.changes.push(Change::TruncateFrom(*from));
+                self.pending.changes.push(OffsetChange::TruncateFrom(*from));
             }
-            Work::Save(slot, bytes) => {
+            Operation::Save(slot, bytes) => {
                 let kind = match slot {
-                    Slot::Vote => Kind::Vote,
-                    Slot::Committed => Kind::Committed,
+                    Slot::Vote => RecordKind::Vote,
+                    Slot::Committed => RecordKind::Committed,
                 };
-                self.put(kind, Index::default(), bytes)?;
+                self.push_record(kind, Index::default(), bytes)?;
                 self.content.save(*slot, bytes.clone());
             }
-            Work::Purge { upto, note } => {
+            Operation::Purge { upto, note } => {
                 if self.content.purged_upto().is_some_and(|known| known >= *upto) {
                     return Ok(());
                 }
-                self.put(Kind::Purge, *upto, note)?;
+                self.push_record(RecordKind::Purge, *upto, note)?;
                 self.content.purge(*upto, note.clone());
                 if self.content.range.is_none() {
-                    self.round.changes.push(Change::Clear);
+                    self.pending.changes.push(OffsetChange::Clear);
                 }
                 self.active.retire_due = true;
             }
@@ -241,54 +241,59 @@ impl Writer {
 
     /// Adds a record to the current batch. If the batch or the segment is full, it first writes the
     /// batch or starts the next segment. Returns the offset of the record in the file.
-    fn put(&mut self, kind: Kind, index: Index, payload: &[u8]) -> Result<u32, WalError> {
-        if self.round.builder.len() >= BATCH_MAX_BYTES || !self.fits(payload.len()) {
+    fn push_record(
+        &mut self,
+        kind: RecordKind,
+        index: Index,
+        payload: &[u8],
+    ) -> Result<u32, WalError> {
+        if self.pending.builder.len() >= BATCH_MAX_BYTES || !self.fits(payload.len()) {
             self.flush()?;
         }
         if !self.fits(payload.len()) {
             self.roll(payload.len())?;
         }
-        if self.round.builder.is_empty() && self.active.is_blank() {
+        if self.pending.builder.is_empty() && self.active.is_empty() {
             self.repeat_state();
         }
         // A hint becomes durable with the next sync. Every other record requires a sync.
-        self.round.needs_sync |= kind != Kind::Committed;
-        let begin = self.round.builder.push(kind, index, payload) as u64;
+        self.pending.needs_sync |= kind != RecordKind::Committed;
+        let begin = self.pending.builder.push(kind, index, payload) as u64;
         Ok(u32::try_from(self.active.end.saturating_add(begin)).unwrap_or(u32::MAX))
     }
 
     fn fits(&self, payload: usize) -> bool {
-        let is_first = self.round.builder.is_empty() && self.active.is_blank();
+        let is_first = self.pending.builder.is_empty() && self.active.is_empty();
         let state = if is_first { STATE_BYTES } else { 0 };
-        let bytes = self.round.builder.len().saturating_add(state);
-        self.active.has_room(bytes.saturating_add(record_bytes(payload)), TAIL_BYTES)
+        let bytes = self.pending.builder.len().saturating_add(state);
+        self.active.has_space(bytes.saturating_add(record_bytes(payload)), TAIL_BYTES)
     }
 
     /// The first batch of each segment repeats everything that is not an entry, so that older
     /// segments can be removed.
     fn repeat_state(&mut self) {
-        let builder = &mut self.round.builder;
+        let builder = &mut self.pending.builder;
         if let Some(vote) = &self.content.vote {
-            builder.push(Kind::Vote, Index::default(), vote);
+            builder.push(RecordKind::Vote, Index::default(), vote);
         }
         if let Some(committed) = &self.content.committed {
-            builder.push(Kind::Committed, Index::default(), committed);
+            builder.push(RecordKind::Committed, Index::default(), committed);
         }
         if let Some(frontier) = &self.content.purged {
-            builder.push(Kind::Purge, frontier.upto, &frontier.note);
+            builder.push(RecordKind::Purge, frontier.upto, &frontier.note);
         }
     }
 
-    fn io(&self, doing: &'static str, error: std::io::Error) -> WalError {
-        WalError::io(doing, &self.spares.segment_path(self.active.place.segment), error)
+    fn io(&self, operation: &'static str, error: std::io::Error) -> WalError {
+        WalError::io(operation, &self.spares.segment_path(self.active.segment_ref.segment), error)
     }
 
     /// Writes the current batch after the previous one. Returns its length.
     fn write_batch(&mut self) -> Result<u64, WalError> {
         let active = &mut self.active;
         let synced_offset = u32::try_from(active.synced_to).unwrap_or(u32::MAX);
-        let link = Link { previous: active.chain, synced_offset, synced: self.synced };
-        let (bytes, check) = self.round.builder.finish(active.place, active.end, link);
+        let link = BatchLink { previous: active.chain, synced_offset, synced: self.synced };
+        let (bytes, checksum) = self.pending.builder.finish(active.segment_ref, active.end, link);
         let length = bytes.len() as u64;
         // Zeros after the batch mark the end of the log, even if the file is reused and has old
         // bytes there.
@@ -296,12 +301,12 @@ impl Writer {
             bytes.extend_from_slice(&[0; 8]);
         }
         let written = active.file.write_all_at(bytes, active.end);
-        self.round.builder.clear();
+        self.pending.builder.clear();
         written.map_err(|error| self.io("write", error))?;
         self.active.end = self.active.end.saturating_add(length);
-        self.active.chain = check;
+        self.active.chain = checksum;
         self.active.ends_with_marker = false;
-        self.spares.set_left(self.active.left());
+        self.spares.set_active_free_bytes(self.active.free_bytes());
         Ok(length)
     }
 
@@ -318,23 +323,31 @@ impl Writer {
 
     /// One write, one sync, then the callbacks.
     fn flush(&mut self) -> Result<(), WalError> {
-        let began = self.clock.monotonic();
-        if !self.round.builder.is_empty() {
+        let started = self.clock.monotonic();
+        if !self.pending.builder.is_empty() {
             let bytes = self.write_batch()?;
-            self.round.bytes = self.round.bytes.saturating_add(bytes);
+            self.pending.bytes = self.pending.bytes.saturating_add(bytes);
         }
         let written = self.clock.monotonic();
-        if std::mem::take(&mut self.round.needs_sync) && self.sync_all()? {
+        if std::mem::take(&mut self.pending.needs_sync) && self.sync_all()? {
             let sync = self.clock.monotonic().saturating_sub(written);
-            let write = written.saturating_sub(began);
-            let (requests, entries) = (self.round.answers.len(), self.round.entries);
-            let bytes = std::mem::take(&mut self.round.bytes);
+            let write = written.saturating_sub(started);
+            let (requests, entries) = (self.pending.completions.len(), self.pending.entries);
+            let bytes = std::mem::take(&mut self.pending.bytes);
             let upto = self.synced;
-            self.observer.synced(Synced { began, write, sync, upto, bytes, requests, entries });
-            self.round.entries = 0;
+            self.observer.synced(SyncEvent {
+                started,
+                write,
+                sync,
+                upto,
+                bytes,
+                requests,
+                entries,
+            });
+            self.pending.entries = 0;
         }
-        self.view.publish(&mut self.round.changes, self.round.stamp.take());
-        self.round.answers.drain(..).for_each(|answer| answer.finish(Ok(())));
+        self.view.publish(&mut self.pending.changes, self.pending.stamp.take());
+        self.pending.completions.drain(..).for_each(|completion| completion.finish(Ok(())));
         Ok(())
     }
 
@@ -342,54 +355,54 @@ impl Writer {
     /// segment are durable, then the header of the next one, then its name, then the seal of this
     /// segment. Only then is a batch written to the next segment.
     fn roll(&mut self, payload: usize) -> Result<(), WalError> {
-        if self.active.is_blank() {
+        if self.active.is_empty() {
             // This segment is too small for its first entry and stays without entries. It may
             // become the oldest file later, so it must repeat the state.
             self.repeat_state();
-            self.round.builder.push(Kind::Marker, Index::default(), b"");
+            self.pending.builder.push(RecordKind::Marker, Index::default(), b"");
             self.write_batch()?;
         }
         self.sync_all()?;
         // The files of purged segments may be the only space that is left.
-        self.retire()?;
-        let id = self.active.place.segment.saturating_add(1);
-        let header = Header {
+        self.retire_purged_segments()?;
+        let id = self.active.segment_ref.segment.saturating_add(1);
+        let header = SegmentHeader {
             cluster: self.options.cluster,
             node: self.options.node,
             segment: id,
             first_index: self.content.range.map(|(first, _)| first),
-            next_index: self.content.expected(),
+            next_index: self.content.next_index(),
             salt: self.options.salt(id),
             size: self.options.segment_size_bytes.max(file_bytes(payload)),
             chain: self.active.chain,
         };
         let spare = self.spares.take(header.size, &*self.observer)?;
         let (file, crc) = self.spares.install(&spare, &header)?;
-        self.round.builder.push(Kind::Seal, Index::default(), b"");
+        self.pending.builder.push(RecordKind::Seal, Index::default(), b"");
         self.write_batch()?;
         self.sync_all()?;
-        self.active = Active::begin(file.clone(), &header, crc);
-        self.spares.set_left(self.active.left());
+        self.active = ActiveSegment::new(file.clone(), &header, crc);
+        self.spares.set_active_free_bytes(self.active.free_bytes());
         self.view.push_segment(Segment::new(id, file));
         self.active.retire_due = self.content.purged.is_some();
         self.observer.rolled(id);
         Ok(())
     }
 
-    fn mark(&mut self) -> Result<(), WalError> {
-        let room = self.active.has_room(0, TAIL_BYTES);
-        let blank = self.active.is_blank() || self.active.synced_to == HEADER_BYTES;
-        if blank || self.active.ends_with_marker || !room {
+    fn write_marker(&mut self) -> Result<(), WalError> {
+        let has_space = self.active.has_space(0, TAIL_BYTES);
+        let blank = self.active.is_empty() || self.active.synced_to == HEADER_BYTES;
+        if blank || self.active.ends_with_marker || !has_space {
             return Ok(());
         }
-        self.round.builder.push(Kind::Marker, Index::default(), b"");
+        self.pending.builder.push(RecordKind::Marker, Index::default(), b"");
         self.write_batch()?;
         self.active.ends_with_marker = true;
         Ok(())
     }
 
     /// Removes the segments whose entries are all before the durable purge frontier (W9).
-    fn retire(&mut self) -> Result<(), WalError> {
+    fn retire_purged_segments(&mut self) -> Result<(), WalError> {
         let Some(upto) = self.content.purged_upto().filter(|_| self.active.retire_due) else {
             return Ok(());
         };
@@ -414,6 +427,9 @@ impl Writer {
         self.failed = Some(error.clone());
         self.view.poison(error);
         self.observer.failed(error);
-        self.round.answers.drain(..).for_each(|answer| answer.finish(Err(error.clone())));
+        self.pending
+            .completions
+            .drain(..)
+            .for_each(|completion| completion.finish(Err(error.clone())));
     }
 }

@@ -8,7 +8,7 @@ use axum::http::HeaderValue;
 use bitacora_config::{Config, LimitsConfig};
 use bitacora_faults::Faults;
 use bitacora_os::clock::Clock;
-use bitacora_peer::faulty::LinkFaults;
+use bitacora_peer::fault_injection::LinkFaults;
 use bitacora_peer::inbox::Inbox;
 use bitacora_peer::proxy::Proxy;
 use bitacora_tasks::Tasks;
@@ -19,7 +19,7 @@ use bytes::Bytes;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use super::auth::audit::Audit;
+use super::auth::audit::AuditLog;
 use super::auth::policy::AuthPolicy;
 use crate::store::Store;
 
@@ -28,11 +28,11 @@ pub(crate) const STREAMS_MAX: usize = 256;
 /// Maximum backups at a time. Each may keep an old version of the state in memory.
 const BACKUPS_MAX: usize = 2;
 /// Maximum concurrent historical reads. Each may have to scan all recent changes.
-const PAST_READS_MAX: usize = 2;
+const HISTORY_READS_MAX: usize = 2;
 /// Maximum memory of the watches in all streams: enough for 100,000 with short keys.
 const WATCHES_MAX_BYTES: usize = 64 << 20;
 /// After this many feed streams have sent a chunk, the node serves other requests.
-const GROUP: usize = 8;
+const FEED_WAKE_BATCH: usize = 8;
 
 /// Shared state of the handlers. Each request gets a clone.
 #[derive(Clone)]
@@ -64,13 +64,13 @@ pub struct AppParts {
     /// Handles messages from other nodes.
     pub inbox: Inbox,
     /// The authentication required of clients and peers.
-    pub guard: AuthPolicy,
+    pub auth: AuthPolicy,
     /// Forwards requests to the leader.
     pub proxy: Proxy,
     /// All options.
     pub config: Config,
     /// Name, process and start time of this node.
-    pub me: NodeInfo,
+    pub node_info: NodeInfo,
     /// Metrics of this node.
     pub metrics: Arc<Metrics>,
     /// Metrics of the endpoints.
@@ -80,7 +80,7 @@ pub struct AppParts {
     /// Run slow work outside of the runtime's thread, and signal the shutdown of the node.
     pub tasks: Tasks,
     /// The fault injector; `None` unless `enable_faults` is set.
-    pub lab: Option<FaultInjector>,
+    pub fault_injector: Option<FaultInjector>,
 }
 
 /// This node's name, process and start time.
@@ -89,7 +89,7 @@ pub struct NodeInfo {
     /// The node's name.
     pub name: NodeName,
     /// The name as a response header value.
-    pub(crate) header: HeaderValue,
+    pub(crate) name_header: HeaderValue,
     /// The process id.
     pub pid: u32,
     /// The start time.
@@ -99,9 +99,9 @@ pub struct NodeInfo {
 impl NodeInfo {
     /// This process, which starts now.
     pub fn new(name: NodeName) -> Self {
-        let header = HeaderValue::from_str(name.as_str());
-        let header = header.unwrap_or(HeaderValue::from_static("?"));
-        Self { name, header, pid: std::process::id(), started: Instant::now() }
+        let name_header = HeaderValue::from_str(name.as_str());
+        let name_header = name_header.unwrap_or(HeaderValue::from_static("?"));
+        Self { name, name_header, pid: std::process::id(), started: Instant::now() }
     }
 
     /// Milliseconds since the start.
@@ -110,10 +110,11 @@ impl NodeInfo {
     }
 }
 
-/// The fault injector of a node that was started with `enable_faults`. Its functions are in `faults`.
+/// The fault injector of a node that was started with `enable_faults`. Its functions are in
+/// `faults`.
 pub struct FaultInjector {
     pub(crate) faults: Faults,
-    pub(crate) wire: LinkFaults,
+    pub(crate) link_faults: LinkFaults,
     pub(crate) metrics: FaultMetrics,
     pub(crate) clock: Arc<dyn Clock>,
 }
@@ -123,71 +124,71 @@ pub(crate) struct RequestLimits {
     /// The bytes of large bodies that are being read.
     pub(crate) bodies: Semaphore,
     /// The KiB of large responses that etcd clients have not read yet, and their maximum.
-    pub(crate) answers: (Arc<Semaphore>, u32),
+    pub(crate) response_budget: (Arc<Semaphore>, u32),
     /// For bodies from other nodes that are larger than a client's body may be.
     pub(crate) large_bodies: Semaphore,
     /// For clients that follow the log, watch keys or wait for a change.
-    pub(crate) tails: Arc<Semaphore>,
+    pub(crate) feeds: Arc<Semaphore>,
     /// For clients of etcd that keep leases alive in a stream.
-    pub(crate) keepers: Arc<Semaphore>,
+    pub(crate) keep_alive_streams: Arc<Semaphore>,
     /// The bytes of the watches that clients of etcd have in their streams.
-    pub(crate) watches: Arc<Semaphore>,
-    pub(crate) crowd: Arc<FeedCache>,
+    pub(crate) watch_bytes: Arc<Semaphore>,
+    pub(crate) feed_cache: Arc<FeedCache>,
     /// For clients that wait for locks.
-    pub(crate) locks: Arc<Semaphore>,
+    pub(crate) lock_waiters: Arc<Semaphore>,
     /// For reads that scan all recent changes, or at very many keys.
-    pub(crate) past: Arc<Semaphore>,
+    pub(crate) history_reads: Arc<Semaphore>,
     pub(crate) backups: Arc<Semaphore>,
     /// For the clients of `POST /v1/stream`.
     pub(crate) streams: Arc<Semaphore>,
     /// For requests that this node is forwarding to the leader. Half of them may wait for locks.
     pub(crate) forwards: Semaphore,
     /// For groups of stream lines that this node is forwarding to the leader.
-    pub(crate) sent_on: Semaphore,
+    pub(crate) stream_forwards: Semaphore,
     /// Only one request at a time may query the leader about an unknown token.
-    pub(crate) strangers: Semaphore,
+    pub(crate) token_lookups: Semaphore,
     /// This node knows all tokens that clients had at this time.
-    pub(crate) caught_up: Mutex<Option<Instant>>,
-    pub(crate) audit: Audit,
+    pub(crate) tokens_synced_at: Mutex<Option<Instant>>,
+    pub(crate) audit: AuditLog,
     /// The newest activity of all members, and when it was complete. The task that queries the
     /// members holds the lock meanwhile.
-    pub(crate) activity: Arc<tokio::sync::Mutex<Option<(Instant, Bytes)>>>,
+    pub(crate) activity_cache: Arc<tokio::sync::Mutex<Option<(Instant, Bytes)>>>,
 }
 
 impl RequestLimits {
     /// Leaves most connections to other requests and to other nodes.
     fn new(limits: &LimitsConfig) -> Self {
         let part = |part: u64| {
-            let places = limits.connections_max / part;
-            usize::try_from(places).unwrap_or(usize::MAX).max(1)
+            let permits = limits.connections_max / part;
+            usize::try_from(permits).unwrap_or(usize::MAX).max(1)
         };
         let bodies = usize::try_from(limits.proposals_max_bytes.max(limits.body_max_bytes));
         // While a response is built, it takes twice its size.
-        let answers_kib = (limits.state_max_bytes / 4).clamp(64 << 20, 1 << 30) >> 10;
-        let answers_kib = u32::try_from(answers_kib).unwrap_or(u32::MAX);
+        let responses_kib = (limits.state_max_bytes / 4).clamp(64 << 20, 1 << 30) >> 10;
+        let responses_kib = u32::try_from(responses_kib).unwrap_or(u32::MAX);
         Self {
-            answers: (Arc::new(Semaphore::new(answers_kib as usize)), answers_kib),
+            response_budget: (Arc::new(Semaphore::new(responses_kib as usize)), responses_kib),
             bodies: Semaphore::new(bodies.unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS)),
             large_bodies: Semaphore::new(1),
-            tails: Arc::new(Semaphore::new(part(4))),
-            keepers: Arc::new(Semaphore::new(part(4))),
-            watches: Arc::new(Semaphore::new(WATCHES_MAX_BYTES)),
-            crowd: Arc::new(FeedCache {
-                turnstile: Semaphore::new(GROUP),
+            feeds: Arc::new(Semaphore::new(part(4))),
+            keep_alive_streams: Arc::new(Semaphore::new(part(4))),
+            watch_bytes: Arc::new(Semaphore::new(WATCHES_MAX_BYTES)),
+            feed_cache: Arc::new(FeedCache {
+                wake_permits: Semaphore::new(FEED_WAKE_BATCH),
                 newest: Mutex::default(),
             }),
-            locks: Arc::new(Semaphore::new(part(4))),
-            past: Arc::new(Semaphore::new(PAST_READS_MAX)),
+            lock_waiters: Arc::new(Semaphore::new(part(4))),
+            history_reads: Arc::new(Semaphore::new(HISTORY_READS_MAX)),
             backups: Arc::new(Semaphore::new(BACKUPS_MAX)),
             streams: Arc::new(Semaphore::new(part(4).min(STREAMS_MAX))),
             forwards: Semaphore::new(part(2)),
             // Each group uses a connection of the leader, and other followers forward groups too.
             // If the leader hangs, the outcome of these groups is unknown.
-            sent_on: Semaphore::new(part(16)),
-            strangers: Semaphore::new(1),
-            caught_up: Mutex::default(),
-            audit: Audit::default(),
-            activity: Arc::default(),
+            stream_forwards: Semaphore::new(part(16)),
+            token_lookups: Semaphore::new(1),
+            tokens_synced_at: Mutex::default(),
+            audit: AuditLog::default(),
+            activity_cache: Arc::default(),
         }
     }
 }
@@ -195,7 +196,7 @@ impl RequestLimits {
 /// State shared by all feed streams. Each stream has a clone of the `Arc`.
 pub(crate) struct FeedCache {
     /// A write wakes all streams at once. These permits let them run in batches.
-    pub(crate) turnstile: Semaphore,
+    pub(crate) wake_permits: Semaphore,
     /// The newest chunk of each feed name. A stream that continues at the same index sends it too.
     pub(crate) newest: Mutex<BTreeMap<String, CachedChunk>>,
 }

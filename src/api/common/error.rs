@@ -5,16 +5,16 @@ use std::time::Duration;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bitacora_peer::{Refusal, RefusalReason};
-use bitacora_types::{Invalid, NodeName, WriteId, whole_ms};
+use bitacora_types::{NodeName, ValidationError, WriteId, whole_ms};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_with::skip_serializing_none;
 
 use super::fields::to_json;
-use super::names::WRITES;
+use super::names::WRITES_PREFIX;
 use super::plan::PlanJson;
 use super::receipt::ReceiptJson;
-use crate::store::{DiskSpace, ErrorCode, READ_FIRST, StoreError, WriteOutcome};
+use crate::store::{DiskSpace, ErrorCode, StoreError, UNKNOWN_OUTCOME_ADVICE, WriteOutcome};
 
 /// The error response to a request.
 #[derive(Debug, Clone)]
@@ -115,12 +115,12 @@ impl ApiError {
     /// Marks the error as one of a write. If no outcome is set, it becomes `not_applied`, or
     /// `unknown` for an internal error.
     #[must_use]
-    pub(crate) fn of_write(mut self) -> Self {
-        let otherwise = match self.0.code {
+    pub(crate) fn with_default_outcome(mut self) -> Self {
+        let fallback = match self.0.code {
             ErrorCode::Internal => WriteOutcome::Unknown,
             _ => WriteOutcome::NotApplied,
         };
-        self.0.outcome.get_or_insert(otherwise);
+        self.0.outcome.get_or_insert(fallback);
         self
     }
 
@@ -133,7 +133,7 @@ impl ApiError {
 
     /// Sets optional fields of the problem document.
     #[must_use]
-    pub(crate) fn with(mut self, set: impl FnOnce(&mut Extensions)) -> Self {
+    pub(crate) fn with_extensions(mut self, set: impl FnOnce(&mut Extensions)) -> Self {
         set(&mut self.0.more);
         self
     }
@@ -149,32 +149,33 @@ impl ApiError {
 
     /// Adds the location in the body, like `line 3`.
     #[must_use]
-    pub(crate) fn at(mut self, place: &str) -> Self {
-        self.0.detail = format!("{place}: {}", self.0.detail);
+    pub(crate) fn with_location(mut self, location: &str) -> Self {
+        self.0.detail = format!("{location}: {}", self.0.detail);
         self
     }
 
     /// The form of this error inside a successful response.
-    pub(crate) fn inline(self) -> InlineError {
+    pub(crate) fn into_inline(self) -> InlineError {
         let Inner { code, outcome, detail, more, .. } = *self.0;
         InlineError { error: code.as_str().to_owned(), outcome, detail, more }
     }
 
     /// If the outcome is unknown, adds the path at which to query it.
     #[must_use]
-    pub(crate) fn with_link(mut self, id: Option<&WriteId>) -> Self {
+    pub(crate) fn with_status_link(mut self, id: Option<&WriteId>) -> Self {
         let is_unknown = self.write_outcome() == Some(WriteOutcome::Unknown);
         let Some(id) = id.filter(|_| is_unknown) else { return self };
-        let path = format!("{WRITES}{id}");
+        let path = format!("{WRITES_PREFIX}{id}");
         let advice = format!(
-            "Send the same request again with the same Idempotency-Key: it is applied only once. Or query GET {path} for its outcome"
+            "Send the same request again with the same Idempotency-Key: it is applied only once. \
+             Or query GET {path} for its outcome"
         );
-        self.0.detail = self.0.detail.replace(READ_FIRST, &advice);
-        self.with(|it| it.write = Some(path))
+        self.0.detail = self.0.detail.replace(UNKNOWN_OUTCOME_ADVICE, &advice);
+        self.with_extensions(|it| it.write = Some(path))
     }
 
     /// The problem document, as JSON.
-    pub(crate) fn document(&self) -> String {
+    pub(crate) fn to_problem_json(&self) -> String {
         let error = &self.0;
         to_json(&Problem {
             r#type: format!("urn:bitacora:error:{}", error.code.as_str()),
@@ -191,7 +192,7 @@ impl ApiError {
     /// The response headers, without the content type.
     pub(crate) fn headers(&self) -> HeaderMap {
         let mut headers = self.0.headers.clone();
-        headers.insert(super::names::CODE, HeaderValue::from_static(self.0.code.as_str()));
+        headers.insert(super::names::ERROR_CODE, HeaderValue::from_static(self.0.code.as_str()));
         if let Some(after) = self.0.retry_after {
             // The header has whole seconds; `retry_after_ms` is exact.
             headers.insert(header::RETRY_AFTER, after.as_secs().max(1).into());
@@ -215,12 +216,12 @@ impl ApiError {
     }
 }
 
-fn short_of_space((node, disk): &(NodeName, DiskSpace)) -> Shortage {
+fn disk_shortage((node, disk): &(NodeName, DiskSpace)) -> Shortage {
     Shortage {
         node: node.clone(),
         free_bytes: disk.free,
         reserve_bytes: disk.reserve,
-        missing_bytes: disk.missing(),
+        missing_bytes: disk.missing_bytes(),
     }
 }
 
@@ -236,23 +237,24 @@ impl From<StoreError> for ApiError {
         match &error {
             StoreError::PreconditionFailed { operation, actual } => {
                 let actual = actual.map(bitacora_types::Index::get);
-                let api = api.with(|it| it.actual = Some(actual)).outcome(error.outcome());
-                api.with(|it| it.operation = *operation)
+                let api =
+                    api.with_extensions(|it| it.actual = Some(actual)).outcome(error.outcome());
+                api.with_extensions(|it| it.operation = *operation)
             }
             StoreError::LogTrimmed { first } | StoreError::ChangesForgotten { first } => {
-                api.with(|it| it.first_index = Some(first.get()))
+                api.with_extensions(|it| it.first_index = Some(first.get()))
             }
             StoreError::AcksMissing { receipt } => {
                 let receipt = ReceiptJson::from(&**receipt);
-                api.with(|it| it.receipt = Some(receipt)).outcome(error.outcome())
+                api.with_extensions(|it| it.receipt = Some(receipt)).outcome(error.outcome())
             }
-            StoreError::DiskFull { short } => {
-                let short: Vec<_> = short.0.iter().map(short_of_space).collect();
-                api.with(|it| it.short = Some(short)).outcome(error.outcome())
+            StoreError::DiskFull { shortage: short } => {
+                let short: Vec<_> = short.0.iter().map(disk_shortage).collect();
+                api.with_extensions(|it| it.short = Some(short)).outcome(error.outcome())
             }
-            StoreError::Unknown { .. }
+            StoreError::OutcomeUnknown { .. }
             | StoreError::NotUpgraded { .. }
-            | StoreError::OtherWrite
+            | StoreError::WriteIdConflict
             | StoreError::WriteCancelled
             | StoreError::TxnFailed(_)
             | StoreError::NotAllowed(_)
@@ -275,13 +277,13 @@ impl From<StoreError> for ApiError {
     }
 }
 
-impl From<Invalid> for ApiError {
-    fn from(invalid: Invalid) -> Self {
+impl From<ValidationError> for ApiError {
+    fn from(invalid: ValidationError) -> Self {
         let code = match invalid {
-            Invalid::KeyTooLong(_) => ErrorCode::KeyTooLarge,
-            Invalid::ValueTooLong(_) => ErrorCode::ValueTooLarge,
-            Invalid::KeyEmpty => ErrorCode::BadKey,
-            Invalid::ContentType => ErrorCode::BadRequest,
+            ValidationError::KeyTooLong(_) => ErrorCode::KeyTooLarge,
+            ValidationError::ValueTooLong(_) => ErrorCode::ValueTooLarge,
+            ValidationError::KeyEmpty => ErrorCode::BadKey,
+            ValidationError::ContentType => ErrorCode::BadRequest,
             _ => ErrorCode::BadParameter,
         };
         Self::new(code, invalid.to_string())
@@ -304,7 +306,7 @@ impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         let media = [(header::CONTENT_TYPE, "application/problem+json")];
         let mut response =
-            (status(self.code()), self.headers(), media, self.document()).into_response();
+            (status(self.code()), self.headers(), media, self.to_problem_json()).into_response();
         // `routes` adds the names of the node and the leader, or converts it for etcd's clients.
         response.extensions_mut().insert(self);
         response
@@ -316,21 +318,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_is_sent_away_without_an_address() {
+    fn not_leader_without_address_becomes_no_leader() {
         let error = ApiError::from(StoreError::NotLeader);
         assert_eq!(error.code(), ErrorCode::NoLeader);
         assert_eq!(status(error.code()), StatusCode::SERVICE_UNAVAILABLE);
     }
 
     #[test]
-    fn only_a_write_with_an_id_is_said_to_be_safe_to_send_again() {
-        let unknown = || ApiError::from(StoreError::Unknown { why: "x".to_owned() });
+    fn retry_is_advised_only_with_idempotency_key() {
+        let unknown = || ApiError::from(StoreError::OutcomeUnknown { reason: "x".to_owned() });
         assert!(unknown().detail().contains("The write may still be applied later"));
         // A key that only the second request has does not protect from the first one.
         assert!(unknown().detail().contains("Only a write that already had an Idempotency-Key"));
         let id: WriteId = "payment-71".parse().unwrap();
-        let error = unknown().with_link(Some(&id));
-        assert!(error.detail().contains("it is applied only once. Or query GET /v1/writes/payment-71"));
+        let error = unknown().with_status_link(Some(&id));
+        assert!(
+            error.detail().contains("it is applied only once. Or query GET /v1/writes/payment-71")
+        );
         assert!(!error.detail().contains("later"), "{}", error.detail());
     }
 }

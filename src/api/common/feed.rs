@@ -12,7 +12,7 @@ use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use bitacora_os::lock;
-use bitacora_tasks::Stop;
+use bitacora_tasks::StopToken;
 use bitacora_telemetry::GaugeGuard;
 use bitacora_types::{Index, whole_ms};
 use bytes::Bytes;
@@ -28,44 +28,48 @@ use super::app::{CachedChunk, FeedCache};
 use super::auth::access::Access;
 use super::error::ApiError;
 use super::fields::to_json;
-use super::params::{self, Kind, Param, Params};
+use super::params::{self, Param, ParamKind, Params};
 use crate::api::App;
 use crate::store::{ErrorCode, Store, StoreError};
 
 /// `max_staleness=` of a stream. A node that is cut off gets no new entries.
 pub(crate) const MAX_STALENESS: Param = Param::new(
     "max_staleness",
-    Kind::Text("Duration", Some("10s")),
+    ParamKind::Text("Duration", Some("10s")),
     "A stream ends when the data of the node is older than this.",
 );
 pub(crate) const MAX_STALENESS_DEFAULT: Duration = Duration::from_secs(10);
 /// Header of a stream.
-pub(crate) const RESUME: &[Param] = &[Param::new(
+pub(crate) const RESUME_HEADERS: &[Param] = &[Param::new(
     "Last-Event-ID",
-    Kind::Number(0, u64::MAX, None),
+    ParamKind::Number(0, u64::MAX, None),
     "The response starts after this index. Overrides `from`.",
 )];
 /// How often a stream checks the age of the node's data.
-const LOOK: Duration = Duration::from_millis(500);
+const STALENESS_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a stream reports its staleness.
-const TELL: Duration = Duration::from_secs(5);
+const BOOKMARK_INTERVAL: Duration = Duration::from_secs(5);
 /// How many chunks all streams of a node together may send in a millisecond. This leaves time for
 /// other requests: a chunk takes some 10 µs.
-const TEXTS_PER_MS: usize = 10;
+const CHUNKS_PER_MS: usize = 10;
 /// A node caches the newest chunk of at most this many feeds.
-const NAMES_MAX: usize = 16;
+const CACHED_FEEDS_MAX: usize = 16;
 
 /// The format of the lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Framing {
     Ndjson,
-    Events,
+    ServerSentEvents,
 }
 
 impl Framing {
     /// The format that the client accepts.
-    pub(crate) fn of(headers: &HeaderMap) -> Self {
-        if params::accepts(headers, "text/event-stream") { Self::Events } else { Self::Ndjson }
+    pub(crate) fn from_accept(headers: &HeaderMap) -> Self {
+        if params::accepts(headers, "text/event-stream") {
+            Self::ServerSentEvents
+        } else {
+            Self::Ndjson
+        }
     }
 
     /// A line that is no entry of the log. `id` is the index after which a browser continues.
@@ -73,19 +77,21 @@ impl Framing {
         let data = to_json(data);
         match (self, id) {
             (Self::Ndjson, _) => format!("{data}\n"),
-            (Self::Events, None) => format!("event: {name}\ndata: {data}\n\n"),
-            (Self::Events, Some(id)) => format!("event: {name}\nid: {id}\ndata: {data}\n\n"),
+            (Self::ServerSentEvents, None) => format!("event: {name}\ndata: {data}\n\n"),
+            (Self::ServerSentEvents, Some(id)) => {
+                format!("event: {name}\nid: {id}\ndata: {data}\n\n")
+            }
         }
     }
 
     pub(crate) fn error_frame(self, error: StoreError) -> Frame<Bytes> {
-        Frame::data(self.event("error", None, &ApiError::from(error).inline()).into())
+        Frame::data(self.event("error", None, &ApiError::from(error).into_inline()).into())
     }
 
-    pub(crate) const fn media(self) -> HeaderValue {
+    pub(crate) const fn content_type(self) -> HeaderValue {
         HeaderValue::from_static(match self {
             Self::Ndjson => "application/x-ndjson",
-            Self::Events => "text/event-stream",
+            Self::ServerSentEvents => "text/event-stream",
         })
     }
 }
@@ -96,11 +102,11 @@ pub(crate) type Chunks = Box<dyn Iterator<Item = Bytes> + Send>;
 /// What a stream follows.
 pub(crate) trait Feed: Send + 'static {
     /// The content type of the stream.
-    fn media(&self) -> HeaderValue;
+    fn content_type(&self) -> HeaderValue;
 
     /// Feeds with the same key produce the same output from the same index. `None` if the output
     /// cannot currently be shared.
-    fn name(&self) -> Option<&str>;
+    fn cache_key(&self) -> Option<&str>;
 
     /// Whether the stream sends less often when the node has many streams.
     fn is_paced(&self) -> bool {
@@ -108,17 +114,17 @@ pub(crate) trait Feed: Send + 'static {
     }
 
     /// Waits for the client's next request, which `read` then handles. Cancel-safe.
-    fn asked(&mut self) -> impl Future<Output = ()> + Send {
+    fn wait_for_request(&mut self) -> impl Future<Output = ()> + Send {
         std::future::pending()
     }
 
     /// Whether nothing more can come.
-    fn is_over(&self) -> bool {
+    fn is_finished(&self) -> bool {
         false
     }
 
     /// Whether there is something to read from `next` on.
-    fn is_due(&self, next: Index, applied: Option<Index>) -> bool {
+    fn has_pending(&self, next: Index, applied: Option<Index>) -> bool {
         applied >= Some(next)
     }
 
@@ -134,7 +140,7 @@ pub(crate) trait Feed: Send + 'static {
 
     /// Whether staleness counts only from the start of the stream, even if the node is already
     /// partitioned. Such a stream also delays its first bookmark.
-    fn is_patient(&self) -> bool {
+    fn has_grace_period(&self) -> bool {
         false
     }
 
@@ -146,44 +152,44 @@ pub(crate) trait Feed: Send + 'static {
 /// too stale or the token becomes invalid.
 pub(crate) fn respond(
     app: &App,
-    place: FeedPermit,
+    permit: FeedPermit,
     feed: impl Feed,
     (first, next): (Chunks, Index),
     (max_staleness, access): (Duration, Access),
 ) -> Response {
-    let media = feed.media();
-    let (store, stop, began) = (app.store.clone(), app.tasks.stop(), Instant::now());
-    let told = feed.is_patient().then_some(began);
-    let applied = store.applied();
+    let content_type = feed.content_type();
+    let (store, stop, started) = (app.store.clone(), app.tasks.stop_token(), Instant::now());
+    let last_bookmark = feed.has_grace_period().then_some(started);
+    let applied = store.watch_applied();
     let tail = FeedStream {
         feed,
         app: app.clone(),
         store,
         stop,
-        crowd: app.limits.crowd.clone(),
+        cache: app.limits.feed_cache.clone(),
         applied,
         next,
         max_staleness,
         access,
-        began,
-        told,
+        started,
+        last_bookmark,
         is_up_to_date: false,
     };
-    let rest = stream::unfold(Some(tail), async |tail| tail?.go_on().await);
-    let first = stream::once(std::future::ready(framed(first)));
+    let rest = stream::unfold(Some(tail), async |tail| tail?.next_frames().await);
+    let first = stream::once(std::future::ready(into_frames(first)));
     let frames = first.chain(rest).flat_map(stream::iter).map(move |frame| {
         // Holds the permit until the client disconnects.
-        let _place = &place;
+        let _permit = &permit;
         Ok::<_, Infallible>(frame)
     });
-    with_headers(Body::new(StreamBody::new(frames)), media)
+    with_headers(Body::new(StreamBody::new(frames)), content_type)
 }
 
 /// Adds the headers of a page or a stream.
-pub(crate) fn with_headers(body: Body, media: HeaderValue) -> Response {
+pub(crate) fn with_headers(body: Body, content_type: HeaderValue) -> Response {
     let mut response = body.into_response();
     let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, media);
+    headers.insert(header::CONTENT_TYPE, content_type);
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
     response
@@ -194,12 +200,12 @@ pub(crate) type FeedPermit = (OwnedSemaphorePermit, GaugeGuard);
 
 /// Acquires a stream permit. Call it before reading anything.
 pub(crate) fn acquire_permit(app: &App) -> Result<FeedPermit, ApiError> {
-    let place = app.limits.tails.clone().try_acquire_owned().map_err(|_| {
+    let permit = app.limits.feeds.clone().try_acquire_owned().map_err(|_| {
         let detail = "too many clients follow the log or watch keys at this node; ask another \
                       node, or raise connections_max";
         ApiError::new(ErrorCode::Overloaded, detail).retry_after(Duration::from_secs(1))
     })?;
-    Ok((place, app.metrics.api.log_tails.hold()))
+    Ok((permit, app.metrics.api.log_tails.increment_scoped()))
 }
 
 /// Takes [`MAX_STALENESS`].
@@ -208,10 +214,10 @@ pub(crate) fn max_staleness(params: &mut Params) -> Result<Duration, ApiError> {
 }
 
 /// Waits until this node's data is too stale, for a client that waits for changes.
-pub(crate) async fn is_cut_off(app: &App) {
-    let began = Instant::now();
-    while app.store.staleness().unwrap_or_else(|| began.elapsed()) <= MAX_STALENESS_DEFAULT {
-        tokio::time::sleep(LOOK).await;
+pub(crate) async fn wait_until_stale(app: &App) {
+    let started = Instant::now();
+    while app.store.staleness().unwrap_or_else(|| started.elapsed()) <= MAX_STALENESS_DEFAULT {
+        tokio::time::sleep(STALENESS_CHECK_INTERVAL).await;
     }
 }
 
@@ -219,9 +225,9 @@ pub(crate) async fn is_cut_off(app: &App) {
 pub(crate) fn resume_after(headers: &HeaderMap) -> Result<Option<Index>, ApiError> {
     let Some(last) = headers.get("last-event-id") else { return Ok(None) };
     let index = last.to_str().ok().and_then(|last| last.parse().ok());
-    let wrong =
+    let invalid =
         || ApiError::new(ErrorCode::BadParameter, "Last-Event-ID must be the index of an entry");
-    index.map(|index| Some(Index::new(index).next())).ok_or_else(wrong)
+    index.map(|index| Some(Index::new(index).next())).ok_or_else(invalid)
 }
 
 /// The client pulls one chunk at a time. A slow client holds its permit and the memory of one
@@ -230,16 +236,16 @@ struct FeedStream<F> {
     feed: F,
     app: App,
     store: Store,
-    stop: Stop,
-    crowd: Arc<FeedCache>,
+    stop: StopToken,
+    cache: Arc<FeedCache>,
     applied: watch::Receiver<Option<Index>>,
     /// The next index to send.
     next: Index,
     max_staleness: Duration,
     access: Access,
-    began: Instant,
+    started: Instant,
     /// When the stream last reported its staleness.
-    told: Option<Instant>,
+    last_bookmark: Option<Instant>,
     /// Whether the last chunk went up to the newest entry.
     is_up_to_date: bool,
 }
@@ -247,45 +253,48 @@ struct FeedStream<F> {
 impl<F: Feed> FeedStream<F> {
     /// Waits for the next output; `None` when the node stops. If no `FeedStream` comes with the
     /// output, the stream ends after it.
-    async fn go_on(mut self) -> Option<(Frames, Option<Self>)> {
-        let period_ms = (Arc::strong_count(&self.crowd) / TEXTS_PER_MS) as u64;
+    async fn next_frames(mut self) -> Option<(Frames, Option<Self>)> {
+        let period_ms = (Arc::strong_count(&self.cache) / CHUNKS_PER_MS) as u64;
         if period_ms > 0 && self.is_up_to_date && self.feed.is_paced() {
             // Streams begin at different times. So their periods do not end all at once.
-            let over_ms = whole_ms(self.began.elapsed()) % period_ms;
-            self.stop.pause(Duration::from_millis(period_ms - over_ms)).await;
+            let over_ms = whole_ms(self.started.elapsed()) % period_ms;
+            self.stop.sleep(Duration::from_millis(period_ms - over_ms)).await;
         }
         loop {
             // Clients also get responses while there are always changes to read.
-            poll_immediate(pin!(self.feed.asked())).await;
+            poll_immediate(pin!(self.feed.wait_for_request())).await;
             // A node that was never up to date gets the same time to catch up. The age is read
             // first: entries that are applied afterwards only make the state newer.
-            let age = self.store.staleness().unwrap_or_else(|| self.began.elapsed());
+            let age = self.store.staleness().unwrap_or_else(|| self.started.elapsed());
             let applied = *self.applied.borrow();
-            let is_due = self.feed.is_due(self.next, applied);
-            if let Err(ended) = self.access.check_again(&self.app) {
-                return Some((self.end(ended), None));
+            let has_pending = self.feed.has_pending(self.next, applied);
+            if let Err(error) = self.access.revalidate(&self.app) {
+                return Some((self.error_frames(error), None));
             }
-            let counted = if self.feed.is_patient() { age.min(self.began.elapsed()) } else { age };
+            let effective_age =
+                if self.feed.has_grace_period() { age.min(self.started.elapsed()) } else { age };
             // What is already here is sent even if the node's data is too old.
-            if counted > self.max_staleness && !is_due {
-                return Some((self.end(StoreError::Stale { age }), None));
+            if effective_age > self.max_staleness && !has_pending {
+                return Some((self.error_frames(StoreError::Stale { age }), None));
             }
             let upto = self.next.previous();
             // The client may have seen entries at another node that this node does not have yet.
             if applied >= upto
-                && self.told.is_none_or(|told| told.elapsed() >= TELL)
-                && let Some(text) = self.feed.bookmark(upto, (!is_due).then_some(age))
+                && self
+                    .last_bookmark
+                    .is_none_or(|last_bookmark| last_bookmark.elapsed() >= BOOKMARK_INTERVAL)
+                && let Some(text) = self.feed.bookmark(upto, (!has_pending).then_some(age))
             {
-                self.told = Some(Instant::now());
-                return Some((framed(one(text)), Some(self)));
+                self.last_bookmark = Some(Instant::now());
+                return Some((into_frames(single_chunk(text)), Some(self)));
             }
-            if is_due {
+            if has_pending {
                 return Some(match self.read().await {
-                    Ok(text) => (framed(text), Some(self)),
-                    Err(error) => (self.end(error), None),
+                    Ok(text) => (into_frames(text), Some(self)),
+                    Err(error) => (self.error_frames(error), None),
                 });
             }
-            if self.feed.is_over() {
+            if self.feed.is_finished() {
                 return None;
             }
             let next = self.next;
@@ -294,30 +303,30 @@ impl<F: Feed> FeedStream<F> {
                 grown = self.applied.wait_for(|applied| *applied >= Some(next)) => {
                     grown.ok()?;
                 }
-                () = self.feed.asked() => {}
-                () = tokio::time::sleep(LOOK) => {}
+                () = self.feed.wait_for_request() => {}
+                () = tokio::time::sleep(STALENESS_CHECK_INTERVAL) => {}
                 () = self.stop.requested() => return None,
             }
         }
     }
 
-    fn end(&self, error: StoreError) -> Frames {
+    fn error_frames(&self, error: StoreError) -> Frames {
         Box::new(std::iter::once(self.feed.error_frame(error)))
     }
 
     /// Reads the next chunk, or takes it from the cache.
     async fn read(&mut self) -> Result<Chunks, StoreError> {
-        let turnstile = &self.crowd.turnstile;
-        let turn = if self.feed.is_paced() { turnstile.acquire().await.ok() } else { None };
+        let permits = &self.cache.wake_permits;
+        let permit = if self.feed.is_paced() { permits.acquire().await.ok() } else { None };
         tokio::task::yield_now().await;
-        drop(turn);
-        let news = self.applied.borrow().map(Index::next);
+        drop(permit);
+        let end_index = self.applied.borrow().map(Index::next);
         // Whether another stream has cached the chunk that this stream needs.
-        let is_it = |text: &&CachedChunk| {
-            text.from == self.next && (text.is_full || Some(text.next) == news)
+        let is_match = |text: &&CachedChunk| {
+            text.from == self.next && (text.is_full || Some(text.next) == end_index)
         };
-        let made = |name| lock(&self.crowd.newest).get(name).filter(is_it).cloned();
-        if let Some(text) = self.feed.name().and_then(made) {
+        let cached = |name| lock(&self.cache.newest).get(name).filter(is_match).cloned();
+        if let Some(text) = self.feed.cache_key().and_then(cached) {
             (self.next, self.is_up_to_date) = (text.next, !text.is_full);
             return Ok(Box::new(std::iter::once(text.bytes)));
         }
@@ -325,11 +334,11 @@ impl<F: Feed> FeedStream<F> {
         let (mut chunks, next) = self.feed.read(from).await?;
         self.next = next;
         // Compared with what was applied before the read: more may be applied since.
-        self.is_up_to_date = !self.feed.is_due(next, applied);
+        self.is_up_to_date = !self.feed.has_pending(next, applied);
         let (first, second) = (chunks.next(), chunks.next());
-        if let (Some(name), Some(first), None) = (self.feed.name(), &first, &second) {
-            let mut newest = lock(&self.crowd.newest);
-            if newest.len() >= NAMES_MAX {
+        if let (Some(name), Some(first), None) = (self.feed.cache_key(), &first, &second) {
+            let mut newest = lock(&self.cache.newest);
+            if newest.len() >= CACHED_FEEDS_MAX {
                 newest.clear();
             }
             let (is_full, bytes) = (!self.is_up_to_date, first.clone());
@@ -342,16 +351,16 @@ impl<F: Feed> FeedStream<F> {
 /// What a client gets: text, and perhaps a status at the end.
 type Frames = Box<dyn Iterator<Item = Frame<Bytes>> + Send>;
 
-fn framed(chunks: Chunks) -> Frames {
+fn into_frames(chunks: Chunks) -> Frames {
     Box::new(chunks.map(Frame::data))
 }
 
 /// No output.
-pub(crate) fn none() -> Chunks {
+pub(crate) fn no_chunks() -> Chunks {
     Box::new(std::iter::empty())
 }
 
 /// A text in one chunk.
-pub(crate) fn one(text: impl Into<Bytes>) -> Chunks {
+pub(crate) fn single_chunk(text: impl Into<Bytes>) -> Chunks {
     Box::new(std::iter::once(text.into()))
 }

@@ -61,7 +61,7 @@ pub(crate) struct EntryFields {
 
 impl EntryFields {
     pub(crate) fn new(entry: &KeyEntry, keys_only: bool) -> Self {
-        let KeyMetadata { create_index, modify_index, version, lease } = entry.numbers();
+        let KeyMetadata { create_index, modify_index, version, lease } = entry.metadata();
         Self {
             value: (!keys_only).then(|| entry.value().into()),
             create_index: create_index.get(),

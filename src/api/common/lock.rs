@@ -13,6 +13,6 @@ pub(crate) const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 
 /// Acquires a permit for a client that waits for a lock.
 pub(crate) fn acquire_waiter_permit(app: &App) -> Result<OwnedSemaphorePermit, StoreError> {
-    let place = app.limits.locks.clone().try_acquire_owned();
-    place.map_err(|_| StoreError::Overloaded { what: "too many clients wait for locks" })
+    let permit = app.limits.lock_waiters.clone().try_acquire_owned();
+    permit.map_err(|_| StoreError::Overloaded { what: "too many clients wait for locks" })
 }

@@ -16,5 +16,5 @@ pub(crate) mod plan;
 pub(crate) mod read;
 pub(crate) mod readiness;
 pub(crate) mod receipt;
-pub(crate) mod traced;
+pub(crate) mod request_trace;
 pub(crate) mod write;

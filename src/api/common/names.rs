@@ -4,31 +4,31 @@ use axum::http::HeaderName;
 use bitacora_telemetry::traces;
 
 /// Path prefix of all keys.
-pub(crate) const KEYS: &str = "/v1/kv/";
+pub(crate) const KV_PREFIX: &str = "/v1/kv/";
 /// Path prefix of the histories of keys.
-pub(crate) const HISTORY: &str = "/v1/history/";
+pub(crate) const HISTORY_PREFIX: &str = "/v1/history/";
 
 /// The prefixes of all paths that end with a key.
-pub(crate) const BEFORE_KEY: &[&str] = &[KEYS, HISTORY, LOCKS];
+pub(crate) const KEY_PATH_PREFIXES: &[&str] = &[KV_PREFIX, HISTORY_PREFIX, LOCKS_PREFIX];
 
 /// Path prefix of etcd's API.
-pub(crate) const ETCD: &str = "/v3/";
+pub(crate) const ETCD_PREFIX: &str = "/v3/";
 /// The media type of gRPC. Clients may add the format of the messages.
-pub(crate) const GRPC: &str = "application/grpc";
+pub(crate) const GRPC_CONTENT_TYPE: &str = "application/grpc";
 
 /// Path prefix of the leases.
-pub(crate) const LEASES: &str = "/v1/leases/";
+pub(crate) const LEASES_PREFIX: &str = "/v1/leases/";
 
 /// Path prefix of the locks.
-pub(crate) const LOCKS: &str = "/v1/locks/";
+pub(crate) const LOCKS_PREFIX: &str = "/v1/locks/";
 
 /// The legacy API's name for the path `/replicate`.
-pub(crate) const REPLICAR: &str = "/replicar";
+pub(crate) const LEGACY_REPLICATE_PATH: &str = "/replicar";
 
 /// Path prefix of the writes with an id.
-pub(crate) const WRITES: &str = "/v1/writes/";
+pub(crate) const WRITES_PREFIX: &str = "/v1/writes/";
 /// The id that a client gives to a write, so that it can send the write again.
-pub(crate) const WRITE_ID: HeaderName = HeaderName::from_static("idempotency-key");
+pub(crate) const IDEMPOTENCY_KEY_HEADER: HeaderName = HeaderName::from_static("idempotency-key");
 
 /// How the client wants its response.
 pub(crate) const PREFER: HeaderName = HeaderName::from_static("prefer");
@@ -40,11 +40,11 @@ pub(crate) const INDEX: HeaderName = HeaderName::from_static("bitacora-index");
 /// The term of the log entry, or else of the responding node.
 pub(crate) const TERM: HeaderName = HeaderName::from_static("bitacora-term");
 /// The error code of every error, so that a forwarding node need not parse the body.
-pub(crate) const CODE: HeaderName = HeaderName::from_static("bitacora-error-code");
+pub(crate) const ERROR_CODE: HeaderName = HeaderName::from_static("bitacora-error-code");
 
 /// Of a forwarded request: the name of the forwarding node. A forwarded request is not forwarded
 /// again.
-pub(crate) const HOP: HeaderName = HeaderName::from_static("bitacora-forwarded");
+pub(crate) const FORWARDED_BY: HeaderName = HeaderName::from_static("bitacora-forwarded");
 /// Of a forwarded request: the cluster and the raft id of the node that it is for. Another node may
 /// have this address by now.
 pub(crate) const ADDRESSEE: HeaderName = HeaderName::from_static("bitacora-addressee");

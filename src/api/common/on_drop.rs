@@ -5,8 +5,8 @@
 pub(crate) struct OnDrop<F: FnOnce()>(Option<F>);
 
 impl<F: FnOnce()> OnDrop<F> {
-    pub(crate) fn new(deed: F) -> Self {
-        Self(Some(deed))
+    pub(crate) fn new(action: F) -> Self {
+        Self(Some(action))
     }
 
     /// The request has completed, so the closure must not run.
@@ -17,8 +17,8 @@ impl<F: FnOnce()> OnDrop<F> {
 
 impl<F: FnOnce()> Drop for OnDrop<F> {
     fn drop(&mut self) {
-        if let Some(deed) = self.0.take() {
-            deed();
+        if let Some(action) = self.0.take() {
+            action();
         }
     }
 }

@@ -12,7 +12,7 @@ use percent_encoding::percent_decode_str;
 
 use super::auth::access::RequestedKeys;
 use super::error::ApiError;
-use super::names::{self, GRPC, WRITE_ID};
+use super::names::{self, GRPC_CONTENT_TYPE, IDEMPOTENCY_KEY_HEADER};
 use crate::store::{Acks, Consistency, ErrorCode};
 
 /// Maximum `timeout=`.
@@ -29,16 +29,16 @@ pub(crate) struct Param {
     /// Its name.
     pub name: &'static str,
     /// Its allowed values.
-    pub kind: Kind,
+    pub kind: ParamKind,
     /// What it does.
-    pub about: &'static str,
+    pub description: &'static str,
     /// Whether a request without it is refused.
     pub is_required: bool,
 }
 
 /// The allowed values of a parameter.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Kind {
+pub(crate) enum ParamKind {
     /// `true` or `false`, with the default.
     Flag(bool),
     /// A whole number from the first to the second, with the default.
@@ -48,8 +48,12 @@ pub(crate) enum Kind {
 }
 
 impl Param {
-    pub(crate) const fn new(name: &'static str, kind: Kind, about: &'static str) -> Self {
-        Self { name, kind, about, is_required: false }
+    pub(crate) const fn new(
+        name: &'static str,
+        kind: ParamKind,
+        description: &'static str,
+    ) -> Self {
+        Self { name, kind, description, is_required: false }
     }
 }
 
@@ -58,7 +62,7 @@ pub(crate) const TIMEOUT: Param = timeout("5s");
 /// `limit=` of a page.
 pub(crate) const LIMIT: Param = Param::new(
     "limit",
-    Kind::Number(1, LIMIT_MAX, Some(LIMIT_DEFAULT)),
+    ParamKind::Number(1, LIMIT_MAX, Some(LIMIT_DEFAULT)),
     "Maximum length of the page.",
 );
 const LIMIT_DEFAULT: u64 = 100;
@@ -66,38 +70,42 @@ const LIMIT_MAX: u64 = 1000;
 /// `forward=`.
 pub(crate) const FORWARD: Param = Param::new(
     "forward",
-    Kind::Flag(true),
+    ParamKind::Flag(true),
     "Whether a follower forwards the request to the leader.",
 );
 /// `acks=`.
 pub(crate) const ACKS: Param = Param::new(
     "acks",
-    Kind::Text("Acks", Some("quorum")),
-    "How many nodes have the write on disk before the response: a majority, all, or a number from a \
-     majority to all voters.",
+    ParamKind::Text("Acks", Some("quorum")),
+    "How many nodes have the write on disk before the response: a majority, all, or a number from \
+     a majority to all voters.",
 );
 /// `consistency=`.
 pub(crate) const CONSISTENCY: Param = Param::new(
     "consistency",
-    Kind::Text("Consistency", Some("linearizable")),
+    ParamKind::Text("Consistency", Some("linearizable")),
     "`linearizable`: sees every write acknowledged before the request. `lease`: the leader's \
      state, without confirmation by a majority. `stale`: the state of the contacted node.",
 );
 /// `key=`, `prefix=`, `start=` and `end=`: see [`Params::keys`].
 pub(crate) const KEY: Param =
-    Param::new("key", Kind::Text("Key", None), "Only this key, instead of a range.");
+    Param::new("key", ParamKind::Text("Key", None), "Only this key, instead of a range.");
 pub(crate) const PREFIX: Param =
-    Param::new("prefix", Kind::Text("Text", None), "Only keys that begin with this.");
+    Param::new("prefix", ParamKind::Text("Text", None), "Only keys that begin with this.");
 pub(crate) const START: Param =
-    Param::new("start", Kind::Text("Text", None), "Only this key and those after it.");
+    Param::new("start", ParamKind::Text("Text", None), "Only this key and those after it.");
 pub(crate) const END: Param =
-    Param::new("end", Kind::Text("Text", None), "Only keys before this one.");
+    Param::new("end", ParamKind::Text("Text", None), "Only keys before this one.");
 /// Parameters of `PUT /v1/kv/{key}`.
 pub(crate) const PUT: &[Param] = &[
-    Param::new("lease", Kind::Text("LeaseId", None), "Removes the key when this lease expires or is revoked."),
+    Param::new(
+        "lease",
+        ParamKind::Text("LeaseId", None),
+        "Removes the key when this lease expires or is revoked.",
+    ),
     Param::new(
         "ttl",
-        Kind::Text("Duration", None),
+        ParamKind::Text("Duration", None),
         "Removes the key after this time, unless it is set again: `1s` to 365 days.",
     ),
     ACKS,
@@ -110,38 +118,41 @@ pub(crate) const WRITE: &[Param] = &[ACKS, TIMEOUT, FORWARD];
 /// `Prefer`.
 pub(crate) const PREFER: Param = Param::new(
     "Prefer",
-    Kind::Text("Text", None),
+    ParamKind::Text("Text", None),
     "`return=minimal`: the response has no body, and status 204.",
 );
 /// `Idempotency-Key`.
 pub(crate) const IDEMPOTENCY_KEY: Param = Param::new(
     "Idempotency-Key",
-    Kind::Text("WriteId", None),
+    ParamKind::Text("WriteId", None),
     "The client's id of this write. The same request with the same id is applied only once.",
 );
 /// `traceparent`.
-pub(crate) const TRACEPARENT: Param =
-    Param::new("traceparent", Kind::Text("Text", None), "Continues a trace of the client (W3C).");
+pub(crate) const TRACEPARENT: Param = Param::new(
+    "traceparent",
+    ParamKind::Text("Text", None),
+    "Continues a trace of the client (W3C).",
+);
 /// Headers of a write to a single key.
-pub(crate) const CONDITIONS: &[Param] = &[
+pub(crate) const KEY_WRITE_HEADERS: &[Param] = &[
     PREFER,
     IDEMPOTENCY_KEY,
     Param::new(
         "If-Match",
-        Kind::Text("ETag", None),
+        ParamKind::Text("ETag", None),
         "Only if the key exists (`*`), or if its last change has this index.",
     ),
     Param::new(
         "If-None-Match",
-        Kind::Text("Any", None),
+        ParamKind::Text("Any", None),
         "Only if the key does not exist; not together with `If-Match`.",
     ),
 ];
 
 /// `timeout=` with another default.
 pub(crate) const fn timeout(default: &'static str) -> Param {
-    let about = "Maximum time until the response.";
-    Param::new("timeout", Kind::Text("Timeout", Some(default)), about)
+    let description = "Maximum time until the response.";
+    Param::new("timeout", ParamKind::Text("Timeout", Some(default)), description)
 }
 
 /// The parameters of a query. Each method below takes one out.
@@ -149,7 +160,7 @@ pub(crate) const fn timeout(default: &'static str) -> Param {
 pub(crate) struct Params(Vec<(String, Vec<u8>)>);
 
 /// The error for a parameter.
-pub(crate) fn bad(name: &str, detail: impl std::fmt::Display) -> ApiError {
+pub(crate) fn bad_parameter(name: &str, detail: impl std::fmt::Display) -> ApiError {
     ApiError::new(ErrorCode::BadParameter, format!("{name}: {detail}"))
 }
 
@@ -162,7 +173,7 @@ impl Params {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let name = percent_decode_str(name).decode_utf8_lossy().into_owned();
             if params.iter().any(|(other, _)| *other == name) {
-                return Err(bad(&name, "given more than once"));
+                return Err(bad_parameter(&name, "given more than once"));
             }
             let value = value.replace('+', " ");
             params.push((name, percent_decode_str(&value).collect()));
@@ -172,30 +183,30 @@ impl Params {
 
     /// A parameter as bytes.
     pub(crate) fn bytes(&mut self, name: &str) -> Option<Vec<u8>> {
-        let place = self.0.iter().position(|(other, _)| other == name)?;
-        Some(self.0.swap_remove(place).1)
+        let position = self.0.iter().position(|(other, _)| other == name)?;
+        Some(self.0.swap_remove(position).1)
     }
 
     /// `key=`, or else `prefix=`, `start=` and `end=`.
     pub(crate) fn keys(&mut self) -> Result<RequestedKeys<KeyRange>, ApiError> {
-        if let Some(key) = self.bytes("key") {
+        if let Some(key_bytes) = self.bytes("key") {
             for other in ["prefix", "start", "end"] {
                 if self.bytes(other).is_some() {
-                    let why = "use key for one key, or prefix, start and end for several";
-                    return Err(bad(other, why));
+                    let reason = "use key for one key, or prefix, start and end for several";
+                    return Err(bad_parameter(other, reason));
                 }
             }
-            return Ok(RequestedKeys(KeyRange::from(&Key::new(key)?)));
+            return Ok(RequestedKeys(KeyRange::from(&Key::new(key_bytes)?)));
         }
         let mut bytes = |name| self.bytes(name).unwrap_or_default();
         let (prefix, start) = (bytes("prefix"), bytes("start"));
-        Ok(RequestedKeys(KeyRange::prefix(prefix).within(start, self.bytes("end"))))
+        Ok(RequestedKeys(KeyRange::prefix(prefix).intersect(start, self.bytes("end"))))
     }
 
     /// A parameter as text.
     pub(crate) fn text(&mut self, name: &str) -> Result<Option<String>, ApiError> {
         let text = self.bytes(name).map(String::from_utf8);
-        text.transpose().map_err(|_| bad(name, "must be UTF-8"))
+        text.transpose().map_err(|_| bad_parameter(name, "must be UTF-8"))
     }
 
     /// A parameter that is `true` or `false`. A name without a value means `true`.
@@ -204,7 +215,9 @@ impl Params {
             None => Ok(default),
             Some("true" | "") => Ok(true),
             Some("false") => Ok(false),
-            Some(other) => Err(bad(name, format!("must be true or false, found {other:?}"))),
+            Some(other) => {
+                Err(bad_parameter(name, format!("must be true or false, found {other:?}")))
+            }
         }
     }
 
@@ -218,7 +231,7 @@ impl Params {
         let Some(text) = self.text(name)? else { return Ok(None) };
         let number = text.parse::<u64>().ok().filter(|number| (min..=max).contains(number));
         let expected = || format!("must be a whole number from {min} to {max}, found {text:?}");
-        number.map(Some).ok_or_else(|| bad(name, expected()))
+        number.map(Some).ok_or_else(|| bad_parameter(name, expected()))
     }
 
     /// `limit=`: the maximum length of a page.
@@ -230,9 +243,12 @@ impl Params {
     /// `timeout=`.
     pub(crate) fn timeout(&mut self, default: Duration) -> Result<Duration, ApiError> {
         let Some(text) = self.text("timeout")? else { return Ok(default) };
-        let timeout = parse_duration(&text).map_err(|error| bad("timeout", error))?;
+        let timeout = parse_duration(&text).map_err(|error| bad_parameter("timeout", error))?;
         if timeout < Duration::from_millis(1) || timeout > TIMEOUT_MAX {
-            return Err(bad("timeout", format!("must be from 1ms to 60s, found {text:?}")));
+            return Err(bad_parameter(
+                "timeout",
+                format!("must be from 1ms to 60s, found {text:?}"),
+            ));
         }
         Ok(timeout)
     }
@@ -240,16 +256,17 @@ impl Params {
     /// A duration without limits.
     pub(crate) fn duration(&mut self, name: &str) -> Result<Option<Duration>, ApiError> {
         let text = self.text(name)?;
-        text.map(|text| parse_duration(&text).map_err(|error| bad(name, error))).transpose()
+        text.map(|text| parse_duration(&text).map_err(|error| bad_parameter(name, error)))
+            .transpose()
     }
 
     /// `lease=` or `ttl=`.
-    pub(crate) fn ends(&mut self) -> Result<Expiry, ApiError> {
+    pub(crate) fn expiry(&mut self) -> Result<Expiry, ApiError> {
         match (self.text("lease")?, self.duration("ttl")?.map(check_ttl).transpose()?) {
             (None, None) => Ok(Expiry::Never),
-            (Some(lease), None) => Ok(Expiry::With(lease.parse()?)),
+            (Some(lease), None) => Ok(Expiry::WithLease(lease.parse()?)),
             (None, Some(ttl_ms)) => Ok(Expiry::After { ttl_ms }),
-            (Some(_), Some(_)) => Err(bad("ttl", "use lease or ttl, not both")),
+            (Some(_), Some(_)) => Err(bad_parameter("ttl", "use lease or ttl, not both")),
         }
     }
 
@@ -259,7 +276,7 @@ impl Params {
             None | Some("quorum") => Ok(None),
             Some("all") => Ok(Some(Acks::All)),
             Some(number) => number.parse().map(|count| Some(Acks::Exactly(count))).map_err(|_| {
-                bad("acks", format!("must be quorum, all or a number, found {number:?}"))
+                bad_parameter("acks", format!("must be quorum, all or a number, found {number:?}"))
             }),
         }
     }
@@ -272,7 +289,7 @@ impl Params {
             Some("stale") => Ok(Consistency::Stale),
             Some(other) => {
                 let detail = format!("must be linearizable, lease or stale, found {other:?}");
-                Err(bad("consistency", detail))
+                Err(bad_parameter("consistency", detail))
             }
         }
     }
@@ -282,37 +299,37 @@ impl Params {
         let Some((name, _)) = self.0.first() else { return Ok(()) };
         let names: Vec<_> = known.iter().map(|param| param.name).collect();
         let names = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
-        Err(bad(name, format!("unknown parameter; this route takes {names}")))
+        Err(bad_parameter(name, format!("unknown parameter; this route takes {names}")))
     }
 }
 
 /// Checks the duration of a lease. Returns it in milliseconds.
 pub(crate) fn check_ttl(ttl: Duration) -> Result<u64, ApiError> {
     if ttl < TTL_MIN || ttl > TTL_MAX {
-        return Err(bad("ttl", format!("must be from {TTL_MIN:?} to 365 days")));
+        return Err(bad_parameter("ttl", format!("must be from {TTL_MIN:?} to 365 days")));
     }
     Ok(whole_ms(ttl))
 }
 
 /// What follows `prefix` in a path, decoded.
-pub(crate) fn rest<'a>(uri: &'a Uri, prefix: &str) -> Cow<'a, str> {
+pub(crate) fn path_suffix<'a>(uri: &'a Uri, prefix: &str) -> Cow<'a, str> {
     let encoded = uri.path().strip_prefix(prefix).unwrap_or_default();
     percent_decode_str(encoded).decode_utf8_lossy()
 }
 
 /// The key that follows `prefix` in a path.
-pub(crate) fn key(uri: &Uri, prefix: &str) -> Result<RequestedKeys<Key>, ApiError> {
+pub(crate) fn path_key(uri: &Uri, prefix: &str) -> Result<RequestedKeys<Key>, ApiError> {
     let encoded = uri.path().strip_prefix(prefix).unwrap_or_default();
     let bytes = Cow::from(percent_decode_str(encoded));
-    let bad = |detail: &str| Err(ApiError::new(ErrorCode::BadKey, detail));
-    let is_hex = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    let bad_key = |detail: &str| Err(ApiError::new(ErrorCode::BadKey, detail));
+    let is_hex = |tail: &str| tail.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
     if !encoded.split('%').skip(1).all(is_hex) {
-        return bad(
+        return bad_key(
             "a % in a path must be followed by two hexadecimal digits; write % itself as %25",
         );
     }
     if matches!(&*bytes, b"." | b"..") {
-        return bad(
+        return bad_key(
             ". and .. in a path mean directories in HTTP; use POST /write to set such a key",
         );
     }
@@ -320,10 +337,10 @@ pub(crate) fn key(uri: &Uri, prefix: &str) -> Result<RequestedKeys<Key>, ApiErro
 }
 
 /// Refuses preconditions on routes that are not about a single key.
-pub(crate) fn no_precondition(headers: &HeaderMap) -> Result<(), ApiError> {
+pub(crate) fn refuse_precondition(headers: &HeaderMap) -> Result<(), ApiError> {
     match precondition(headers)? {
         Precondition::None => Ok(()),
-        _ => Err(bad(
+        _ => Err(bad_parameter(
             "if-match, if-none-match",
             "possible only for a single key, as in PUT /v1/kv/KEY",
         )),
@@ -336,24 +353,26 @@ pub(crate) fn precondition(headers: &HeaderMap) -> Result<Precondition, ApiError
         let mut all = headers.get_all(&name).iter();
         let value = all.next().map(|value| value.to_str().map(str::trim));
         if all.next().is_some() {
-            return Err(bad(name.as_str(), "given more than once"));
+            return Err(bad_parameter(name.as_str(), "given more than once"));
         }
-        value.transpose().map_err(|_| bad(name.as_str(), "must be text"))
+        value.transpose().map_err(|_| bad_parameter(name.as_str(), "must be text"))
     };
     match (text(header::IF_MATCH)?, text(header::IF_NONE_MATCH)?) {
         (None, None) => Ok(Precondition::None),
         (None, Some("*")) => Ok(Precondition::Absent),
-        (None, Some(_)) => Err(bad("if-none-match", "must be *")),
-        (Some(tag), None) => if_match(tag).ok_or_else(|| {
+        (None, Some(_)) => Err(bad_parameter("if-none-match", "must be *")),
+        (Some(tag), None) => parse_if_match(tag).ok_or_else(|| {
             let detail = "must be * or the index of the key's last change, like 42 or \"42\"";
-            bad("if-match", format!("{detail}, found {tag}"))
+            bad_parameter("if-match", format!("{detail}, found {tag}"))
         }),
-        (Some(_), Some(_)) => Err(bad("if-match", "use if-match or if-none-match, not both")),
+        (Some(_), Some(_)) => {
+            Err(bad_parameter("if-match", "use if-match or if-none-match, not both"))
+        }
     }
 }
 
 /// Whether `If-None-Match` names this version of a key, so that the client need not get it again.
-pub(crate) fn has_etag(headers: &HeaderMap, index: Index) -> bool {
+pub(crate) fn matches_etag(headers: &HeaderMap, index: Index) -> bool {
     let all = headers.get_all(header::IF_NONE_MATCH).iter().filter_map(|tags| tags.to_str().ok());
     all.flat_map(|tags| tags.split(',')).map(str::trim).any(|tag| {
         let tag = tag.strip_prefix("W/").unwrap_or(tag);
@@ -362,17 +381,17 @@ pub(crate) fn has_etag(headers: &HeaderMap, index: Index) -> bool {
 }
 
 /// The version of a key that `If-None-Match` names, if it is only one.
-pub(crate) fn etag(headers: &HeaderMap) -> Option<Index> {
+pub(crate) fn if_none_match_index(headers: &HeaderMap) -> Option<Index> {
     let tag = headers.get(header::IF_NONE_MATCH)?.to_str().ok()?.trim();
-    match if_match(tag.strip_prefix("W/").unwrap_or(tag))? {
+    match parse_if_match(tag.strip_prefix("W/").unwrap_or(tag))? {
         Precondition::ModifiedAt(index) => Some(index),
         _ => None,
     }
 }
 
-/// The condition that the text of `If-Match`, or of `if_match` in JSON, asks for: `*`, or an index
-/// with or without the quotes of an `ETag`.
-pub(crate) fn if_match(text: &str) -> Option<Precondition> {
+/// The condition that the text of `If-Match`, or of `parse_if_match` in JSON, asks for: `*`, or an
+/// index with or without the quotes of an `ETag`.
+pub(crate) fn parse_if_match(text: &str) -> Option<Precondition> {
     if text == "*" {
         return Some(Precondition::Present);
     }
@@ -384,11 +403,11 @@ pub(crate) fn if_match(text: &str) -> Option<Precondition> {
 }
 
 /// `Idempotency-Key`, with or without quotes.
-pub(crate) fn write_id(headers: &HeaderMap) -> Result<Option<WriteId>, ApiError> {
-    let mut all = headers.get_all(WRITE_ID).iter();
+pub(crate) fn idempotency_key(headers: &HeaderMap) -> Result<Option<WriteId>, ApiError> {
+    let mut all = headers.get_all(IDEMPOTENCY_KEY_HEADER).iter();
     let Some(id) = all.next() else { return Ok(None) };
     if all.next().is_some() {
-        return Err(bad(WRITE_ID.as_str(), "given more than once"));
+        return Err(bad_parameter(IDEMPOTENCY_KEY_HEADER.as_str(), "given more than once"));
     }
     let id = String::from_utf8_lossy(id.as_bytes());
     let quoted = id.strip_prefix('"').and_then(|id| id.strip_suffix('"'));
@@ -396,11 +415,11 @@ pub(crate) fn write_id(headers: &HeaderMap) -> Result<Option<WriteId>, ApiError>
 }
 
 /// Refuses an `Idempotency-Key` that would have no effect: the client would believe that it can
-/// safely send the request again. `why` also says what to do instead.
-pub(crate) fn no_write_id(headers: &HeaderMap, why: &str) -> Result<(), ApiError> {
-    match write_id(headers)? {
+/// safely send the request again. `reason` also says what to do instead.
+pub(crate) fn refuse_idempotency_key(headers: &HeaderMap, reason: &str) -> Result<(), ApiError> {
+    match idempotency_key(headers)? {
         None => Ok(()),
-        Some(_) => Err(bad(WRITE_ID.as_str(), why)),
+        Some(_) => Err(bad_parameter(IDEMPOTENCY_KEY_HEADER.as_str(), reason)),
     }
 }
 
@@ -413,7 +432,7 @@ pub(crate) fn prefers_minimal(headers: &HeaderMap) -> bool {
 /// Whether the content type is gRPC.
 pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
     let media = headers.get(header::CONTENT_TYPE);
-    media.is_some_and(|media| media.as_bytes().starts_with(GRPC.as_bytes()))
+    media.is_some_and(|media| media.as_bytes().starts_with(GRPC_CONTENT_TYPE.as_bytes()))
 }
 
 /// Whether `Accept` names a media type.
@@ -432,21 +451,21 @@ mod tests {
     }
 
     #[test]
-    fn parameters_are_taken_once_and_what_is_left_is_refused() {
-        let mut some = params("acks=2&timeout=250ms&typo=1");
-        assert_eq!(some.acks().unwrap(), Some(Acks::Exactly(2)));
-        assert_eq!(some.timeout(TIMEOUT_MAX).unwrap(), Duration::from_millis(250));
-        assert_eq!(some.finish(WRITE).unwrap_err().code(), ErrorCode::BadParameter);
+    fn duplicate_and_unknown_parameters_are_refused() {
+        let mut parsed = params("acks=2&timeout=250ms&typo=1");
+        assert_eq!(parsed.acks().unwrap(), Some(Acks::Exactly(2)));
+        assert_eq!(parsed.timeout(TIMEOUT_MAX).unwrap(), Duration::from_millis(250));
+        assert_eq!(parsed.finish(WRITE).unwrap_err().code(), ErrorCode::BadParameter);
         assert!(Params::parse(&"/write?acks=1&acks=2".parse().unwrap()).is_err());
     }
 
     #[test]
     fn values_outside_their_bounds_are_refused() {
-        for wrong in ["timeout=0ms", "timeout=61s", "timeout=soon", "timeout="] {
-            assert!(params(wrong).timeout(TIMEOUT_MAX).is_err(), "{wrong}");
+        for invalid in ["timeout=0ms", "timeout=61s", "timeout=soon", "timeout="] {
+            assert!(params(invalid).timeout(TIMEOUT_MAX).is_err(), "{invalid}");
         }
-        for wrong in ["acks=", "acks=-1", "acks=some"] {
-            assert!(params(wrong).acks().is_err(), "{wrong}");
+        for invalid in ["acks=", "acks=-1", "acks=some"] {
+            assert!(params(invalid).acks().is_err(), "{invalid}");
         }
         assert!(params("limit=0").number("limit", 1, 1000).is_err());
         assert!(params("limit=1001").number("limit", 1, 1000).is_err());
@@ -457,25 +476,28 @@ mod tests {
     #[test]
     fn a_key_is_decoded_from_the_path_and_may_hold_slashes() {
         let uri = "/v1/kv/a/b%20c%2Fd".parse().unwrap();
-        assert_eq!(key(&uri, "/v1/kv/").unwrap().0.text(), "a/b c/d");
-        assert_eq!(key(&"/v1/kv/%ff".parse().unwrap(), "/v1/kv/").unwrap().0.as_bytes(), b"\xff");
-        assert!(key(&"/v1/kv/".parse().unwrap(), "/v1/kv/").is_err());
+        assert_eq!(path_key(&uri, "/v1/kv/").unwrap().0.to_string_lossy(), "a/b c/d");
+        assert_eq!(
+            path_key(&"/v1/kv/%ff".parse().unwrap(), "/v1/kv/").unwrap().0.as_bytes(),
+            b"\xff"
+        );
+        assert!(path_key(&"/v1/kv/".parse().unwrap(), "/v1/kv/").is_err());
     }
 
     #[test]
     fn preconditions_come_from_their_headers() {
-        let of = |name: &'static str, value: &'static str| {
+        let parse = |name: &'static str, value: &'static str| {
             let mut headers = HeaderMap::new();
             headers.insert(name, value.parse().unwrap());
             precondition(&headers)
         };
-        assert_eq!(of("if-none-match", "*").unwrap(), Precondition::Absent);
-        assert_eq!(of("if-match", "*").unwrap(), Precondition::Present);
-        assert_eq!(of("if-match", "\"42\"").unwrap(), Precondition::ModifiedAt(Index::new(42)));
-        assert_eq!(of("if-match", "42").unwrap(), Precondition::ModifiedAt(Index::new(42)));
-        for wrong in ["", "\"", "\"\"", "\"*\"", "\"42", "+42", "\"+42\"", "W/\"42\"", "1, 2"] {
-            assert!(of("if-match", wrong).is_err(), "{wrong}");
+        assert_eq!(parse("if-none-match", "*").unwrap(), Precondition::Absent);
+        assert_eq!(parse("if-match", "*").unwrap(), Precondition::Present);
+        assert_eq!(parse("if-match", "\"42\"").unwrap(), Precondition::ModifiedAt(Index::new(42)));
+        assert_eq!(parse("if-match", "42").unwrap(), Precondition::ModifiedAt(Index::new(42)));
+        for invalid in ["", "\"", "\"\"", "\"*\"", "\"42", "+42", "\"+42\"", "W/\"42\"", "1, 2"] {
+            assert!(parse("if-match", invalid).is_err(), "{invalid}");
         }
-        assert!(of("if-none-match", "\"42\"").is_err());
+        assert!(parse("if-none-match", "\"42\"").is_err());
     }
 }

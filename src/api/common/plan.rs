@@ -4,7 +4,7 @@ use bitacora_types::{Index, NodeName};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::store::{ClusterHealth, Plan};
+use crate::store::{ChangePlan, ClusterHealth};
 
 /// What a change of the members does, and the objections to it.
 #[derive(Debug, Clone, Serialize, JsonSchema)]
@@ -39,30 +39,35 @@ pub(crate) struct ClusterHealthJson {
     may_fail: usize,
 }
 
-pub(crate) fn to_json(plan: &Plan, is_dry: bool, is_forced: bool, done: Option<Index>) -> PlanJson {
+pub(crate) fn to_json(
+    plan: &ChangePlan,
+    is_dry_run: bool,
+    is_forced: bool,
+    applied_at: Option<Index>,
+) -> PlanJson {
     let objections = plan.objections.iter().map(|objection| ObjectionJson {
-        why: objection.why.clone(),
+        why: objection.reason.clone(),
         may_be_forced: objection.may_be_forced,
     });
     PlanJson {
         change: plan.change.clone(),
-        dry_run: is_dry,
-        done: done.is_some(),
-        index: done.map(Index::get),
+        dry_run: is_dry_run,
+        done: applied_at.is_some(),
+        index: applied_at.map(Index::get),
         allowed: plan.is_allowed(is_forced),
         objections: objections.collect(),
         notes: plan.notes.clone(),
-        before: shape(&plan.before),
-        after: shape(&plan.after),
+        before: health_json(&plan.before),
+        after: health_json(&plan.after),
     }
 }
 
-fn shape(shape: &ClusterHealth) -> ClusterHealthJson {
+fn health_json(health: &ClusterHealth) -> ClusterHealthJson {
     ClusterHealthJson {
-        voters: shape.voters.clone(),
-        learners: shape.learners.clone(),
-        quorum: shape.quorum,
-        answering: shape.answering,
-        may_fail: shape.may_fail(),
+        voters: health.voters.clone(),
+        learners: health.learners.clone(),
+        quorum: health.quorum,
+        answering: health.active_voters,
+        may_fail: health.failure_tolerance(),
     }
 }

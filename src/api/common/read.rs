@@ -13,9 +13,9 @@ use super::error::ApiError;
 use super::forward::{self, Served};
 use super::names::INDEX;
 use crate::api::App;
-use crate::store::{Consistency, Read, Store, StoreError};
-const FRESHNESS: HeaderName = HeaderName::from_static("bitacora-consistency");
-const STALENESS: HeaderName = HeaderName::from_static("bitacora-staleness-ms");
+use crate::store::{Consistency, ReadOutput, Store, StoreError};
+const CONSISTENCY_HEADER: HeaderName = HeaderName::from_static("bitacora-consistency");
+const STALENESS_HEADER: HeaderName = HeaderName::from_static("bitacora-staleness-ms");
 
 /// Calls `read` after a majority has confirmed that this node leads, or forwards the request.
 pub(crate) async fn on_leader<T>(
@@ -26,35 +26,35 @@ pub(crate) async fn on_leader<T>(
 ) -> Result<Served<T>, ApiError> {
     let serve = async || {
         app.store.read_barrier(Consistency::Linearizable, request.deadline).await?;
-        access.check_again(app)?;
+        access.revalidate(app)?;
         read()
     };
     forward::on_leader(app, request, serve).await
 }
 
 /// Runs a long read outside of the runtime's thread, a few at a time.
-pub(crate) async fn blocking<T: Send + 'static>(
+pub(crate) async fn run_blocking<T: Send + 'static>(
     app: &App,
     deadline: Instant,
     read: impl FnOnce(&Store) -> T + Send + 'static,
 ) -> Result<T, StoreError> {
-    let late = |why: &str| StoreError::ReadTimeout { why: why.to_owned() };
-    let place = timeout_at(deadline, app.limits.past.clone().acquire_owned());
-    let Ok(Ok(place)) = place.await else {
-        return Err(late("other historical reads are still running"));
+    let timed_out = |why: &str| StoreError::ReadTimeout { reason: why.to_owned() };
+    let permit = timeout_at(deadline, app.limits.history_reads.clone().acquire_owned());
+    let Ok(Ok(permit)) = permit.await else {
+        return Err(timed_out("other historical reads are still running"));
     };
     let store = app.store.clone();
     let task = move || {
         // Kept to the end of the read, also if the client has gone.
-        let _place = place;
+        let _permit = permit;
         read(&store)
     };
-    let done = timeout_at(deadline, app.tasks.spawn_blocking("read-past", task)).await;
-    let done = done.map_err(|_| late("there are many changes to scan"))?;
-    done.map_err(|failure| StoreError::Internal { why: failure.to_string() })
+    let result = timeout_at(deadline, app.tasks.spawn_blocking("read-past", task)).await;
+    let result = result.map_err(|_| timed_out("there are many changes to scan"))?;
+    result.map_err(|failure| StoreError::Internal { reason: failure.to_string() })
 }
 
-pub(crate) fn count_read(
+pub(crate) fn record_read(
     app: &App,
     consistency: Consistency,
     result: ReadResult,
@@ -64,7 +64,7 @@ pub(crate) fn count_read(
     let consistency = metric_label(consistency);
     app.metrics.api.reads.increment(consistency, result);
     let exemplar = app.traces.exemplar(trace);
-    app.metrics.api.read_duration.observe_in(consistency, started.elapsed(), exemplar);
+    app.metrics.api.read_duration.observe_with_exemplar(consistency, started.elapsed(), exemplar);
 }
 
 pub(crate) fn metric_label(consistency: Consistency) -> ReadConsistency {
@@ -74,9 +74,9 @@ pub(crate) fn metric_label(consistency: Consistency) -> ReadConsistency {
     }
 }
 
-pub(crate) fn freshness_headers<T>(
+pub(crate) fn set_freshness_headers<T>(
     headers: &mut HeaderMap,
-    read: &Read<T>,
+    read: &ReadOutput<T>,
     consistency: Consistency,
 ) {
     if let Some(index) = read.index {
@@ -87,13 +87,13 @@ pub(crate) fn freshness_headers<T>(
         Consistency::Lease => "lease",
         Consistency::Stale => "stale",
     };
-    headers.insert(FRESHNESS, HeaderValue::from_static(name));
-    staleness_header(headers, read.staleness);
+    headers.insert(CONSISTENCY_HEADER, HeaderValue::from_static(name));
+    set_staleness_header(headers, read.staleness);
 }
 
 /// Adds the header with the maximum age of the response, if that is known.
-pub(crate) fn staleness_header(headers: &mut HeaderMap, staleness: Option<Duration>) {
+pub(crate) fn set_staleness_header(headers: &mut HeaderMap, staleness: Option<Duration>) {
     if let Some(staleness) = staleness {
-        headers.insert(STALENESS, whole_ms(staleness).into());
+        headers.insert(STALENESS_HEADER, whole_ms(staleness).into());
     }
 }

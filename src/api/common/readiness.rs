@@ -14,14 +14,15 @@ pub(crate) const REDACTED_REASON: &str = "this node is not ready; send a token t
 
 /// Fails with `not_ready` or `shutting_down`.
 pub(crate) fn check(app: &App, head: &Parts) -> Result<(), ApiError> {
-    if app.tasks.stop().is_requested() {
+    if app.tasks.stop_token().is_requested() {
         let detail = "this node is shutting down; send requests to another node";
         return Err(ApiError::new(ErrorCode::ShuttingDown, detail));
     }
-    let is_unauthenticated = matches!(Access::of(app, &head.extensions), Access::None);
-    let not_ready = |why: String| {
-        let why = if is_unauthenticated { REDACTED_REASON.to_owned() } else { why };
-        ApiError::new(ErrorCode::NotReady, why).retry_after(Duration::from_secs(1))
+    let is_unauthenticated =
+        matches!(Access::from_extensions(app, &head.extensions), Access::Anonymous);
+    let not_ready = |reason: String| {
+        let reason = if is_unauthenticated { REDACTED_REASON.to_owned() } else { reason };
+        ApiError::new(ErrorCode::NotReady, reason).retry_after(Duration::from_secs(1))
     };
     app.store.readiness().map_err(not_ready)
 }

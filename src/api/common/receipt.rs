@@ -17,10 +17,10 @@ use super::names::{INDEX, TERM};
 use crate::store::{Ack, Member, Receipt, Role};
 
 /// Size of the buffer. A receipt of five nodes is shorter.
-const USUAL_BYTES: usize = 512;
+const BUFFER_CAPACITY: usize = 512;
 /// Maximum headers of a response about a key, if the connection stays open. With room for one more,
 /// the table would be twice as large, and hyper keeps it for the next request.
-const USUAL_HEADERS: usize = 12;
+const HEADERS_CAPACITY: usize = 12;
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
 /// The receipt of a write.
@@ -105,7 +105,7 @@ impl From<&Receipt> for ReceiptJson {
             },
             effect,
             trace_id: receipt.trace.map(|trace| trace.to_string()),
-            repeated: receipt.is_repeated.then_some(true),
+            repeated: receipt.is_duplicate.then_some(true),
             lease: None,
         }
     }
@@ -143,8 +143,8 @@ impl AckJson {
 impl From<&Ack> for AckJson {
     fn from(ack: &Ack) -> Self {
         Self {
-            ms: ack.after.map(rounded_ms),
-            ..Self::new(&ack.member, ack.is_leader, ack.after.is_some())
+            ms: ack.latency.map(rounded_ms),
+            ..Self::new(&ack.member, ack.is_leader, ack.latency.is_some())
         }
     }
 }
@@ -156,23 +156,23 @@ pub(crate) fn rounded_ms(duration: Duration) -> f64 {
 
 /// A 200 response. Reserves memory for all its headers, because it is expensive to grow the map
 /// later.
-pub(crate) fn ok(body: impl Into<Body>, media: HeaderValue) -> Response {
+pub(crate) fn ok_response(body: impl Into<Body>, content_type: HeaderValue) -> Response {
     let mut response = Response::new(body.into());
-    response.headers_mut().reserve(USUAL_HEADERS);
-    response.headers_mut().insert(header::CONTENT_TYPE, media);
+    response.headers_mut().reserve(HEADERS_CAPACITY);
+    response.headers_mut().insert(header::CONTENT_TYPE, content_type);
     response
 }
 
 /// 200 with a JSON document.
-pub(crate) fn json(document: impl Into<Body>) -> Response {
-    ok(document, JSON)
+pub(crate) fn json_response(body: impl Into<Body>) -> Response {
+    ok_response(body, JSON)
 }
 
 /// Like `axum::Json`, but with a buffer that is large enough from the start.
-fn document(receipt: &Receipt) -> Response {
-    let mut json = Vec::with_capacity(USUAL_BYTES);
-    match serde_json::to_writer(&mut json, &ReceiptJson::from(receipt)) {
-        Ok(()) => ok(json, JSON),
+fn serialize_receipt(receipt: &Receipt) -> Response {
+    let mut buffer = Vec::with_capacity(BUFFER_CAPACITY);
+    match serde_json::to_writer(&mut buffer, &ReceiptJson::from(receipt)) {
+        Ok(()) => ok_response(buffer, JSON),
         // Cannot happen: a receipt has only numbers and names.
         Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
     }
@@ -181,34 +181,34 @@ fn document(receipt: &Receipt) -> Response {
 /// 200 with the receipt; with `minimal`, 204 with only the headers.
 pub(crate) fn response(receipt: &Receipt, minimal: bool) -> Response {
     let mut response =
-        if minimal { StatusCode::NO_CONTENT.into_response() } else { document(receipt) };
+        if minimal { StatusCode::NO_CONTENT.into_response() } else { serialize_receipt(receipt) };
     let headers = response.headers_mut();
-    position(headers, receipt);
+    set_position_headers(headers, receipt);
     if minimal {
         headers.insert("preference-applied", HeaderValue::from_static("return=minimal"));
     }
     if matches!(receipt.outcome, Outcome::Put { .. }) {
-        etag(headers, receipt.position.index.get());
+        set_etag(headers, receipt.position.index.get());
     }
     response
 }
 
 /// 200 with the receipt of a request that has granted a lease.
-pub(crate) fn with_lease(receipt: &Receipt, lease: &str) -> Response {
+pub(crate) fn response_with_lease(receipt: &Receipt, lease: &str) -> Response {
     let mut response =
-        json(to_json(&ReceiptJson { lease: Some(lease.to_owned()), ..receipt.into() }));
-    position(response.headers_mut(), receipt);
+        json_response(to_json(&ReceiptJson { lease: Some(lease.to_owned()), ..receipt.into() }));
+    set_position_headers(response.headers_mut(), receipt);
     response
 }
 
 /// Sets the headers with the log position of the write.
-fn position(headers: &mut HeaderMap, receipt: &Receipt) {
+fn set_position_headers(headers: &mut HeaderMap, receipt: &Receipt) {
     headers.insert(INDEX, receipt.position.index.get().into());
     headers.insert(TERM, receipt.position.term.get().into());
 }
 
 /// Sets `ETag` to the index of the key's last change.
-pub(crate) fn etag(headers: &mut HeaderMap, index: u64) {
+pub(crate) fn set_etag(headers: &mut HeaderMap, index: u64) {
     // `format!` takes more than twice as long.
     let tag = ["\"", &index.to_string(), "\""].concat();
     if let Ok(tag) = HeaderValue::try_from(tag) {
@@ -239,6 +239,6 @@ fn result(result: &TxnOpResult) -> OperationResult {
             OperationResult::Txn { succeeded: *succeeded, results: results(inner) }
         }
         TxnOpResult::Compacted => OperationResult::Compact { compacted: true },
-        TxnOpResult::Forgotten => OperationResult::Forgotten { forgotten: true },
+        TxnOpResult::Evicted => OperationResult::Forgotten { forgotten: true },
     }
 }

@@ -24,17 +24,21 @@ pub(crate) async fn submit(
     command: &Command,
     acks: Option<Acks>,
 ) -> ServedWrite {
-    let id = params::write_id(request.headers)?;
-    let command = if id.is_some() { &command.clone().once(id.clone()) } else { command };
+    let id = params::idempotency_key(request.headers)?;
+    let command = if id.is_some() { &command.clone().with_write_id(id.clone()) } else { command };
     let bytes = request.body.len();
     let admitted = app.store.admit(1, bytes)?;
-    let how =
-        WriteOptions { by: access.by(), acks, trace: request.trace, deadline: request.deadline };
-    let write = || app.store.write(&admitted, command, &how);
+    let options = WriteOptions {
+        principal: access.principal(),
+        acks,
+        trace: request.trace,
+        deadline: request.deadline,
+    };
+    let write = || app.store.write(&admitted, command, &options);
     let served = forward::on_leader(app, request, write).await;
-    let served = served.map_err(|error| error.with_link(id.as_ref()));
+    let served = served.map_err(|error| error.with_status_link(id.as_ref()));
     let served = served.inspect_err(|error| log_failure(app, command, error.code()))?;
-    if matches!(served, Served::Here(_)) {
+    if matches!(served, Served::Local(_)) {
         app.metrics.api.write_bytes.add(bytes as u64);
     }
     Ok(served)
@@ -48,7 +52,7 @@ fn log_failure(app: &App, command: &Command, code: ErrorCode) {
 
 /// Starts timing a write. The closure counts its result. If the closure is dropped, the client has
 /// disconnected before the response, and the outcome counts as unknown.
-pub(crate) fn counter(
+pub(crate) fn start_timer(
     app: &App,
     op: WriteOp,
     trace: Option<TraceContext>,
@@ -58,18 +62,18 @@ pub(crate) fn counter(
         app.metrics.api.writes.increment(op, WriteResult::Unknown);
         app.metrics.api.write_duration.observe(op, started.elapsed());
     });
-    move |done| {
+    move |served| {
         abandoned.disarm();
-        let result = match &done {
+        let result = match &served {
             // The leader counts a forwarded write.
-            Ok(Served::Elsewhere(_)) => return done,
-            Ok(Served::Here(_)) => WriteResult::Ok,
+            Ok(Served::Forwarded(_)) => return served,
+            Ok(Served::Local(_)) => WriteResult::Ok,
             Err(error) => write_result(error),
         };
         app.metrics.api.writes.increment(op, result);
         let exemplar = app.traces.exemplar(trace);
-        app.metrics.api.write_duration.observe_in(op, started.elapsed(), exemplar);
-        done
+        app.metrics.api.write_duration.observe_with_exemplar(op, started.elapsed(), exemplar);
+        served
     }
 }
 

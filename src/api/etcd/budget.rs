@@ -4,7 +4,7 @@ use bitacora_types::Index;
 use bytes::Bytes;
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::errors::FUTURE;
+use super::errors::FUTURE_REVISION;
 use super::proto::{RangeRequest, RangeResponse};
 use super::status::Status;
 use crate::api::App;
@@ -42,7 +42,7 @@ impl ResponseBudget {
         range: &RangeRequest,
     ) -> Result<RangeResponse, Status> {
         let keys = range.keys()?;
-        let selection = match range.at() {
+        let selection = match range.revision_index() {
             None => range.select(view.range(&keys)),
             Some(at) => range
                 .select(view.range_at(check_revision(view, at)?, &keys).map_err(StoreError::from)?),
@@ -53,7 +53,7 @@ impl ResponseBudget {
 
     fn reserve(&mut self, bytes: usize, view: &StateView) -> Result<(), Status> {
         self.bytes = self.bytes.saturating_add(bytes);
-        let (responses, max_kib) = &self.app.limits.answers;
+        let (responses, max_kib) = &self.app.limits.response_budget;
         let too_long = |max_mib: usize| {
             let detail = format!(
                 "the response would have more than {max_mib} MiB; set a limit, and continue after \
@@ -103,5 +103,5 @@ pub(super) fn revision(view: &StateView) -> Index {
 
 /// Refuses a revision that does not exist yet.
 pub(super) fn check_revision(view: &StateView, at: Index) -> Result<Index, Status> {
-    if at > revision(view) { Err(FUTURE.into()) } else { Ok(at) }
+    if at > revision(view) { Err(FUTURE_REVISION.into()) } else { Ok(at) }
 }

@@ -18,15 +18,15 @@ use super::method::{BodyLimit, Method};
 use super::proto::ResponseHeader;
 use super::reply::Reply;
 use super::status::Status;
-use super::translate::range::signed;
+use super::translate::range::to_i64;
 use super::translate::txn::has_changed;
 use crate::api::App;
 use crate::api::common::auth::access::Access;
 use crate::api::common::error::ApiError;
 use crate::api::common::forward::{self, Served};
-use crate::api::common::names::{ETCD, HOP, INDEX, TERM};
+use crate::api::common::names::{ETCD_PREFIX, FORWARDED_BY, INDEX, TERM};
 use crate::api::common::params::{self, Param, Params};
-use crate::api::common::traced::trace_of;
+use crate::api::common::request_trace::trace_context;
 use crate::api::common::{body, read, write};
 use crate::store::{Receipt, StoreError};
 
@@ -52,10 +52,10 @@ impl Call {
     /// A call with the default deadline, and without a request.
     pub(super) fn new(app: App, head: Parts) -> Self {
         Self {
-            access: Access::of(&app, &head.extensions),
+            access: Access::from_extensions(&app, &head.extensions),
             deadline: Instant::now() + app.config.limits.request_timeout,
-            trace: trace_of(&head),
-            encoding: Encoding::of(&head.headers),
+            trace: trace_context(&head),
+            encoding: Encoding::from_headers(&head.headers),
             body: Bytes::new(),
             uri: head.uri,
             headers: head.headers,
@@ -70,7 +70,7 @@ impl Call {
         request: Request,
     ) -> Result<(Self, T), ApiError> {
         let (head, body) = request.into_parts();
-        params::no_write_id(&head.headers, "not possible here; use it with /v1/txn")?;
+        params::refuse_idempotency_key(&head.headers, "not possible here; use it with /v1/txn")?;
         let mut params = Params::parse(&head.uri)?;
         let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
         params.finish(PARAMS)?;
@@ -104,10 +104,10 @@ impl Call {
             deadline: Instant::now() + self.app.config.limits.request_timeout,
             encoding,
             body: encoding.encode(&request),
-            uri: [ETCD, method.spec().path].concat().parse().unwrap_or_default(),
+            uri: [ETCD_PREFIX, method.spec().path].concat().parse().unwrap_or_default(),
             ..self.clone()
         };
-        call.headers.insert(CONTENT_TYPE, encoding.media());
+        call.headers.insert(CONTENT_TYPE, encoding.content_type());
         let response = async { Box::pin(handler(call, request)).await?.into_message().await };
         response.await.map_err(|status| status.for_method(method))
     }
@@ -115,7 +115,7 @@ impl Call {
     /// The id of the member that the client has called. For a forwarded call, that is the follower.
     pub(super) fn member_id(&self) -> u64 {
         let store = &self.app.store;
-        let follower = self.headers.get(HOP).and_then(|name| {
+        let follower = self.headers.get(FORWARDED_BY).and_then(|name| {
             let members = store.status().members;
             members.iter().find(|it| name == it.name.as_str()).map(|it| it.node)
         });
@@ -132,7 +132,7 @@ impl Call {
     }
 
     pub(super) fn response_budget(&self) -> ResponseBudget {
-        ResponseBudget::new(self.app.clone(), self.headers.contains_key(HOP))
+        ResponseBudget::new(self.app.clone(), self.headers.contains_key(FORWARDED_BY))
     }
 
     /// Calls `read` after a read barrier if this node leads. Otherwise forwards the call.
@@ -140,7 +140,7 @@ impl Call {
         &self,
         read: impl Fn() -> Result<T, StoreError>,
     ) -> Result<Served<T>, ApiError> {
-        let request = forward::Request { is_repeatable: true, ..self.to_forward() };
+        let request = forward::Request { is_idempotent: true, ..self.forward_request() };
         read::on_leader(&self.app, &request, &self.access, read).await
     }
 
@@ -149,7 +149,7 @@ impl Call {
         &self,
         read: impl Fn() -> Result<T, StoreError>,
     ) -> Result<Served<T>, ApiError> {
-        read::on_leader(&self.app, &self.to_forward(), &self.access, read).await
+        read::on_leader(&self.app, &self.forward_request(), &self.access, read).await
     }
 
     /// Proposes `command` and formats its result if this node leads. Otherwise forwards the call.
@@ -159,12 +159,12 @@ impl Call {
         command: &Command,
         format: impl FnOnce(&TxnResult, ResponseHeader) -> Result<T, Status>,
     ) -> Result<Reply<T>, Status> {
-        let count = write::counter(&self.app, op, self.trace);
+        let count = write::start_timer(&self.app, op, self.trace);
         let served =
-            write::submit(&self.app, &self.to_forward(), &self.access, command, None).await;
+            write::submit(&self.app, &self.forward_request(), &self.access, command, None).await;
         let Receipt { position, outcome, .. } = match count(served)? {
-            Served::Elsewhere(response) => return Ok(Reply::Forwarded(response)),
-            Served::Here(receipt) => receipt,
+            Served::Forwarded(response) => return Ok(Reply::Forwarded(response)),
+            Served::Local(receipt) => receipt,
         };
         let (result, index) = (to_txn_result(outcome), position.index);
         let revision = if has_changed(&result) { index } else { self.app.store.revision_at(index) };
@@ -179,7 +179,7 @@ impl Call {
         })
     }
 
-    fn to_forward(&self) -> forward::Request<'_> {
+    fn forward_request(&self) -> forward::Request<'_> {
         forward::Request {
             method: &http::Method::POST,
             uri: &self.uri,
@@ -188,8 +188,8 @@ impl Call {
             trace: self.trace,
             deadline: self.deadline,
             may_forward: true,
-            is_repeatable: false,
-            is_of_stream: false,
+            is_idempotent: false,
+            is_stream_batch: false,
         }
     }
 }
@@ -202,7 +202,7 @@ fn to_txn_result(outcome: Outcome) -> TxnResult {
         Outcome::Deleted { previous } => {
             TxnOpResult::Deleted { count: u64::from(previous.is_some()) }
         }
-        _ => TxnOpResult::Forgotten,
+        _ => TxnOpResult::Evicted,
     };
     TxnResult { succeeded: true, results: vec![result] }
 }
@@ -214,7 +214,7 @@ pub(super) fn header(app: &App, revision: Index) -> ResponseHeader {
     ResponseHeader {
         cluster_id: u64::from_be_bytes(first).max(1),
         member_id: identity.node.get(),
-        revision: signed(revision.get()).max(1),
+        revision: to_i64(revision.get()).max(1),
         raft_term: app.store.term().get(),
     }
 }

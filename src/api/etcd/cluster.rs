@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::budget;
 use super::call::{Call, header};
 use super::encoding::Encoding;
-use super::errors::{BAD_PASSWORD, NO_LEADER, NO_TOKENS, UNKNOWN_OPTION};
+use super::errors::{AUTH_NOT_ENABLED, BAD_PASSWORD, NO_LEADER, UNKNOWN_OPTION};
 use super::proto::alarm_member::AlarmType;
 use super::proto::alarm_request::AlarmAction;
 use super::proto::{
@@ -24,7 +24,7 @@ use super::proto::{
 };
 use super::reply::Reply;
 use super::status::Status;
-use super::translate::range::{self, signed};
+use super::translate::range::{self, to_i64};
 use crate::api::App;
 use crate::api::common::auth::access::{Permission, token_needed};
 use crate::api::common::auth::bearer;
@@ -58,7 +58,7 @@ pub(super) async fn members(call: Call, _: Empty) -> Result<Reply<MemberListResp
         id: member.node.get(),
         name: member.name.as_str().to_owned(),
         peer_ur_ls: vec![member.url.to_string()],
-        client_ur_ls: vec![app.guard.for_clients(&member.client_url)],
+        client_ur_ls: vec![app.auth.client_url(&member.client_url)],
         is_learner: !member.is_voter,
     });
     let members = members.collect();
@@ -70,9 +70,9 @@ pub(super) async fn members(call: Call, _: Empty) -> Result<Reply<MemberListResp
 pub(super) async fn status(call: Call, _: Empty) -> Result<Reply<StatusResponse>, Status> {
     let store = &call.app.store;
     let status = store.status();
-    let leader = store.leader_now(&status).map_or(0, |leader| leader.node.get());
+    let leader = store.current_leader(&status).map_or(0, |leader| leader.node.get());
     let me = store.identity().node;
-    let size = signed(store.state_bytes());
+    let size = to_i64(store.state_bytes());
     Ok(Reply::new(StatusResponse {
         header: Some(call.header()),
         version: VERSION.to_owned(),
@@ -87,7 +87,8 @@ pub(super) async fn status(call: Call, _: Empty) -> Result<Reply<StatusResponse>
     }))
 }
 
-/// A node has the alarm `NOSPACE` while it refuses writes for lack of space. The alarm is raised and cleared automatically.
+/// A node has the alarm `NOSPACE` while it refuses writes for lack of space. The alarm is raised
+/// and cleared automatically.
 pub(super) async fn alarm(
     call: Call,
     request: AlarmRequest,
@@ -95,10 +96,11 @@ pub(super) async fn alarm(
     let action = AlarmAction::try_from(request.action).map_err(|_| UNKNOWN_OPTION)?;
     let store = &call.app.store;
     if action == AlarmAction::Activate {
-        let detail = "alarms are raised and cleared automatically; `bitacora doctor` reports what is wrong";
+        let detail =
+            "alarms are raised and cleared automatically; `bitacora doctor` reports what is wrong";
         return Err(ApiError::new(ErrorCode::NoSuchRoute, detail).into());
     }
-    let is_full = store.is_state_full() || store.disk_space().room != SpaceLevel::Enough;
+    let is_full = store.is_state_full() || store.disk_space().level != SpaceLevel::Enough;
     let alarm =
         AlarmMember { member_id: store.identity().node.get(), alarm: AlarmType::Nospace.into() };
     let alarms = Some(alarm).filter(|_| is_full && action == AlarmAction::Get);
@@ -117,10 +119,10 @@ pub(super) async fn hash_kv(
     request: HashKvRequest,
 ) -> Result<Reply<HashKvResponse>, Status> {
     // A client could compare the hashes before and after a write, and guess the written value.
-    call.access.check(Permission::AllKeys)?;
-    let at = range::at(request.revision);
+    call.access.check(Permission::ReadAllKeys)?;
+    let at = range::revision_index(request.revision);
     let view = call.app.store.view(Consistency::Stale).value;
-    call.access.check_again(&call.app)?;
+    call.access.revalidate(&call.app)?;
     let (revision, compacted) = (budget::revision(&view), call.app.store.compacted());
     let at = budget::check_revision(&view, at.unwrap_or(revision))?;
     let hash = move |_: &Store| {
@@ -128,19 +130,19 @@ pub(super) async fn hash_kv(
         let digests = view.range_at(at, &all)?.map(|(_, entry)| entry.digest());
         Ok::<_, StoreError>(digests.fold(0, u128::wrapping_add))
     };
-    let hash = read::blocking(&call.app, call.deadline, hash).await??;
+    let hash = read::run_blocking(&call.app, call.deadline, hash).await??;
     Ok(Reply::new(HashKvResponse {
         header: Some(header(&call.app, revision)),
         hash: u32::try_from(hash & u128::from(u32::MAX)).unwrap_or_default(),
-        compact_revision: compacted.map_or(-1, |at| signed(at.get())),
-        hash_revision: signed(at.get()),
+        compact_revision: compacted.map_or(-1, |at| to_i64(at.get())),
+        hash_revision: to_i64(at.get()),
     }))
 }
 
 /// Whether clients need a token. Tokens have no revision of their own.
 pub(super) async fn auth_status(call: Call, _: Empty) -> Result<Reply<AuthStatusResponse>, Status> {
     let header = Some(call.header());
-    let enabled = call.app.guard.is_closed();
+    let enabled = call.app.auth.requires_auth();
     Ok(Reply::new(AuthStatusResponse { header, enabled, auth_revision: 1 }))
 }
 
@@ -162,25 +164,25 @@ pub(crate) async fn health(State(app): State<App>, head: Parts) -> Response {
 
 /// `POST /v3/auth/authenticate`: the password is a token.
 pub(super) async fn authenticate(app: App, request: Request) -> Result<Response, Status> {
-    if app.guard.keyring().is_none() {
-        return Err(NO_TOKENS.into());
+    if app.auth.keyring().is_none() {
+        return Err(AUTH_NOT_ENABLED.into());
     }
     // This call needs no token, so a large body is not read.
     let (head, body) = request.into_parts();
     let deadline = Instant::now() + app.config.limits.request_timeout;
     let body = body::read_up_to(body, &head.headers, AUTHENTICATE_MAX_BYTES, deadline).await?;
-    let encoding = Encoding::of(&head.headers);
+    let encoding = Encoding::from_headers(&head.headers);
     let AuthenticateRequest { password, .. } =
         encoding.decode(&encoding.decompress(body, AUTHENTICATE_MAX_BYTES)?)?;
-    let shown = TokenText::parse(&password).map_err(|why| token_needed(&why.to_string()));
-    match bearer::find(&app, Permission::Token, shown.map(Some)).await {
+    let presented = TokenText::parse(&password).map_err(|why| token_needed(&why.to_string()));
+    match bearer::resolve_access(&app, Permission::Authenticated, presented.map(Some)).await {
         Ok(_) => {}
         Err(error) if error.code() == ErrorCode::TokenNeeded => return Err(BAD_PASSWORD.into()),
         Err(error) => return Err(error.into()),
     }
     let header = Some(header(&app, app.store.revision().0));
-    Ok(receipt::ok(
+    Ok(receipt::ok_response(
         encoding.encode(&AuthenticateResponse { header, token: password }),
-        encoding.media(),
+        encoding.content_type(),
     ))
 }

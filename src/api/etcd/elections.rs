@@ -12,7 +12,7 @@ use http_body::Frame;
 
 use super::call::{Call, header};
 use super::encoding::Encoding;
-use super::errors::{NO_LEADER_KEY, NOBODY_ELECTED, NOT_ELECTED};
+use super::errors::{ELECTION_NO_LEADER, ELECTION_NOT_LEADER, NO_LEADER_KEY};
 use super::kv;
 use super::locks::acquire;
 use super::method::Method;
@@ -28,7 +28,7 @@ use crate::api::common::auth::access::RequestedKeys;
 use crate::api::common::error::ApiError;
 use crate::api::common::feed::{self, Chunks, Feed, MAX_STALENESS_DEFAULT};
 use crate::api::common::forward::Served;
-use crate::store::{StoreError, below};
+use crate::store::{StoreError, lock_key_range};
 
 pub(super) async fn campaign(
     call: Call,
@@ -46,12 +46,12 @@ pub(super) async fn proclaim(
     request: ProclaimRequest,
 ) -> Result<Reply<HeaderResponse>, Status> {
     let ProclaimRequest { leader, value } = request;
-    let done =
+    let result =
         call.invoke(Method::Txn, kv::txn, leader.ok_or(NO_LEADER_KEY)?.proclaim(value)).await?;
-    if !done.succeeded {
-        return Err(NOT_ELECTED.into());
+    if !result.succeeded {
+        return Err(ELECTION_NOT_LEADER.into());
     }
-    Ok(Reply::new(HeaderResponse { header: done.header }))
+    Ok(Reply::new(HeaderResponse { header: result.header }))
 }
 
 pub(super) async fn resign(
@@ -59,8 +59,8 @@ pub(super) async fn resign(
     request: ProclaimRequest,
 ) -> Result<Reply<HeaderResponse>, Status> {
     let ProclaimRequest { leader, .. } = request;
-    let done = call.invoke(Method::Txn, kv::txn, leader.ok_or(NO_LEADER_KEY)?.resign()).await?;
-    Ok(Reply::new(HeaderResponse { header: done.header }))
+    let result = call.invoke(Method::Txn, kv::txn, leader.ok_or(NO_LEADER_KEY)?.resign()).await?;
+    Ok(Reply::new(HeaderResponse { header: result.header }))
 }
 
 pub(super) async fn leader(
@@ -68,11 +68,11 @@ pub(super) async fn leader(
     request: LeaderRequest,
 ) -> Result<Reply<LeaderResponse>, Status> {
     let name = readable_name(&call, request)?;
-    match call.read_on_leader(|| call.app.store.line(&name)).await? {
-        Served::Elsewhere(response) => Ok(Reply::Forwarded(response)),
-        Served::Here(line) => {
+    match call.read_on_leader(|| call.app.store.lock_queue(&name)).await? {
+        Served::Forwarded(response) => Ok(Reply::Forwarded(response)),
+        Served::Local(queue) => {
             let header = call.header();
-            Ok(Reply::new(leader_response(header, line.first().ok_or(NOBODY_ELECTED)?)))
+            Ok(Reply::new(leader_response(header, queue.first().ok_or(ELECTION_NO_LEADER)?)))
         }
     }
 }
@@ -80,7 +80,8 @@ pub(super) async fn leader(
 /// The name of the election, if the client may read its keys.
 fn readable_name(call: &Call, request: LeaderRequest) -> Result<Vec<u8>, Status> {
     let LeaderRequest { name } = request;
-    RequestedKeys(below(&name).checked().map_err(ApiError::from)?).for_reader(&call.access)?;
+    RequestedKeys(lock_key_range(&name).validated().map_err(ApiError::from)?)
+        .authorize_read(&call.access)?;
     Ok(name)
 }
 
@@ -92,18 +93,25 @@ fn leader_response(header: ResponseHeader, (key, entry): &(Key, KeyEntry)) -> Le
 pub(super) async fn observe(app: App, request: Request) -> Result<Response, Status> {
     let (call, request) = Call::read(app, Method::Observe.spec().body, request).await?;
     let (app, encoding, name) = (&call.app, call.encoding, readable_name(&call, request)?);
-    let place = feed::acquire_permit(app)?;
+    let permit = feed::acquire_permit(app)?;
     // The stream must not begin with a leader that has resigned before this call.
-    let any = RangeRequest { key: below(&name).start, count_only: true, ..RangeRequest::default() };
-    let now = call.invoke(Method::Range, kv::range, any).await?;
-    let now = now.header.and_then(|header| range::at(header.revision)).unwrap_or_default();
-    app.store.wait_until_applied(now, call.deadline).await?;
+    let probe = RangeRequest {
+        key: lock_key_range(&name).start,
+        count_only: true,
+        ..RangeRequest::default()
+    };
+    let revision = call.invoke(Method::Range, kv::range, probe).await?;
+    let revision = revision
+        .header
+        .and_then(|header| range::revision_index(header.revision))
+        .unwrap_or_default();
+    app.store.wait_until_applied(revision, call.deadline).await?;
 
     let mut observer = Observer { app: app.clone(), encoding, name, leader: None };
     let next = app.store.next_index();
     let first: Chunks = Box::new(observer.current_leader()?.into_iter());
     let limits = (MAX_STALENESS_DEFAULT, call.access);
-    Ok(feed::respond(app, place, observer, (first, next), limits))
+    Ok(feed::respond(app, permit, observer, (first, next), limits))
 }
 
 /// A client that observes an election.
@@ -118,7 +126,7 @@ struct Observer {
 impl Observer {
     /// The response with the current leader, unless the client has it.
     fn current_leader(&mut self) -> Result<Option<Bytes>, StoreError> {
-        let first = self.app.store.line(&self.name)?.into_iter().next();
+        let first = self.app.store.lock_queue(&self.name)?.into_iter().next();
         Ok(first
             .filter(|first| self.leader.as_ref() != Some(first))
             .map(|first| self.announce(first)))
@@ -131,26 +139,27 @@ impl Observer {
 }
 
 impl Feed for Observer {
-    fn media(&self) -> HeaderValue {
-        self.encoding.media()
+    fn content_type(&self) -> HeaderValue {
+        self.encoding.content_type()
     }
 
-    fn name(&self) -> Option<&str> {
+    fn cache_key(&self) -> Option<&str> {
         None
     }
 
     async fn read(&mut self, next: Index) -> Result<(Chunks, Index), StoreError> {
-        let (changes, next) = match self.app.store.changes(next, &below(&self.name)) {
-            Ok((changes, next)) if changes.is_empty() => return Ok((feed::none(), next)),
+        let (changes, next) = match self.app.store.changes(next, &lock_key_range(&self.name)) {
+            Ok((changes, next)) if changes.is_empty() => return Ok((feed::no_chunks(), next)),
             Err(StoreError::ChangesForgotten { first }) => (Vec::new(), first),
             found => found?,
         };
         let mut responses = Vec::new();
         for change in changes {
             // The client also gets a value that the leader has replaced since.
-            let is_of_leader = |(_, entry): &(Key, KeyEntry)| change.before.as_ref() == Some(entry);
+            let updates_leader =
+                |(_, entry): &(Key, KeyEntry)| change.before.as_ref() == Some(entry);
             if let Some(entry) = change.after.clone()
-                && self.leader.as_ref().is_some_and(|it| it.0 == change.key && is_of_leader(it))
+                && self.leader.as_ref().is_some_and(|it| it.0 == change.key && updates_leader(it))
             {
                 responses.push(self.announce((change.key, entry)));
             }

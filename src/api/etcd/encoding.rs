@@ -13,13 +13,13 @@ use serde_json::Value as Json;
 
 use super::proto::TxnRequest;
 use crate::api::common::error::ApiError;
-use crate::api::common::names::GRPC;
+use crate::api::common::names::GRPC_CONTENT_TYPE;
 use crate::api::common::params;
 use crate::store::ErrorCode;
 
 /// Maximum number of fields and list elements in a request. A decoded element may take a hundred
 /// times the memory of its encoding.
-const PARTS_MAX: usize = 1 << 16;
+const FIELDS_MAX: usize = 1 << 16;
 /// The length of a gRPC frame header: the compression flag and the message length.
 pub(super) const PREFIX_BYTES: usize = 1 + 4;
 
@@ -40,7 +40,7 @@ pub(crate) enum Encoding {
 
 impl Encoding {
     /// The encoding of a request or a response with these headers.
-    pub(crate) fn of(headers: &HeaderMap) -> Self {
+    pub(crate) fn from_headers(headers: &HeaderMap) -> Self {
         if params::is_grpc(headers) { Self::Grpc } else { Self::Json }
     }
 
@@ -70,7 +70,7 @@ impl Encoding {
             {
                 // No other request has a list of messages.
                 if TypeId::of::<T>() == TypeId::of::<TxnRequest>() {
-                    check_txn_parts(message)?;
+                    check_txn_field_count(message)?;
                 }
                 T::decode(message).map_err(invalid)
             }
@@ -104,10 +104,10 @@ impl Encoding {
         }
     }
 
-    pub(super) fn media(self) -> HeaderValue {
+    pub(super) fn content_type(self) -> HeaderValue {
         match self {
             Self::Json => HeaderValue::from_static("application/json"),
-            Self::Grpc => HeaderValue::from_static(GRPC),
+            Self::Grpc => HeaderValue::from_static(GRPC_CONTENT_TYPE),
         }
     }
 }
@@ -124,7 +124,7 @@ fn from_json<T: Message>(body: &[u8]) -> Result<T, ApiError> {
     if body.trim_ascii().is_empty() {
         return Ok(T::default());
     }
-    if memchr::memchr3_iter(b',', b'[', b'{', body).count() > PARTS_MAX {
+    if memchr::memchr3_iter(b',', b'[', b'{', body).count() > FIELDS_MAX {
         return Err(invalid("it has too many parts"));
     }
     let mut json = serde_json::from_slice(body).map_err(invalid)?;
@@ -147,7 +147,7 @@ fn remove_nulls(json: &mut Json) {
 }
 
 /// Counts the fields of an encoded `TxnRequest` and of the transactions inside it.
-fn check_txn_parts(message: &[u8]) -> Result<(), ApiError> {
+fn check_txn_field_count(message: &[u8]) -> Result<(), ApiError> {
     enum Type {
         TxnRequest,
         RequestOp,
@@ -161,7 +161,7 @@ fn check_txn_parts(message: &[u8]) -> Result<(), ApiError> {
                 _ => {}
             }
             parts += 1;
-            if parts > PARTS_MAX {
+            if parts > FIELDS_MAX {
                 return Err(invalid("it has too many parts"));
             }
         }
@@ -193,7 +193,7 @@ mod tests {
     use crate::api::etcd::proto::{RangeRequest, RequestOp};
 
     #[test]
-    fn names_numbers_and_bytes_may_come_in_each_form_that_protobuf_allows() {
+    fn accepts_every_form_of_the_protobuf_json_mapping() {
         let expected = RangeRequest {
             key: b"\xfb\xff".to_vec(),
             range_end: b"b".to_vec(),
@@ -210,14 +210,16 @@ mod tests {
         }
         assert_eq!(from_json::<RangeRequest>(b" ").unwrap(), RangeRequest::default());
         assert_eq!(from_json::<RangeRequest>(b"{\"key\":null}").unwrap(), RangeRequest::default());
-        let many = format!("{{\"x\":[0{}]}}", ",0".repeat(PARTS_MAX + 1));
-        for wrong in [&many, r#"{"limit":"x"}"#, r#"{"limit":1.5}"#, r#"{"key":"%"}"#, "[]", "{"] {
-            assert!(from_json::<RangeRequest>(wrong.as_bytes()).is_err(), "{wrong}");
+        let many = format!("{{\"x\":[0{}]}}", ",0".repeat(FIELDS_MAX + 1));
+        for malformed in
+            [&many, r#"{"limit":"x"}"#, r#"{"limit":1.5}"#, r#"{"key":"%"}"#, "[]", "{"]
+        {
+            assert!(from_json::<RangeRequest>(malformed.as_bytes()).is_err(), "{malformed}");
         }
     }
 
     #[test]
-    fn the_parts_of_nested_transactions_are_limited_before_they_are_decoded() {
+    fn nested_txn_fields_are_limited_before_decoding() {
         let decode = |count| {
             let inner =
                 TxnRequest { failure: vec![RequestOp::default(); count], ..Default::default() };
@@ -225,7 +227,7 @@ mod tests {
             let frame = Encoding::Grpc.encode(&TxnRequest { success, ..Default::default() });
             Encoding::Grpc.decode::<TxnRequest>(&frame).map(drop)
         };
-        decode(PARTS_MAX / 2 - 2).unwrap();
-        assert!(decode(PARTS_MAX / 2 - 1).unwrap_err().detail().contains("too many parts"));
+        decode(FIELDS_MAX / 2 - 2).unwrap();
+        assert!(decode(FIELDS_MAX / 2 - 1).unwrap_err().detail().contains("too many parts"));
     }
 }

@@ -21,7 +21,7 @@ errors! {
     /// An enumeration has an unknown number.
     UNKNOWN_OPTION = InvalidArgument "etcdserver: the request has an unknown option";
     /// A key is empty.
-    NO_KEY = InvalidArgument "etcdserver: key is not provided";
+    EMPTY_KEY = InvalidArgument "etcdserver: key is not provided";
     /// `ignore_value` or `ignore_lease` for a missing key, and an empty operation of a transaction.
     NO_SUCH_KEY = InvalidArgument "etcdserver: key not found";
     /// `ignore_value` with a value.
@@ -39,7 +39,7 @@ errors! {
     /// The changes since this revision are no longer kept.
     COMPACTED = OutOfRange "etcdserver: mvcc: required revision has been compacted";
     /// This revision does not exist yet.
-    FUTURE = OutOfRange "etcdserver: mvcc: required revision is a future revision";
+    FUTURE_REVISION = OutOfRange "etcdserver: mvcc: required revision is a future revision";
     /// The client has chosen the id of another watch.
     DUPLICATE_WATCH = InvalidArgument "mvcc: duplicate watch ID provided on the WatchStream";
     /// The range of a watch ends before it begins.
@@ -50,11 +50,11 @@ errors! {
     /// More than 9,000,000,000 seconds.
     TTL_TOO_LARGE = OutOfRange "etcdserver: too large lease TTL";
     /// The lease has expired, was revoked or never existed.
-    NO_LEASE = NotFound "etcdserver: requested lease not found";
+    LEASE_NOT_FOUND = NotFound "etcdserver: requested lease not found";
     /// Another lease has this id.
     LEASE_EXISTS = FailedPrecondition "etcdserver: lease already exists";
     /// This node needs no token.
-    NO_TOKENS = FailedPrecondition "etcdserver: authentication is not enabled";
+    AUTH_NOT_ENABLED = FailedPrecondition "etcdserver: authentication is not enabled";
     /// No leader is known.
     NO_LEADER = Unavailable "etcdserver: no leader";
     /// The outcome of a write is not known.
@@ -70,9 +70,9 @@ errors! {
     /// A request does not name the winner of an election.
     NO_LEADER_KEY = Unknown "\"leader\" field must be provided";
     /// The key of the client is gone.
-    NOT_ELECTED = Unknown "election: not leader";
+    ELECTION_NOT_LEADER = Unknown "election: not leader";
     /// No client takes part in the election.
-    NOBODY_ELECTED = Unknown "election: no leader";
+    ELECTION_NO_LEADER = Unknown "election: no leader";
     /// The token lacks a right.
-    DENIED = PermissionDenied "etcdserver: permission denied";
+    PERMISSION_DENIED = PermissionDenied "etcdserver: permission denied";
 }

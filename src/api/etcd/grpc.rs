@@ -22,7 +22,7 @@ use super::method::Method;
 use super::proto::rpc::Code;
 use super::status::{Status, to_etcd_error};
 use crate::api::common::error::ApiError;
-use crate::api::common::names::{ETCD, GRPC_STATUS};
+use crate::api::common::names::{ETCD_PREFIX, GRPC_STATUS};
 use crate::api::common::params::TIMEOUT_MAX;
 use crate::store::ErrorCode;
 
@@ -32,7 +32,7 @@ const MESSAGE_MAX_BYTES: usize = 64 << 10;
 /// Gives a gRPC request the path, deadline and token of the same request in JSON. Returns false if
 /// the request is not gRPC.
 pub(crate) fn rewrite_request(request: &mut Request) -> bool {
-    if Encoding::of(request.headers()) != Encoding::Grpc {
+    if Encoding::from_headers(request.headers()) != Encoding::Grpc {
         return false;
     }
     let method = request.uri().path().trim_start_matches('/');
@@ -41,7 +41,7 @@ pub(crate) fn rewrite_request(request: &mut Request) -> bool {
     let headers = request.headers();
     let timeout = headers.get("grpc-timeout").and_then(|timeout| timeout_ms(timeout.as_bytes()));
     let timeout = timeout.map_or_else(String::new, |timeout_ms| format!("?timeout={timeout_ms}ms"));
-    let uri = Uri::try_from([ETCD, call, &timeout].concat());
+    let uri = Uri::try_from([ETCD_PREFIX, call, &timeout].concat());
     let token = headers.get("token").cloned();
     if let Some(token) = token {
         request.headers_mut().entry(header::AUTHORIZATION).or_insert(token);
@@ -53,7 +53,8 @@ pub(crate) fn rewrite_request(request: &mut Request) -> bool {
 /// Whether the client may send several messages, and gets several responses.
 pub(super) fn is_stream(request: &Request) -> bool {
     // A call that another node has forwarded comes over HTTP/1.
-    request.version() == Version::HTTP_2 && Encoding::of(request.headers()) == Encoding::Grpc
+    request.version() == Version::HTTP_2
+        && Encoding::from_headers(request.headers()) == Encoding::Grpc
 }
 
 /// A time like `5S` or `100m`, within the limits of `timeout=`.
@@ -80,18 +81,18 @@ pub(crate) fn finish_response(mut response: Response) -> Response {
         // A stream that ends without a status ends because this node stops. The client then
         // continues at another node.
         let is_unary = response.body().size_hint().exact().is_some();
-        let status = if is_unary { ok } else { || Status::from(STOPPED).to_trailers() };
+        let status = if is_unary { ok_trailers } else { || Status::from(STOPPED).to_trailers() };
         return response.map(|body| Body::new(WithTrailers { body, status: Some(status) }));
     }
     let (mut head, _) = to_etcd_error(response, Encoding::Grpc).into_parts();
     head.status = StatusCode::OK;
-    head.headers.insert(header::CONTENT_TYPE, Encoding::Grpc.media());
+    head.headers.insert(header::CONTENT_TYPE, Encoding::Grpc.content_type());
     head.headers.entry(GRPC_STATUS).or_insert_with(|| (Code::Unknown as i32).into());
     Response::from_parts(head, Body::empty())
 }
 
 /// The trailers of a call that has succeeded.
-pub(super) fn ok() -> HeaderMap {
+pub(super) fn ok_trailers() -> HeaderMap {
     HeaderMap::from_iter([(GRPC_STATUS, HeaderValue::from_static("0"))])
 }
 
@@ -131,8 +132,8 @@ impl MessageStream {
     /// The next message in its frame; `None` after the last one. Cancel-safe.
     pub(super) async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
-            if let Some(whole) = self.take()? {
-                return Ok(Some(whole));
+            if let Some(message) = self.take_message()? {
+                return Ok(Some(message));
             }
             match self.body.frame().await {
                 Some(Ok(frame)) => {
@@ -146,7 +147,7 @@ impl MessageStream {
         }
     }
 
-    fn take(&mut self) -> Result<Option<Bytes>, Status> {
+    fn take_message(&mut self) -> Result<Option<Bytes>, Status> {
         let Some([_, length @ ..]) = self.buffer.first_chunk::<PREFIX_BYTES>() else {
             return Ok(None);
         };
@@ -155,8 +156,8 @@ impl MessageStream {
             return Err(TOO_LARGE.into());
         }
         let end = PREFIX_BYTES.saturating_add(length);
-        let whole = (self.buffer.len() >= end).then(|| self.buffer.split_to(end).freeze());
-        Ok(whole
+        let message = (self.buffer.len() >= end).then(|| self.buffer.split_to(end).freeze());
+        Ok(message
             .map(|frame| Encoding::Grpc.decompress(frame, MESSAGE_MAX_BYTES as u64))
             .transpose()?)
     }

@@ -9,23 +9,23 @@ use tokio::time::Instant;
 
 use super::budget::{self, ResponseBudget};
 use super::call::{Call, header};
-use super::errors::{COMPACTED, FUTURE};
+use super::errors::{COMPACTED, FUTURE_REVISION};
 use super::proto::{
     CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, HeaderResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse,
 };
 use super::reply::Reply;
 use super::status::Status;
-use super::translate::range::signed;
-use super::translate::txn::{Past, has_changed};
+use super::translate::range::to_i64;
+use super::translate::txn::{HistoricalRanges, has_changed};
 use crate::api::common::auth::access::RequestedKeys;
 use crate::api::common::forward::{self, Served};
 use crate::api::common::read;
-use crate::store::{Consistency, ErrorCode, Read, StateView, StoreError};
+use crate::store::{Consistency, ErrorCode, ReadOutput, StateView, StoreError};
 
 /// Ranges with more keys, or with more bytes of values, are read outside of the runtime's thread.
-const SHORT_KEYS: usize = 1000;
-const SHORT_BYTES: usize = 1 << 20;
+const INLINE_KEYS_MAX: usize = 1000;
+const INLINE_MAX_BYTES: usize = 1 << 20;
 
 pub(super) async fn range(
     call: Call,
@@ -56,14 +56,14 @@ async fn serve_read<T: Send + 'static>(
         Ok((find(view, &mut budget, header)?, budget))
     };
     let served = with_fresh_state(call, ranges, consistency, find).await;
-    let count = |result| read::count_read(&call.app, consistency, result, call.trace, started);
+    let count = |result| read::record_read(&call.app, consistency, result, call.trace, started);
     match served.inspect_err(|_| count(ReadResult::Error))? {
         // The leader has counted it.
-        Served::Elsewhere(response) => Ok(Reply::Forwarded(response)),
-        Served::Here(found) => {
+        Served::Forwarded(response) => Ok(Reply::Forwarded(response)),
+        Served::Local(found) => {
             count(ReadResult::Ok);
             let mut headers = HeaderMap::new();
-            read::freshness_headers(&mut headers, &found, consistency);
+            read::set_freshness_headers(&mut headers, &found, consistency);
             let (message, budget) = found.value;
             Ok(Reply::Local { message, headers, budget: Some(budget) })
         }
@@ -76,49 +76,49 @@ async fn with_fresh_state<T: Send + 'static>(
     ranges: &[RangeRequest],
     consistency: Consistency,
     find: impl FnOnce(&StateView) -> Result<T, Status> + Send + 'static,
-) -> Result<Served<Read<T>>, Status> {
+) -> Result<Served<ReadOutput<T>>, Status> {
     check_rights(call, ranges)?;
     if consistency != Consistency::Stale
-        && let Served::Elsewhere(response) = call.read_on_leader(|| Ok(())).await?
+        && let Served::Forwarded(response) = call.read_on_leader(|| Ok(())).await?
     {
         // With an error, the leader names its index if the response is too long to send.
-        let index = forward::index_of(&response).filter(|_| !response.status().is_success());
-        let Some(index) = index else { return Ok(Served::Elsewhere(response)) };
+        let index = forward::response_index(&response).filter(|_| !response.status().is_success());
+        let Some(index) = index else { return Ok(Served::Forwarded(response)) };
         call.app.store.wait_until_applied(index, call.deadline).await?;
     }
-    let Read { value: view, index, staleness } = call.app.store.view(consistency);
-    call.access.check_again(&call.app)?;
-    let value = if is_short(&view, ranges) {
+    let ReadOutput { value: view, index, staleness } = call.app.store.view(consistency);
+    call.access.revalidate(&call.app)?;
+    let value = if can_read_inline(&view, ranges) {
         find(&view)?
     } else {
-        read::blocking(&call.app, call.deadline, move |_| find(&view)).await??
+        read::run_blocking(&call.app, call.deadline, move |_| find(&view)).await??
     };
-    Ok(Served::Here(Read { value, index, staleness }))
+    Ok(Served::Local(ReadOutput { value, index, staleness }))
 }
 
 fn check_rights(call: &Call, ranges: &[RangeRequest]) -> Result<(), Status> {
     for range in ranges {
-        RequestedKeys(range.keys()?).for_reader(&call.access)?;
+        RequestedKeys(range.keys()?).authorize_read(&call.access)?;
     }
     Ok(())
 }
 
-fn is_short(view: &StateView, ranges: &[RangeRequest]) -> bool {
+fn can_read_inline(view: &StateView, ranges: &[RangeRequest]) -> bool {
     let (mut keys, mut bytes) = (0_usize, 0_usize);
     ranges.iter().all(|range| {
-        let now = range.keys().ok().filter(|_| range.at().is_none());
+        let now = range.keys().ok().filter(|_| range.revision_index().is_none());
         now.is_some_and(|now| {
             view.range(&now).all(|(_, entry)| {
                 (keys, bytes) = (keys + 1, bytes + entry.value().as_bytes().len());
-                keys <= SHORT_KEYS && bytes <= SHORT_BYTES
+                keys <= INLINE_KEYS_MAX && bytes <= INLINE_MAX_BYTES
             })
         })
     })
 }
 
 pub(super) async fn put(call: Call, request: PutRequest) -> Result<Reply<PutResponse>, Status> {
-    let format = |done: &TxnResult, header| {
-        Ok(PutResponse { header: Some(header), ..request.response(&mut done.results.iter()) })
+    let format = |result: &TxnResult, header| {
+        Ok(PutResponse { header: Some(header), ..request.response(&mut result.results.iter()) })
     };
     call.write(WriteOp::Put, &request.command()?, format).await
 }
@@ -127,10 +127,10 @@ pub(super) async fn delete_range(
     call: Call,
     request: DeleteRangeRequest,
 ) -> Result<Reply<DeleteRangeResponse>, Status> {
-    let format = |done: &TxnResult, header| {
+    let format = |result: &TxnResult, header| {
         Ok(DeleteRangeResponse {
             header: Some(header),
-            ..request.response(&mut done.results.iter())
+            ..request.response(&mut result.results.iter())
         })
     };
     call.write(WriteOp::Delete, &request.command()?, format).await
@@ -145,9 +145,9 @@ pub(super) async fn compact(
     let is_future =
         || Ok(before > budget::revision(&call.app.store.view(Consistency::Linearizable).value));
     match call.read_before_write(is_future).await? {
-        Served::Elsewhere(response) => return Ok(Reply::Forwarded(response)),
-        Served::Here(true) => return Err(FUTURE.into()),
-        Served::Here(false) => {}
+        Served::Forwarded(response) => return Ok(Reply::Forwarded(response)),
+        Served::Local(true) => return Err(FUTURE_REVISION.into()),
+        Served::Local(false) => {}
     }
     let format = |_: &TxnResult, header| Ok(HeaderResponse { header: Some(header) });
     let compact = Command::Txn(vec![TxnOp::Compact { before }].into());
@@ -160,28 +160,28 @@ pub(super) async fn compact(
 pub(super) async fn txn(call: Call, mut request: TxnRequest) -> Result<Reply<TxnResponse>, Status> {
     let command = Command::Txn(request.to_txn()?);
     let mut ranges: Vec<_> = request.ranges().into_iter().map(|range| range.clone()).collect();
-    if request.only_reads() {
-        call.app.store.check_rights(call.access.by().as_ref(), &command)?;
+    if request.is_read_only() {
+        call.app.store.check_rights(call.access.principal().as_ref(), &command)?;
         let _admitted = call.app.store.admit(1, call.body.len())?;
         return serve_read(&call, &ranges, |view, budget, header| {
             read_txn(request, view, budget, header)
         })
         .await;
     }
-    ranges.retain(|range| range.at().is_some());
-    let (mut past, budget) = match read_past(&call, ranges).await? {
-        Served::Elsewhere(response) => return Ok(Reply::Forwarded(response)),
-        Served::Here(read) => read,
+    ranges.retain(|range| range.revision_index().is_some());
+    let (mut historical, budget) = match read_historical(&call, ranges).await? {
+        Served::Forwarded(response) => return Ok(Reply::Forwarded(response)),
+        Served::Local(read) => read,
     };
     let store = call.app.store.clone();
-    let format = |done: &TxnResult, header: ResponseHeader| {
+    let format = |result: &TxnResult, header: ResponseHeader| {
         let after = header.revision;
         let before = u64::try_from(after).ok().and_then(|after| Index::new(after).previous());
-        let before = before.filter(|_| has_changed(done)).map(|before| store.revision_at(before));
-        let before = before.map_or(after, |before| signed(before.get()));
+        let before = before.filter(|_| has_changed(result)).map(|before| store.revision_at(before));
+        let before = before.map_or(after, |before| to_i64(before.get()));
         Ok(TxnResponse {
             header: Some(header),
-            ..request.response(done, [before, after], &mut past)
+            ..request.response(result, [before, after], &mut historical)
         })
     };
     Ok(call.write(WriteOp::Write, &command, format).await?.with_budget(budget))
@@ -195,36 +195,37 @@ fn read_txn(
     budget: &mut ResponseBudget,
     header: ResponseHeader,
 ) -> Result<TxnResponse, Status> {
-    for range in request.ranges().into_iter().filter(|range| range.at().is_none()) {
+    for range in request.ranges().into_iter().filter(|range| range.revision_index().is_none()) {
         range.revision = header.revision;
     }
-    let done = view.try_txn(&request.to_txn()?).map_err(StoreError::TxnFailed)?;
+    let result = view.dry_run_txn(&request.to_txn()?).map_err(StoreError::TxnFailed)?;
     let read = |range: &RangeRequest| Ok((range.clone(), budget.read(view, range)?));
-    let mut past = request.past(&done).into_iter().map(read).collect::<Result<_, Status>>()?;
-    let response = request.response(&done, [header.revision; 2], &mut past);
+    let mut historical =
+        request.historical_ranges(&result).into_iter().map(read).collect::<Result<_, Status>>()?;
+    let response = request.response(&result, [header.revision; 2], &mut historical);
     Ok(TxnResponse { header: Some(header), ..response })
 }
 
 /// Reads ranges at old revisions before a write: afterwards, an error could not undo the write.
-async fn read_past(
+async fn read_historical(
     call: &Call,
     ranges: Vec<RangeRequest>,
-) -> Result<Served<(Past, ResponseBudget)>, Status> {
+) -> Result<Served<(HistoricalRanges, ResponseBudget)>, Status> {
     let mut budget = call.response_budget();
     if ranges.is_empty() {
-        return Ok(Served::Here((Vec::new(), budget)));
+        return Ok(Served::Local((Vec::new(), budget)));
     }
     check_rights(call, &ranges)?;
     let _admitted = call.app.store.admit(1, call.body.len())?;
     let view = || Ok(call.app.store.view(Consistency::Linearizable).value);
     let view = match call.read_before_write(view).await? {
-        Served::Elsewhere(response) => return Ok(Served::Elsewhere(response)),
-        Served::Here(view) => view,
+        Served::Forwarded(response) => return Ok(Served::Forwarded(response)),
+        Served::Local(view) => view,
     };
     let find = move |_: &_| {
         let read = |range| budget.read(&view, &range).map(|found| (range, found));
-        let past = ranges.into_iter().map(read).collect::<Result<_, _>>()?;
-        Ok(Served::Here((past, budget)))
+        let historical = ranges.into_iter().map(read).collect::<Result<_, _>>()?;
+        Ok(Served::Local((historical, budget)))
     };
-    read::blocking(&call.app, call.deadline, find).await?
+    read::run_blocking(&call.app, call.deadline, find).await?
 }

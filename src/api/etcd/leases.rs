@@ -17,7 +17,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::call::Call;
 use super::encoding::Encoding;
-use super::errors::{LEASE_EXISTS, NO_LEASE, STOPPED, TTL_TOO_LARGE};
+use super::errors::{LEASE_EXISTS, LEASE_NOT_FOUND, STOPPED, TTL_TOO_LARGE};
 use super::grpc::{self, MessageStream};
 use super::method::Method;
 use super::proto::{
@@ -26,7 +26,7 @@ use super::proto::{
 };
 use super::reply::Reply;
 use super::status::Status;
-use super::translate::range::{lease, signed};
+use super::translate::range::{lease_id, to_i64};
 use crate::api::App;
 use crate::api::common::auth::access::Permission;
 use crate::api::common::error::ApiError;
@@ -35,29 +35,29 @@ use crate::api::common::read;
 use crate::store::{ErrorCode, LeaseReport, Store, StoreError};
 
 /// In seconds. etcd grants at least as much.
-const TTL_MIN: i64 = 2;
-const TTL_MAX: i64 = 9_000_000_000;
+const TTL_MIN_S: i64 = 2;
+const TTL_MAX_S: i64 = 9_000_000_000;
 /// How many leases are listed at once. Keep-alives wait meanwhile.
-const PAGE: usize = 1000;
+const LIST_PAGE_LEN: usize = 1000;
 
 pub(super) async fn grant(
     call: Call,
     request: LeaseGrantRequest,
 ) -> Result<Reply<LeaseGrantResponse>, Status> {
-    if request.ttl > TTL_MAX {
+    if request.ttl > TTL_MAX_S {
         return Err(TTL_TOO_LARGE.into());
     }
-    let (ttl, lease) = (request.ttl.max(TTL_MIN), lease(request.id));
+    let (ttl, lease) = (request.ttl.max(TTL_MIN_S), lease_id(request.id));
     if request.id != 0 && lease.is_none() {
         let detail = "the id of a lease must be positive, or 0 for a new one";
         return Err(ApiError::new(ErrorCode::BadRequest, detail).into());
     }
     let ttl_ms = ttl.unsigned_abs().saturating_mul(1000);
-    let format = |done: &TxnResult, header| {
-        let Some(TxnOpResult::Granted { lease }) = done.results.first() else {
-            return Err(NO_LEASE.into());
+    let format = |result: &TxnResult, header| {
+        let Some(TxnOpResult::Granted { lease }) = result.results.first() else {
+            return Err(LEASE_NOT_FOUND.into());
         };
-        Ok(LeaseGrantResponse { header: Some(header), id: signed(lease.get()), ttl })
+        Ok(LeaseGrantResponse { header: Some(header), id: to_i64(lease.get()), ttl })
     };
     let grant = Command::Txn(vec![TxnOp::Grant { lease, ttl_ms }].into());
     call.write(WriteOp::Write, &grant, format).await.map_err(|error| match error.cause.code() {
@@ -70,9 +70,10 @@ pub(super) async fn revoke(
     call: Call,
     request: LeaseRequest,
 ) -> Result<Reply<HeaderResponse>, Status> {
-    let revoke = TxnOp::Revoke { lease: lease(request.id).ok_or(NO_LEASE)?, granted: None };
-    let format = |done: &TxnResult, header| match done.results.first() {
-        Some(TxnOpResult::Revoked { keys: None }) => Err(NO_LEASE.into()),
+    let revoke =
+        TxnOp::Revoke { lease: lease_id(request.id).ok_or(LEASE_NOT_FOUND)?, granted: None };
+    let format = |result: &TxnResult, header| match result.results.first() {
+        Some(TxnOpResult::Revoked { keys: None }) => Err(LEASE_NOT_FOUND.into()),
         _ => Ok(HeaderResponse { header: Some(header) }),
     };
     call.write(WriteOp::Write, &Command::Txn(vec![revoke].into()), format).await
@@ -82,7 +83,7 @@ pub(super) async fn keep_alive(
     call: Call,
     request: LeaseRequest,
 ) -> Result<Reply<LeaseGrantResponse>, Status> {
-    let (app, access, lease) = (&call.app, &call.access, lease(request.id));
+    let (app, access, lease) = (&call.app, &call.access, lease_id(request.id));
     let keep_alive = || {
         let Some(lease) = lease else { return Ok(0) };
         access.check_lease(app, lease)?;
@@ -94,8 +95,8 @@ pub(super) async fn keep_alive(
         }
     };
     let ttl = match call.read_on_leader(keep_alive).await? {
-        Served::Elsewhere(response) => return Ok(Reply::Forwarded(response)),
-        Served::Here(ttl) => ttl,
+        Served::Forwarded(response) => return Ok(Reply::Forwarded(response)),
+        Served::Local(ttl) => ttl,
     };
     let (header, id) = (Some(call.header()), request.id);
     Ok(Reply::new(LeaseGrantResponse { header, id, ttl }))
@@ -104,7 +105,7 @@ pub(super) async fn keep_alive(
 /// Over gRPC, a client keeps all its leases alive in one stream.
 pub(super) fn keep_alive_stream(app: App, request: Request) -> Result<Response, Status> {
     let what = "too many clients keep leases alive";
-    let permit = app.limits.keepers.clone().try_acquire_owned();
+    let permit = app.limits.keep_alive_streams.clone().try_acquire_owned();
     let permit = permit.map_err(|_| StoreError::Overloaded { what })?;
     let (head, body) = request.into_parts();
     let (call, requests) = (Call::new(app, head), MessageStream::new(body));
@@ -113,12 +114,12 @@ pub(super) fn keep_alive_stream(app: App, request: Request) -> Result<Response, 
         let mut stream = stream?;
         Some(match stream.next_response().await {
             Ok(Some(response)) => (Frame::data(Encoding::Grpc.encode(&response)), Some(stream)),
-            Ok(None) => (Frame::trailers(grpc::ok()), None),
+            Ok(None) => (Frame::trailers(grpc::ok_trailers()), None),
             Err(status) => (status.into_frame(Encoding::Grpc), None),
         })
     });
     let mut response = Response::new(Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>))));
-    response.headers_mut().insert(CONTENT_TYPE, Encoding::Grpc.media());
+    response.headers_mut().insert(CONTENT_TYPE, Encoding::Grpc.content_type());
     Ok(response)
 }
 
@@ -131,11 +132,11 @@ struct KeepAliveStream {
 impl KeepAliveStream {
     /// Serves the next request. `None` after the last one.
     async fn next_response(&mut self) -> Result<Option<LeaseGrantResponse>, Status> {
-        let (call, stop) = (&self.call, self.call.app.tasks.stop());
+        let (call, stop) = (&self.call, self.call.app.tasks.stop_token());
         // All branches are cancel-safe.
         let frame = tokio::select! {
             frame = self.requests.next() => frame?,
-            ended = call.access.ended(&call.app) => return Err(ended.into()),
+            error = call.access.wait_until_invalid(&call.app) => return Err(error.into()),
             () = stop.requested() => return Err(STOPPED.into()),
         };
         let Some(frame) = frame else { return Ok(None) };
@@ -146,16 +147,16 @@ impl KeepAliveStream {
 }
 
 fn seconds(time: std::time::Duration) -> i64 {
-    signed(time.as_secs())
+    to_i64(time.as_secs())
 }
 
 pub(super) async fn time_to_live(
     call: Call,
     request: LeaseRequest,
 ) -> Result<Reply<LeaseTimeToLiveResponse>, Status> {
-    call.access.check(Permission::AllKeys)?;
+    call.access.check(Permission::ReadAllKeys)?;
     let keys = if request.keys { usize::MAX } else { 0 };
-    let find = |app: &App| match lease(request.id) {
+    let find = |app: &App| match lease_id(request.id) {
         Some(id) => {
             let found = app.store.leases(Some(id), 1, keys)?.into_iter().next();
             Ok(found.filter(|found| found.id == id))
@@ -163,8 +164,8 @@ pub(super) async fn time_to_live(
         None => Ok(None),
     };
     let found = match call.read_on_leader(|| find(&call.app)).await? {
-        Served::Elsewhere(response) => return Ok(Reply::Forwarded(response)),
-        Served::Here(found) => found,
+        Served::Forwarded(response) => return Ok(Reply::Forwarded(response)),
+        Served::Local(found) => found,
     };
     let id = request.id;
     let missing = LeaseTimeToLiveResponse {
@@ -173,7 +174,7 @@ pub(super) async fn time_to_live(
         ttl: -1,
         ..LeaseTimeToLiveResponse::default()
     };
-    let Some(LeaseReport { ttl, left, keys, .. }) = found else {
+    let Some(LeaseReport { ttl, remaining: left, keys, .. }) = found else {
         return Ok(Reply::new(missing));
     };
     let keys = keys.iter().map(|key| key.as_bytes().to_vec()).collect();
@@ -182,21 +183,21 @@ pub(super) async fn time_to_live(
 }
 
 pub(super) async fn list(call: Call, _: Empty) -> Result<Reply<LeaseLeasesResponse>, Status> {
-    call.access.check(Permission::AllKeys)?;
-    if let Served::Elsewhere(response) = call.read_on_leader(|| Ok(())).await? {
+    call.access.check(Permission::ReadAllKeys)?;
+    if let Served::Forwarded(response) = call.read_on_leader(|| Ok(())).await? {
         return Ok(Reply::Forwarded(response));
     }
     let find = |store: &Store| {
         let (mut all, mut from) = (Vec::new(), None);
         loop {
-            let page = store.leases(from, PAGE, 0)?;
-            all.extend(page.iter().map(|one| LeaseStatus { id: signed(one.id.get()) }));
+            let page = store.leases(from, LIST_PAGE_LEN, 0)?;
+            all.extend(page.iter().map(|one| LeaseStatus { id: to_i64(one.id.get()) }));
             from = page.last().and_then(|last| LeaseId::new(last.id.get().saturating_add(1)));
-            if page.len() < PAGE || from.is_none() {
+            if page.len() < LIST_PAGE_LEN || from.is_none() {
                 return Ok::<_, StoreError>(all);
             }
         }
     };
-    let leases = read::blocking(&call.app, call.deadline, find).await??;
+    let leases = read::run_blocking(&call.app, call.deadline, find).await??;
     Ok(Reply::new(LeaseLeasesResponse { header: Some(call.header()), leases }))
 }

@@ -27,9 +27,9 @@ use super::reply::Reply;
 use super::status::Status;
 use super::translate::range;
 use super::{kv, leases};
-use crate::api::common::feed::is_cut_off;
+use crate::api::common::feed::wait_until_stale;
 use crate::api::common::lock::{SHUTDOWN_GRACE, acquire_waiter_permit};
-use crate::store::{WriteOutcome, below};
+use crate::store::{WriteOutcome, lock_key_range};
 
 /// The TTL of the lease for a client that names none. Nobody keeps this lease alive.
 const DEFAULT_TTL_S: i64 = 60;
@@ -57,7 +57,7 @@ pub(super) async fn unlock(
 pub(super) async fn acquire(mut call: Call, request: CampaignRequest) -> Result<KeyValue, Status> {
     // The wait reveals the other clients in the queue.
     for right in [Right::Write, Right::Read] {
-        call.access.check_keys(right, &below(&request.name))?;
+        call.access.check_keys(right, &lock_key_range(&request.name))?;
     }
     // The client may wait for long, and its value may be large.
     call.body = bytes::Bytes::new();
@@ -79,26 +79,26 @@ async fn enqueue_and_wait(
     mut result: oneshot::Sender<Result<KeyValue, Status>>,
 ) {
     let name = request.name.clone();
-    let own = match enqueue(call, request).await {
-        Ok(own) => own,
+    let own_key = match enqueue(call, request).await {
+        Ok(own_key) => own_key,
         Err(error) => return drop(result.send(Err(error))),
     };
-    let stop = call.app.tasks.stop();
+    let stop = call.app.tasks.stop_token();
     // All branches are cancel-safe.
-    let turn = tokio::select! {
+    let acquired = tokio::select! {
         biased;
         () = result.closed() => Err(STOPPED.into()),
-        turn = wait(call, &name, &own) => turn,
-        ended = call.access.ended(&call.app) => Err(ended.into()),
-        () = is_cut_off(&call.app) => Err(NO_LEADER.into()),
+        acquired = wait_until_first(call, &name, &own_key) => acquired,
+        error = call.access.wait_until_invalid(&call.app) => Err(error.into()),
+        () = wait_until_stale(&call.app) => Err(NO_LEADER.into()),
         () = stop.requested() => Err(STOPPED.into()),
     };
-    if let Err(error) = turn {
-        dequeue(call, &name, &own).await;
+    if let Err(error) = acquired {
+        dequeue(call, &name, &own_key).await;
         return drop(result.send(Err(error)));
     }
-    if result.send(Ok(own.clone())).is_err() {
-        dequeue(call, &name, &own).await;
+    if result.send(Ok(own_key.clone())).is_err() {
+        dequeue(call, &name, &own_key).await;
     }
 }
 
@@ -122,18 +122,23 @@ async fn enqueue(call: &Call, mut request: CampaignRequest) -> Result<KeyValue, 
     }
 }
 
-async fn wait(call: &Call, name: &[u8], own: &KeyValue) -> Result<(), Status> {
-    let (store, set) = (&call.app.store, Some(index(own.mod_revision)));
-    store.applied().wait_for(|applied| *applied >= set).await.map(drop).map_err(|_| STOPPED)?;
+async fn wait_until_first(call: &Call, name: &[u8], own_key: &KeyValue) -> Result<(), Status> {
+    let (store, set) = (&call.app.store, Some(index(own_key.mod_revision)));
+    store
+        .watch_applied()
+        .wait_for(|applied| *applied >= set)
+        .await
+        .map(drop)
+        .map_err(|_| STOPPED)?;
     // This node may be behind, and the key may have expired since.
-    let is_first = store.wait_for_turn(name, index(own.create_revision)).await?
-        && call.invoke(Method::Txn, kv::txn, own.confirm()).await?.succeeded;
+    let is_first = store.wait_until_first_in_queue(name, index(own_key.create_revision)).await?
+        && call.invoke(Method::Txn, kv::txn, own_key.confirm()).await?.succeeded;
     if is_first { Ok(()) } else { Err(SESSION_EXPIRED.into()) }
 }
 
 /// If this fails, the key expires with its lease.
-async fn dequeue(call: &Call, name: &[u8], own: &KeyValue) -> Option<()> {
-    let (store, is_stopping) = (&call.app.store, call.app.tasks.stop().is_requested());
+async fn dequeue(call: &Call, name: &[u8], own_key: &KeyValue) -> Option<()> {
+    let (store, is_stopping) = (&call.app.store, call.app.tasks.stop_token().is_requested());
     let timeout = if is_stopping { SHUTDOWN_GRACE } else { call.app.config.limits.request_timeout };
     let deadline = Instant::now() + timeout;
     let txn = |mut call: Call, request| {
@@ -141,24 +146,24 @@ async fn dequeue(call: &Call, name: &[u8], own: &KeyValue) -> Option<()> {
         kv::txn(call, request)
     };
     // Another call may have the lock with an older key, unless a client is still ahead (EK2).
-    let is_new = own.create_revision == own.mod_revision;
+    let is_new = own_key.create_revision == own_key.mod_revision;
     let mut ahead = None;
-    let mut seen = own.mod_revision;
+    let mut seen_revision = own_key.mod_revision;
     while Instant::now() < deadline {
         if !is_new {
-            store.wait_until_applied(index(seen), deadline).await.ok()?;
-            let queue = store.line(name).ok()?;
+            store.wait_until_applied(index(seen_revision), deadline).await.ok()?;
+            let queue = store.lock_queue(name).ok()?;
             let mut queue = queue.iter().map(|(key, entry)| range::key_value(key, entry, true));
             ahead = queue.next();
-            queue.find(|other| other == own)?;
+            queue.find(|other| other == own_key)?;
         }
-        let result = call.invoke(Method::Txn, txn, own.dequeue(ahead.as_ref())).await;
+        let result = call.invoke(Method::Txn, txn, own_key.dequeue(ahead.as_ref())).await;
         // The client that was ahead may have left meanwhile.
-        seen = result.ok().filter(|txn| !txn.succeeded && !is_new)?.header?.revision;
+        seen_revision = result.ok().filter(|txn| !txn.succeeded && !is_new)?.header?.revision;
     }
     None
 }
 
 fn index(revision: i64) -> Index {
-    range::at(revision).unwrap_or_default()
+    range::revision_index(revision).unwrap_or_default()
 }

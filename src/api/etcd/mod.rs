@@ -37,21 +37,21 @@ pub(super) use self::schemas::schemas;
 use self::status::Status;
 pub(super) use self::status::to_etcd_error;
 use super::App;
-use super::common::names::ETCD;
+use super::common::names::ETCD_PREFIX;
 
 /// Replaces `/v3beta/`, the prefix of older etcd releases, with `/v3/`.
 pub(super) fn rewrite_beta_path(request: &mut Request) {
     let path = request.uri().path_and_query().map(PathAndQuery::as_str);
     if let Some(call) = path.and_then(|path| path.strip_prefix("/v3beta/")) {
-        *request.uri_mut() = format!("{ETCD}{call}").parse().unwrap_or_default();
+        *request.uri_mut() = format!("{ETCD_PREFIX}{call}").parse().unwrap_or_default();
     }
 }
 
 /// `POST /v3/{call}`.
 pub(super) async fn handle(State(app): State<App>, request: Request) -> Response {
-    let encoding = Encoding::of(request.headers());
+    let encoding = Encoding::from_headers(request.headers());
     let path = percent_decode_str(request.uri().path()).decode_utf8_lossy();
-    let result = match Method::from_path(path.strip_prefix(ETCD).unwrap_or_default()) {
+    let result = match Method::from_path(path.strip_prefix(ETCD_PREFIX).unwrap_or_default()) {
         Ok(method) => dispatch(app, method, request).await.map_err(|it| it.for_method(method)),
         Err(error) => {
             // With an unread body, HTTP/2 resets the stream, and the client may lose the error.

@@ -67,12 +67,12 @@ impl<T: Message> Reply<T> {
         let body = match budget {
             Some(budget) if budget.bytes() > INLINE_MAX_BYTES => {
                 let body = app.tasks.spawn_blocking("etcd-encode", move || budget.attach(encode()));
-                body.await.map_err(|error| StoreError::Internal { why: error.to_string() })?
+                body.await.map_err(|error| StoreError::Internal { reason: error.to_string() })?
             }
             Some(budget) => budget.attach(encode()),
             None => encode(),
         };
-        headers.insert(CONTENT_TYPE, encoding.media());
+        headers.insert(CONTENT_TYPE, encoding.content_type());
         let mut response = Response::new(body.into());
         *response.headers_mut() = headers;
         Ok(response)

@@ -7,17 +7,17 @@ use serde_json::{Value as Json, json};
 use super::cluster::{EtcdHealth, EtcdVersion};
 use super::method::Method;
 use super::status::StatusJson;
-use crate::api::common::json_schema::one_word;
+use crate::api::common::json_schema::string_enum;
 
 /// Adds the typed responses to `generator`, and returns the other schemas by name.
 pub(in crate::api) fn schemas(generator: &mut SchemaGenerator) -> Json {
     generator.subschema_for::<(StatusJson<'_>, EtcdVersion, EtcdHealth<'_>)>();
-    let any = |about: &str| json!({"type": "object", "description": about});
+    let any = |description: &str| json!({"type": "object", "description": description});
     // This one is an endpoint of its own.
     let calls =
         Method::ALL.iter().filter(|it| **it != Method::Authenticate).map(|it| it.spec().path);
     json!({
-        "EtcdCall": one_word(&calls.collect::<Vec<_>>()),
+        "EtcdCall": string_enum(&calls.collect::<Vec<_>>()),
         "EtcdRequest": {
             "type": "object", "description": "The request of the call. Bytes are in base64.",
             "examples": [{"key": "YQ=="}],

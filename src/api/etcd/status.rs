@@ -17,8 +17,8 @@ use serde_json::json;
 
 use super::encoding::Encoding;
 use super::errors::{
-    BAD_TOKEN, COMPACTED, DENIED, EtcdError, NO_LEADER, NO_LEASE, NO_SPACE, NO_SUCH_KEY, STOPPED,
-    TIMED_OUT, TOO_LARGE,
+    BAD_TOKEN, COMPACTED, EtcdError, LEASE_NOT_FOUND, NO_LEADER, NO_SPACE, NO_SUCH_KEY,
+    PERMISSION_DENIED, STOPPED, TIMED_OUT, TOO_LARGE,
 };
 use super::method::{Kind, Method};
 use super::proto::rpc::{self, Code, ErrorInfo};
@@ -62,7 +62,7 @@ impl Status {
     /// Applies the rules for the errors of this kind of method.
     pub(super) fn for_method(self, method: Method) -> Self {
         match (method.spec().kind, self.code) {
-            (Kind::Write, _) => Self { cause: self.cause.of_write(), ..self },
+            (Kind::Write, _) => Self { cause: self.cause.with_default_outcome(), ..self },
             // etcd's lock and election services have one code for all invalid requests.
             (Kind::Recipe, Code::InvalidArgument | Code::NotFound) => {
                 Self { code: Code::Unknown, ..self }
@@ -85,7 +85,7 @@ impl Status {
         };
         *response.status_mut() = self.http_code;
         response.headers_mut().extend(self.cause.headers());
-        response.headers_mut().insert(header::CONTENT_TYPE, encoding.media());
+        response.headers_mut().insert(header::CONTENT_TYPE, encoding.content_type());
         response
     }
 
@@ -175,7 +175,7 @@ pub(crate) fn to_etcd_error(mut response: Response, encoding: Encoding) -> Respo
 }
 
 /// `None` if etcd has no such error.
-fn equivalent(code: ErrorCode) -> Option<EtcdError> {
+fn etcd_equivalent(code: ErrorCode) -> Option<EtcdError> {
     use ErrorCode::{
         BodyTooLarge, ChangesForgotten, DiskFull, KeyNotFound, KeyTooLarge, LeaseNotFound,
         NoLeader, NoQuorum, NotAllowed, NotLeader, NotReady, NotUpgraded, ShuttingDown, StateFull,
@@ -186,10 +186,10 @@ fn equivalent(code: ErrorCode) -> Option<EtcdError> {
         ChangesForgotten => COMPACTED,
         DiskFull | StateFull => NO_SPACE,
         KeyNotFound => NO_SUCH_KEY,
-        LeaseNotFound => NO_LEASE,
+        LeaseNotFound => LEASE_NOT_FOUND,
         NoLeader | NotLeader | NotUpgraded => NO_LEADER,
         NoQuorum | Timeout => TIMED_OUT,
-        NotAllowed => DENIED,
+        NotAllowed => PERMISSION_DENIED,
         NotReady | ShuttingDown => STOPPED,
         TokenNeeded => BAD_TOKEN,
         _ => return None,
@@ -198,7 +198,7 @@ fn equivalent(code: ErrorCode) -> Option<EtcdError> {
 
 impl From<ApiError> for Status {
     fn from(cause: ApiError) -> Self {
-        if let Some(EtcdError { code, message }) = equivalent(cause.code()) {
+        if let Some(EtcdError { code, message }) = etcd_equivalent(cause.code()) {
             return Self::new(code, message.to_owned(), cause);
         }
         let code = match cause.code() {
@@ -243,7 +243,8 @@ mod tests {
 
     #[test]
     fn a_status_from_the_leader_keeps_its_code_and_its_outcome() {
-        let sent = Status::from(StoreError::Unknown { why: "100 %\n".to_owned() }).to_trailers();
+        let sent =
+            Status::from(StoreError::OutcomeUnknown { reason: "100 %\n".to_owned() }).to_trailers();
         let received = Status::from_trailers(&sent).for_method(Method::Txn);
         assert_eq!(received.to_trailers(), sent);
         assert_eq!(received.cause.write_outcome(), Some(WriteOutcome::Unknown));

@@ -1,8 +1,8 @@
 //! `POST /v3/watch`: the changes of keys. Over gRPC, a client may watch many ranges in one stream.
 //!
 //! # Invariants
-//! - EW1 All changes of a revision that a watch sees come in one response, unless its client accepts
-//!   fragments.
+//! - EW1 All changes of a revision that a watch sees come in one response, unless its client
+//!   accepts fragments.
 //! - EW2 A response without changes has a revision up to which no more changes come.
 
 use std::collections::BTreeMap;
@@ -33,7 +33,7 @@ use super::proto::{
     WatchResponse,
 };
 use super::status::Status;
-use super::translate::range::{self, key_value, signed};
+use super::translate::range::{self, key_value, to_i64};
 use crate::api::App;
 use crate::api::common::auth::access::{Access, RequestedKeys};
 use crate::api::common::error::ApiError;
@@ -52,13 +52,13 @@ const WATCH_BYTES: usize = 512;
 const NO_WATCH: i64 = -1;
 
 pub(super) async fn watch(app: App, request: Request) -> Result<Response, Status> {
-    let encoding = Encoding::of(request.headers());
+    let encoding = Encoding::from_headers(request.headers());
     let needs_leader = request.headers().get("hasleader").is_some_and(|value| value == "true");
-    let place = feed::acquire_permit(&app)?;
+    let permit = feed::acquire_permit(&app)?;
     let (mut watches, first) = if grpc::is_stream(&request) {
         let (head, body) = request.into_parts();
-        let access = Access::of(&app, &head.extensions);
-        (Watches::new(app.clone(), access, encoding, Some(MessageStream::new(body))), None)
+        let access = Access::from_extensions(&app, &head.extensions);
+        (WatchStream::new(app.clone(), access, encoding, Some(MessageStream::new(body))), None)
     } else {
         let (call, WatchRequest { request }) =
             Call::read(app.clone(), Method::Watch.spec().body, request).await?;
@@ -66,20 +66,20 @@ pub(super) async fn watch(app: App, request: Request) -> Result<Response, Status
             let detail = "a watch begins with create_request; to end it, close the connection";
             return Err(ApiError::new(ErrorCode::BadRequest, detail).into());
         };
-        let mut watches = Watches::new(app.clone(), call.access, encoding, None);
+        let mut watches = WatchStream::new(app.clone(), call.access, encoding, None);
         let created = watches.create(request)?;
         (watches, Some(encoding.encode_item(&created)))
     };
     watches.needs_leader = needs_leader;
-    let begun: Chunks = Box::new(first.into_iter());
-    let begun = (begun, watches.next());
+    let initial: Chunks = Box::new(first.into_iter());
+    let initial = (initial, watches.next());
     let limits = (MAX_STALENESS_DEFAULT, watches.access.clone());
-    Ok(feed::respond(&app, place, watches, begun, limits))
+    Ok(feed::respond(&app, permit, watches, initial, limits))
 }
 
 /// The watches of a stream.
 #[expect(clippy::struct_excessive_bools, reason = "all combinations are possible")]
-struct Watches {
+struct WatchStream {
     app: App,
     access: Access,
     encoding: Encoding,
@@ -87,13 +87,13 @@ struct Watches {
     messages: Option<MessageStream>,
     /// The message that was not served yet.
     asked: Option<Result<WatchRequest, Status>>,
-    all: BTreeMap<i64, Watch>,
+    watches: BTreeMap<i64, Watch>,
     /// Ids are not used again: a client may still cancel an old watch.
     next_id: i64,
     /// Identifies the only watch.
     name: Option<String>,
     /// The last chunk has more than new changes, so it must not be shared with other streams.
-    is_own_text: bool,
+    is_uncacheable: bool,
     /// The client wants to know up to which revision it has all changes.
     wants_progress: bool,
     /// The client wants to know if the node has no leader.
@@ -117,10 +117,10 @@ struct WatchSpec {
     request: WatchCreateRequest,
     has_puts: bool,
     has_deletes: bool,
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
-impl Watches {
+impl WatchStream {
     fn new(app: App, access: Access, encoding: Encoding, messages: Option<MessageStream>) -> Self {
         Self {
             app,
@@ -128,10 +128,10 @@ impl Watches {
             encoding,
             messages,
             asked: None,
-            all: BTreeMap::new(),
+            watches: BTreeMap::new(),
             next_id: 0,
             name: None,
-            is_own_text: true,
+            is_uncacheable: true,
             wants_progress: false,
             needs_leader: false,
             is_broken: false,
@@ -140,7 +140,7 @@ impl Watches {
 
     /// The index from which changes are missing.
     fn next(&self) -> Index {
-        let next = self.all.values().map(|watch| watch.next).min();
+        let next = self.watches.values().map(|watch| watch.next).min();
         next.unwrap_or_else(|| self.app.store.next_index())
     }
 
@@ -160,14 +160,14 @@ impl Watches {
     }
 
     /// Handles a message.
-    fn serve(&mut self, asked: Result<WatchRequest, Status>) -> Option<WatchResponse> {
-        match asked.map(|message| message.request) {
+    fn serve(&mut self, request: Result<WatchRequest, Status>) -> Option<WatchResponse> {
+        match request.map(|message| message.request) {
             Ok(Some(CreateRequest(request))) => {
                 let created = self.create(request);
                 Some(created.unwrap_or_else(|error| self.refused(error.message)))
             }
             Ok(Some(CancelRequest(WatchCancelRequest { watch_id }))) => {
-                self.all.remove(&watch_id)?;
+                self.watches.remove(&watch_id)?;
                 Some(self.canceled(watch_id, String::new()))
             }
             Ok(None) => None,
@@ -182,8 +182,8 @@ impl Watches {
     fn create(&mut self, mut request: WatchCreateRequest) -> Result<WatchResponse, Status> {
         // Without a key, a range begins at the first one.
         let key = if request.key.is_empty() { &[0][..] } else { &request.key };
-        let keys = range::keys(key, &request.range_end)?.checked().map_err(ApiError::from)?;
-        let keys = RequestedKeys(keys).for_reader(&self.access)?;
+        let keys = range::keys(key, &request.range_end)?.validated().map_err(ApiError::from)?;
+        let keys = RequestedKeys(keys).authorize_read(&self.access)?;
         let (revision, now) = self.app.store.revision();
         let refuse = |error: EtcdError| Ok(self.refused(error.to_string()));
         if request.filters.iter().any(|filter| Filter::try_from(*filter).is_err()) {
@@ -192,7 +192,7 @@ impl Watches {
         if keys.end.as_ref().is_some_and(|end| *end <= keys.start) {
             return refuse(EMPTY_RANGE);
         }
-        let is_free = |id: &i64| !self.all.contains_key(id);
+        let is_free = |id: &i64| !self.watches.contains_key(id);
         if request.watch_id == 0 {
             request.watch_id = (self.next_id..i64::MAX).find(is_free).unwrap_or(i64::MAX);
         } else if !is_free(&request.watch_id) {
@@ -201,80 +201,83 @@ impl Watches {
         // The request and the range each have the bounds.
         let bounds = keys.start.len() + keys.end.as_ref().map_or(0, Vec::len);
         let bytes = u32::try_from(WATCH_BYTES + 2 * bounds).unwrap_or(u32::MAX);
-        let place = self.app.limits.watches.clone().try_acquire_many_owned(bytes);
-        let Some(place) = place.ok().filter(|_| self.all.len() < WATCHES_MAX) else {
+        let permit = self.app.limits.watch_bytes.clone().try_acquire_many_owned(bytes);
+        let Some(permit) = permit.ok().filter(|_| self.watches.len() < WATCHES_MAX) else {
             return refuse(TOO_MANY_WATCHES);
         };
         self.next_id = self.next_id.max(request.watch_id.saturating_add(1));
-        self.name = self.all.is_empty().then(|| format!("etcd {:?} {request:?}", self.encoding));
-        let (id, next) = (request.watch_id, range::at(request.start_revision).unwrap_or(now));
+        self.name =
+            self.watches.is_empty().then(|| format!("etcd {:?} {request:?}", self.encoding));
+        let (id, next) =
+            (request.watch_id, range::revision_index(request.start_revision).unwrap_or(now));
         let filters = std::mem::take(&mut request.filters);
         let has = |filter: Filter| !filters.contains(&filter.into());
         let (has_puts, has_deletes) = (has(Filter::Noput), has(Filter::Nodelete));
-        let spec = Arc::new(WatchSpec { keys, request, has_puts, has_deletes, _place: place });
-        self.all.insert(id, Watch { spec, next, is_behind: next < now });
+        let spec = Arc::new(WatchSpec { keys, request, has_puts, has_deletes, _permit: permit });
+        self.watches.insert(id, Watch { spec, next, is_behind: next < now });
         Ok(WatchResponse { created: true, ..self.response(id, revision) })
     }
 
-    /// Finds the next changes. A watch that is behind catches up separately, and the others need not wait
-    /// for it.
-    fn look(&mut self) -> Result<Chunks, StoreError> {
-        let behind = self.all.iter().find(|(_, watch)| watch.is_behind);
+    /// Finds the next changes. A watch that is behind catches up separately, and the others need
+    /// not wait for it.
+    fn poll_changes(&mut self) -> Result<Chunks, StoreError> {
+        let behind = self.watches.iter().find(|(_, watch)| watch.is_behind);
         let behind = behind.map(|(id, watch)| (vec![*id], watch.next));
-        let live = || self.all.iter().filter(|(_, watch)| !watch.is_behind);
+        let live = || self.watches.iter().filter(|(_, watch)| !watch.is_behind);
         let next = live().map(|(_, watch)| watch.next).min();
         let live = next.map(|next| {
             let ids = live().filter(|(_, watch)| watch.next == next).map(|(id, _)| *id);
             (ids.collect(), next)
         });
-        let mut responses = feed::none();
+        let mut responses = feed::no_chunks();
         for (ids, next) in behind.into_iter().chain(live) {
-            responses = Box::new(responses.chain(self.look_for(ids, next)?));
+            responses = Box::new(responses.chain(self.poll_changes_for(ids, next)?));
         }
         Ok(responses)
     }
 
     /// Finds changes for watches that have seen all before `next`.
-    fn look_for(&mut self, ids: Vec<i64>, next: Index) -> Result<Chunks, StoreError> {
-        let spec = |id: i64| Some((id, self.all.get(&id)?.spec.clone()));
+    fn poll_changes_for(&mut self, ids: Vec<i64>, next: Index) -> Result<Chunks, StoreError> {
+        let spec = |id: i64| Some((id, self.watches.get(&id)?.spec.clone()));
         let mut specs: Vec<_> = ids.into_iter().filter_map(spec).collect();
-        let Some(keys) = specs.iter().map(|(_, spec)| spec.keys.clone()).reduce(around) else {
-            return Ok(feed::none());
+        let Some(keys) = specs.iter().map(|(_, spec)| spec.keys.clone()).reduce(covering_range)
+        else {
+            return Ok(feed::no_chunks());
         };
         // A compaction stops only watches that begin before it.
         let is_behind =
-            |(id, _): &(i64, Arc<WatchSpec>)| self.all.get(id).is_some_and(|it| it.is_behind);
+            |(id, _): &(i64, Arc<WatchSpec>)| self.watches.get(id).is_some_and(|it| it.is_behind);
         let compacted = self.app.store.compacted();
         let found = match compacted.filter(|first| next < *first && specs.iter().any(is_behind)) {
             Some(first) => Err(StoreError::ChangesForgotten { first }),
             None => self.app.store.changes(next, &keys),
         };
-        let (mut changes, then, forgotten) = match found {
-            Ok((changes, then)) => (changes, then, None),
+        let (mut changes, next_index, forgotten) = match found {
+            Ok((changes, next_index)) => (changes, next_index, None),
             Err(StoreError::ChangesForgotten { first }) => (Vec::new(), next, Some(first)),
             Err(error) => return Err(error),
         };
-        let is_much =
+        let is_large =
             changes.iter().map(KeyChange::value_bytes).sum::<usize>() > RESPONSE_MAX_BYTES;
         // The node cancels these watches. Then their clients read all keys again.
         let mut canceled = Vec::new();
         specs.retain(|(id, spec)| {
-            let is_too_much = || is_much && spec.is_too_much(&changes);
-            let first = forgotten.or_else(|| is_too_much().then_some(then));
+            let exceeds_response_limit = || is_large && spec.exceeds_response_limit(&changes);
+            let first = forgotten.or_else(|| exceeds_response_limit().then_some(next_index));
             canceled.extend(first.map(|first| (*id, first)));
             first.is_none()
         });
         let (revision, now) = self.app.store.revision();
-        let mut has_many = false;
+        let mut is_batched = false;
         for (id, _) in &specs {
-            self.all.entry(*id).and_modify(|watch| {
-                has_many = watch.is_behind;
-                (watch.next, watch.is_behind) = (then, watch.is_behind && then < now);
+            self.watches.entry(*id).and_modify(|watch| {
+                is_batched = watch.is_behind;
+                (watch.next, watch.is_behind) = (next_index, watch.is_behind && next_index < now);
             });
         }
         let canceled: Vec<_> =
-            canceled.into_iter().map(|(id, first)| self.forget(id, first)).collect();
-        let parts: Vec<_> = if has_many {
+            canceled.into_iter().map(|(id, first)| self.cancel_compacted(id, first)).collect();
+        let parts: Vec<_> = if is_batched {
             // The state before a compaction is gone, and Kubernetes expects that here too.
             let oldest = changes.iter_mut().take_while(|change| Some(change.index) <= compacted);
             oldest.for_each(|change| change.before = None);
@@ -287,8 +290,8 @@ impl Watches {
         let (app, encoding, specs) = (self.app.clone(), self.encoding, Arc::new(specs));
         let responses = parts.into_iter().flat_map(move |(revision, changes)| {
             let (app, specs, changes) = (app.clone(), specs.clone(), Arc::new(changes));
-            let responses = move |place: usize| {
-                let (_, spec) = specs.get(place)?;
+            let responses = move |position: usize| {
+                let (_, spec) = specs.get(position)?;
                 Some(spec.responses(&app, encoding, revision, &changes))
             };
             (0..).map_while(responses).flatten()
@@ -298,15 +301,15 @@ impl Watches {
 
     /// Cancels a watch, because this node has forgotten the changes before `first`. The response
     /// has no revision. The client gets a new revision when it reads the keys again.
-    fn forget(&mut self, id: i64, first: Index) -> Bytes {
-        self.all.remove(&id);
+    fn cancel_compacted(&mut self, id: i64, first: Index) -> Bytes {
+        self.watches.remove(&id);
         let header = Some(ResponseHeader { revision: 0, ..header(&self.app, first) });
         self.encoding.encode_item(&WatchResponse {
             header,
             watch_id: id,
             canceled: true,
             cancel_reason: COMPACTED.to_string(),
-            compact_revision: signed(first.get()),
+            compact_revision: to_i64(first.get()),
             ..WatchResponse::default()
         })
     }
@@ -316,19 +319,20 @@ impl Watches {
     fn progress(&mut self) -> Option<Bytes> {
         let next = self.next();
         let is_seen = |watch: &Watch| watch.next == next;
-        if !self.wants_progress || !self.all.values().all(is_seen) {
+        if !self.wants_progress || !self.watches.values().all(is_seen) {
             return None;
         }
         self.wants_progress = false;
         let revision = self.app.store.revision_at(next.previous()?);
-        let has_begun = |watch: &Watch| watch.spec.request.start_revision <= signed(revision.get());
-        let has_begun = !self.all.is_empty() && self.all.values().all(has_begun);
-        has_begun.then(|| self.encoding.encode_item(&self.response(NO_WATCH, revision)))
+        let has_started =
+            |watch: &Watch| watch.spec.request.start_revision <= to_i64(revision.get());
+        let has_started = !self.watches.is_empty() && self.watches.values().all(has_started);
+        has_started.then(|| self.encoding.encode_item(&self.response(NO_WATCH, revision)))
     }
 }
 
 /// The smallest range that has both.
-fn around(one: KeyRange, other: KeyRange) -> KeyRange {
+fn covering_range(one: KeyRange, other: KeyRange) -> KeyRange {
     let end = one.end.zip(other.end).map(|(one, other)| one.max(other));
     KeyRange { start: one.start.min(other.start), end }
 }
@@ -338,7 +342,7 @@ fn is_same_revision(one: &KeyChange, other: &KeyChange) -> bool {
 }
 
 impl WatchSpec {
-    fn sees(&self, change: &KeyChange) -> bool {
+    fn matches(&self, change: &KeyChange) -> bool {
         let is_wanted = if change.after.is_some() { self.has_puts } else { self.has_deletes };
         is_wanted && self.keys.contains(&change.key)
     }
@@ -358,7 +362,7 @@ impl WatchSpec {
         changes.split_at(changes.partition_point(is_within)).0
     }
 
-    fn bytes_of(&self, change: &KeyChange) -> usize {
+    fn event_bytes(&self, change: &KeyChange) -> usize {
         let value_len = |entry: &KeyEntry| entry.value().as_bytes().len();
         let before = change.before.as_ref().filter(|_| self.request.prev_kv);
         let both = [change.after.as_ref(), before];
@@ -366,9 +370,13 @@ impl WatchSpec {
     }
 
     /// Whether a revision has more than fits into a response (EW1).
-    fn is_too_much(&self, changes: &[KeyChange]) -> bool {
+    fn exceeds_response_limit(&self, changes: &[KeyChange]) -> bool {
         let bytes = |changes: &[KeyChange]| -> usize {
-            changes.iter().filter(|change| self.sees(change)).map(|it| self.bytes_of(it)).sum()
+            changes
+                .iter()
+                .filter(|change| self.matches(change))
+                .map(|it| self.event_bytes(it))
+                .sum()
         };
         !self.request.fragment
             && bytes(changes) > RESPONSE_MAX_BYTES
@@ -385,14 +393,14 @@ impl WatchSpec {
     ) -> Vec<Bytes> {
         let mut responses = Vec::new();
         let changes = self.narrow(changes).iter();
-        let mut rest = changes.filter(|change| self.sees(change)).peekable();
+        let mut rest = changes.filter(|change| self.matches(change)).peekable();
         while rest.peek().is_some() {
             let (mut events, mut bytes) = (Vec::new(), 0_usize);
-            let has_room = |bytes| !self.request.fragment || bytes < FRAGMENT_BYTES;
-            while has_room(bytes)
+            let has_capacity = |bytes| !self.request.fragment || bytes < FRAGMENT_BYTES;
+            while has_capacity(bytes)
                 && let Some(change) = rest.next()
             {
-                bytes = bytes.saturating_add(self.bytes_of(change));
+                bytes = bytes.saturating_add(self.event_bytes(change));
                 events.push(self.event(change));
             }
             responses.push(encoding.encode_item(&WatchResponse {
@@ -407,26 +415,26 @@ impl WatchSpec {
     }
 
     fn event(&self, change: &KeyChange) -> Event {
-        let shown = |entry| key_value(&change.key, entry, false);
+        let to_key_value = |entry| key_value(&change.key, entry, false);
         let (kind, kv) = if let Some(entry) = &change.after {
-            (EventType::Put, shown(entry))
+            (EventType::Put, to_key_value(entry))
         } else {
-            let (key, revision) = (change.key.as_bytes().to_vec(), signed(change.index.get()));
+            let (key, revision) = (change.key.as_bytes().to_vec(), to_i64(change.index.get()));
             (EventType::Delete, KeyValue { key, mod_revision: revision, ..KeyValue::default() })
         };
         let before = change.before.as_ref().filter(|_| self.request.prev_kv);
-        Event { r#type: kind.into(), kv: Some(kv), prev_kv: before.map(shown) }
+        Event { r#type: kind.into(), kv: Some(kv), prev_kv: before.map(to_key_value) }
     }
 }
 
-impl Feed for Watches {
-    fn media(&self) -> HeaderValue {
-        self.encoding.media()
+impl Feed for WatchStream {
+    fn content_type(&self) -> HeaderValue {
+        self.encoding.content_type()
     }
 
-    fn name(&self) -> Option<&str> {
-        let is_own = self.is_own_text || self.asked.is_some() || self.wants_progress;
-        self.name.as_deref().filter(|_| self.all.len() == 1 && !is_own)
+    fn cache_key(&self) -> Option<&str> {
+        let is_uncacheable = self.is_uncacheable || self.asked.is_some() || self.wants_progress;
+        self.name.as_deref().filter(|_| self.watches.len() == 1 && !is_uncacheable)
     }
 
     /// gRPC streams share a connection, so their chunks are already sent together.
@@ -435,11 +443,11 @@ impl Feed for Watches {
     }
 
     /// Clients watch again at once when a watch ends.
-    fn is_patient(&self) -> bool {
+    fn has_grace_period(&self) -> bool {
         true
     }
 
-    async fn asked(&mut self) {
+    async fn wait_for_request(&mut self) {
         let Some(messages) = self.messages.as_mut().filter(|_| self.asked.is_none()) else {
             return std::future::pending().await;
         };
@@ -455,31 +463,31 @@ impl Feed for Watches {
         }
     }
 
-    fn is_over(&self) -> bool {
-        self.is_broken || (self.encoding == Encoding::Json && self.all.is_empty())
+    fn is_finished(&self) -> bool {
+        self.is_broken || (self.encoding == Encoding::Json && self.watches.is_empty())
     }
 
-    fn is_due(&self, next: Index, applied: Option<Index>) -> bool {
+    fn has_pending(&self, next: Index, applied: Option<Index>) -> bool {
         self.asked.is_some() || applied >= Some(next)
     }
 
     /// Each response in a chunk of its own: some clients parse chunks.
     async fn read(&mut self, next: Index) -> Result<(Chunks, Index), StoreError> {
         // The only watch may have sent the cached chunk of another stream.
-        self.all.values_mut().for_each(|watch| watch.next = watch.next.max(next));
-        let is_behind = self.all.values().any(|watch| watch.is_behind);
-        self.is_own_text = self.asked.is_some() || self.wants_progress || is_behind;
+        self.watches.values_mut().for_each(|watch| watch.next = watch.next.max(next));
+        let is_behind = self.watches.values().any(|watch| watch.is_behind);
+        self.is_uncacheable = self.asked.is_some() || self.wants_progress || is_behind;
         let responses: Chunks = match self.asked.take() {
-            Some(asked) => {
+            Some(request) => {
                 let response =
-                    self.serve(asked).map(|response| self.encoding.encode_item(&response));
+                    self.serve(request).map(|response| self.encoding.encode_item(&response));
                 if self.next() < self.app.store.next_index() {
                     // Progress comes after the changes that are already there.
                     return Ok((Box::new(response.into_iter()), self.next()));
                 }
                 Box::new(response.into_iter())
             }
-            None => self.look()?,
+            None => self.poll_changes()?,
         };
         let responses = responses.chain(self.progress());
         Ok((Box::new(responses), self.next()))
@@ -487,10 +495,10 @@ impl Feed for Watches {
 
     fn bookmark(&self, upto: Option<Index>, _: Option<Duration>) -> Option<Bytes> {
         let (upto, revision) = (upto?, self.app.store.revision_at(upto?));
-        let seen = self.all.values().filter(|watch| watch.next <= upto.next());
+        let seen = self.watches.values().filter(|watch| watch.next <= upto.next());
         let specs = seen.map(|watch| &watch.spec.request);
-        let has_begun = |it: &&WatchCreateRequest| it.start_revision <= signed(revision.get());
-        let specs = specs.filter(|it| it.progress_notify).filter(has_begun);
+        let has_started = |it: &&WatchCreateRequest| it.start_revision <= to_i64(revision.get());
+        let specs = specs.filter(|it| it.progress_notify).filter(has_started);
         let lines =
             specs.map(|it| self.encoding.encode_item(&self.response(it.watch_id, revision)));
         Some(lines.collect::<Vec<_>>().concat().into()).filter(|lines: &Bytes| !lines.is_empty())

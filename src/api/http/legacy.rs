@@ -20,10 +20,10 @@ use crate::api::common::forward::Served;
 use crate::api::common::params::Params;
 use crate::store::{Acks, ErrorCode, Event, Role};
 
-const WRITTEN: &str = "Datos escritos y replicados exitosamente.";
-const NOT_A_LEADER: &str = "Este nodo no es un líder.";
-const NOT_ENOUGH: &str = "No hay suficientes confirmaciones de seguidores.";
-const A_LEADER: &str = "Este nodo es el líder y no puede replicarse.";
+const WRITTEN_MESSAGE: &str = "Datos escritos y replicados exitosamente.";
+const NOT_LEADER_MESSAGE: &str = "Este nodo no es un líder.";
+const NO_QUORUM_MESSAGE: &str = "No hay suficientes confirmaciones de seguidores.";
+const IS_LEADER_MESSAGE: &str = "Este nodo es el líder y no puede replicarse.";
 
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct LegacySuccess {
@@ -46,29 +46,31 @@ pub(crate) async fn write(State(app): State<App>, request: Request) -> Response 
     let status = app.store.status();
     if status.role != Role::Leader && status.leader.is_some() {
         app.store.log_event(&Event::NotLeader(status.leader().map(Into::into)));
-        return failure(StatusCode::FORBIDDEN, NOT_A_LEADER);
+        return failure(StatusCode::FORBIDDEN, NOT_LEADER_MESSAGE);
     }
-    let confirmations = app.config.seed_confirmations;
+    let confirmations = app.config.legacy_min_acks;
     let acks = confirmations.map(|followers| Acks::Followers(u64::from(followers)));
     let kind = WriteKind { acks, may_forward: Some(false), ..WriteKind::default() };
-    let build = |_: &Parts, body, _: &mut Params| put::pairs(&body).map(Command::write);
+    let build = |_: &Parts, body, _: &mut Params| put::parse_pairs(&body).map(Command::write);
     match put::perform_write(&app, kind, request, build).await {
-        Ok(Served::Here(_)) => axum::Json(LegacySuccess { success: WRITTEN }).into_response(),
-        Ok(Served::Elsewhere(response)) => response,
-        Err(error) => complain(&error.of_write()),
+        Ok(Served::Local(_)) => {
+            axum::Json(LegacySuccess { success: WRITTEN_MESSAGE }).into_response()
+        }
+        Ok(Served::Forwarded(response)) => response,
+        Err(error) => error_response(&error.with_default_outcome()),
     }
 }
 
 /// Uses the legacy text for errors that the legacy API had. Other errors keep their English text.
-pub(crate) fn complain(error: &ApiError) -> Response {
+pub(crate) fn error_response(error: &ApiError) -> Response {
     match error.code() {
         ErrorCode::Timeout
         | ErrorCode::NoLeader
         | ErrorCode::NoQuorum
         | ErrorCode::NotReady
         | ErrorCode::BadAcks
-        | ErrorCode::Overloaded => failure(StatusCode::INTERNAL_SERVER_ERROR, NOT_ENOUGH),
-        ErrorCode::NotLeader => failure(StatusCode::FORBIDDEN, NOT_A_LEADER),
+        | ErrorCode::Overloaded => failure(StatusCode::INTERNAL_SERVER_ERROR, NO_QUORUM_MESSAGE),
+        ErrorCode::NotLeader => failure(StatusCode::FORBIDDEN, NOT_LEADER_MESSAGE),
         _ => as_json(error),
     }
 }
@@ -80,10 +82,10 @@ fn as_json(error: &ApiError) -> Response {
 /// `POST /replicar`: a message between nodes, as on `/replicate`. If the message is not valid, a
 /// leader responds with the legacy text.
 pub(crate) async fn replicate(State(app): State<App>, request: Request) -> Response {
-    match peers::answer(app.door(), Rpc::Replicate, request).await {
-        Ok(answer) => answer.into_response(),
+    match peers::handle_message(app.peer_context(), Rpc::Replicate, request).await {
+        Ok(response) => response.into_response(),
         Err(_) if app.store.status().role == Role::Leader => {
-            failure(StatusCode::FORBIDDEN, A_LEADER)
+            failure(StatusCode::FORBIDDEN, IS_LEADER_MESSAGE)
         }
         Err(error) => as_json(&error),
     }

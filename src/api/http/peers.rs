@@ -15,13 +15,13 @@ use crate::api::App;
 use crate::api::common::auth::policy::AuthPolicy;
 use crate::api::common::body;
 use crate::api::common::error::ApiError;
-use crate::api::common::traced::trace_of;
+use crate::api::common::request_trace::trace_context;
 use crate::store::ErrorCode;
 
 /// Maximum time to receive a message. A large one gets more time.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Only a message with a single, very large entry is larger than this.
-const USUAL_MAX_BYTES: u64 = 4 << 20;
+const LARGE_MESSAGE_BYTES: u64 = 4 << 20;
 
 /// What is needed to receive messages.
 #[derive(Clone, Copy)]
@@ -31,45 +31,51 @@ pub(crate) struct PeerContext<'a> {
     /// Counts refused messages.
     pub(crate) metrics: &'a Metrics,
     /// Knows the nodes that may send messages.
-    pub(crate) guard: &'a AuthPolicy,
+    pub(crate) auth: &'a AuthPolicy,
     /// Lets one large message in at a time; without it, large messages are refused.
-    pub(crate) large: Option<&'a Semaphore>,
+    pub(crate) large_permits: Option<&'a Semaphore>,
 }
 
 impl App {
     /// What a member of a cluster needs to receive messages.
-    pub(crate) fn door(&self) -> PeerContext<'_> {
-        let large = Some(&self.limits.large_bodies);
-        PeerContext { inbox: &self.inbox, metrics: &self.metrics, guard: &self.guard, large }
+    pub(crate) fn peer_context(&self) -> PeerContext<'_> {
+        let large_permits = Some(&self.limits.large_bodies);
+        PeerContext { inbox: &self.inbox, metrics: &self.metrics, auth: &self.auth, large_permits }
     }
 }
 
 /// Handles a message. A refused message changes nothing.
-pub(crate) async fn answer(
-    door: PeerContext<'_>,
+pub(crate) async fn handle_message(
+    peer_context: PeerContext<'_>,
     rpc: Rpc,
     request: Request,
 ) -> Result<Bytes, ApiError> {
     let (parts, incoming) = request.into_parts();
-    if !door.guard.is_node(&parts.extensions) {
+    if !peer_context.auth.is_node(&parts.extensions) {
         let detail = "only nodes of this cluster use this route, with the cluster secret";
         return Err(ApiError::new(ErrorCode::NoSuchRoute, detail));
     }
     let headers = &parts.headers;
-    let deadline =
-        Instant::now() + MESSAGE_TIMEOUT + bitacora_peer::travel_time(body::announced(headers));
-    let turn = match door.large {
+    let deadline = Instant::now()
+        + MESSAGE_TIMEOUT
+        + bitacora_peer::transfer_time_max(body::content_length(headers));
+    let permit = match peer_context.large_permits {
         None => None,
-        Some(turns) => body::turn(headers, USUAL_MAX_BYTES, turns, deadline).await?,
+        Some(permits) => {
+            body::acquire_large_body_permit(headers, LARGE_MESSAGE_BYTES, permits, deadline).await?
+        }
     };
-    let max_bytes = if turn.is_some() { MESSAGE_MAX_BYTES } else { USUAL_MAX_BYTES };
-    let sealed = body::read_up_to(incoming, headers, max_bytes, deadline).await?;
-    drop(turn);
-    let body = door.inbox.receive(Message { rpc, body: sealed, trace: trace_of(&parts) }).await;
-    body.map_err(|refusal| refused(door.metrics, refusal))
+    let max_bytes = if permit.is_some() { MESSAGE_MAX_BYTES } else { LARGE_MESSAGE_BYTES };
+    let envelope = body::read_up_to(incoming, headers, max_bytes, deadline).await?;
+    drop(permit);
+    let body = peer_context
+        .inbox
+        .receive(Message { rpc, body: envelope, trace: trace_context(&parts) })
+        .await;
+    body.map_err(|refusal| count_refusal(peer_context.metrics, refusal))
 }
 
-fn refused(metrics: &Metrics, refusal: Refusal) -> ApiError {
+fn count_refusal(metrics: &Metrics, refusal: Refusal) -> ApiError {
     let reason = match refusal.reason {
         RefusalReason::Malformed => Some(RefusedReason::Malformed),
         RefusalReason::WrongCluster => Some(RefusedReason::WrongCluster),
@@ -95,24 +101,24 @@ mod tests {
     use super::*;
 
     /// Responds with the length of the message.
-    struct Length;
+    struct LengthHandler;
 
-    impl Handler for Length {
+    impl Handler for LengthHandler {
         fn handle(&self, _: RaftId, _: Message) -> BoxFuture<Result<Bytes, Refusal>> {
             Box::pin(std::future::ready(Ok(Bytes::new())))
         }
 
-        fn found(&self, body: Bytes) -> BoxFuture<Result<Bytes, Refusal>> {
+        fn handle_control(&self, body: Bytes) -> BoxFuture<Result<Bytes, Refusal>> {
             Box::pin(std::future::ready(Ok(Bytes::from(body.len().to_string()))))
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_large_message_has_as_long_as_a_slow_network_needs() {
+    async fn large_message_timeout_allows_for_slow_network() {
         const PARTS: usize = 40;
-        let inbox = Inbox::new(None, Arc::new(Length));
+        let inbox = Inbox::new(None, Arc::new(LengthHandler));
         let metrics = Metrics::new();
-        let (inbox, metrics, turn) = (&inbox, &metrics, Semaphore::new(1));
+        let (inbox, metrics, permit) = (&inbox, &metrics, Semaphore::new(1));
         let part = |at| async move {
             tokio::time::sleep(Duration::from_secs(1)).await;
             (at < PARTS).then(|| (Ok::<_, std::io::Error>(Bytes::from(vec![0; 1 << 20])), at + 1))
@@ -121,10 +127,11 @@ mod tests {
             let request = Request::post("/").header(header::CONTENT_LENGTH, PARTS << 20);
             request.body(Body::from_stream(stream::unfold(0, part))).unwrap()
         };
-        let guard = AuthPolicy::open();
-        let door = |large| PeerContext { inbox, metrics, guard: &guard, large };
-        let answer = answer(door(Some(&turn)), Rpc::Found, request()).await;
-        assert_eq!(answer.unwrap(), (PARTS << 20).to_string());
-        assert!(super::answer(door(None), Rpc::Found, request()).await.is_err());
+        let auth = AuthPolicy::disabled();
+        let peer_context =
+            |large_permits| PeerContext { inbox, metrics, auth: &auth, large_permits };
+        let response = handle_message(peer_context(Some(&permit)), Rpc::Control, request()).await;
+        assert_eq!(response.unwrap(), (PARTS << 20).to_string());
+        assert!(handle_message(peer_context(None), Rpc::Control, request()).await.is_err());
     }
 }

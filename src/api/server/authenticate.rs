@@ -16,49 +16,54 @@ use super::endpoints::ENDPOINTS;
 use crate::api::App;
 use crate::api::common::auth::access::{Access, Permission};
 use crate::api::common::auth::audit;
-use crate::api::common::auth::bearer::{admin_key, find, presented};
+use crate::api::common::auth::bearer::{find_admin_key, parse_authorization, resolve_access};
 use crate::api::common::auth::policy::{AuthPolicy, ConnectionTrust};
 use crate::api::common::error::ApiError;
-use crate::api::common::names::{ADDRESSEE, HOP};
+use crate::api::common::names::{ADDRESSEE, FORWARDED_BY};
 use crate::store::{ErrorCode, StoreError, WriteOutcome};
 
 /// Authenticates a request, and stores its [`Access`] in the extensions.
-pub(super) async fn admit(app: &App, route: &str, request: &mut Request) -> Result<(), ApiError> {
-    if !app.guard.is_node(request.extensions()) {
-        request.headers_mut().remove(HOP);
+pub(super) async fn authenticate(
+    app: &App,
+    route: &str,
+    request: &mut Request,
+) -> Result<(), ApiError> {
+    if !app.auth.is_node(request.extensions()) {
+        request.headers_mut().remove(FORWARDED_BY);
         request.headers_mut().remove(ADDRESSEE);
     }
-    if !app.guard.is_closed() {
+    if !app.auth.requires_auth() {
         return Ok(());
     }
-    let need = need(request.method(), route);
-    let shown = check_private(request).and_then(|()| presented(request.headers()));
-    let access = match shown {
-        Ok(None) if app.guard.is_node(request.extensions()) => Ok(of_node(request)),
-        shown => find(app, need, shown).await,
+    let permission = required_permission(request.method(), route);
+    let credentials =
+        require_private_connection(request).and_then(|()| parse_authorization(request.headers()));
+    let access = match credentials {
+        Ok(None) if app.auth.is_node(request.extensions()) => Ok(peer_access(request)),
+        credentials => resolve_access(app, permission, credentials).await,
     };
     let access = match access {
         // A health check must not fail because of its token.
-        Err(error) if need == Permission::Nothing && error.code() != ErrorCode::TlsNeeded => {
-            Ok(Access::None)
+        Err(error) if permission == Permission::Public && error.code() != ErrorCode::TlsNeeded => {
+            Ok(Access::Anonymous)
         }
         access => access,
     };
-    let access = access.and_then(|access| access.check(need).map(|()| access));
+    let access = access.and_then(|access| access.check(permission).map(|()| access));
     if let Err(refused) = &access {
-        app.limits.audit.refused(request.method(), route, refused.detail());
+        app.limits.audit.log_refusal(request.method(), route, refused.detail());
     }
     let access = access.map_err(|error| error.outcome(WriteOutcome::NotApplied))?;
     // The forwarding node has already logged this.
-    if need == Permission::Admin
+    if permission == Permission::Admin
         && !request.method().is_safe()
-        && !request.headers().contains_key(HOP)
+        && !request.headers().contains_key(FORWARDED_BY)
     {
-        let by = access.by();
-        audit::administration(
+        let principal = access.principal();
+        audit::log_admin_request(
             request.method(),
             route,
-            by.as_ref().map_or("", |by| by.name.as_str()),
+            principal.as_ref().map_or("", |principal| principal.name.as_str()),
         );
     }
     request.extensions_mut().insert(access);
@@ -66,18 +71,22 @@ pub(super) async fn admit(app: &App, route: &str, request: &mut Request) -> Resu
 }
 
 /// The permission that an endpoint requires. A route that is not in the table requires a token.
-fn need(method: &Method, route: &str) -> Permission {
+fn required_permission(method: &Method, route: &str) -> Permission {
     // Messages between nodes need a certificate, which `peers` checks.
     if *method == Method::POST && Rpc::ALL.iter().any(|rpc| rpc.path() == route) {
-        return Permission::Nothing;
+        return Permission::Public;
     }
     let method = if *method == Method::HEAD { "GET" } else { method.as_str() };
-    let is_it = |it: &&super::endpoint::Endpoint| it.path == route && it.observed.method == method;
-    ENDPOINTS.iter().find(is_it).map_or(Permission::Token, |endpoint| endpoint.needs)
+    let is_match =
+        |it: &&super::endpoint::Endpoint| it.path == route && it.observed.method == method;
+    ENDPOINTS
+        .iter()
+        .find(is_match)
+        .map_or(Permission::Authenticated, |endpoint| endpoint.permission)
 }
 
 /// Refuses a request that could be read in transit.
-pub(super) fn check_private(request: &Request) -> Result<(), ApiError> {
+pub(super) fn require_private_connection(request: &Request) -> Result<(), ApiError> {
     if AuthPolicy::is_private(request.extensions()) {
         return Ok(());
     }
@@ -92,30 +101,30 @@ pub(super) fn check_private(request: &Request) -> Result<(), ApiError> {
 }
 
 /// The access of a node that forwards the request of a client without a token (AD3).
-fn of_node(request: &Request) -> Access {
+fn peer_access(request: &Request) -> Access {
     match request.extensions().get() {
         Some(ConnectionTrust::Node(key)) => Access::Node(*key),
-        _ => Access::None,
+        _ => Access::Anonymous,
     }
 }
 
 /// Authenticates a request while the node belongs to no cluster and knows only the admin token.
-pub(super) fn admit_early(
-    guard: &AuthPolicy,
-    need: Permission,
+pub(super) fn authenticate_during_bootstrap(
+    policy: &AuthPolicy,
+    permission: Permission,
     request: &Request,
 ) -> Result<(), ApiError> {
-    if !guard.is_closed()
-        || need == Permission::Nothing && AuthPolicy::is_private(request.extensions())
+    if !policy.requires_auth()
+        || permission == Permission::Public && AuthPolicy::is_private(request.extensions())
     {
         return Ok(());
     }
-    check_private(request)?;
-    match presented(request.headers())? {
+    require_private_connection(request)?;
+    match parse_authorization(request.headers())? {
         // Other nodes must learn that this one is not ready, and not that they need a token.
-        None if guard.is_node(request.extensions()) => Ok(()),
-        None => Access::None.check(need),
-        Some(text) if admin_key(guard, &text).is_some() => Ok(()),
+        None if policy.is_node(request.extensions()) => Ok(()),
+        None => Access::Anonymous.check(permission),
+        Some(text) if find_admin_key(policy, &text).is_some() => Ok(()),
         Some(_) => Err(StoreError::NoLeader.into()),
     }
 }

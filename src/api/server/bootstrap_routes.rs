@@ -14,12 +14,12 @@ use bitacora_peer::inbox::Inbox;
 use bitacora_telemetry::Metrics;
 use tokio::sync::watch;
 
-use super::authenticate::admit_early;
+use super::authenticate::authenticate_during_bootstrap;
 use super::origin;
 use crate::api::common::auth::access::Permission;
 use crate::api::common::auth::policy::AuthPolicy;
 use crate::api::common::error::ApiError;
-use crate::api::common::names::ETCD;
+use crate::api::common::names::ETCD_PREFIX;
 use crate::api::common::readiness;
 use crate::api::http::admin::cluster::Heartbeat;
 use crate::api::http::admin::health;
@@ -36,56 +36,56 @@ pub struct BootstrapState {
     /// What the node waits for, in words.
     pub progress: watch::Receiver<String>,
     /// Name, process and start time of this node.
-    pub me: NodeInfo,
+    pub node_info: NodeInfo,
     /// Metrics.
     pub metrics: Arc<Metrics>,
     /// The authentication required of clients and peers.
-    pub guard: AuthPolicy,
+    pub auth: AuthPolicy,
 }
 
 /// Builds the routes.
-pub fn router(waiting: BootstrapState) -> Router {
-    let found = |State(waiting): State<BootstrapState>, request: Request| async move {
-        let (inbox, metrics, guard) = (&waiting.inbox, &*waiting.metrics, &waiting.guard);
-        let door = PeerContext { inbox, metrics, guard, large: None };
-        peers::answer(door, Rpc::Found, request).await
+pub fn router(state: BootstrapState) -> Router {
+    let bootstrap = |State(state): State<BootstrapState>, request: Request| async move {
+        let (inbox, metrics, auth) = (&state.inbox, &*state.metrics, &state.auth);
+        let context = PeerContext { inbox, metrics, auth, large_permits: None };
+        peers::handle_message(context, Rpc::Control, request).await
     };
     Router::new()
         .route("/", get(root))
         .route("/livez", get(health::livez))
         .route("/heartbeat", get(heartbeat))
         .route("/metrics", get(metrics))
-        .route(Rpc::Found.path(), post(found))
+        .route(Rpc::Control.path(), post(bootstrap))
         .route("/escribir", post(escribir))
         .method_not_allowed_fallback(not_ready)
         .fallback(not_ready)
-        .layer(middleware::from_fn_with_state(waiting.guard.clone(), origin::check))
-        .with_state(waiting)
+        .layer(middleware::from_fn_with_state(state.auth.clone(), origin::origin_middleware))
+        .with_state(state)
 }
 
 /// The web UI shows what this node waits for.
-async fn root(State(waiting): State<BootstrapState>, request: Request) -> Response {
-    let page = admit_early(&waiting.guard, Permission::Nothing, &request).ok();
-    let page = page.and_then(|()| web_ui::for_browser(request.headers()));
-    page.unwrap_or_else(|| refusal(&waiting, &request).into_response())
+async fn root(State(state): State<BootstrapState>, request: Request) -> Response {
+    let page = authenticate_during_bootstrap(&state.auth, Permission::Public, &request).ok();
+    let page = page.and_then(|()| web_ui::serve_if_browser(request.headers()));
+    page.unwrap_or_else(|| not_ready_error(&state, &request).into_response())
 }
 
 async fn metrics(
-    State(waiting): State<BootstrapState>,
+    State(state): State<BootstrapState>,
     request: Request,
 ) -> Result<String, ApiError> {
-    admit_early(&waiting.guard, Permission::Metrics, &request)?;
-    Ok(waiting.metrics.render())
+    authenticate_during_bootstrap(&state.auth, Permission::Metrics, &request)?;
+    Ok(state.metrics.render())
 }
 
 async fn heartbeat(
-    State(waiting): State<BootstrapState>,
+    State(state): State<BootstrapState>,
     request: Request,
 ) -> Result<axum::Json<Heartbeat>, ApiError> {
-    admit_early(&waiting.guard, Permission::Metrics, &request)?;
+    authenticate_during_bootstrap(&state.auth, Permission::Metrics, &request)?;
     Ok(axum::Json(Heartbeat {
         cluster_id: None,
-        node: waiting.me.name.clone(),
+        node: state.node_info.name.clone(),
         role: Role::Learner,
         raft_id: None,
         faults: None,
@@ -95,30 +95,30 @@ async fn heartbeat(
         commit_index: None,
         applied_index: None,
         state_hash: None,
-        pid: waiting.me.pid,
-        uptime_ms: waiting.me.uptime_ms(),
+        pid: state.node_info.pid,
+        uptime_ms: state.node_info.uptime_ms(),
         version: env!("CARGO_PKG_VERSION"),
-        waiting_for: Some(waiting.progress.borrow().clone()),
+        waiting_for: Some(state.progress.borrow().clone()),
     }))
 }
 
-async fn escribir(State(waiting): State<BootstrapState>, request: Request) -> Response {
-    legacy::complain(&refusal(&waiting, &request))
+async fn escribir(State(state): State<BootstrapState>, request: Request) -> Response {
+    legacy::error_response(&not_ready_error(&state, &request))
 }
 
-async fn not_ready(State(waiting): State<BootstrapState>, request: Request) -> Response {
-    let refused = refusal(&waiting, &request).into_response();
-    let is_of_etcd = request.uri().path().starts_with(ETCD);
-    if is_of_etcd {
-        etcd::to_etcd_error(refused, etcd::Encoding::of(request.headers()))
+async fn not_ready(State(state): State<BootstrapState>, request: Request) -> Response {
+    let refused = not_ready_error(&state, &request).into_response();
+    let is_etcd = request.uri().path().starts_with(ETCD_PREFIX);
+    if is_etcd {
+        etcd::to_etcd_error(refused, etcd::Encoding::from_headers(request.headers()))
     } else {
         refused
     }
 }
 
-fn refusal(waiting: &BootstrapState, request: &Request) -> ApiError {
-    let detail = match admit_early(&waiting.guard, Permission::Metrics, request) {
-        Ok(()) => waiting.progress.borrow().clone(),
+fn not_ready_error(state: &BootstrapState, request: &Request) -> ApiError {
+    let detail = match authenticate_during_bootstrap(&state.auth, Permission::Metrics, request) {
+        Ok(()) => state.progress.borrow().clone(),
         // A health check needs no token.
         Err(refused)
             if refused.code() == ErrorCode::TokenNeeded

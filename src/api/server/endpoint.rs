@@ -1,7 +1,7 @@
 //! An endpoint for clients: a row of the table in `endpoints`.
 
 use axum::routing::{MethodFilter, MethodRouter};
-use bitacora_telemetry::endpoints::Observed;
+use bitacora_telemetry::endpoints::EndpointInfo;
 
 use crate::api::App;
 use crate::api::common::auth::access::Permission;
@@ -10,29 +10,29 @@ use crate::store::ErrorCode;
 
 pub(super) const JSON: &str = "application/json";
 /// One JSON document per line. The schema is that of a line.
-pub(super) const LINES: &str = "application/x-ndjson";
+pub(super) const NDJSON: &str = "application/x-ndjson";
 /// Server-sent events. The schema is that of their data.
-pub(super) const EVENTS: &str = "text/event-stream";
+pub(super) const EVENT_STREAM: &str = "text/event-stream";
 
 /// An endpoint: what serves it, and what `GET /openapi.json` says about it.
 pub(super) struct Endpoint {
     pub method: MethodFilter,
     pub path: Str,
     /// The permission that the client needs.
-    pub needs: Permission,
+    pub permission: Permission,
     pub make_route: MakeRoute,
     pub summary: Str,
     pub query: &'static [Param],
     /// Request headers.
     pub headers: &'static [Param],
     pub body: &'static [Content],
-    pub needs_body: bool,
-    pub answers: &'static [ResponseRow],
+    pub is_body_required: bool,
+    pub responses: &'static [ResponseRow],
     /// Response headers that not all endpoints have.
-    pub sends: &'static [Str],
+    pub response_headers: &'static [Str],
     /// `openapi` adds those that every endpoint has.
     pub errors: &'static [&'static [ErrorCode]],
-    pub observed: Observed,
+    pub observed: EndpointInfo,
 }
 
 type Str = &'static str;
@@ -46,61 +46,61 @@ pub(super) type ResponseRow = (u16, Str, Str);
 
 pub(super) const fn get(
     path: Str,
-    needs: Permission,
+    permission: Permission,
     make_route: MakeRoute,
     summary: Str,
 ) -> Endpoint {
-    Endpoint::new(("GET", MethodFilter::GET), (path, needs), make_route, summary)
+    Endpoint::new(("GET", MethodFilter::GET), (path, permission), make_route, summary)
 }
 
 pub(super) const fn put(
     path: Str,
-    needs: Permission,
+    permission: Permission,
     make_route: MakeRoute,
     summary: Str,
 ) -> Endpoint {
-    Endpoint::new(("PUT", MethodFilter::PUT), (path, needs), make_route, summary)
+    Endpoint::new(("PUT", MethodFilter::PUT), (path, permission), make_route, summary)
 }
 
 pub(super) const fn post(
     path: Str,
-    needs: Permission,
+    permission: Permission,
     make_route: MakeRoute,
     summary: Str,
 ) -> Endpoint {
-    Endpoint::new(("POST", MethodFilter::POST), (path, needs), make_route, summary)
+    Endpoint::new(("POST", MethodFilter::POST), (path, permission), make_route, summary)
 }
 
 pub(super) const fn delete(
     path: Str,
-    needs: Permission,
+    permission: Permission,
     make_route: MakeRoute,
     summary: Str,
 ) -> Endpoint {
-    Endpoint::new(("DELETE", MethodFilter::DELETE), (path, needs), make_route, summary)
+    Endpoint::new(("DELETE", MethodFilter::DELETE), (path, permission), make_route, summary)
 }
 
 /// The columns of the table.
 impl Endpoint {
     const fn new(
         (name, method): (Str, MethodFilter),
-        (path, needs): (Str, Permission),
+        (path, permission): (Str, Permission),
         make_route: MakeRoute,
         summary: Str,
     ) -> Self {
-        let observed = Observed { method: name, route: path, is_traced: false };
+        let observed = EndpointInfo { method: name, route: path, is_traced: false };
         Self {
             method,
             path,
-            needs,
+            permission,
             make_route,
             summary,
             query: &[],
             headers: &[],
             body: &[],
-            needs_body: false,
-            answers: &[],
-            sends: &[],
+            is_body_required: false,
+            responses: &[],
+            response_headers: &[],
             errors: &[&[ErrorCode::NotReady]],
             observed,
         }
@@ -110,8 +110,8 @@ impl Endpoint {
     pub(super) const fn write(self) -> Self {
         self.query(WRITE)
             .headers(&[PREFER, IDEMPOTENCY_KEY])
-            .answers(&[(200, JSON, "Receipt"), (204, "", "")])
-            .sends(&["Bitacora-Index", "ETag", "Preference-Applied"])
+            .responses(&[(200, JSON, "Receipt"), (204, "", "")])
+            .response_headers(&["Bitacora-Index", "ETag", "Preference-Applied"])
             .traced()
     }
 
@@ -124,21 +124,21 @@ impl Endpoint {
     }
 
     /// The request has a body.
-    pub(super) const fn takes(self, body: &'static [Content]) -> Self {
-        Self { body, needs_body: true, ..self }
+    pub(super) const fn required_body(self, body: &'static [Content]) -> Self {
+        Self { body, is_body_required: true, ..self }
     }
 
     /// The request may have a body.
-    pub(super) const fn may_take(self, body: &'static [Content]) -> Self {
+    pub(super) const fn optional_body(self, body: &'static [Content]) -> Self {
         Self { body, ..self }
     }
 
-    pub(super) const fn answers(self, answers: &'static [ResponseRow]) -> Self {
-        Self { answers, ..self }
+    pub(super) const fn responses(self, responses: &'static [ResponseRow]) -> Self {
+        Self { responses, ..self }
     }
 
-    pub(super) const fn sends(self, sends: &'static [Str]) -> Self {
-        Self { sends, ..self }
+    pub(super) const fn response_headers(self, response_headers: &'static [Str]) -> Self {
+        Self { response_headers, ..self }
     }
 
     pub(super) const fn errors(self, errors: &'static [&'static [ErrorCode]]) -> Self {
@@ -147,6 +147,6 @@ impl Endpoint {
 
     /// Lets a trace begin at the endpoint.
     pub(super) const fn traced(self) -> Self {
-        Self { observed: Observed { is_traced: true, ..self.observed }, ..self }
+        Self { observed: EndpointInfo { is_traced: true, ..self.observed }, ..self }
     }
 }

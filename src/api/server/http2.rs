@@ -23,17 +23,17 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::time::{sleep, timeout};
 
 use super::listener::{Connection, HEAD_MAX_BYTES, LINGER, Server};
-use super::routes::{Routes, overloaded};
-use super::timeouts::{LOOKS, Socket, WRITE_TIMEOUT};
+use super::routes::{Routes, overloaded_response};
+use super::timeouts::{CHECKS_PER_TIMEOUT, Socket, WRITE_TIMEOUT};
 use super::write_coalescing::CoalescingWriter;
 use crate::api::etcd::grpc;
 
 /// How often to ping an idle client. It may have lost power.
-const PING: Duration = Duration::from_secs(30);
+const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// A response is sent in chunks of this size. The connection keeps a chunk that it cannot send yet.
-const PART_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 /// One connection may use one quarter of the request permits.
-const PART_OF_PLACES: u64 = 4;
+const CONNECTION_SHARE_DIVISOR: u64 = 4;
 /// How much of a request a client may send before the node has read it.
 const STREAM_WINDOW_BYTES: u32 = 64 << 10;
 /// How much a client may send on all streams together. h2 counts each unread short message as 256
@@ -42,15 +42,16 @@ const STREAM_WINDOW_BYTES: u32 = 64 << 10;
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 
 thread_local! {
-    /// What the client has read of the response that [`send`] is polling. hyper is between the two.
-    static TAKEN: Cell<SendProgress> = Cell::default();
+    /// What the client has read of the response that [`send_with_timeout`] is polling. hyper is
+    /// between the two.
+    static SEND_PROGRESS: Cell<SendProgress> = Cell::default();
 }
 
 impl Server {
     /// Serves a connection until it ends.
     pub(super) async fn serve_http2(
         &self,
-        line: Socket,
+        socket: Socket,
         state: &Arc<Connection>,
     ) -> io::Result<()> {
         // A gRPC client uses every node that completes the handshake, and does not repeat a refused
@@ -59,42 +60,43 @@ impl Server {
         // Both branches are cancel-safe.
         tokio::select! {
             biased;
-            _ = routes.wait_for(Routes::are_of_member) => {}
-            () = state.end.notified() => return Ok(()),
+            _ = routes.wait_for(Routes::is_member) => {}
+            () = state.close.notified() => return Ok(()),
         }
-        let line = CoalescingWriter::new(line);
-        line.drive(async {
-            self.serve_streams(line.clone(), state).await.map_err(io::Error::other)
-        })
-        .await
+        let socket = CoalescingWriter::new(socket);
+        socket
+            .drive(async {
+                self.serve_streams(socket.clone(), state).await.map_err(io::Error::other)
+            })
+            .await
     }
 
     async fn serve_streams(
         &self,
-        line: CoalescingWriter,
+        socket: CoalescingWriter,
         state: &Arc<Connection>,
     ) -> hyper::Result<()> {
         let service = service_fn(|request: Request<Incoming>| {
-            self.answer(state, request.map(Body::new)).never_error()
+            self.serve_http2_request(state, request.map(Body::new)).never_error()
         });
-        let streams_max = (self.limits.connections_max / PART_OF_PLACES).max(1);
+        let streams_max = (self.limits.connections_max / CONNECTION_SHARE_DIVISOR).max(1);
         let connection = http2::Builder::new(LocalExecutor(self.tasks.clone()))
             .timer(TokioTimer::new())
             .auto_date_header(false)
-            .keep_alive_interval(PING)
+            .keep_alive_interval(PING_INTERVAL)
             .max_concurrent_streams(u32::try_from(streams_max).ok())
             // After a short pause of the node, many waiting calls may be canceled already.
             .max_pending_accept_reset_streams(usize::try_from(streams_max).ok())
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .max_header_list_size(u32::try_from(HEAD_MAX_BYTES).unwrap_or(u32::MAX))
-            .serve_connection(TokioIo::new(line), service);
+            .serve_connection(TokioIo::new(socket), service);
         let mut connection = pin!(connection);
         // Both branches are cancel-safe: the connection is polled again.
         tokio::select! {
             biased;
-            ended = connection.as_mut() => return ended,
-            () = state.end.notified() => {}
+            result = connection.as_mut() => return result,
+            () = state.close.notified() => {}
         }
         // The client sends its next requests over another connection.
         connection.as_mut().graceful_shutdown();
@@ -104,7 +106,7 @@ impl Server {
         }
         loop {
             match timeout(LINGER, connection.as_mut()).await {
-                Ok(ended) => return ended,
+                Ok(result) => return result,
                 // A client that has lost power never confirms the end of the connection.
                 Err(_) if state.is_idle() && state.idle_for(self.now_ms()) >= LINGER => {
                     return Ok(());
@@ -116,30 +118,30 @@ impl Server {
 
     /// Serves a request. All connections together have as many requests at a time as there may be
     /// connections.
-    fn answer(
+    fn serve_http2_request(
         &self,
         state: &Arc<Connection>,
         mut request: Request<Body>,
     ) -> impl Future<Output = Response<ChunkedBody>> + use<> {
         // Only the first request must come in time (SV2).
-        state.progress.has_many();
+        state.progress.set_multiplexed();
         let host = request.uri().authority().map(|host| HeaderValue::from_str(host.as_str()));
         if let Some(Ok(host)) = host {
             request.headers_mut().entry(header::HOST).or_insert(host);
         }
-        if state.is_for_peers {
+        if state.is_peers_only {
             // This connection is only for other nodes, so the client gets an error. The node may
             // accept the client's next connection.
-            state.end.notify_one();
+            state.close.notify_one();
         }
         let is_grpc = grpc::rewrite_request(&mut request);
-        let answer = match self.streams.clone().try_acquire_owned() {
-            Ok(place) => Ok(self.respond(state, request, Some(place))),
-            Err(_) => Err(Box::new(overloaded(&request))),
+        let pending = match self.streams.clone().try_acquire_owned() {
+            Ok(permit) => Ok(self.respond(state, request, Some(permit))),
+            Err(_) => Err(Box::new(overloaded_response(&request))),
         };
         async move {
-            let response = match answer {
-                Ok(answer) => answer.await.map(Body::new),
+            let response = match pending {
+                Ok(pending) => pending.await.map(Body::new),
                 Err(refusal) => *refusal,
             };
             let response = if is_grpc { grpc::finish_response(response) } else { response };
@@ -151,7 +153,7 @@ impl Server {
 /// What a client has read of a response.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 struct SendProgress {
-    parts: u64,
+    chunks: u64,
     /// The response has more chunks, but the client's flow-control window is full.
     is_blocked: bool,
 }
@@ -164,7 +166,7 @@ struct ChunkedBody {
 
 impl ChunkedBody {
     fn new(body: Body) -> Self {
-        TAKEN.set(SendProgress { parts: 0, is_blocked: true });
+        SEND_PROGRESS.set(SendProgress { chunks: 0, is_blocked: true });
         Self { body, rest: Bytes::new() }
     }
 }
@@ -177,8 +179,8 @@ impl HttpBody for ChunkedBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        let parts = TAKEN.get().parts;
-        TAKEN.set(SendProgress { parts, is_blocked: false });
+        let chunks = SEND_PROGRESS.get().chunks;
+        SEND_PROGRESS.set(SendProgress { chunks, is_blocked: false });
         while self.rest.is_empty() {
             match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
                 Some(Ok(frame)) => match frame.into_data() {
@@ -188,8 +190,8 @@ impl HttpBody for ChunkedBody {
                 end => return Poll::Ready(end),
             }
         }
-        TAKEN.set(SendProgress { parts: parts.wrapping_add(1), is_blocked: true });
-        let length = self.rest.len().min(PART_BYTES);
+        SEND_PROGRESS.set(SendProgress { chunks: chunks.wrapping_add(1), is_blocked: true });
+        let length = self.rest.len().min(CHUNK_BYTES);
         Poll::Ready(Some(Ok(Frame::data(self.rest.split_to(length)))))
     }
 
@@ -204,25 +206,25 @@ impl HttpBody for ChunkedBody {
 
 /// Sends a response. Gives up if its client reads nothing for [`WRITE_TIMEOUT`] (SV4). The other
 /// responses of the connection continue.
-async fn send(mut stream: Pin<&mut impl Future<Output = ()>>) {
+async fn send_with_timeout(mut stream: Pin<&mut impl Future<Output = ()>>) {
     // Checks several times: the process may have had no CPU for a moment.
-    let pause = WRITE_TIMEOUT / u32::from(LOOKS);
+    let pause = WRITE_TIMEOUT / u32::from(CHECKS_PER_TIMEOUT);
     // Most responses never wait for their client, and need no timer.
-    let (mut look, mut looks, mut taken) = (None, 0_u8, SendProgress::default());
+    let (mut timer, mut checks, mut progress) = (None, 0_u8, SendProgress::default());
     std::future::poll_fn(|cx| {
-        TAKEN.set(taken);
+        SEND_PROGRESS.set(progress);
         if stream.as_mut().poll(cx).is_ready() {
             return Poll::Ready(());
         }
-        if TAKEN.get() != taken {
-            (look, looks, taken) = (None, 0, TAKEN.get());
+        if SEND_PROGRESS.get() != progress {
+            (timer, checks, progress) = (None, 0, SEND_PROGRESS.get());
         }
-        if !taken.is_blocked {
+        if !progress.is_blocked {
             return Poll::Pending;
         }
-        while looks < LOOKS {
-            ready!(look.get_or_insert_with(|| Box::pin(sleep(pause))).as_mut().poll(cx));
-            (look, looks) = (None, looks.saturating_add(1));
+        while checks < CHECKS_PER_TIMEOUT {
+            ready!(timer.get_or_insert_with(|| Box::pin(sleep(pause))).as_mut().poll(cx));
+            (timer, checks) = (None, checks.saturating_add(1));
         }
         Poll::Ready(())
     })
@@ -237,11 +239,11 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for LocalExecutor {
     fn execute(&self, stream: F) {
         // Boxed: each future around it would reserve space for a copy.
         let mut stream = Box::pin(stream);
-        let answer = async move {
-            send(stream.as_mut()).await;
+        let task = async move {
+            send_with_timeout(stream.as_mut()).await;
             Ok::<_, Infallible>(())
         };
-        self.0.spawn_on(&Worker::here(), "http-stream", OnError::Log, answer);
+        self.0.spawn_on(&Worker::current(), "http-stream", OnError::Log, task);
     }
 }
 
@@ -254,21 +256,23 @@ mod tests {
     use super::*;
 
     /// Reads one chunk of a response, and optionally tries to read another.
-    async fn read(body: Body, goes_on: bool) {
-        let mut parts = pin!(ChunkedBody::new(body));
-        poll_fn(|cx| parts.as_mut().poll_frame(cx)).await;
-        if goes_on {
-            poll_fn(|cx| parts.as_mut().poll_frame(cx)).await;
+    async fn read(body: Body, reads_more: bool) {
+        let mut chunks = pin!(ChunkedBody::new(body));
+        poll_fn(|cx| chunks.as_mut().poll_frame(cx)).await;
+        if reads_more {
+            poll_fn(|cx| chunks.as_mut().poll_frame(cx)).await;
         }
         pending::<()>().await;
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_takes_nothing_loses_its_answer_and_one_that_waits_for_news_does_not() {
-        let long = || Body::from(vec![0; 2 * PART_BYTES]);
-        let news = stream::iter([Ok::<_, Infallible>("news")]).chain(stream::pending());
-        let ends = async |answer| timeout(10 * WRITE_TIMEOUT, send(pin!(answer))).await.is_ok();
+    async fn stalled_reader_times_out_but_idle_stream_does_not() {
+        let long = || Body::from(vec![0; 2 * CHUNK_BYTES]);
+        let events = stream::iter([Ok::<_, Infallible>("news")]).chain(stream::pending());
+        let ends = async |response| {
+            timeout(10 * WRITE_TIMEOUT, send_with_timeout(pin!(response))).await.is_ok()
+        };
         assert!(ends(read(long(), false)).await);
-        assert!(!ends(read(Body::from_stream(news), true)).await);
+        assert!(!ends(read(Body::from_stream(events), true)).await);
     }
 }

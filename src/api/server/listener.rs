@@ -33,7 +33,7 @@ use bitacora_peer::Rpc;
 use bitacora_security::accept;
 use bitacora_security::keyring::Keyring;
 use bitacora_security::secret::KeyId;
-use bitacora_tasks::{OnError, Stop, Tasks};
+use bitacora_tasks::{OnError, StopToken, Tasks};
 use bitacora_telemetry::{GaugeGuard, Metrics};
 use bitacora_types::whole_ms;
 use bytes::Bytes;
@@ -47,11 +47,11 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, MissedTickBehavior, timeout};
 
-use super::routes::{Routes, overloaded};
-use super::threads::{self, Beginning, Threads};
-use super::timeouts::{LOOKS, Progress, Socket, TimeoutStream};
+use super::routes::{Routes, overloaded_response};
+use super::threads::{self, Preface, Threads};
+use super::timeouts::{CHECKS_PER_TIMEOUT, Progress, Socket, TimeoutStream};
 use crate::api::common::auth::policy::ConnectionTrust;
-use crate::api::common::names::HOP;
+use crate::api::common::names::FORWARDED_BY;
 use crate::api::common::on_drop::OnDrop;
 
 /// Maximum headers of a request.
@@ -60,18 +60,18 @@ const HEADERS_MAX: usize = 64;
 pub(super) const HEAD_MAX_BYTES: usize = 64 << 10;
 /// Additional connections for other nodes when clients use all the others. Elections must not
 /// depend on clients.
-const FOR_PEERS: u64 = 64;
+const PEER_RESERVED_CONNECTIONS: u64 = 64;
 /// Idle timeout of connections from other nodes. `header_timeout_ms` does not change it. The other
 /// node reuses a connection only for half of this time, so that it never sends a request over a
 /// connection that is closing.
-const PEERS_IDLE: Duration = Duration::from_secs(10);
+const PEER_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long an idle connection stays open in a drain, because a request may be on its way. This
 /// is longer than writes pause when the leader changes: after the pause, all clients send their
 /// next request at once.
 pub(super) const LINGER: Duration = Duration::from_secs(1);
 const CLOSE: HeaderValue = HeaderValue::from_static("close");
 /// Pause after `accept` has failed, for example because there are no file descriptors left.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// The HTTP server. Its routes may be replaced while it runs.
 #[derive(Clone)]
@@ -85,7 +85,7 @@ pub struct Server {
     /// Set in a drain: each response to a client is the last one on its connection.
     draining: Arc<AtomicBool>,
     /// Counts connections with messages of other nodes that have ended.
-    lost: Arc<watch::Sender<u64>>,
+    peer_disconnects: Arc<watch::Sender<u64>>,
     threads: Threads,
     /// `None`: this node speaks no TLS.
     keyring: Option<Keyring>,
@@ -98,27 +98,27 @@ pub struct Server {
 /// Who may use a new connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ConnectionClass {
-    ForAnybody,
-    ForPeers,
+    General,
+    PeersOnly,
 }
 
 /// The state of an open connection.
 #[derive(Default)]
 pub(super) struct Connection {
     /// Responses in progress.
-    busy: AtomicU32,
+    in_flight: AtomicU32,
     /// End of the last response, by the node's clock.
     idle_since_ms: AtomicU64,
-    of_peer: AtomicBool,
+    is_peer: AtomicBool,
     /// Another node forwards requests of its clients over it.
-    forwards: AtomicBool,
+    is_forwarding: AtomicBool,
     /// Accepted when clients used all connections, so only other nodes may use it.
-    pub(super) is_for_peers: bool,
+    pub(super) is_peers_only: bool,
     /// Must end: another connection needs its slot, or its client is too slow.
     pub(super) evicted: AtomicBool,
     pub(super) progress: Arc<Progress>,
-    pub(super) end: Notify,
-    via: OnceLock<ConnectionTrust>,
+    pub(super) close: Notify,
+    trust: OnceLock<ConnectionTrust>,
 }
 
 impl Server {
@@ -130,7 +130,7 @@ impl Server {
         metrics: Arc<Metrics>,
         tasks: Tasks,
     ) -> Self {
-        let (draining, lost) = (Arc::default(), Arc::new(watch::Sender::new(0)));
+        let (draining, peer_disconnects) = (Arc::default(), Arc::new(watch::Sender::new(0)));
         let (open, threads) = (Arc::default(), Threads::default());
         let streams = usize::try_from(limits.connections_max).unwrap_or(usize::MAX);
         Self {
@@ -141,7 +141,7 @@ impl Server {
             tasks,
             open,
             draining,
-            lost,
+            peer_disconnects,
             threads,
             keyring: None,
             handshakes: Arc::new(Semaphore::new(1)),
@@ -151,32 +151,33 @@ impl Server {
 
     /// Serves clients on these threads, and speaks TLS with these keys.
     #[must_use]
-    pub fn on(self, threads: Threads, keyring: Option<Keyring>) -> Self {
+    pub fn with_threads_and_tls(self, threads: Threads, keyring: Option<Keyring>) -> Self {
         Self { threads, keyring, ..self }
     }
 
     /// Changes whenever a connection with messages of another node ends.
-    pub fn lost(&self) -> watch::Receiver<u64> {
-        self.lost.subscribe()
+    pub fn peer_disconnects(&self) -> watch::Receiver<u64> {
+        self.peer_disconnects.subscribe()
     }
 
     /// Accepts connections until the node stops, then waits for running requests. Other nodes can
     /// connect during this time, because running requests may depend on their messages.
-    pub async fn run(self, listeners: Vec<TcpListener>, stop: Stop) -> io::Result<()> {
+    pub async fn run(self, listeners: Vec<TcpListener>, stop: StopToken) -> io::Result<()> {
         let mut next_id = 0_u64;
         let drained = async {
             stop.requested().await;
             self.drain().await;
         };
         let mut drained = pin!(drained);
-        let mut look = tokio::time::interval(self.limits.header_timeout / u32::from(LOOKS));
-        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticker =
+            tokio::time::interval(self.limits.header_timeout / u32::from(CHECKS_PER_TIMEOUT));
+        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             // All branches are cancel-safe.
             let accepted = tokio::select! {
                 accepted = accept(&listeners) => accepted,
-                _ = look.tick() => {
-                    self.end_slow();
+                _ = ticker.tick() => {
+                    self.close_slow();
                     continue;
                 }
                 () = drained.as_mut() => break,
@@ -188,7 +189,7 @@ impl Server {
                 }
                 Err(error) => {
                     tracing::warn!(event = "accept_failed", %error, "cannot accept a connection");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    tokio::time::sleep(ACCEPT_BACKOFF).await;
                 }
             }
         }
@@ -203,48 +204,48 @@ impl Server {
                 self.admit(next_id, TcpStream::from_std(stream)?);
             }
         }
-        self.end(|_| true);
+        self.close_matching(|_| true);
         Ok(())
     }
 
     fn admit(&self, id: u64, stream: TcpStream) {
         // The slots for other nodes are used up too, so the new connection is closed.
-        let Some(place) = self.make_room() else { return };
+        let Some(class) = self.acquire_slot() else { return };
         let connection = Arc::new(Connection {
             idle_since_ms: AtomicU64::new(self.now_ms()),
-            is_for_peers: place == ConnectionClass::ForPeers,
+            is_peers_only: class == ConnectionClass::PeersOnly,
             ..Connection::default()
         });
         lock(&self.open).insert(id, connection.clone());
-        let counted = self.metrics.api.http_connections.hold();
-        let open = ConnectionGuard { id, connection, server: self.clone(), _counted: counted };
-        self.tasks.spawn("http-connection", OnError::Log, ended(open.begin(stream)));
+        let gauge = self.metrics.api.http_connections.increment_scoped();
+        let open = ConnectionGuard { id, connection, server: self.clone(), _gauge: gauge };
+        self.tasks.spawn("http-connection", OnError::Log, log_connection_error(open.run(stream)));
     }
 
     /// Finds a slot for a new connection, evicting an idle one if needed. `None` if all connections
     /// are busy.
-    fn make_room(&self) -> Option<ConnectionClass> {
+    fn acquire_slot(&self) -> Option<ConnectionClass> {
         let mut open = lock(&self.open);
         let (count, max) = (open.len() as u64, self.limits.connections_max);
         if count < max {
-            return Some(ConnectionClass::ForAnybody);
+            return Some(ConnectionClass::General);
         }
-        let has_spare = count < max.saturating_add(FOR_PEERS);
+        let has_spare = count < max.saturating_add(PEER_RESERVED_CONNECTIONS);
         // A follower may soon send a request here. The next connection can take a free slot.
-        let is_spared = |it: &Connection| it.is_for_peers && count > max && has_spare;
-        let idle = open.iter().filter(|(_, it)| it.may_go() && !is_spared(it));
+        let is_spared = |it: &Connection| it.is_peers_only && count > max && has_spare;
+        let idle = open.iter().filter(|(_, it)| it.is_evictable() && !is_spared(it));
         let since = |it: &Connection| it.idle_since_ms.load(Ordering::Relaxed);
         let Some(id) = idle.min_by_key(|(_, it)| since(it)).map(|(id, _)| *id) else {
-            return has_spare.then_some(ConnectionClass::ForPeers);
+            return has_spare.then_some(ConnectionClass::PeersOnly);
         };
         let closed = open.remove(&id)?;
         closed.evicted.store(true, Ordering::Relaxed);
-        closed.end.notify_one();
+        closed.close.notify_one();
         // If the limit is still reached, the new connection gets the same kind of slot.
-        Some(if closed.is_for_peers && count > max {
-            ConnectionClass::ForPeers
+        Some(if closed.is_peers_only && count > max {
+            ConnectionClass::PeersOnly
         } else {
-            ConnectionClass::ForAnybody
+            ConnectionClass::General
         })
     }
 
@@ -259,69 +260,73 @@ impl Server {
         &self,
         state: &Arc<Connection>,
         mut request: Request<Body>,
-        place: Option<OwnedSemaphorePermit>,
+        permit: Option<OwnedSemaphorePermit>,
     ) -> impl Future<Output = Response<impl HttpBody<Data = Bytes, Error = Error> + use<>>> + use<>
     {
-        state.busy.fetch_add(1, Ordering::Relaxed);
-        state.progress.answers();
+        state.in_flight.fetch_add(1, Ordering::Relaxed);
+        state.progress.on_request_head();
         let (connection, clock) = (state.clone(), self.clock.clone());
-        let answering = OnDrop::new(move || {
-            let _place = place;
+        let busy_guard = OnDrop::new(move || {
+            let _permit = permit;
             let now = whole_ms(clock.monotonic());
             connection.idle_since_ms.store(now, Ordering::Relaxed);
-            connection.progress.answered();
-            connection.busy.fetch_sub(1, Ordering::Relaxed);
+            connection.progress.on_response_done();
+            connection.in_flight.fetch_sub(1, Ordering::Relaxed);
         });
-        let via = self.keyring.as_ref().zip(state.via.get()).map(|(keyring, via)| via.now(keyring));
-        let may_be_node = self.keyring.as_ref().is_none_or(Keyring::takes_plain)
-            || matches!(via, Some(ConnectionTrust::Node(_)));
-        let from_peer = may_be_node && is_peers(&request);
-        let is_forwarded = may_be_node && request.headers().contains_key(HOP);
+        let trust = self
+            .keyring
+            .as_ref()
+            .zip(state.trust.get())
+            .map(|(keyring, trust)| trust.revalidate(keyring));
+        let may_be_node = self.keyring.as_ref().is_none_or(Keyring::allows_plaintext)
+            || matches!(trust, Some(ConnectionTrust::Node(_)));
+        let from_peer = may_be_node && is_peer_message(&request);
+        let is_forwarded = may_be_node && request.headers().contains_key(FORWARDED_BY);
         if is_forwarded {
-            state.forwards.store(true, Ordering::Relaxed);
+            state.is_forwarding.store(true, Ordering::Relaxed);
         }
-        let has_place = !state.is_for_peers || from_peer || is_forwarded || is_probe(&request);
-        if let Some(via) = via {
-            request.extensions_mut().insert(via);
+        let is_admitted = !state.is_peers_only || from_peer || is_forwarded || is_probe(&request);
+        if let Some(trust) = trust {
+            request.extensions_mut().insert(trust);
         }
-        let answer = if has_place {
-            self.routes.borrow().answer(request)
+        let pending = if is_admitted {
+            self.routes.borrow().serve(request)
         } else {
-            Box::pin(ready(overloaded(&request)))
+            Box::pin(ready(overloaded_response(&request)))
         };
         let (state, draining) = (state.clone(), self.draining.clone());
-        answer.map(move |mut response| {
+        pending.map(move |mut response| {
             if from_peer && response.status().is_success() {
-                state.of_peer.store(true, Ordering::Relaxed);
+                state.is_peer.store(true, Ordering::Relaxed);
             }
-            if state.is_clients() && draining.load(Ordering::Relaxed) {
+            if state.is_client() && draining.load(Ordering::Relaxed) {
                 response.headers_mut().insert(header::CONNECTION, CLOSE);
             }
             // The connection is busy until hyper has taken the whole response and drops its body.
             let keep = move |error| {
-                let _answering = &answering;
+                let _busy_guard = &busy_guard;
                 error
             };
             response.map(|body| body.map_err(keep))
         })
     }
 
-    async fn serve(&self, line: Socket, state: &Arc<Connection>) -> hyper::Result<()> {
+    async fn serve(&self, socket: Socket, state: &Arc<Connection>) -> hyper::Result<()> {
         let service = service_fn(|request: Request<Incoming>| {
             self.respond(state, request.map(Body::new), None).never_error()
         });
         let connection = http1::Builder::new()
             .max_headers(HEADERS_MAX)
             .max_buf_size(HEAD_MAX_BYTES)
-            .serve_connection(TokioIo::new(line), service);
+            .serve_connection(TokioIo::new(socket), service);
         let mut connection = pin!(connection);
         // Both branches are cancel-safe: the connection is polled again below. The connection comes
         // first. If both are ready because the process had no CPU for a moment, a request that has
         // arrived is still served.
         tokio::select! {
             biased;
-            ended = connection.as_mut() => return ended,
-            () = state.end.notified() => {}
+            result = connection.as_mut() => return result,
+            () = state.close.notified() => {}
         }
         let is_evicted = state.evicted.load(Ordering::Relaxed);
         if is_evicted && state.is_idle() {
@@ -329,13 +334,13 @@ impl Server {
             // graceful shutdown would wait for the rest of the head.
             return Ok(());
         }
-        // From now on each response says that it is the last one. An earlier response may still be on
-        // its way, and its client may send one more request.
-        while state.is_clients() && !is_evicted {
+        // From now on each response says that it is the last one. An earlier response may still be
+        // on its way, and its client may send one more request.
+        while state.is_client() && !is_evicted {
             // Cancel-safe, and in the same order as above.
             tokio::select! {
                 biased;
-                ended = connection.as_mut() => return ended,
+                result = connection.as_mut() => return result,
                 () = linger() => {}
             }
             if state.is_idle() && state.idle_for(self.now_ms()) >= LINGER {
@@ -347,7 +352,7 @@ impl Server {
             return Ok(());
         }
         if state.is_idle() {
-            state.progress.takes_leave();
+            state.progress.announce_close();
         }
         connection.as_mut().graceful_shutdown();
         loop {
@@ -355,8 +360,8 @@ impl Server {
             // loop, which ends slow connections, may have stopped.
             let is_late = tokio::select! {
                 biased;
-                ended = connection.as_mut() => return ended,
-                () = state.end.notified() => state.evicted.load(Ordering::Relaxed),
+                result = connection.as_mut() => return result,
+                () = state.close.notified() => state.evicted.load(Ordering::Relaxed),
                 () = tokio::time::sleep(self.limits.header_timeout) => true,
             };
             if is_late && state.is_idle() {
@@ -368,15 +373,15 @@ impl Server {
     /// Ends the connections of clients that are too slow with a request's head (SV2). Also ends
     /// connections of other nodes that have been idle for long: such a node may have lost power,
     /// and its connections are never closed to free a slot.
-    fn end_slow(&self) {
+    fn close_slow(&self) {
         let now_ms = self.now_ms();
-        let is_left = |it: &Connection| {
-            let of_peer = it.of_peer.load(Ordering::Relaxed);
-            of_peer && it.is_idle() && it.idle_for(now_ms) > PEERS_IDLE
+        let is_abandoned = |it: &Connection| {
+            let is_peer = it.is_peer.load(Ordering::Relaxed);
+            is_peer && it.is_idle() && it.idle_for(now_ms) > PEER_IDLE_TIMEOUT
         };
-        for it in lock(&self.open).values().filter(|it| it.progress.is_slow() || is_left(it)) {
+        for it in lock(&self.open).values().filter(|it| it.progress.is_slow() || is_abandoned(it)) {
             it.evicted.store(true, Ordering::Relaxed);
-            it.end.notify_one();
+            it.close.notify_one();
         }
     }
 
@@ -387,8 +392,8 @@ impl Server {
         let deadline = Instant::now() + self.limits.drain_timeout * 9 / 10;
         self.draining.store(true, Ordering::Relaxed);
         let clients: Vec<u64> =
-            lock(&self.open).iter().filter(|(_, it)| it.is_clients()).map(|(id, _)| *id).collect();
-        self.end(Connection::is_clients);
+            lock(&self.open).iter().filter(|(_, it)| it.is_client()).map(|(id, _)| *id).collect();
+        self.close_matching(Connection::is_client);
         let left = || clients.iter().filter(|id| lock(&self.open).contains_key(id)).count();
         while left() > 0 && Instant::now() < deadline {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -404,8 +409,8 @@ impl Server {
     }
 
     /// Ends connections; a busy one ends after its response.
-    fn end(&self, which: impl Fn(&Connection) -> bool) {
-        lock(&self.open).values().filter(|it| which(it)).for_each(|it| it.end.notify_one());
+    fn close_matching(&self, which: impl Fn(&Connection) -> bool) {
+        lock(&self.open).values().filter(|it| which(it)).for_each(|it| it.close.notify_one());
     }
 }
 
@@ -423,165 +428,170 @@ struct ConnectionGuard {
     id: u64,
     connection: Arc<Connection>,
     server: Server,
-    _counted: GaugeGuard,
+    _gauge: GaugeGuard,
 }
 
 impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         lock(&self.server.open).remove(&self.id);
-        if self.connection.of_peer.load(Ordering::Relaxed) {
-            self.server.lost.send_modify(|count| *count = count.wrapping_add(1));
+        if self.connection.is_peer.load(Ordering::Relaxed) {
+            self.server.peer_disconnects.send_modify(|count| *count = count.wrapping_add(1));
         }
     }
 }
 
 impl ConnectionGuard {
     /// Serves the connection until it ends, on another thread if there is one for it.
-    async fn begin(self, stream: TcpStream) -> io::Result<()> {
+    async fn run(self, stream: TcpStream) -> io::Result<()> {
         // Small responses must not wait in the kernel.
         let _ = stream.set_nodelay(true);
-        let thread = self.server.threads.of(self.id);
-        let beginning = self.beginning(&stream).await?;
-        if self.server.keyring.is_some() && beginning == Beginning::Tls {
-            return self.begin_encrypted(stream);
+        let thread = self.server.threads.for_connection(self.id);
+        let preface = self.peek_preface(&stream).await?;
+        if self.server.keyring.is_some() && preface == Preface::Tls {
+            return self.spawn_tls(stream);
         }
         if self.server.keyring.is_some() {
-            let _ = self.connection.via.set(ConnectionTrust::of_plain(&stream)?);
+            let _ = self.connection.trust.set(ConnectionTrust::from_plain_stream(&stream)?);
         }
-        let mut line = Socket::Plain(self.guarded(stream));
-        let is_http2 = beginning == Beginning::Http2;
-        let Some(thread) = thread.filter(|_| beginning != Beginning::Message) else {
-            return self.serve(line, is_http2).await;
+        let mut socket = Socket::Plain(self.with_timeouts(stream));
+        let is_http2 = preface == Preface::Http2;
+        let Some(thread) = thread.filter(|_| preface != Preface::PeerMessage) else {
+            return self.serve(socket, is_http2).await;
         };
         let tasks = self.server.tasks.clone();
         let serve = async move {
-            line.move_here()?;
-            self.serve(line, is_http2).await
+            socket.move_to_current_runtime()?;
+            self.serve(socket, is_http2).await
         };
-        tasks.spawn_on(&thread, "http-connection", OnError::Log, ended(serve));
+        tasks.spawn_on(&thread, "http-connection", OnError::Log, log_connection_error(serve));
         Ok(())
     }
 
-    fn guarded(&self, stream: TcpStream) -> TimeoutStream {
+    fn with_timeouts(&self, stream: TcpStream) -> TimeoutStream {
         TimeoutStream::new(stream, self.connection.progress.clone(), self.server.metrics.clone())
     }
 
     /// What the connection begins with (TH1).
-    async fn beginning(&self, stream: &TcpStream) -> io::Result<Beginning> {
+    async fn peek_preface(&self, stream: &TcpStream) -> io::Result<Preface> {
         // All branches are cancel-safe: nothing is read yet.
         tokio::select! {
-            beginning = threads::beginning(stream) => beginning,
+            preface = threads::peek_preface(stream) => preface,
             // SV2, for a client that sends nothing at all.
             () = tokio::time::sleep(self.server.limits.header_timeout) => {
                 Err(io::Error::new(io::ErrorKind::TimedOut, "no request arrived"))
             }
-            () = self.connection.end.notified() => {
+            () = self.connection.close.notified() => {
                 // Another connection has its slot now (SV1).
                 if self.connection.evicted.load(Ordering::Relaxed) {
                     return Err(io::ErrorKind::ConnectionAborted.into());
                 }
                 // Notifies again, because `serve` waits for this too.
-                self.connection.end.notify_one();
+                self.connection.close.notify_one();
                 // A client that has just connected may be about to send a request.
-                timeout(LINGER, threads::beginning(stream)).await.unwrap_or(Ok(Beginning::Message))
+                timeout(LINGER, threads::peek_preface(stream)).await.unwrap_or(Ok(Preface::PeerMessage))
             }
         }
     }
 
     /// Performs the handshake on another thread (TH2). The messages of other nodes, and on a small
     /// machine also the requests of clients, continue on the main thread.
-    fn begin_encrypted(self, stream: TcpStream) -> io::Result<()> {
+    fn spawn_tls(self, stream: TcpStream) -> io::Result<()> {
         let (threads, tasks) = (self.server.threads.clone(), self.server.tasks.clone());
         let Some(thread) = threads.for_handshakes() else {
             return Err(io::Error::other("there is no thread for handshakes"));
         };
-        let mut stream = self.guarded(stream);
+        let mut stream = self.with_timeouts(stream);
         let home = tasks.clone();
         let handshake = async move {
-            stream.move_here()?;
-            let (mut line, key) = self.await_handshake(stream).await?;
+            stream.move_to_current_runtime()?;
+            let (mut socket, key) = self.await_handshake(stream).await?;
             let _ = self
                 .connection
-                .via
+                .trust
                 .set(key.map_or(ConnectionTrust::Private, ConnectionTrust::Node));
-            let thread = threads.of(self.id).filter(|_| key.is_none());
+            let thread = threads.for_connection(self.id).filter(|_| key.is_none());
             let serve = async move {
-                line.move_here()?;
-                let is_http2 = line.has_agreed_on_http2();
-                self.serve(line, is_http2).await
+                socket.move_to_current_runtime()?;
+                let is_http2 = socket.negotiated_http2();
+                self.serve(socket, is_http2).await
             };
             match thread {
                 Some(thread) => {
-                    home.spawn_on(&thread, "http-connection", OnError::Log, ended(serve));
+                    home.spawn_on(
+                        &thread,
+                        "http-connection",
+                        OnError::Log,
+                        log_connection_error(serve),
+                    );
                 }
-                None => home.spawn("http-connection", OnError::Log, ended(serve)),
+                None => home.spawn("http-connection", OnError::Log, log_connection_error(serve)),
             }
             Ok(())
         };
-        tasks.spawn_on(&thread, "http-connection", OnError::Log, ended(handshake));
+        tasks.spawn_on(&thread, "http-connection", OnError::Log, log_connection_error(handshake));
         Ok(())
     }
 
     /// Performs the handshake. If the connection must end, it does so at once only to free a slot.
     async fn await_handshake(&self, stream: TimeoutStream) -> io::Result<(Socket, Option<KeyId>)> {
-        let mut shaking = pin!(self.shake_hands(stream));
+        let mut handshake = pin!(self.tls_handshake(stream));
         let deadline = Instant::now() + self.server.limits.header_timeout;
-        let mut must_end = false;
-        let shaken = loop {
-            // All branches are cancel-safe: `shaking` is polled again.
+        let mut must_close = false;
+        let result = loop {
+            // All branches are cancel-safe: `handshake` is polled again.
             tokio::select! {
-                shaken = shaking.as_mut() => break shaken,
+                result = handshake.as_mut() => break result,
                 () = tokio::time::sleep_until(deadline) => {
                     return Err(io::ErrorKind::TimedOut.into());
                 }
-                () = self.connection.end.notified() => {
+                () = self.connection.close.notified() => {
                     if self.connection.evicted.load(Ordering::Relaxed) {
                         return Err(io::ErrorKind::ConnectionAborted.into());
                     }
-                    must_end = true;
+                    must_close = true;
                 }
             }
         };
-        if must_end {
+        if must_close {
             // `serve` waits for this too.
-            self.connection.end.notify_one();
+            self.connection.close.notify_one();
         }
-        shaken
+        result
     }
 
-    async fn shake_hands(&self, stream: TimeoutStream) -> io::Result<(Socket, Option<KeyId>)> {
+    async fn tls_handshake(&self, stream: TimeoutStream) -> io::Result<(Socket, Option<KeyId>)> {
         let Some(keyring) = &self.server.keyring else {
             return Err(io::ErrorKind::NotFound.into());
         };
         let local = stream.local_ip()?;
-        let greeted = accept::greet(stream).await?;
-        let is_node = greeted.is_node();
-        let mut finishing = pin!(greeted.finish(keyring, local));
-        let turn = if is_node { None } else { self.server.handshakes.acquire().await.ok() };
+        let hello = accept::read_client_hello(stream).await?;
+        let is_node = hello.is_node();
+        let mut finishing = pin!(hello.finish(keyring, local));
+        let permit = if is_node { None } else { self.server.handshakes.acquire().await.ok() };
         // The first poll creates the certificate and the keys. Then the client has to respond.
-        let begun = poll_immediate(finishing.as_mut()).await;
+        let first_poll = poll_immediate(finishing.as_mut()).await;
         // Other handshakes progress before the next client's turn.
         tokio::task::yield_now().await;
-        drop(turn);
-        let (stream, key) = match begun {
+        drop(permit);
+        let (stream, key) = match first_poll {
             Some(finished) => finished?,
             None => finishing.await?,
         };
         Ok((Socket::Encrypted(Box::new(stream)), key))
     }
 
-    async fn serve(&self, line: Socket, is_http2: bool) -> io::Result<()> {
+    async fn serve(&self, socket: Socket, is_http2: bool) -> io::Result<()> {
         let (server, connection) = (&self.server, &self.connection);
         if is_http2 {
-            return Box::pin(server.serve_http2(line, connection)).await;
+            return Box::pin(server.serve_http2(socket, connection)).await;
         }
-        server.serve(line, connection).await.map_err(io::Error::other)
+        server.serve(socket, connection).await.map_err(io::Error::other)
     }
 }
 
 impl Connection {
-    fn may_go(&self) -> bool {
-        self.is_idle() && !self.of_peer.load(Ordering::Relaxed)
+    fn is_evictable(&self) -> bool {
+        self.is_idle() && !self.is_peer.load(Ordering::Relaxed)
     }
 
     pub(super) fn idle_for(&self, now_ms: u64) -> Duration {
@@ -590,18 +600,20 @@ impl Connection {
     }
 
     /// Whether a client opened this connection. Connections of other nodes carry their messages, or
-    /// requests that they forward. Other nodes learn by themselves which node leads, and are served until then.
-    fn is_clients(&self) -> bool {
-        !self.of_peer.load(Ordering::Relaxed) && !self.forwards.load(Ordering::Relaxed)
+    /// requests that they forward. Other nodes learn by themselves which node leads, and are served
+    /// until then.
+    fn is_client(&self) -> bool {
+        !self.is_peer.load(Ordering::Relaxed) && !self.is_forwarding.load(Ordering::Relaxed)
     }
 
     /// No response is being made or sent.
     pub(super) fn is_idle(&self) -> bool {
-        self.busy.load(Ordering::Relaxed) == 0 && !self.progress.is_unsent()
+        self.in_flight.load(Ordering::Relaxed) == 0 && !self.progress.has_unsent()
     }
 }
 
-/// Waits for a request that may be on its way, for a part of [`LINGER`]. Then the caller rechecks how long the connection has been idle.
+/// Waits for a request that may be on its way, for a part of [`LINGER`]. Then the caller rechecks
+/// how long the connection has been idle.
 async fn linger() {
     tokio::time::sleep(LINGER / 4).await;
     // The runtime polls all sockets before this task continues.
@@ -609,16 +621,18 @@ async fn linger() {
 }
 
 /// A client that disconnects in the middle of a request is not an error of this node.
-async fn ended(connection: impl Future<Output = io::Result<()>>) -> Result<(), Infallible> {
+async fn log_connection_error(
+    connection: impl Future<Output = io::Result<()>>,
+) -> Result<(), Infallible> {
     if let Err(error) = connection.await {
         tracing::debug!(event = "connection_ended", %error, "a connection ended early");
     }
     Ok(())
 }
 
-fn is_peers(request: &Request<Body>) -> bool {
+fn is_peer_message(request: &Request<Body>) -> bool {
     let path = request.uri().path();
-    let rpcs = Rpc::ALL.iter().filter(|rpc| **rpc != Rpc::Found);
+    let rpcs = Rpc::ALL.iter().filter(|rpc| **rpc != Rpc::Control);
     request.method() == Method::POST && rpcs.map(|rpc| rpc.path()).any(|known| known == path)
 }
 

@@ -1,10 +1,10 @@
 //! From a socket to a handler: connections, HTTP/2, routing and authentication.
 
 mod authenticate;
-pub(crate) mod authority;
 pub mod bootstrap_routes;
 mod endpoint;
 pub(crate) mod endpoints;
+pub(crate) mod h2_authority;
 mod http2;
 pub mod listener;
 mod openapi;

@@ -8,19 +8,20 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value as Json, json};
 
-use super::endpoint::{Content, EVENTS, Endpoint, LINES};
+use super::endpoint::{Content, EVENT_STREAM, Endpoint, NDJSON};
 use super::schemas;
 use crate::api::common::auth::access::Permission;
-use crate::api::common::json_schema::like;
-use crate::api::common::params::{Kind, Param, TRACEPARENT};
+use crate::api::common::json_schema::schema_ref;
+use crate::api::common::params::{Param, ParamKind, TRACEPARENT};
 use crate::store::ErrorCode;
 
 const PROBLEM: Content = ("application/problem+json", "Problem");
-const ABOUT: &str = "A replicated key-value store and log. docs/api.md explains the API. `HEAD` is \
-    served like `GET`, without a body. Invalid HTTP gets status 400, 414 or 431 without a body.";
+const API_DESCRIPTION: &str = "A replicated key-value store and log. docs/api.md explains the API. \
+                               `HEAD` is served like `GET`, without a body. Invalid HTTP gets \
+                               status 400, 414 or 431 without a body.";
 
 /// Response headers: name, schema, description. An endpoint names those that only it has.
-const HEADERS: &[(&str, &str, &str)] = &[
+const RESPONSE_HEADERS: &[(&str, &str, &str)] = &[
     ("Bitacora-Node", "Name", "The node that served the request."),
     ("Bitacora-Leader", "Name", "The leader, if known."),
     ("Bitacora-Term", "Whole", "The term of the written entry, else of the node."),
@@ -44,37 +45,40 @@ const HEADERS: &[(&str, &str, &str)] = &[
 const ALWAYS_SENT: &[&str] = &["Bitacora-Node", "Bitacora-Leader", "Bitacora-Term", "Trace-Id"];
 
 /// The path parameters. A key may contain slashes, so it is always the last part of a path.
-pub(super) const IN_PATHS: &[Param] = &[
-    Param::new("key", Kind::Text("Key", None), "A key, percent-encoded."),
-    Param::new("lease", Kind::Text("LeaseId", None), "The id of a lease."),
-    Param::new("id", Kind::Text("WriteId", None), "The `Idempotency-Key` of a write."),
-    Param::new("name", Kind::Text("Name", None), "The name of a member."),
-    Param::new("call", Kind::Text("EtcdCall", None), "A call of etcd's API."),
+pub(super) const PATH_PARAMS: &[Param] = &[
+    Param::new("key", ParamKind::Text("Key", None), "A key, percent-encoded."),
+    Param::new("lease", ParamKind::Text("LeaseId", None), "The id of a lease."),
+    Param::new("id", ParamKind::Text("WriteId", None), "The `Idempotency-Key` of a write."),
+    Param::new("name", ParamKind::Text("Name", None), "The name of a member."),
+    Param::new("call", ParamKind::Text("EtcdCall", None), "A call of etcd's API."),
 ];
 
 /// The whole document. The flag is set if the node requires no token.
-pub(super) fn document(endpoints: &[Endpoint], is_open: bool) -> Json {
+pub(super) fn document(endpoints: &[Endpoint], is_auth_optional: bool) -> Json {
     let mut paths: Map<String, Json> = Map::new();
     for endpoint in endpoints {
         let path = paths.entry(endpoint.path).or_insert_with(|| json!({}));
         if let Json::Object(path) = path {
-            path.insert(endpoint.observed.method.to_lowercase(), operation(endpoint, is_open));
+            path.insert(
+                endpoint.observed.method.to_lowercase(),
+                operation(endpoint, is_auth_optional),
+            );
         }
     }
-    let header = |(name, schema, about): &(&str, &str, &str)| {
-        ((*name).to_owned(), json!({"description": about, "schema": like(schema)}))
+    let header = |(name, schema, description): &(&str, &str, &str)| {
+        ((*name).to_owned(), json!({"description": description, "schema": schema_ref(schema)}))
     };
     json!({
         "openapi": "3.1.0",
         "info": {
-            "title": "bitacora", "version": env!("CARGO_PKG_VERSION"), "description": ABOUT,
+            "title": "bitacora", "version": env!("CARGO_PKG_VERSION"), "description": API_DESCRIPTION,
             "license": {"name": "Apache-2.0", "identifier": "Apache-2.0"},
         },
         "servers": [{"url": "/"}],
         "paths": paths,
         "components": {
             "schemas": schemas::all(),
-            "headers": HEADERS.iter().map(header).collect::<Map<_, _>>(),
+            "headers": RESPONSE_HEADERS.iter().map(header).collect::<Map<_, _>>(),
             "securitySchemes": {"token": {
                 "type": "http", "scheme": "bearer",
                 "description": "A token. Only nodes with a cluster secret need it.",
@@ -83,15 +87,15 @@ pub(super) fn document(endpoints: &[Endpoint], is_open: bool) -> Json {
     })
 }
 
-fn operation(endpoint: &Endpoint, is_open: bool) -> Json {
-    let is_here = |param: &&Param| endpoint.path.contains(&format!("{{{}}}", param.name));
-    let in_path = IN_PATHS.iter().filter(is_here).map(|param| parameter(param, "path"));
+fn operation(endpoint: &Endpoint, is_auth_optional: bool) -> Json {
+    let is_in_path = |param: &&Param| endpoint.path.contains(&format!("{{{}}}", param.name));
+    let in_path = PATH_PARAMS.iter().filter(is_in_path).map(|param| parameter(param, "path"));
     let query = endpoint.query.iter().map(|param| parameter(param, "query"));
     let trace = endpoint.observed.is_traced.then_some(&TRACEPARENT);
     let headers = endpoint.headers.iter().chain(trace).map(|param| parameter(param, "header"));
-    let security = match endpoint.needs {
-        Permission::Nothing => json!([]),
-        _ if is_open => json!([{"token": []}, {}]),
+    let security = match endpoint.permission {
+        Permission::Public => json!([]),
+        _ if is_auth_optional => json!([{"token": []}, {}]),
         _ => json!([{"token": []}]),
     };
     let mut operation = json!({
@@ -102,42 +106,42 @@ fn operation(endpoint: &Endpoint, is_open: bool) -> Json {
     });
     if let (Json::Object(operation), [_, ..]) = (&mut operation, endpoint.body) {
         let content: Map<_, _> = endpoint.body.iter().map(content).collect();
-        let body = json!({"required": endpoint.needs_body, "content": content});
+        let body = json!({"required": endpoint.is_body_required, "content": content});
         operation.insert("requestBody".to_owned(), body);
     }
     operation
 }
 
-fn parameter(param: &Param, place: &str) -> Json {
+fn parameter(param: &Param, location: &str) -> Json {
     let (mut schema, default) = match param.kind {
-        Kind::Flag(default) => (json!({"type": "boolean"}), json!(default)),
-        Kind::Number(min, max, default) => {
+        ParamKind::Flag(default) => (json!({"type": "boolean"}), json!(default)),
+        ParamKind::Number(min, max, default) => {
             (json!({"type": "integer", "minimum": min, "maximum": max}), json!(default))
         }
-        Kind::Text(schema, default) => (like(schema), json!(default)),
+        ParamKind::Text(schema, default) => (schema_ref(schema), json!(default)),
     };
     if let (Json::Object(schema), false) = (&mut schema, default.is_null()) {
         schema.insert("default".to_owned(), default);
     }
     json!({
-        "name": param.name, "in": place, "description": param.about,
-        "required": place == "path" || param.is_required, "schema": schema,
+        "name": param.name, "in": location, "description": param.description,
+        "required": location == "path" || param.is_required, "schema": schema,
         // `?forward` means `forward=true`.
-        "allowEmptyValue": matches!(param.kind, Kind::Flag(_)),
+        "allowEmptyValue": matches!(param.kind, ParamKind::Flag(_)),
     })
 }
 
 fn content((media, schema): &Content) -> (String, Json) {
-    let documents = |about: &str| {
+    let documents = |description: &str| {
         json!({
-            "type": "string", "description": about,
-            "contentMediaType": "application/json", "contentSchema": like(schema),
+            "type": "string", "description": description,
+            "contentMediaType": "application/json", "contentSchema": schema_ref(schema),
         })
     };
     let schema = match *media {
-        LINES => documents("One JSON document per line."),
-        EVENTS => documents("Server-sent events. The `data` of each is one JSON document."),
-        _ => like(schema),
+        NDJSON => documents("One JSON document per line."),
+        EVENT_STREAM => documents("Server-sent events. The `data` of each is one JSON document."),
+        _ => schema_ref(schema),
     };
     ((*media).to_owned(), json!({"schema": schema}))
 }
@@ -145,30 +149,34 @@ fn content((media, schema): &Content) -> (String, Json) {
 /// All responses by status.
 fn responses(endpoint: &Endpoint) -> Json {
     let mut all: BTreeMap<u16, (Vec<String>, Map<String, Json>)> = BTreeMap::new();
-    for (status, media, schema) in endpoint.answers {
-        let (about, contents) = all.entry(*status).or_default();
+    for (status, media, schema) in endpoint.responses {
+        let (description, contents) = all.entry(*status).or_default();
         if media.is_empty() {
-            about.push("No body".to_owned());
+            description.push("No body".to_owned());
         } else {
-            about.push((*schema).to_owned());
+            description.push((*schema).to_owned());
             contents.extend([content(&(*media, *schema))]);
         }
     }
     for (status, codes) in errors(endpoint) {
-        let (about, contents) = all.entry(status).or_default();
-        about.extend(codes.iter().map(|code| format!("`{}`: {}", code.as_str(), code.title())));
+        let (description, contents) = all.entry(status).or_default();
+        description
+            .extend(codes.iter().map(|code| format!("`{}`: {}", code.as_str(), code.title())));
         let codes: Vec<_> = codes.iter().map(|code| code.as_str()).collect();
         let (media, _) = PROBLEM;
-        let schema = json!({"allOf": [like(PROBLEM.1), {"properties": {"code": {"enum": codes}}}]});
+        let schema =
+            json!({"allOf": [schema_ref(PROBLEM.1), {"properties": {"code": {"enum": codes}}}]});
         contents.insert(media.to_owned(), json!({"schema": schema}));
     }
-    let response = |(status, (mut about, content)): (u16, (Vec<String>, Map<String, Json>))| {
-        // Several media types may have the same schema.
-        about.dedup();
-        let (about, headers) = (about.join("; "), headers(endpoint, status));
-        let response = json!({"description": about, "headers": headers, "content": content});
-        (status.to_string(), response)
-    };
+    let response =
+        |(status, (mut description, content)): (u16, (Vec<String>, Map<String, Json>))| {
+            // Several media types may have the same schema.
+            description.dedup();
+            let (description, headers) = (description.join("; "), headers(endpoint, status));
+            let response =
+                json!({"description": description, "headers": headers, "content": content});
+            (status.to_string(), response)
+        };
     Json::Object(all.into_iter().map(response).collect())
 }
 
@@ -176,7 +184,7 @@ fn responses(endpoint: &Endpoint) -> Json {
 fn errors(endpoint: &Endpoint) -> BTreeMap<u16, Vec<ErrorCode>> {
     // No connection is left for clients.
     let mut codes = vec![ErrorCode::Overloaded, ErrorCode::TlsNeeded, ErrorCode::UnknownHost];
-    if endpoint.needs != Permission::Nothing {
+    if endpoint.permission != Permission::Public {
         codes.extend([ErrorCode::TokenNeeded, ErrorCode::NotAllowed]);
     }
     if endpoint.observed.method != "GET" {
@@ -192,7 +200,8 @@ fn errors(endpoint: &Endpoint) -> BTreeMap<u16, Vec<ErrorCode>> {
 
 fn headers(endpoint: &Endpoint, status: u16) -> Json {
     // A read that finds no key says which state it has read.
-    let sends = if matches!(status, 200..300 | 304 | 404) { endpoint.sends } else { &[] };
+    let specific =
+        if matches!(status, 200..300 | 304 | 404) { endpoint.response_headers } else { &[] };
     let with_errors = match status {
         200..300 | 304 => [].as_slice(),
         307 => &["Bitacora-Error-Code", "Location"],
@@ -200,7 +209,7 @@ fn headers(endpoint: &Endpoint, status: u16) -> Json {
     };
     let header =
         |name: &&str| ((*name).to_owned(), json!({"$ref": format!("#/components/headers/{name}")}));
-    Json::Object(ALWAYS_SENT.iter().chain(sends).chain(with_errors).map(header).collect())
+    Json::Object(ALWAYS_SENT.iter().chain(specific).chain(with_errors).map(header).collect())
 }
 
 #[cfg(test)]
@@ -208,14 +217,14 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::api::server::endpoints::{ENDPOINTS, description};
+    use crate::api::server::endpoints::{ENDPOINTS, openapi_document};
 
     /// The targets of all references.
     fn references(json: &Json, found: &mut BTreeSet<String>) {
         match json {
-            Json::Object(members) => {
-                found.extend(members.get("$ref").and_then(Json::as_str).map(str::to_owned));
-                members.values().for_each(|value| references(value, found));
+            Json::Object(fields) => {
+                found.extend(fields.get("$ref").and_then(Json::as_str).map(str::to_owned));
+                fields.values().for_each(|value| references(value, found));
             }
             Json::Array(elements) => elements.iter().for_each(|value| references(value, found)),
             _ => {}
@@ -224,15 +233,15 @@ mod tests {
 
     #[test]
     fn every_reference_has_its_target_and_every_schema_is_used() {
-        let document = description();
+        let document = openapi_document();
         let mut referred = BTreeSet::new();
         references(&document, &mut referred);
-        let mut there = BTreeSet::new();
+        let mut defined = BTreeSet::new();
         for kind in ["schemas", "headers"] {
             let names = document["components"][kind].as_object().unwrap().keys();
-            there.extend(names.map(|name| format!("#/components/{kind}/{name}")));
+            defined.extend(names.map(|name| format!("#/components/{kind}/{name}")));
         }
-        assert_eq!(referred, there);
+        assert_eq!(referred, defined);
     }
 
     #[test]

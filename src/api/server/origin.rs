@@ -1,8 +1,8 @@
 //! Protection against cross-origin writes (CSRF) and DNS rebinding.
 //!
 //! A browser sends any request that a page asks for, also to a node on the same machine; it only
-//! hides the response from the page. A browser sends the page's address in `Origin`. Other clients do
-//! not send this header.
+//! hides the response from the page. A browser sends the page's address in `Origin`. Other clients
+//! do not send this header.
 
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Method, header};
@@ -15,13 +15,13 @@ use crate::store::{ErrorCode, WriteOutcome};
 
 /// The error for a request of such a page. `is_member` knows the host names of the members: other
 /// nodes use them, and no page can have one.
-pub(super) fn refusal(
+pub(super) fn origin_error(
     request: &Request,
-    guard: &AuthPolicy,
+    policy: &AuthPolicy,
     is_member: impl Fn(&str) -> bool,
 ) -> Option<ApiError> {
     let headers = request.headers();
-    if let Some(host) = unknown_host(request, guard).filter(|host| !is_member(host)) {
+    if let Some(host) = unknown_host(request, policy).filter(|host| !is_member(host)) {
         let detail = format!(
             "this node does not know the name {host}. A web page could use it to reach this node; \
              if clients use this name, start the node with --advertise-client http://{host}:PORT"
@@ -29,7 +29,7 @@ pub(super) fn refusal(
         let error = ApiError::new(ErrorCode::UnknownHost, detail);
         return Some(error.outcome(WriteOutcome::NotApplied));
     }
-    if !headers.contains_key(header::ORIGIN) || is_ours(request.method(), headers) {
+    if !headers.contains_key(header::ORIGIN) || is_read_or_same_origin(request.method(), headers) {
         return None;
     }
     let detail = "a web page of another origin may not change data here: the headers Origin and \
@@ -39,11 +39,11 @@ pub(super) fn refusal(
 
 /// The host name of a request, if a web page may have used it to reach a node that requires no
 /// token: its owner can let the name point to the node, and then the page and the node have the
-/// same origin (DNS rebinding). Browsers send `Origin` with all but `GET` and `HEAD`.
-fn unknown_host<'a>(request: &'a Request, guard: &AuthPolicy) -> Option<&'a str> {
+/// same origin (DNS rebinding). Browsers send `Origin` with all but `GET` and `MAGIC`.
+fn unknown_host<'a>(request: &'a Request, policy: &AuthPolicy) -> Option<&'a str> {
     let headers = request.headers();
-    let may_be_of_page = request.method().is_safe() || headers.contains_key(header::ORIGIN);
-    if guard.is_closed() || !may_be_of_page {
+    let may_be_from_browser = request.method().is_safe() || headers.contains_key(header::ORIGIN);
+    if policy.requires_auth() || !may_be_from_browser {
         return None;
     }
     let host = headers.get(header::HOST)?.to_str().unwrap_or("?");
@@ -52,11 +52,11 @@ fn unknown_host<'a>(request: &'a Request, guard: &AuthPolicy) -> Option<&'a str>
         Some((name, port)) if !port.ends_with(']') => name,
         _ => host,
     };
-    (!guard.knows_host(name)).then_some(name)
+    (!policy.is_allowed_host(name)).then_some(name)
 }
 
 /// Whether the request only reads, or comes from a page of this address.
-fn is_ours(method: &Method, headers: &HeaderMap) -> bool {
+fn is_read_or_same_origin(method: &Method, headers: &HeaderMap) -> bool {
     if matches!(*method, Method::GET | Method::HEAD) {
         return true;
     }
@@ -69,13 +69,13 @@ fn is_ours(method: &Method, headers: &HeaderMap) -> bool {
     })
 }
 
-/// Like [`refusal`], as a layer for the routes of a node without a cluster.
-pub(super) async fn check(
-    State(guard): State<AuthPolicy>,
+/// Like [`origin_error`], as a layer for the routes of a node without a cluster.
+pub(super) async fn origin_middleware(
+    State(policy): State<AuthPolicy>,
     request: Request,
     next: Next,
 ) -> Response {
-    match refusal(&request, &guard, |_| false) {
+    match origin_error(&request, &policy, |_| false) {
         Some(error) => error.into_response(),
         None => next.run(request).await,
     }
@@ -92,11 +92,11 @@ mod tests {
             request.header(*name, *value)
         };
         let request = headers.iter().fold(request, add).body(Body::empty()).unwrap();
-        refusal(&request, &AuthPolicy::open(), |_| false).is_some()
+        origin_error(&request, &AuthPolicy::disabled(), |_| false).is_some()
     }
 
     #[test]
-    fn a_page_of_another_origin_changes_nothing_and_everybody_else_may() {
+    fn only_cross_origin_writes_are_refused() {
         let host = ("host", "localhost:5000");
         let from = |origin| [host, ("origin", origin)];
         for method in ["POST", "PUT", "DELETE", "PATCH", "OPTIONS"] {
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn no_host_two_hosts_or_a_second_origin_prove_nothing() {
+    fn missing_or_ambiguous_host_or_origin_is_refused() {
         let (host, ours) = (("host", "a:1"), ("origin", "http://a:1"));
         assert!(!is_refused("POST", &[host, ours]));
         assert!(is_refused("POST", &[ours]));

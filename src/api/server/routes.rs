@@ -21,15 +21,15 @@ use tokio::time::Instant;
 use tower::ServiceExt;
 use tracing::Instrument;
 
-use super::authenticate::admit;
+use super::authenticate::authenticate;
 use super::endpoint::Endpoint;
 use super::endpoints::ENDPOINTS;
 use super::origin;
 use crate::api::common::auth::access::Access;
 use crate::api::common::error::ApiError;
-use crate::api::common::names::{CODE, ETCD, KEYS, REPLICAR, TERM};
+use crate::api::common::names::{ERROR_CODE, ETCD_PREFIX, KV_PREFIX, LEGACY_REPLICATE_PATH, TERM};
 use crate::api::common::on_drop::OnDrop;
-use crate::api::common::traced::Traced;
+use crate::api::common::request_trace::RequestTrace;
 use crate::api::common::{body, params};
 use crate::api::http::admin::faults;
 use crate::api::http::data::{get, put, txn};
@@ -38,7 +38,7 @@ use crate::api::{App, etcd};
 use crate::store::{ErrorCode, WriteOutcome};
 
 /// Counted when the client disconnects before its response. nginx uses the same code.
-const CLIENT_GONE: u16 = 499;
+const CLIENT_CLOSED_REQUEST: u16 = 499;
 const NODE: HeaderName = HeaderName::from_static("bitacora-node");
 const LEADER: HeaderName = HeaderName::from_static("bitacora-leader");
 
@@ -63,22 +63,22 @@ impl Routes {
     }
 
     /// Whether the node has started as a member of a cluster.
-    pub(super) const fn are_of_member(&self) -> bool {
+    pub(super) const fn is_member(&self) -> bool {
         self.is_member
     }
 
     /// Serves a request.
-    pub fn answer(&self, mut request: Request) -> BoxFuture<'static, Response> {
+    pub fn serve(&self, mut request: Request) -> BoxFuture<'static, Response> {
         etcd::rewrite_beta_path(&mut request);
-        let answered = self.router.clone().oneshot(request);
-        Box::pin(answered.unwrap_or_else(|never: Infallible| match never {}))
+        let response = self.router.clone().oneshot(request);
+        Box::pin(response.unwrap_or_else(|never: Infallible| match never {}))
     }
 }
 
-async fn receive(State(app): State<App>, rpc: Rpc, request: Request) -> Response {
-    match peers::answer(app.door(), rpc, request).await {
-        Ok(answer) => Response::new(answer.into()),
-        Err(refusal) => refusal.into_response(),
+async fn receive_peer_message(State(app): State<App>, rpc: Rpc, request: Request) -> Response {
+    match peers::handle_message(app.peer_context(), rpc, request).await {
+        Ok(response) => Response::new(response.into()),
+        Err(error) => error.into_response(),
     }
 }
 
@@ -91,29 +91,30 @@ fn router(app: App) -> Router {
     }
     // Without a key, `GET` lists all keys, and a write learns that the key is missing.
     let no_key = get(get::list).put(put::put).delete(put::delete).post(txn::add);
-    router = router.route(KEYS, no_key);
+    router = router.route(KV_PREFIX, no_key);
     // Messages between nodes are not in the table, because they are not for clients.
     for rpc in Rpc::ALL {
-        router = router.route(rpc.path(), post(move |app, request| receive(app, rpc, request)));
+        router = router
+            .route(rpc.path(), post(move |app, request| receive_peer_message(app, rpc, request)));
     }
     router
-        .route(REPLICAR, post(legacy::replicate))
+        .route(LEGACY_REPLICATE_PATH, post(legacy::replicate))
         .method_not_allowed_fallback(method_not_allowed)
         .fallback(no_such_route)
-        .layer(middleware::from_fn_with_state(app.clone(), handle))
+        .layer(middleware::from_fn_with_state(app.clone(), request_middleware))
         .with_state(app)
 }
 
 /// The response if the node has reached `connections_max`.
-pub(super) fn overloaded(request: &Request) -> Response {
+pub(super) fn overloaded_response(request: &Request) -> Response {
     let detail =
         "all connections of this node are busy (connections_max); try another node, or try later";
     let error = ApiError::new(ErrorCode::Overloaded, detail).retry_after(Duration::from_secs(1));
     let mut response = error.outcome(WriteOutcome::NotApplied).into_response();
     response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
-    let is_of_etcd = request.uri().path().starts_with(ETCD);
-    if is_of_etcd {
-        etcd::to_etcd_error(response, etcd::Encoding::of(request.headers()))
+    let is_etcd = request.uri().path().starts_with(ETCD_PREFIX);
+    if is_etcd {
+        etcd::to_etcd_error(response, etcd::Encoding::from_headers(request.headers()))
     } else {
         response
     }
@@ -133,118 +134,124 @@ async fn method_not_allowed(method: Method, uri: Uri) -> ApiError {
 }
 
 /// The route of a request as `ENDPOINTS` spells it. Empty if no route matches.
-fn route_of(request: &Request) -> String {
+fn matched_route(request: &Request) -> String {
     match request.extensions().get::<MatchedPath>().map(MatchedPath::as_str) {
-        Some(KEYS) => "/v1/kv".to_owned(),
+        Some(KV_PREFIX) => "/v1/kv".to_owned(),
         path => path.unwrap_or_default().replace('*', ""),
     }
 }
 
 /// The middleware of all routes: authenticates, counts, times and traces a request, catches a panic
 /// of its handler, and adds the names of this node and the leader.
-async fn handle(State(app): State<App>, mut request: Request, next: Next) -> Response {
-    let (app, route) = (&app, &*route_of(&request));
-    let answer = |request| next.run(request);
+async fn request_middleware(State(app): State<App>, mut request: Request, next: Next) -> Response {
+    let (app, route) = (&app, &*matched_route(&request));
+    let run_handler = |request| next.run(request);
     let method = request.method().clone();
-    let encoding = etcd::Encoding::of(request.headers());
+    let encoding = etcd::Encoding::from_headers(request.headers());
     let started = Instant::now();
-    let in_flight = app.metrics.api.http_in_flight.hold();
+    let in_flight = app.metrics.api.http_in_flight.increment_scoped();
     let endpoint = app.endpoints.find(method.as_str(), route);
-    let traced = Traced::begin(&app.traces, &endpoint.endpoint, &mut request);
+    let traced = RequestTrace::start(&app.traces, &endpoint.endpoint, &mut request);
     // This future is dropped when the client disconnects. The request is counted in that case too.
-    let abandoned = OnDrop::new(|| endpoint.answered(CLIENT_GONE, started.elapsed(), None));
-    if let Some(lab) = &app.lab {
+    let abandoned =
+        OnDrop::new(|| endpoint.record_response(CLIENT_CLOSED_REQUEST, started.elapsed(), None));
+    if let Some(injector) = &app.fault_injector {
         // The main thread pauses too.
-        process::stand_still(lab.faults.pause_left());
+        process::sleep_blocking(injector.faults.pause_remaining());
     }
     let mut is_unauthenticated = true;
     let respond = async {
-        let refused = refusal(app, route, &mut request).await;
-        is_unauthenticated = matches!(Access::of(app, request.extensions()), Access::None);
-        match (refused, &app.lab) {
+        let refused = check_request(app, route, &mut request).await;
+        is_unauthenticated =
+            matches!(Access::from_extensions(app, request.extensions()), Access::Anonymous);
+        match (refused, &app.fault_injector) {
             (Some(refused), _) => refused.into_response(),
-            (None, Some(lab)) => {
+            (None, Some(injector)) => {
                 if endpoint.endpoint.is_traced {
-                    lab.faults.inject_panic(PanicSite::Request);
-                    lab.faults.inject_panic(PanicSite::Lock);
+                    injector.faults.inject_panic(PanicSite::Request);
+                    injector.faults.inject_panic(PanicSite::Lock);
                 }
-                Box::pin(faults::over_the_wire(lab, request, answer)).await
+                Box::pin(faults::with_link_faults(injector, request, run_handler)).await
             }
-            (None, None) => answer(request).await,
+            (None, None) => run_handler(request).await,
         }
     };
     let response = AssertUnwindSafe(respond).catch_unwind().instrument(traced.span.clone()).await;
-    let mut response = response.unwrap_or_else(|_| panicked(&method).into_response());
-    if route.starts_with(ETCD) {
+    let mut response = response.unwrap_or_else(|_| panic_error(&method).into_response());
+    if route.starts_with(ETCD_PREFIX) {
         response = etcd::to_etcd_error(response, encoding);
     }
     abandoned.disarm();
     drop(in_flight);
-    let took = started.elapsed();
-    endpoint.answered(response.status().as_u16(), took, traced.exemplar(&app.traces));
-    let trace = traced.end(&method, route, &mut response, took);
+    let elapsed = started.elapsed();
+    endpoint.record_response(response.status().as_u16(), elapsed, traced.exemplar(&app.traces));
+    let trace = traced.finish(&method, route, &mut response, elapsed);
     // Node names are hidden from unauthenticated clients.
-    if !is_unauthenticated && !knows_who(route, &response) {
-        say_who(app, trace, &mut response);
+    if !is_unauthenticated && !omits_node_headers(route, &response) {
+        add_node_headers(app, trace, &mut response);
     }
     response
 }
 
 /// Checks the origin, the encoding and the token of a request.
-async fn refusal(app: &App, route: &str, request: &mut Request) -> Option<ApiError> {
+async fn check_request(app: &App, route: &str, request: &mut Request) -> Option<ApiError> {
     let is_member = |host: &str| {
         let members = app.store.status().members;
         members.iter().any(|it| it.url.host() == host || it.client_url.host() == host)
     };
-    match origin::refusal(request, &app.guard, is_member).or_else(|| body::refusal(request)) {
+    match origin::origin_error(request, &app.auth, is_member)
+        .or_else(|| body::content_encoding_error(request))
+    {
         // Boxed: only a node with a cluster secret needs this future.
-        None if app.guard.keyring().is_some() => Box::pin(admit(app, route, request)).await.err(),
+        None if app.auth.keyring().is_some() => {
+            Box::pin(authenticate(app, route, request)).await.err()
+        }
         refused => refused,
     }
 }
 
 /// The error for a request whose handler has panicked. A write may have been proposed before.
-fn panicked(method: &Method) -> ApiError {
+fn panic_error(method: &Method) -> ApiError {
     let detail = "this request has hit a bug in bitacora, and the node continues; please report \
                   the panic that the node has logged";
     let error = ApiError::new(ErrorCode::Internal, detail);
-    if method.is_safe() { error } else { error.of_write() }
+    if method.is_safe() { error } else { error.with_default_outcome() }
 }
 
-/// Whether the response needs no headers with the names of nodes. The leader does not read them in a
-/// follower's acknowledgement. A gRPC message already contains the member's id and the term.
-fn knows_who(route: &str, response: &Response) -> bool {
+/// Whether the response needs no headers with the names of nodes. The leader does not read them in
+/// a follower's acknowledgement. A gRPC message already contains the member's id and the term.
+fn omits_node_headers(route: &str, response: &Response) -> bool {
     response.status().is_success()
         && (route == Rpc::Replicate.path() || params::is_grpc(response.headers()))
 }
 
 /// Adds the names of this node and the leader, unless the leader has already set them.
-fn say_who(app: &App, trace: Option<TraceId>, response: &mut Response) {
+fn add_node_headers(app: &App, trace: Option<TraceId>, response: &mut Response) {
     let is_success = response.status().is_success();
     let headers = response.headers_mut();
     let Entry::Vacant(node) = headers.entry(NODE) else { return };
-    node.insert(app.me.header.clone());
+    node.insert(app.node_info.name_header.clone());
     let status = app.store.status();
     // An error `no_leader` must not name the last known leader, which could not be reached.
     let is_leaderless = !is_success
         && headers
-            .get(CODE)
+            .get(ERROR_CODE)
             .is_some_and(|code| code.as_bytes() == ErrorCode::NoLeader.as_str().as_bytes());
-    let leader = app.store.leader_now(&status).filter(|_| !is_leaderless);
+    let leader = app.store.current_leader(&status).filter(|_| !is_leaderless);
     let leader = leader.map(|leader| &leader.name);
-    if leader == Some(&app.me.name) {
-        headers.insert(LEADER, app.me.header.clone());
+    if leader == Some(&app.node_info.name) {
+        headers.insert(LEADER, app.node_info.name_header.clone());
     } else if let Some(Ok(leader)) = leader.map(|name| HeaderValue::from_str(name.as_str())) {
         headers.insert(LEADER, leader);
     }
     headers.entry(TERM).or_insert_with(|| status.term.get().into());
     if let Some(error) = response.extensions_mut().remove::<ApiError>() {
-        let error = error.with(|it| {
-            it.node = Some(app.me.name.clone());
+        let error = error.with_extensions(|it| {
+            it.node = Some(app.node_info.name.clone());
             it.leader = Some(leader.cloned());
             it.trace_id = trace.map(|trace| trace.to_string());
         });
-        *response.body_mut() = error.document().into();
+        *response.body_mut() = error.to_problem_json().into();
         response.extensions_mut().insert(error);
     }
 }

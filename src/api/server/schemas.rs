@@ -1,7 +1,7 @@
 //! The JSON schemas of `GET /openapi.json`. Those of responses are derived from their types. Those
 //! of requests are written here, because they have rules that the types of the parsers do not show.
 //!
-//! In [`object`] and [`request`], a name that ends with `?` is optional.
+//! In [`object`] and [`strict_object`], a name that ends with `?` is optional.
 
 use bitacora_faults::{Direction, FaultKind, PanicSite};
 use bitacora_types::{KEY_MAX_BYTES, NODE_NAME_MAX_BYTES, NODE_URL_MAX_BYTES, WRITE_ID_MAX_BYTES};
@@ -11,7 +11,8 @@ use serde_json::{Map, Value as Json, json};
 
 use crate::api::common::error::{InlineError, Problem};
 use crate::api::common::json_schema::{
-    flag, like, list, object, one_of, one_word, or_null, request, text, whole, with,
+    array_of, boolean, nullable, object, one_of, schema_ref, strict_object, string, string_enum,
+    unsigned, with_keywords,
 };
 use crate::api::etcd;
 use crate::api::http::admin::{activity, cluster, doctor, faults, members, tokens};
@@ -49,7 +50,7 @@ pub(super) fn all() -> Map<String, Json> {
         settings.with(|it| it.definitions_path = "/components/schemas".into()).into_generator();
     let (responses, etcd) = (responses(&mut generator), etcd::schemas(&mut generator));
     let written =
-        [words(), keys(), txns(), leases(), tokens(), members(), faults(), responses, etcd];
+        [scalars(), keys(), txns(), leases(), tokens(), members(), faults(), responses, etcd];
     let written = written.into_iter().filter_map(|part| part.as_object().cloned()).flatten();
     written.chain(generator.take_definitions(true)).collect()
 }
@@ -66,21 +67,21 @@ fn responses(generator: &mut SchemaGenerator) -> Json {
     json!({
         "LogLine": {"oneOf": [generator.subschema_for::<log_entry::LogEntryJson>(), error]},
         "Changes": {"oneOf": [generator.subschema_for::<watch::WatchLine>(), error]},
-        "PlanOrHandOver": {"anyOf": [like("Plan"), generator.subschema_for::<members::HandOver>()]},
+        "PlanOrHandOver": {"anyOf": [schema_ref("Plan"), generator.subschema_for::<members::HandOver>()]},
     })
 }
 
 /// Parameters, headers and other small things.
-fn words() -> Json {
+fn scalars() -> Json {
     // At most a minute, in each of the units.
     let timeout = "^([1-9][0-9]{0,3}|[1-5][0-9]{4}|60000)ms$|^([1-9]|[1-5][0-9]|60)s$|^1m$";
     let base64 =
         "^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/][AQgw]==|[A-Za-z0-9+/]{2}[AEIMQUYcgkosw048]=)?$";
     let url = "^http://([A-Za-z0-9._-]+|\\[[0-9A-Fa-f:.]+\\])(:[1-9][0-9]{0,4})?/?$";
     json!({
-        "Text": text(),
-        "Whole": whole(),
-        "Boolean": flag(),
+        "Text": string(),
+        "Whole": unsigned(),
+        "Boolean": boolean(),
         "Document": {"type": "object"},
         "Bytes": {"type": "string", "format": "binary"},
         "Base64": {"type": "string", "pattern": base64},
@@ -96,8 +97,8 @@ fn words() -> Json {
             "type": "string", "maxLength": WRITE_ID_MAX_BYTES,
             "pattern": "^\\.*[A-Za-z0-9_~:-][A-Za-z0-9_~.:-]*$",
         },
-        "Acks": {"anyOf": [one_word(&["quorum", "all"]), {"type": "integer", "minimum": 1}]},
-        "Consistency": one_word(&["linearizable", "lease", "stale"]),
+        "Acks": {"anyOf": [string_enum(&["quorum", "all"]), {"type": "integer", "minimum": 1}]},
+        "Consistency": string_enum(&["linearizable", "lease", "stale"]),
         "Duration": {"type": "string", "pattern": "^[0-9]{1,12}(ms|s|m|h)$"},
         "Timeout": {"type": "string", "pattern": timeout},
         "Key": {"type": "string", "minLength": 1, "maxLength": KEY_MAX_BYTES},
@@ -117,14 +118,14 @@ fn keys() -> Json {
             "description": "A string is stored as its text, another value as compact JSON.",
         },
         "Pairs": {
-            "type": "object", "minProperties": 1, "propertyNames": like("Key"),
+            "type": "object", "minProperties": 1, "propertyNames": schema_ref("Key"),
             "description": "Each field becomes a key.", "examples": [{"clave": "valor"}],
         },
-        "Operation": with(request(json!({
-            "op?": with(one_word(&["put", "delete"]), json!({"default": "put"})),
-            "key?": like("Key"), "key_base64?": like("KeyBase64"), "value?": like("Value"),
-            "value_base64?": like("Base64"), "content_type?": like("ContentType"),
-            "if_match?": {"anyOf": [like("Any"), whole()]}, "if_none_match?": like("Any"),
+        "Operation": with_keywords(strict_object(json!({
+            "op?": with_keywords(string_enum(&["put", "delete"]), json!({"default": "put"})),
+            "key?": schema_ref("Key"), "key_base64?": schema_ref("KeyBase64"), "value?": schema_ref("Value"),
+            "value_base64?": schema_ref("Base64"), "content_type?": schema_ref("ContentType"),
+            "if_match?": {"anyOf": [schema_ref("Any"), unsigned()]}, "if_none_match?": schema_ref("Any"),
             "create_index?": true, "modify_index?": true, "version?": true,
         })), json!({
             "allOf": [one_of(KEY)],
@@ -136,7 +137,7 @@ fn keys() -> Json {
             ]}},
             "else": one_of(VALUE),
         })),
-        "Batch": with(list(like("Operation")), json!({
+        "Batch": with_keywords(array_of(schema_ref("Operation")), json!({
             "minItems": 1, "maxItems": 4096, "description": "Each key at most once.",
             "examples": [[{"key": "a", "value": "1"}]],
         })),
@@ -148,110 +149,110 @@ fn range() -> Json {
     let twice = json!({"anyOf": [
         {"required": ["start", "start_base64"]}, {"required": ["end", "end_base64"]},
     ]});
-    with(one_of(RANGE), json!({"not": twice}))
+    with_keywords(one_of(RANGE), json!({"not": twice}))
 }
 
 /// `update` of a transaction; `key` are the fields that name its key.
 fn update(key: Json) -> Json {
-    let members = json!({
-        "op": {"const": "update"}, "value?": like("Value"), "value_base64?": like("Base64"),
-        "content_type?": like("ContentType"),
-        "lease?": {"anyOf": [like("LeaseId"), {"const": "0"}]},
+    let fields = json!({
+        "op": {"const": "update"}, "value?": schema_ref("Value"), "value_base64?": schema_ref("Base64"),
+        "content_type?": schema_ref("ContentType"),
+        "lease?": {"anyOf": [schema_ref("LeaseId"), {"const": "0"}]},
     });
     // All of the value, or nothing of it.
     let given = ["value", "value_base64", "content_type"].map(|name| json!({"required": [name]}));
     let whole_value = json!({"anyOf": [one_of(VALUE), {"not": {"anyOf": given}}]});
-    with(request(with(key, members)), json!({"allOf": [whole_value]}))
+    with_keywords(strict_object(with_keywords(key, fields)), json!({"allOf": [whole_value]}))
 }
 
 fn txns() -> Json {
-    let key = json!({"key?": like("Key"), "key_base64?": like("KeyBase64")});
+    let key = json!({"key?": schema_ref("Key"), "key_base64?": schema_ref("KeyBase64")});
     let bounds = json!({
-        "prefix?": text(), "prefix_base64?": like("Base64"), "start?": text(),
-        "start_base64?": like("Base64"), "end?": text(), "end_base64?": like("Base64"),
+        "prefix?": string(), "prefix_base64?": schema_ref("Base64"), "start?": string(),
+        "start_base64?": schema_ref("Base64"), "end?": string(), "end_base64?": schema_ref("Base64"),
     });
-    let keys = with(key.clone(), bounds);
-    let of_key = |op: &str, more: Json| {
-        let members = with(json!({"op": {"const": op}}), with(key.clone(), more));
-        with(request(members), one_of(KEY))
+    let keys = with_keywords(key.clone(), bounds);
+    let key_op = |op: &str, more: Json| {
+        let fields = with_keywords(json!({"op": {"const": op}}), with_keywords(key.clone(), more));
+        with_keywords(strict_object(fields), one_of(KEY))
     };
-    let of_range = |op: &str, more: Json| {
-        let members = with(json!({"op": {"const": op}}), with(keys.clone(), more));
-        with(request(members), range())
+    let range_op = |op: &str, more: Json| {
+        let fields = with_keywords(json!({"op": {"const": op}}), with_keywords(keys.clone(), more));
+        with_keywords(strict_object(fields), range())
     };
     let put = json!({
-        "op?": {"const": "put"}, "value?": like("Value"), "value_base64?": like("Base64"),
-        "content_type?": like("ContentType"), "lease?": like("LeaseId"),
+        "op?": {"const": "put"}, "value?": schema_ref("Value"), "value_base64?": schema_ref("Base64"),
+        "content_type?": schema_ref("ContentType"), "lease?": schema_ref("LeaseId"),
     });
-    let put = request(with(key.clone(), put));
-    let (ttl, lease) = (like("Duration"), like("LeaseId"));
+    let put = strict_object(with_keywords(key.clone(), put));
+    let (ttl, lease) = (schema_ref("Duration"), schema_ref("LeaseId"));
     let amount = json!({"type": "integer", "minimum": i64::MIN, "maximum": i64::MAX, "default": 1});
     let limit = json!({"type": "integer", "minimum": 1, "maximum": 1000, "default": 1000});
-    let condition = with(
+    let condition = with_keywords(
         keys.clone(),
         json!({
-            "op?": with(one_word(&["=", "!=", "<", ">"]), json!({"default": "="})),
-            "exists?": flag(), "value?": like("Value"), "value_base64?": like("Base64"),
-            "number?": {"type": "integer"}, "version?": whole(), "create_index?": whole(),
-            "modify_index?": whole(), "lease?": {"anyOf": [like("LeaseId"), {"const": "0"}]},
+            "op?": with_keywords(string_enum(&["=", "!=", "<", ">"]), json!({"default": "="})),
+            "exists?": boolean(), "value?": schema_ref("Value"), "value_base64?": schema_ref("Base64"),
+            "number?": {"type": "integer"}, "version?": unsigned(), "create_index?": unsigned(),
+            "modify_index?": unsigned(), "lease?": {"anyOf": [schema_ref("LeaseId"), {"const": "0"}]},
         }),
     );
     json!({
-        "Txn": with(request(json!({
-            "if?": list(like("Condition")), "then?": list(like("Step")),
-            "else?": list(like("Step")),
+        "Txn": with_keywords(strict_object(json!({
+            "if?": array_of(schema_ref("Condition")), "then?": array_of(schema_ref("Step")),
+            "else?": array_of(schema_ref("Step")),
         })), json!({
             "description": "Not all lists may be empty, except inside of another transaction.",
             "examples": [
                 {"if": [{"key": "a", "value": "1"}], "then": [{"key": "a", "value": "2"}]},
             ],
         })),
-        "Condition": with(request(condition), json!({
+        "Condition": with_keywords(strict_object(condition), json!({
             "allOf": [range(), one_of(OPERAND)], "not": {"required": ["exists", "op"]},
         })),
         "Step": {"oneOf": [
-            with(put, json!({"allOf": [one_of(KEY), one_of(VALUE)]})),
-            of_key("add", json!({"amount?": amount})), of_key("get", json!({})),
-            of_range("delete", json!({})),
-            of_range("list", json!({"limit?": limit, "cursor?": text()})),
-            request(json!({"op": {"const": "grant"}, "ttl": ttl, "lease?": lease})),
-            request(json!({"op": {"const": "revoke"}, "lease": lease})),
-            request(json!({"op": {"const": "compact"}, "index": whole()})),
+            with_keywords(put, json!({"allOf": [one_of(KEY), one_of(VALUE)]})),
+            key_op("add", json!({"amount?": amount})), key_op("get", json!({})),
+            range_op("delete", json!({})),
+            range_op("list", json!({"limit?": limit, "cursor?": string()})),
+            strict_object(json!({"op": {"const": "grant"}, "ttl": ttl, "lease?": lease})),
+            strict_object(json!({"op": {"const": "revoke"}, "lease": lease})),
+            strict_object(json!({"op": {"const": "compact"}, "index": unsigned()})),
             {"allOf": [update(key), one_of(KEY)]},
-            request(json!({"op": {"const": "txn"}, "txn": like("Txn")})),
+            strict_object(json!({"op": {"const": "txn"}, "txn": schema_ref("Txn")})),
         ]},
     })
 }
 
 fn leases() -> Json {
     json!({
-        "NewLease": with(
-            request(json!({"ttl": like("Duration"), "lease?": like("LeaseId")})),
+        "NewLease": with_keywords(
+            strict_object(json!({"ttl": schema_ref("Duration"), "lease?": schema_ref("LeaseId")})),
             json!({"examples": [{"ttl": "10s"}]}),
         ),
     })
 }
 
 fn tokens() -> Json {
-    let prefix = json!({"anyOf": [text(), object(json!({"base64": like("Base64")}))]});
+    let prefix = json!({"anyOf": [string(), object(json!({"base64": schema_ref("Base64")}))]});
     json!({
-        "Prefix": with(prefix, json!({
+        "Prefix": with_keywords(prefix, json!({
             "description": "A key prefix; an empty string means all keys.",
         })),
-        "NewToken": with(request(json!({
-            "name": like("Name"), "read?": list(like("Prefix")), "write?": list(like("Prefix")),
-            "metrics?": flag(), "admin?": flag(), "ttl?": like("Duration"),
+        "NewToken": with_keywords(strict_object(json!({
+            "name": schema_ref("Name"), "read?": array_of(schema_ref("Prefix")), "write?": array_of(schema_ref("Prefix")),
+            "metrics?": boolean(), "admin?": boolean(), "ttl?": schema_ref("Duration"),
         })), json!({"examples": [{"name": "ci", "write": ["app/"], "read": ["shared/"]}]})),
     })
 }
 
 fn members() -> Json {
     json!({
-        "Newcomer": request(json!({
-            "url": like("Url"), "learner?": {"type": "boolean", "default": false},
+        "Newcomer": strict_object(json!({
+            "url": schema_ref("Url"), "learner?": {"type": "boolean", "default": false},
         })),
-        "Replacement": request(json!({"with": like("Name")})),
-        "Heir": request(json!({"to?": or_null(like("Name"))})),
+        "Replacement": strict_object(json!({"with": schema_ref("Name")})),
+        "Heir": strict_object(json!({"to?": nullable(schema_ref("Name"))})),
     })
 }
 
@@ -260,15 +261,15 @@ fn faults() -> Json {
     let sites: Vec<_> = PanicSite::ALL.iter().map(|one| one.as_str()).collect();
     let directions: Vec<_> = Direction::ALL.iter().map(|one| one.as_str()).collect();
     let duration = |default, limits| {
-        with(like("Duration"), json!({"default": default, "description": limits}))
+        with_keywords(schema_ref("Duration"), json!({"default": default, "description": limits}))
     };
     let percent = json!({"type": "integer", "minimum": 1, "maximum": 100, "default": 30});
     json!({
-        "NewFault": request(json!({
-            "kind": one_word(&kinds), "for?": duration("10s", "`100ms` to `10m`"),
+        "NewFault": strict_object(json!({
+            "kind": string_enum(&kinds), "for?": duration("10s", "`100ms` to `10m`"),
             "delay?": duration("200ms", "`1ms` to `10s`"), "percent?": percent,
-            "peer?": like("Name"), "in?": with(one_word(&sites), json!({"default": "request"})),
-            "direction?": with(one_word(&directions), json!({"default": "both"})),
+            "peer?": schema_ref("Name"), "in?": with_keywords(string_enum(&sites), json!({"default": "request"})),
+            "direction?": with_keywords(string_enum(&directions), json!({"default": "both"})),
         })),
     })
 }

@@ -1,29 +1,29 @@
 //! The threads of a node for its connections.
 //!
-//! The main thread puts the writes of all clients in order, so it is the bottleneck of a leader. On a
-//! machine with spare cores, other threads do the rest: some read the requests of clients, check
+//! The main thread puts the writes of all clients in order, so it is the bottleneck of a leader. On
+//! a machine with spare cores, other threads do the rest: some read the requests of clients, check
 //! them, call the store and send the responses; one sends messages to other nodes. With one or two
 //! cores, the main thread does all this, because a change of threads costs more than it gains.
 //!
 //! # Invariants
 //! - TH1 Messages between nodes do not pass through the threads for clients: an election must not
 //!   wait for clients.
-//! - TH2 The main thread performs no TLS handshake for a client: each one takes about a millisecond,
-//!   and after a change of leader all clients connect at once.
+//! - TH2 The main thread performs no TLS handshake for a client: each one takes about a
+//!   millisecond, and after a change of leader all clients connect at once.
 
 use std::io;
 use std::sync::Arc;
 
 use bitacora_os::process;
 use bitacora_peer::Rpc;
-use bitacora_security::accept::FIRST_BYTE;
+use bitacora_security::accept::TLS_HANDSHAKE_BYTE;
 use bitacora_tasks::Worker;
 use tokio::net::TcpStream;
 
 /// Cores for the main thread and for the log.
-const CORES_KEPT: u64 = 2;
+const RESERVED_CORES: u64 = 2;
 /// Maximum of `http_threads`.
-const CLIENTS_MAX: u64 = 64;
+const CLIENT_THREADS_MAX: u64 = 64;
 
 /// The threads of one node. None if the machine has no spare cores.
 #[derive(Clone, Default)]
@@ -41,7 +41,7 @@ impl Threads {
     /// # Errors
     /// The system cannot start a thread.
     pub fn start(count: u64, has_tls: bool) -> io::Result<Self> {
-        let spare = || process::cores().saturating_sub(CORES_KEPT).min(CLIENTS_MAX);
+        let spare = || process::cores().saturating_sub(RESERVED_CORES).min(CLIENT_THREADS_MAX);
         let count = if count == 0 { spare() } else { count };
         let handshakes = has_tls.then(|| Worker::start("handshakes".to_owned())).transpose()?;
         if count == 0 {
@@ -60,7 +60,7 @@ impl Threads {
 
     /// The thread that sends messages to other nodes.
     pub fn for_peers(&self) -> Worker {
-        self.peers.clone().unwrap_or_else(Worker::here)
+        self.peers.clone().unwrap_or_else(Worker::current)
     }
 
     /// The thread for handshakes (TH1, TH2).
@@ -69,7 +69,7 @@ impl Threads {
     }
 
     /// The thread for the connection of a client; `None` for the main thread.
-    pub(crate) fn of(&self, connection: u64) -> Option<Worker> {
+    pub(crate) fn for_connection(&self, connection: u64) -> Option<Worker> {
         let index = connection.checked_rem(self.clients.len() as u64)?;
         self.clients.get(usize::try_from(index).ok()?).cloned()
     }
@@ -77,33 +77,33 @@ impl Threads {
 
 /// What a new connection begins with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Beginning {
+pub(crate) enum Preface {
     /// A TLS handshake.
     Tls,
     /// Perhaps a message of another node.
-    Message,
+    PeerMessage,
     /// A request of a client.
-    Request,
+    Http1,
     /// The same over HTTP/2.
     Http2,
 }
 
 /// Waits for the first bytes of a connection and leaves them in the socket.
-pub(crate) async fn beginning(stream: &TcpStream) -> io::Result<Beginning> {
+pub(crate) async fn peek_preface(stream: &TcpStream) -> io::Result<Preface> {
     let mut head = [0; 32];
     let length = stream.peek(&mut head).await?;
     let head = head.get(..length).unwrap_or_default();
     Ok(match head.first() {
-        Some(&FIRST_BYTE) => Beginning::Tls,
+        Some(&TLS_HANDSHAKE_BYTE) => Preface::Tls,
         // The client sends its preface at once. No method of HTTP/1 begins like it.
-        _ if head.starts_with(b"PRI") => Beginning::Http2,
-        _ if may_be_message(head) => Beginning::Message,
-        _ => Beginning::Request,
+        _ if head.starts_with(b"PRI") => Preface::Http2,
+        _ if may_be_peer_message(head) => Preface::PeerMessage,
+        _ => Preface::Http1,
     })
 }
 
 /// Returns true if there are too few bytes to decide.
-fn may_be_message(head: &[u8]) -> bool {
+fn may_be_peer_message(head: &[u8]) -> bool {
     Rpc::ALL.iter().any(|rpc| {
         let known = b"POST ".iter().chain(rpc.path().as_bytes());
         head.iter().zip(known).all(|(found, known)| found == known)
@@ -115,13 +115,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_may_be_a_message_of_a_node_counts_as_one_th1() {
+    fn only_rpc_prefixes_count_as_peer_messages_th1() {
         for head in ["", "PO", "POST /repl", "POST /replicate HTTP/1.1", "POST /vote HTTP/1.1\r\n"]
         {
-            assert!(may_be_message(head.as_bytes()), "{head}");
+            assert!(may_be_peer_message(head.as_bytes()), "{head}");
         }
         for head in ["PUT /v1/kv/a", "GET /heartbeat HTTP/1.1", "POST /v1/batch", "POST /write"] {
-            assert!(!may_be_message(head.as_bytes()), "{head}");
+            assert!(!may_be_peer_message(head.as_bytes()), "{head}");
         }
     }
 }

@@ -11,7 +11,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bitacora_os::socket;
-use bitacora_security::accept::{self, Encrypted};
+use bitacora_security::accept::{self, ServerTlsStream};
 use bitacora_telemetry::Metrics;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
@@ -19,19 +19,19 @@ use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
 /// How long a client may read nothing of its response.
 pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the node reads and drops what a client still sends after the last response: as long as a
-/// body may take.
-const REST_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the node reads and drops what a client still sends after the last response: as long as
+/// a body may take.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
 /// The node stops reading earlier if nothing at all arrives for this time after the response.
-const REST_SILENCE: Duration = Duration::from_millis(250);
+const DISCARD_FIRST_BYTE_TIMEOUT: Duration = Duration::from_millis(250);
 /// The same after something has arrived.
-const REST_PAUSE: Duration = Duration::from_secs(5);
+const DISCARD_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many of these bytes the node reads at a time.
-const REST_BYTES: usize = 16 << 10;
-/// The response to a client that sends a request while the node closes the client's idle connection.
-/// It says that the node did not apply the request. RFC 9110 lets a server send this status without
-/// a request, and its client may repeat the request.
-const FAREWELL: &str = "HTTP/1.1 408 Request Timeout\r\n\
+const DISCARD_BUFFER_BYTES: usize = 16 << 10;
+/// The response to a client that sends a request while the node closes the client's idle
+/// connection. It says that the node did not apply the request. RFC 9110 lets a server send this
+/// status without a request, and its client may repeat the request.
+const IDLE_CLOSE_RESPONSE: &str = "HTTP/1.1 408 Request Timeout\r\n\
     connection: close\r\n\
     bitacora-error-code: shutting_down\r\n\
     content-type: application/problem+json\r\n\
@@ -41,9 +41,9 @@ const FAREWELL: &str = "HTTP/1.1 408 Request Timeout\r\n\
     send the request again, over a new one\"}\n";
 /// Responses of up to this size are copied into one buffer, because the kernel sends one buffer
 /// faster than two.
-const TOGETHER_MAX_BYTES: usize = 1024;
+const COALESCE_MAX_BYTES: usize = 1024;
 /// A request's head may take this many calls of [`Progress::is_slow`].
-pub(super) const LOOKS: u8 = 8;
+pub(super) const CHECKS_PER_TIMEOUT: u8 = 8;
 
 /// What the client of a connection is doing; shared with `serve`. The time for the first head
 /// begins at once.
@@ -52,23 +52,23 @@ pub(super) struct Progress {
     /// The client has not read all that was sent.
     unsent: AtomicBool,
     /// The connection ends while it is idle, and the node has not notified its client.
-    takes_leave: AtomicBool,
+    announce_close: AtomicBool,
     /// Calls of [`Self::is_slow`] since the next request's head began, or one of the values below.
     head: AtomicU8,
 }
 
 /// No byte of the head has arrived.
-const NOT_BEGUN: u8 = u8::MAX;
+const HEAD_NOT_STARTED: u8 = u8::MAX;
 /// The head is complete: the request is being served.
-const WHOLE: u8 = u8::MAX - 1;
+const HEAD_COMPLETE: u8 = u8::MAX - 1;
 /// The connection has many requests at a time.
-const MANY: u8 = u8::MAX - 2;
+const MULTIPLEXED: u8 = u8::MAX - 2;
 /// The last response was sent, and no more heads are read.
 const CLOSING: u8 = u8::MAX - 3;
 
 impl Progress {
     /// Whether the client has not read all that was sent.
-    pub(super) fn is_unsent(&self) -> bool {
+    pub(super) fn has_unsent(&self) -> bool {
         self.unsent.load(Ordering::Relaxed)
     }
 
@@ -78,50 +78,51 @@ impl Progress {
     }
 
     /// The idle connection ends now.
-    pub(super) fn takes_leave(&self) {
-        self.takes_leave.store(true, Ordering::Relaxed);
+    pub(super) fn announce_close(&self) {
+        self.announce_close.store(true, Ordering::Relaxed);
     }
 
     /// From now on, no head has a time limit: the connection may have many requests at a time.
-    pub(super) fn has_many(&self) {
-        self.head.store(MANY, Ordering::Relaxed);
+    pub(super) fn set_multiplexed(&self) {
+        self.head.store(MULTIPLEXED, Ordering::Relaxed);
     }
 
     /// The head of a request is complete.
-    pub(super) fn answers(&self) {
-        self.takes_leave.store(false, Ordering::Relaxed);
-        self.set_head(WHOLE);
+    pub(super) fn on_request_head(&self) {
+        self.announce_close.store(false, Ordering::Relaxed);
+        self.set_head(HEAD_COMPLETE);
     }
 
     /// The response is complete.
-    pub(super) fn answered(&self) {
-        self.set_head(NOT_BEGUN);
+    pub(super) fn on_response_done(&self) {
+        self.set_head(HEAD_NOT_STARTED);
     }
 
     fn set_head(&self, to: u8) {
-        if self.head.load(Ordering::Relaxed) != MANY {
+        if self.head.load(Ordering::Relaxed) != MULTIPLEXED {
             self.head.store(to, Ordering::Relaxed);
         }
     }
 
     /// Bytes have arrived. In rare cases they are the rest of an unread body; then the idle
     /// connection ends early.
-    fn received(&self) {
-        if self.head.load(Ordering::Relaxed) == NOT_BEGUN {
+    fn on_bytes_received(&self) {
+        if self.head.load(Ordering::Relaxed) == HEAD_NOT_STARTED {
             self.head.store(0, Ordering::Relaxed);
         }
     }
 
-    /// Whether the client takes too long with a request's head. To be called [`LOOKS`] times within
-    /// the time for a head. A timer for each request would cost more than everything else here.
+    /// Whether the client takes too long with a request's head. To be called [`CHECKS_PER_TIMEOUT`]
+    /// times within the time for a head. A timer for each request would cost more than everything
+    /// else here.
     pub(super) fn is_slow(&self) -> bool {
-        let looks = self.head.load(Ordering::Relaxed);
-        if looks < LOOKS {
+        let checks = self.head.load(Ordering::Relaxed);
+        if checks < CHECKS_PER_TIMEOUT {
             // Another thread may have received the rest of the head meanwhile.
-            let (one_more, order) = (looks.saturating_add(1), Ordering::Relaxed);
-            let _ = self.head.compare_exchange(looks, one_more, order, order);
+            let (one_more, order) = (checks.saturating_add(1), Ordering::Relaxed);
+            let _ = self.head.compare_exchange(checks, one_more, order, order);
         }
-        looks == LOOKS
+        checks == CHECKS_PER_TIMEOUT
     }
 }
 
@@ -129,10 +130,10 @@ impl Progress {
 pub(super) struct TimeoutStream {
     inner: TcpStream,
     /// Runs while the client reads nothing, and at the end while it sends nothing.
-    patience: Option<Pin<Box<Sleep>>>,
+    timer: Option<Pin<Box<Sleep>>>,
     /// The last response was sent. After this time the socket is closed, even if the client still
     /// sends.
-    closes: Option<Instant>,
+    close_deadline: Option<Instant>,
     progress: Arc<Progress>,
     /// Counts the bytes.
     metrics: Arc<Metrics>,
@@ -140,20 +141,20 @@ pub(super) struct TimeoutStream {
 
 impl TimeoutStream {
     pub(super) fn new(inner: TcpStream, progress: Arc<Progress>, metrics: Arc<Metrics>) -> Self {
-        Self { inner, patience: None, closes: None, progress, metrics }
+        Self { inner, timer: None, close_deadline: None, progress, metrics }
     }
 
     /// Records the result of a write that began with `first`. Fails if the client has read nothing
     /// for too long.
-    fn watch(
+    fn track_write(
         &mut self,
         cx: &mut Context<'_>,
         first: &[u8],
         mut written: Poll<io::Result<usize>>,
     ) -> Poll<io::Result<usize>> {
         if written.is_pending() {
-            let patience = self.patience.get_or_insert_with(|| Box::pin(sleep(WRITE_TIMEOUT)));
-            if patience.as_mut().poll(cx).is_ready() {
+            let timer = self.timer.get_or_insert_with(|| Box::pin(sleep(WRITE_TIMEOUT)));
+            if timer.as_mut().poll(cx).is_ready() {
                 written = Poll::Ready(match socket::send_now(&self.inner, first) {
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                         let why = "the client did not read its response in time";
@@ -168,7 +169,7 @@ impl TimeoutStream {
             self.metrics.api.http_sent.add(*bytes as u64);
         }
         if written.is_ready() {
-            self.patience = None;
+            self.timer = None;
         }
         written
     }
@@ -182,10 +183,10 @@ impl TimeoutStream {
 
     /// Moves the socket to the runtime of the caller: a socket belongs to the runtime that has
     /// created it.
-    pub(super) fn move_here(&mut self) -> io::Result<()> {
+    pub(super) fn move_to_current_runtime(&mut self) -> io::Result<()> {
         let socket = std::net::TcpStream::from(self.inner.as_fd().try_clone_to_owned()?);
         self.inner = TcpStream::from_std(socket)?;
-        self.patience = None;
+        self.timer = None;
         Ok(())
     }
 }
@@ -193,33 +194,33 @@ impl TimeoutStream {
 /// The connection of a client or of another node.
 pub(super) enum Socket {
     Plain(TimeoutStream),
-    Encrypted(Box<Encrypted<TimeoutStream>>),
+    Encrypted(Box<ServerTlsStream<TimeoutStream>>),
 }
 
 impl Socket {
     fn progress(&self) -> &Progress {
         match self {
-            Self::Plain(line) => &line.progress,
-            Self::Encrypted(line) => &line.get_ref().0.progress,
+            Self::Plain(stream) => &stream.progress,
+            Self::Encrypted(stream) => &stream.get_ref().0.progress,
         }
     }
 
     /// Whether the client has chosen HTTP/2 in the TLS handshake.
-    pub(super) fn has_agreed_on_http2(&self) -> bool {
-        matches!(self, Self::Encrypted(line) if accept::speaks_http2(line))
+    pub(super) fn negotiated_http2(&self) -> bool {
+        matches!(self, Self::Encrypted(stream) if accept::negotiated_http2(stream))
     }
 
     /// Moves the socket to the runtime of the caller.
-    pub(super) fn move_here(&mut self) -> io::Result<()> {
+    pub(super) fn move_to_current_runtime(&mut self) -> io::Result<()> {
         match self {
-            Self::Plain(line) => line.move_here(),
-            Self::Encrypted(line) => line.get_mut().0.move_here(),
+            Self::Plain(stream) => stream.move_to_current_runtime(),
+            Self::Encrypted(stream) => stream.get_mut().0.move_to_current_runtime(),
         }
     }
 }
 
 /// Passes a call on to the connection inside.
-macro_rules! pass {
+macro_rules! delegate {
     ($self:ident, $line:ident => $call:expr) => {
         match $self.get_mut() {
             Socket::Plain($line) => {
@@ -240,7 +241,7 @@ impl AsyncRead for Socket {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        pass!(self, line => line.poll_read(cx, buffer))
+        delegate!(self, stream => stream.poll_read(cx, buffer))
     }
 }
 
@@ -250,7 +251,7 @@ impl AsyncWrite for Socket {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        pass!(self, line => line.poll_write(cx, bytes))
+        delegate!(self, stream => stream.poll_write(cx, bytes))
     }
 
     fn poll_write_vectored(
@@ -258,26 +259,26 @@ impl AsyncWrite for Socket {
         cx: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        pass!(self, line => line.poll_write_vectored(cx, slices))
+        delegate!(self, stream => stream.poll_write_vectored(cx, slices))
     }
 
     fn is_write_vectored(&self) -> bool {
         match self {
-            Self::Plain(line) => line.is_write_vectored(),
-            Self::Encrypted(line) => line.is_write_vectored(),
+            Self::Plain(stream) => stream.is_write_vectored(),
+            Self::Encrypted(stream) => stream.is_write_vectored(),
         }
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        pass!(self, line => line.poll_flush(cx))
+        delegate!(self, stream => stream.poll_flush(cx))
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.progress().takes_leave.swap(false, Ordering::Relaxed) {
+        if self.progress().announce_close.swap(false, Ordering::Relaxed) {
             // Nothing else is in the socket's buffer, so this fits.
-            let _ = self.as_mut().poll_write(cx, FAREWELL.as_bytes());
+            let _ = self.as_mut().poll_write(cx, IDLE_CLOSE_RESPONSE.as_bytes());
         }
-        pass!(self, line => line.poll_shutdown(cx))
+        delegate!(self, stream => stream.poll_shutdown(cx))
     }
 }
 
@@ -291,7 +292,7 @@ impl AsyncRead for TimeoutStream {
         let read = Pin::new(&mut self.inner).poll_read(cx, buffer);
         let received = buffer.filled().len().saturating_sub(before);
         if received > 0 {
-            self.progress.received();
+            self.progress.on_bytes_received();
             self.metrics.api.http_received.add(received as u64);
         }
         read
@@ -305,7 +306,7 @@ impl AsyncWrite for TimeoutStream {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.inner).poll_write(cx, bytes);
-        self.watch(cx, bytes, written)
+        self.track_write(cx, bytes, written)
     }
 
     fn poll_write_vectored(
@@ -313,13 +314,13 @@ impl AsyncWrite for TimeoutStream {
         cx: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let mut all = [0; TOGETHER_MAX_BYTES];
-        let written = match together(slices, &mut all) {
+        let mut all = [0; COALESCE_MAX_BYTES];
+        let written = match coalesce(slices, &mut all) {
             Some(all) => Pin::new(&mut self.inner).poll_write(cx, all),
             None => Pin::new(&mut self.inner).poll_write_vectored(cx, slices),
         };
         let first = slices.iter().find(|slice| !slice.is_empty());
-        self.watch(cx, first.map_or(&[], |first| first), written)
+        self.track_write(cx, first.map_or(&[], |first| first), written)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -335,26 +336,27 @@ impl AsyncWrite for TimeoutStream {
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(Pin::new(&mut self.inner).poll_shutdown(cx))?;
         self.progress.set_head(CLOSING);
-        let closes = *self.closes.get_or_insert_with(|| Instant::now() + REST_TIMEOUT);
-        let (mut space, mut pause) = ([0; REST_BYTES], REST_SILENCE);
+        let close_deadline =
+            *self.close_deadline.get_or_insert_with(|| Instant::now() + DISCARD_TIMEOUT);
+        let (mut space, mut pause) = ([0; DISCARD_BUFFER_BYTES], DISCARD_FIRST_BYTE_TIMEOUT);
         loop {
             let mut rest = ReadBuf::new(&mut space);
             match self.as_mut().poll_read(cx, &mut rest)? {
-                Poll::Ready(()) if rest.filled().is_empty() || Instant::now() >= closes => {
+                Poll::Ready(()) if rest.filled().is_empty() || Instant::now() >= close_deadline => {
                     return Poll::Ready(Ok(()));
                 }
-                Poll::Ready(()) => (self.patience, pause) = (None, REST_PAUSE),
+                Poll::Ready(()) => (self.timer, pause) = (None, DISCARD_IDLE_TIMEOUT),
                 Poll::Pending => break,
             }
         }
-        let deadline = closes.min(Instant::now() + pause);
-        let patience = self.patience.get_or_insert_with(|| Box::pin(sleep_until(deadline)));
-        patience.as_mut().poll(cx).map(Ok)
+        let deadline = close_deadline.min(Instant::now() + pause);
+        let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(deadline)));
+        timer.as_mut().poll(cx).map(Ok)
     }
 }
 
 /// Copies all slices into `all`, if they fit.
-fn together<'a>(slices: &[io::IoSlice<'_>], all: &'a mut [u8]) -> Option<&'a [u8]> {
+fn coalesce<'a>(slices: &[io::IoSlice<'_>], all: &'a mut [u8]) -> Option<&'a [u8]> {
     let mut end = 0_usize;
     for slice in slices {
         let begin = end;
@@ -373,22 +375,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_head_that_takes_too_long_is_slow_and_one_that_has_not_begun_is_not() {
+    fn head_timeout_runs_only_while_a_head_is_expected() {
         let progress = Progress::default();
         let is_slow_after = || (0_u8..100).find(|_| progress.is_slow());
-        assert_eq!(is_slow_after(), Some(LOOKS), "a new connection sends nothing");
-        progress.answers();
+        assert_eq!(is_slow_after(), Some(CHECKS_PER_TIMEOUT), "a new connection sends nothing");
+        progress.on_request_head();
         assert_eq!(is_slow_after(), None, "a response has no head timeout");
-        progress.answered();
+        progress.on_response_done();
         assert_eq!(is_slow_after(), None, "a client need not send another request");
-        progress.received();
+        progress.on_bytes_received();
         assert!(!progress.is_slow());
-        progress.received();
-        assert_eq!(is_slow_after(), Some(LOOKS - 1), "more bytes buy no more time");
+        progress.on_bytes_received();
+        assert_eq!(is_slow_after(), Some(CHECKS_PER_TIMEOUT - 1), "more bytes buy no more time");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_still_sends_gets_no_more_time_than_is_left_for_the_rest() {
+    async fn discarding_stops_at_the_close_deadline() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let mut client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         client.write_all(b"rest").unwrap();
@@ -396,25 +398,25 @@ mod tests {
         socket.set_nonblocking(true).unwrap();
         let socket = TcpStream::from_std(socket).unwrap();
         socket.readable().await.unwrap();
-        let mut line = TimeoutStream::new(socket, Arc::default(), Arc::new(Metrics::new()));
-        let (began, left) = (Instant::now(), REST_PAUSE / 5);
-        line.closes = Some(began + left);
-        line.shutdown().await.unwrap();
-        assert_eq!(began.elapsed(), left);
+        let mut stream = TimeoutStream::new(socket, Arc::default(), Arc::new(Metrics::new()));
+        let (started, left) = (Instant::now(), DISCARD_IDLE_TIMEOUT / 5);
+        stream.close_deadline = Some(started + left);
+        stream.shutdown().await.unwrap();
+        assert_eq!(started.elapsed(), left);
     }
 
     #[test]
-    fn the_last_words_are_a_whole_answer() {
-        let (head, body) = FAREWELL.split_once("\r\n\r\n").unwrap();
+    fn idle_close_response_is_well_formed() {
+        let (head, body) = IDLE_CLOSE_RESPONSE.split_once("\r\n\r\n").unwrap();
         assert!(head.contains(&format!("content-length: {}", body.len())), "{}", body.len());
         let problem: serde_json::Value = serde_json::from_str(body).unwrap();
         assert_eq!(problem["outcome"], "not_applied");
     }
 
     #[test]
-    fn short_answers_are_put_together_and_long_ones_are_not() {
+    fn only_short_responses_are_coalesced() {
         let slices = [io::IoSlice::new(b"head"), io::IoSlice::new(b""), io::IoSlice::new(b"body")];
-        assert_eq!(together(&slices, &mut [0; 8]), Some(b"headbody".as_slice()));
-        assert_eq!(together(&slices, &mut [0; 7]), None);
+        assert_eq!(coalesce(&slices, &mut [0; 8]), Some(b"headbody".as_slice()));
+        assert_eq!(coalesce(&slices, &mut [0; 7]), None);
     }
 }

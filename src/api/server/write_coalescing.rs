@@ -13,13 +13,13 @@ use bitacora_os::lock;
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::authority::Received;
+use super::h2_authority::AuthorityRewriter;
 use super::timeouts::Socket;
 
 /// With this many bytes buffered, a write waits until they are sent.
-const GATHERED_MAX_BYTES: usize = 64 << 10;
+const BUFFER_MAX_BYTES: usize = 64 << 10;
 /// Enough for some dozen short responses. A smaller buffer would grow several times.
-const GATHERED_USUAL_BYTES: usize = 4 << 10;
+const BUFFER_INITIAL_BYTES: usize = 4 << 10;
 
 /// A connection that keeps its writes until [`CoalescingWriter::drive`] sends them. Clones share
 /// it.
@@ -27,29 +27,29 @@ const GATHERED_USUAL_BYTES: usize = 4 << 10;
 pub(super) struct CoalescingWriter(Arc<Mutex<WriteBuffer>>);
 
 struct WriteBuffer {
-    line: Socket,
-    received: Received,
+    socket: Socket,
+    rewriter: AuthorityRewriter,
     unsent: BytesMut,
 }
 
 impl WriteBuffer {
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.unsent.is_empty() {
-            match ready!(Pin::new(&mut self.line).poll_write(cx, &self.unsent))? {
+            match ready!(Pin::new(&mut self.socket).poll_write(cx, &self.unsent))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 sent => self.unsent.advance(sent),
             }
         }
         // An idle connection keeps no memory.
         self.unsent = BytesMut::new();
-        Pin::new(&mut self.line).poll_flush(cx)
+        Pin::new(&mut self.socket).poll_flush(cx)
     }
 }
 
 impl CoalescingWriter {
-    pub(super) fn new(line: Socket) -> Self {
-        let (received, unsent) = (Received::new(), BytesMut::new());
-        Self(Arc::new(Mutex::new(WriteBuffer { line, received, unsent })))
+    pub(super) fn new(socket: Socket) -> Self {
+        let (rewriter, unsent) = (AuthorityRewriter::new(), BytesMut::new());
+        Self(Arc::new(Mutex::new(WriteBuffer { socket, rewriter, unsent })))
     }
 
     /// Runs the future that uses the connection, and sends its writes whenever it pauses.
@@ -59,7 +59,7 @@ impl CoalescingWriter {
     ) -> io::Result<()> {
         let mut serve = pin!(serve);
         std::future::poll_fn(|cx| {
-            lock(&self.0).received.begin_turn();
+            lock(&self.0).rewriter.reset_frame_budget();
             let served = serve.as_mut().poll(cx);
             match lock(&self.0).poll_send(cx) {
                 Poll::Ready(Err(error)) if served.is_pending() => Poll::Ready(Err(error)),
@@ -76,8 +76,8 @@ impl AsyncRead for CoalescingWriter {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let WriteBuffer { line, received, .. } = &mut *lock(&self.0);
-        received.poll_read(line, cx, buffer)
+        let WriteBuffer { socket, rewriter, .. } = &mut *lock(&self.0);
+        rewriter.poll_read(socket, cx, buffer)
     }
 }
 
@@ -95,15 +95,15 @@ impl AsyncWrite for CoalescingWriter {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let mut gathered = lock(&self.0);
-        if gathered.unsent.len() >= GATHERED_MAX_BYTES {
-            ready!(gathered.poll_send(cx))?;
+        let mut buffer = lock(&self.0);
+        if buffer.unsent.len() >= BUFFER_MAX_BYTES {
+            ready!(buffer.poll_send(cx))?;
         }
-        if gathered.unsent.capacity() == 0 {
-            gathered.unsent.reserve(GATHERED_USUAL_BYTES);
+        if buffer.unsent.capacity() == 0 {
+            buffer.unsent.reserve(BUFFER_INITIAL_BYTES);
         }
         for slice in slices {
-            gathered.unsent.extend_from_slice(slice);
+            buffer.unsent.extend_from_slice(slice);
         }
         Poll::Ready(Ok(slices.iter().map(|slice| slice.len()).sum()))
     }
@@ -117,8 +117,8 @@ impl AsyncWrite for CoalescingWriter {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut gathered = lock(&self.0);
-        ready!(gathered.poll_send(cx))?;
-        Pin::new(&mut gathered.line).poll_shutdown(cx)
+        let mut buffer = lock(&self.0);
+        ready!(buffer.poll_send(cx))?;
+        Pin::new(&mut buffer.socket).poll_shutdown(cx)
     }
 }

@@ -3,27 +3,27 @@
 //!
 //! Each step is checked and has a deadline. If a step fails, the demo exits with code 1.
 
-mod stage;
-mod story;
+mod cluster;
+mod scenario;
 
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use bitacora_cli::error::CliError;
 use bitacora_cli::exit::Exit;
-use bitacora_cli::failure::Failure;
 use bitacora_cli::options::parse_within;
 use bitacora_cli::output;
 
-use super::up::children::stop_signal;
-use super::up::plan::{Plan, TopologyOptions};
-use stage::DemoCluster;
+use super::up::plan::{ClusterPlan, TopologyOptions};
+use super::up::supervisor::stop_signal;
+use cluster::DemoCluster;
 
 /// The number of nodes.
 const NODES: u16 = 3;
 /// The port that is tried first, and the distance to the next one.
 const FIRST_PORT: u16 = 5000;
-const NEXT_PORT: usize = 10;
+const PORT_STRIDE: usize = 10;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -50,64 +50,64 @@ pub struct DemoArgs {
 }
 
 /// Runs the demo. The exit code is 0 if every step was as expected.
-pub async fn demo(args: DemoArgs) -> Result<Exit, Failure> {
+pub async fn demo(args: DemoArgs) -> Result<Exit, CliError> {
     let stop = stop_signal().await;
-    let place = WorkDir::take(args.data_dir.clone())?;
-    let played = on_stage(&place.dir, &args, stop).await;
-    if played.is_err() && place.is_ours {
-        output::note("to keep the logs of the nodes, use --data-dir DIR");
+    let work_dir = WorkDir::choose(args.data_dir.clone())?;
+    let result = run_scenario(&work_dir.dir, &args, stop).await;
+    if result.is_err() && work_dir.is_temporary {
+        output::print_stderr("to keep the logs of the nodes, use --data-dir DIR");
     }
-    let left = place.leave();
-    played.and(left).map(|()| Exit::Ok)
+    let cleanup = work_dir.clean_up();
+    result.and(cleanup).map(|()| Exit::Ok)
 }
 
-async fn on_stage(dir: &Path, args: &DemoArgs, stop: impl Future) -> Result<(), Failure> {
-    let asked =
-        TopologyOptions { nodes: Some(NODES), base_port: Some(free_ports(args.base_port)?) };
-    let plan = Plan::make(dir, asked, vec!["--enable-faults".to_owned()])?;
-    let mut stage = DemoCluster::open(plan, args.pace)?;
+async fn run_scenario(dir: &Path, args: &DemoArgs, stop: impl Future) -> Result<(), CliError> {
+    let requested =
+        TopologyOptions { nodes: Some(NODES), base_port: Some(find_free_ports(args.base_port)?) };
+    let plan = ClusterPlan::load_or_create(dir, requested, vec!["--enable-faults".to_owned()])?;
+    let mut cluster = DemoCluster::start(plan, args.pace)?;
     // Cancel-safe: everything that the scenario started ends with the nodes.
-    let played = tokio::select! {
-        played = story::play(&mut stage) => played,
-        _ = stop => Err(Failure::Failed("the demo was stopped before it finished".to_owned())),
+    let result = tokio::select! {
+        result = scenario::run(&mut cluster) => result,
+        _ = stop => Err(CliError::Other("the demo was stopped before it finished".to_owned())),
     };
-    for line in stage.children.stop().await {
-        output::note(&line);
+    for line in cluster.supervisor.stop().await {
+        output::print_stderr(&line);
     }
-    played
+    result
 }
 
 /// The directory for the data and the logs.
 struct WorkDir {
     dir: PathBuf,
-    is_ours: bool,
+    is_temporary: bool,
 }
 
 impl WorkDir {
-    fn take(asked: Option<PathBuf>) -> Result<Self, Failure> {
-        let Some(dir) = asked else {
+    fn choose(requested: Option<PathBuf>) -> Result<Self, CliError> {
+        let Some(dir) = requested else {
             let name = format!("bitacora-demo-{}", std::process::id());
-            return Ok(Self { dir: std::env::temp_dir().join(name), is_ours: true });
+            return Ok(Self { dir: std::env::temp_dir().join(name), is_temporary: true });
         };
         if std::fs::read_dir(&dir).is_ok_and(|mut files| files.next().is_some()) {
             let dir = dir.display();
             let why = format!("{dir} is not empty: the demo needs an empty or a new directory");
-            return Err(Failure::Usage(why));
+            return Err(CliError::Usage(why));
         }
-        Ok(Self { dir, is_ours: false })
+        Ok(Self { dir, is_temporary: false })
     }
 
-    fn leave(&self) -> Result<(), Failure> {
+    fn clean_up(&self) -> Result<(), CliError> {
         let dir = self.dir.display();
-        if !self.is_ours {
-            output::say(&format!(
+        if !self.is_temporary {
+            output::print_message(&format!(
                 "\nThe data is in {dir}; `bitacora up --data-dir {dir}` continues with it"
             ));
             return Ok(());
         }
         match std::fs::remove_dir_all(&self.dir) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                Err(Failure::machine(format!("cannot remove {dir}"), error))
+                Err(CliError::io(format!("cannot remove {dir}"), error))
             }
             _ => Ok(()),
         }
@@ -119,16 +119,16 @@ fn parse_pace(text: &str) -> Result<Duration, String> {
 }
 
 /// The first of three consecutive free ports. If a port is requested, only that one is tried.
-fn free_ports(asked: Option<u16>) -> Result<u16, Failure> {
+fn find_free_ports(requested: Option<u16>) -> Result<u16, CliError> {
     let is_free = |port: u16| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
     let are_free = |base: &u16| (*base..base.saturating_add(NODES)).all(is_free);
-    if let Some(base) = asked {
+    if let Some(base) = requested {
         let last = base.saturating_add(NODES - 1);
-        let taken = || Failure::Failed(format!("not all ports from {base} to {last} are free"));
+        let taken = || CliError::Other(format!("not all ports from {base} to {last} are free"));
         return Some(base).filter(are_free).ok_or_else(taken);
     }
-    let nowhere = || Failure::Failed(format!("no {NODES} ports in a row are free"));
-    (FIRST_PORT..u16::MAX - NODES).step_by(NEXT_PORT).find(are_free).ok_or_else(nowhere)
+    let no_free_ports = || CliError::Other(format!("no {NODES} ports in a row are free"));
+    (FIRST_PORT..u16::MAX - NODES).step_by(PORT_STRIDE).find(are_free).ok_or_else(no_free_ports)
 }
 
 #[cfg(test)]
@@ -136,28 +136,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn taken_ports_are_passed_over_unless_they_were_asked_for() {
-        let chosen = free_ports(None).unwrap();
+    fn ports_in_use_are_skipped_unless_requested() {
+        let chosen = find_free_ports(None).unwrap();
         let _holder = TcpListener::bind((Ipv4Addr::LOCALHOST, chosen + 1)).unwrap();
-        assert_ne!(free_ports(None).unwrap(), chosen);
-        assert!(free_ports(Some(chosen)).unwrap_err().to_string().contains("are free"));
+        assert_ne!(find_free_ports(None).unwrap(), chosen);
+        assert!(find_free_ports(Some(chosen)).unwrap_err().to_string().contains("are free"));
     }
 
     #[test]
-    fn a_directory_with_something_in_it_is_refused_and_a_temporary_one_is_removed() {
+    fn non_empty_directory_is_refused_and_temporary_one_is_removed() {
         let dir = tempfile::tempdir().unwrap();
-        assert!(!WorkDir::take(Some(dir.path().to_owned())).unwrap().is_ours);
+        assert!(!WorkDir::choose(Some(dir.path().to_owned())).unwrap().is_temporary);
         std::fs::write(dir.path().join("file"), b"mine").unwrap();
-        assert!(matches!(WorkDir::take(Some(dir.path().to_owned())), Err(Failure::Usage(_))));
-        let place = WorkDir { dir: dir.path().join("ours"), is_ours: true };
-        std::fs::create_dir_all(&place.dir).unwrap();
-        place.leave().unwrap();
-        assert!(!place.dir.exists());
-        place.leave().unwrap();
+        assert!(matches!(WorkDir::choose(Some(dir.path().to_owned())), Err(CliError::Usage(_))));
+        let work_dir = WorkDir { dir: dir.path().join("ours"), is_temporary: true };
+        std::fs::create_dir_all(&work_dir.dir).unwrap();
+        work_dir.clean_up().unwrap();
+        assert!(!work_dir.dir.exists());
+        work_dir.clean_up().unwrap();
     }
 
     #[test]
-    fn a_pace_has_a_unit_and_an_end() {
+    fn pace_needs_a_unit_and_is_bounded() {
         assert_eq!(parse_pace("0ms"), Ok(Duration::ZERO));
         for wrong in ["2", "61s", "fast"] {
             assert!(parse_pace(wrong).is_err(), "{wrong}");

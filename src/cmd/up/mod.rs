@@ -3,29 +3,29 @@
 //! Each node is a process of its own (`bitacora serve`), so `kill -9` has its real effect. The
 //! reports come from the heartbeats of the nodes, over HTTP.
 
-pub mod children;
+pub mod monitor;
 pub mod plan;
-pub mod watch;
+pub mod supervisor;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bitacora_cli::curl::quoted;
+use bitacora_cli::curl::shell_quote;
+use bitacora_cli::error::CliError;
 use bitacora_cli::exit::Exit;
-use bitacora_cli::failure::Failure;
 use bitacora_cli::output;
 use bitacora_client::Client;
-use bitacora_client::answers::Heartbeat;
+use bitacora_client::responses::Heartbeat;
 use bitacora_config::legacy_env;
 use bitacora_os::clock::{Clock, SystemClock};
 use tokio::time::MissedTickBehavior;
 
-use children::{ANSWER_TIMEOUT, Children, stop_signal};
-use plan::{Plan, TopologyOptions};
-use watch::{View, events};
+use monitor::{ClusterView, events};
+use plan::{ClusterPlan, TopologyOptions};
+use supervisor::{RESPONSE_TIMEOUT, Supervisor, stop_signal};
 
 /// The interval between two rounds of heartbeats.
-const ROUND: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 const EXAMPLES: &str = "\
 Examples:
@@ -53,80 +53,80 @@ pub struct UpArgs {
 }
 
 /// Runs a cluster until Ctrl-C or SIGTERM.
-pub async fn up(args: UpArgs) -> Result<Exit, Failure> {
+pub async fn up(args: UpArgs) -> Result<Exit, CliError> {
     let mut stop = stop_signal().await;
-    let again = std::env::args_os().skip(1).map(|word| quoted(&word.to_string_lossy()));
-    let again = again.collect::<Vec<_>>().join(" ");
-    let plan = Plan::make(&args.data_dir, args.shape, args.serve)?;
-    note_ignored_variables();
-    refuse_taken_ports(&plan).await?;
-    let children = Children::start(&plan, !args.no_restart)?;
-    let mut cluster = Cluster {
+    let restart_args = std::env::args_os().skip(1).map(|word| shell_quote(&word.to_string_lossy()));
+    let restart_args = restart_args.collect::<Vec<_>>().join(" ");
+    let plan = ClusterPlan::load_or_create(&args.data_dir, args.shape, args.serve)?;
+    warn_ignored_variables();
+    check_ports_free(&plan).await?;
+    let supervisor = Supervisor::start(&plan, !args.no_restart)?;
+    let mut cluster = LocalCluster {
         clock: SystemClock::new(),
-        view: View::new(plan.nodes.iter().map(|node| node.name.as_str())),
+        view: ClusterView::new(plan.nodes.iter().map(|node| node.name.as_str())),
         restarts: !args.no_restart,
-        again,
+        restart_args,
         plan,
-        children,
+        supervisor,
     };
-    cluster.tell(&cluster.first_words());
+    cluster.print_timestamped(&cluster.startup_message());
 
-    let mut rounds = tokio::time::interval(ROUND);
-    rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = tokio::time::interval(POLL_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         // Both branches are cancel-safe.
         tokio::select! {
             stopped = &mut stop => {
-                stopped.map_err(|error| Failure::machine("cannot wait for signals", error))?;
+                stopped.map_err(|error| CliError::io("cannot wait for signals", error))?;
                 return Ok(cluster.stop().await);
             }
-            _ = rounds.tick() => cluster.round().await,
+            _ = ticks.tick() => cluster.poll().await,
         }
-        if !cluster.children.any_left() {
-            return Err(Failure::Failed("no node is left running".to_owned()));
+        if !cluster.supervisor.any_active() {
+            return Err(CliError::Other("no node is left running".to_owned()));
         }
     }
 }
 
-fn note_ignored_variables() {
+fn warn_ignored_variables() {
     let names = legacy_env::VARIABLES.map(|(name, _)| name).into_iter();
     let set: Vec<_> = names.filter(|name| std::env::var_os(name).is_some()).collect();
     if !set.is_empty() {
         let set = set.join(", ");
-        output::note(&format!(
+        output::print_stderr(&format!(
             "bitacora: `up` ignores {set}; `bitacora serve` uses these variables"
         ));
     }
 }
 
 /// The cluster and what is known about it.
-struct Cluster {
+struct LocalCluster {
     clock: SystemClock,
-    plan: Plan,
-    children: Children,
-    view: View,
+    plan: ClusterPlan,
+    supervisor: Supervisor,
+    view: ClusterView,
     restarts: bool,
     /// The arguments that start the cluster again.
-    again: String,
+    restart_args: String,
 }
 
-impl Cluster {
-    async fn round(&mut self) {
-        for line in self.children.look_after() {
-            self.tell(&line);
+impl LocalCluster {
+    async fn poll(&mut self) {
+        for line in self.supervisor.supervise() {
+            self.print_timestamped(&line);
         }
-        let next = self.view.observe(&self.children.heartbeats().await);
+        let next = self.view.observe(&self.supervisor.heartbeats().await);
         let before = std::mem::replace(&mut self.view, next);
         for event in events(&before, &self.view, &self.plan.addresses()) {
-            self.tell(&event);
+            self.print_timestamped(&event);
         }
         if self.view.ready && !before.ready {
             let hints = hints(&self.plan, self.view.leader.as_ref(), self.restarts);
-            output::say(&format!("{hints}\n"));
+            output::print_message(&format!("{hints}\n"));
         }
     }
 
-    fn first_words(&self) -> String {
+    fn startup_message(&self) -> String {
         let (count, dir) = (self.plan.nodes.len(), self.plan.dir.display());
         let verb = if self.plan.resumes { "resuming" } else { "starting" };
         let nodes = if count == 1 { "node" } else { "nodes" };
@@ -136,46 +136,49 @@ impl Cluster {
     }
 
     async fn stop(&mut self) -> Exit {
-        self.tell("stopping the nodes; Ctrl-C again kills them");
-        for line in self.children.stop().await {
-            self.tell(&line);
+        self.print_timestamped("stopping the nodes; Ctrl-C again kills them");
+        for line in self.supervisor.stop().await {
+            self.print_timestamped(&line);
         }
-        self.tell(&format!("stopped; `bitacora {}` starts the cluster again", self.again));
+        self.print_timestamped(&format!(
+            "stopped; `bitacora {}` starts the cluster again",
+            self.restart_args
+        ));
         Exit::Ok
     }
 
-    fn tell(&self, text: &str) {
-        let now = output::time_of_day(self.clock.wall_unix_ms());
+    fn print_timestamped(&self, text: &str) {
+        let now = output::format_time_of_day(self.clock.wall_unix_ms());
         // The cluster keeps running if stdout is closed.
-        output::say(&format!("{now}  {text}"));
+        output::print_message(&format!("{now}  {text}"));
     }
 }
 
-async fn refuse_taken_ports(plan: &Plan) -> Result<(), Failure> {
-    let client = Client::new(Vec::<String>::new(), ANSWER_TIMEOUT)?;
+async fn check_ports_free(plan: &ClusterPlan) -> Result<(), CliError> {
+    let client = Client::new(Vec::<String>::new(), RESPONSE_TIMEOUT)?;
     let mut lines = Vec::new();
-    for node in plan.taken_ports() {
+    for node in plan.nodes_with_port_in_use() {
         let port = node.listen.port();
-        let who = match client.heartbeat(&node.url, ANSWER_TIMEOUT).await {
-            Ok(heard) => {
-                let pid = output::or_dash(heard.pid);
+        let owner = match client.heartbeat(&node.url, RESPONSE_TIMEOUT).await {
+            Ok(heartbeat) => {
+                let pid = output::or_dash(heartbeat.pid);
                 format!(
                     "the bitacora node {} (pid {pid}) uses it; is `up` running already?",
-                    heard.node
+                    heartbeat.node
                 )
             }
-            Err(_) => somebody_has(port),
+            Err(_) => port_owner_hint(port),
         };
-        lines.push(format!("port {port} for {} is in use: {who}", node.name));
+        lines.push(format!("port {port} for {} is in use: {owner}", node.name));
     }
     if lines.is_empty() {
         return Ok(());
     }
     lines.push("to use other ports, choose a new --data-dir and set --base-port".to_owned());
-    Err(Failure::Failed(lines.join("\n")))
+    Err(CliError::Other(lines.join("\n")))
 }
 
-fn somebody_has(port: u16) -> String {
+fn port_owner_hint(port: u16) -> String {
     if cfg!(target_os = "macos") {
         return format!(
             "`lsof -nP -iTCP:{port} -sTCP:LISTEN` shows which process uses it. On a Mac, AirPlay \
@@ -186,7 +189,7 @@ fn somebody_has(port: u16) -> String {
 }
 
 /// What is running, and commands that can be pasted: to try, to look, and to kill the leader.
-fn hints(plan: &Plan, leader: Option<&Heartbeat>, restarts: bool) -> String {
+fn hints(plan: &ClusterPlan, leader: Option<&Heartbeat>, restarts: bool) -> String {
     let urls: Vec<&str> = plan.nodes.iter().map(|node| node.url.as_str()).collect();
     let one = urls.first().copied().unwrap_or_default();
     let other = urls.last().copied().unwrap_or_default();
@@ -221,9 +224,9 @@ Data and logs are in {dir}. Ctrl-C stops the nodes."
 mod tests {
     use super::*;
 
-    fn plan(dir: &tempfile::TempDir, nodes: u16) -> Plan {
-        let asked = TopologyOptions { nodes: Some(nodes), base_port: Some(6000) };
-        Plan::make(dir.path(), asked, Vec::new()).unwrap()
+    fn plan(dir: &tempfile::TempDir, nodes: u16) -> ClusterPlan {
+        let options = TopologyOptions { nodes: Some(nodes), base_port: Some(6000) };
+        ClusterPlan::load_or_create(dir.path(), options, Vec::new()).unwrap()
     }
 
     #[test]

@@ -8,19 +8,19 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
-use bitacora_cli::failure::Failure;
+use bitacora_cli::error::CliError;
 use bitacora_config::legacy_env;
-use bitacora_config::options::{OPTIONS, OptionRow};
+use bitacora_config::options::{OPTIONS, OptionSpec};
 use bitacora_consensus::identity;
-use bitacora_os::disk::{Disk, SystemDisk, read_whole, replace_file};
+use bitacora_os::disk::{Disk, SystemDisk, read_file, replace_file};
 use bitacora_types::NodeUrl;
 use serde::{Deserialize, Serialize};
 
-const SHAPE_FILE: &str = "up.json";
+const TOPOLOGY_FILE: &str = "up.json";
 const DEFAULT_NODES: u16 = 3;
 const DEFAULT_BASE_PORT: u16 = 5000;
 /// The options that `up` manages. Its nodes need no secret, because only this machine reaches them.
-const OPTIONS_OF_UP: [&str; 13] = [
+const MANAGED_OPTIONS: [&str; 13] = [
     "node_id",
     "listen",
     "etcd_listen",
@@ -60,29 +60,29 @@ pub struct TopologyOptions {
 impl Topology {
     /// The saved topology or, for a new directory, the requested or default one. Fails if the
     /// request conflicts with the saved topology.
-    fn decide(asked: TopologyOptions, kept: Option<Self>) -> Result<Self, String> {
-        let Some(kept) = kept else {
-            let shape = Self {
-                nodes: asked.nodes.unwrap_or(DEFAULT_NODES),
-                base_port: asked.base_port.unwrap_or(DEFAULT_BASE_PORT),
+    fn resolve(requested: TopologyOptions, saved: Option<Self>) -> Result<Self, String> {
+        let Some(saved) = saved else {
+            let topology = Self {
+                nodes: requested.nodes.unwrap_or(DEFAULT_NODES),
+                base_port: requested.base_port.unwrap_or(DEFAULT_BASE_PORT),
             };
-            return match shape.base_port.checked_add(shape.nodes.saturating_sub(1)) {
-                Some(_) => Ok(shape),
+            return match topology.base_port.checked_add(topology.nodes.saturating_sub(1)) {
+                Some(_) => Ok(topology),
                 None => Err(format!(
                     "{} ports from {} on go beyond 65535",
-                    shape.nodes, shape.base_port
+                    topology.nodes, topology.base_port
                 )),
             };
         };
-        let same = asked.nodes.is_none_or(|nodes| nodes == kept.nodes)
-            && asked.base_port.is_none_or(|port| port == kept.base_port);
+        let same = requested.nodes.is_none_or(|nodes| nodes == saved.nodes)
+            && requested.base_port.is_none_or(|port| port == saved.base_port);
         if same {
-            return Ok(kept);
+            return Ok(saved);
         }
         Err(format!(
             "this directory has a cluster of {} nodes, the first one on port {}: leave out --nodes \
              and --base-port to start it again, or choose another --data-dir",
-            kept.nodes, kept.base_port
+            saved.nodes, saved.base_port
         ))
     }
 }
@@ -100,27 +100,31 @@ pub struct PlannedNode {
 
 /// The nodes to run.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Plan {
+pub struct ClusterPlan {
     /// The directory for the data and the logs of all nodes.
     pub dir: PathBuf,
     /// The nodes.
     pub nodes: Vec<PlannedNode>,
     /// Additional arguments for `serve`.
-    pub extra: Vec<String>,
+    pub extra_args: Vec<String>,
     /// Whether the directory already contained this cluster.
     pub resumes: bool,
 }
 
-impl Plan {
+impl ClusterPlan {
     /// Decides what to run in `dir`, and saves the decision there.
-    pub fn make(dir: &Path, asked: TopologyOptions, extra: Vec<String>) -> Result<Self, Failure> {
-        if extra.iter().any(|argument| argument.starts_with("--cluster-secret-file")) {
+    pub fn load_or_create(
+        dir: &Path,
+        requested: TopologyOptions,
+        extra_args: Vec<String>,
+    ) -> Result<Self, CliError> {
+        if extra_args.iter().any(|argument| argument.starts_with("--cluster-secret-file")) {
             let why = "the nodes of `up` have no secret, because only this machine reaches them. \
                        Start each node with `bitacora serve`: docs/security.md";
-            return Err(Failure::Usage(why.to_owned()));
+            return Err(CliError::Usage(why.to_owned()));
         }
         if dir.join(identity::FILE_NAME).exists() {
-            return Err(Failure::Usage(format!(
+            return Err(CliError::Usage(format!(
                 "{} has the data of one node, and `up` needs the directory above: for DIR/node1, \
                  run `bitacora up --data-dir DIR`. If only the directory has another name, first \
                  move it to DIR/node1, with a new DIR. If the node is not called node1, use \
@@ -128,17 +132,17 @@ impl Plan {
                 dir.display()
             )));
         }
-        let io = |error| Failure::machine(format!("cannot use {}", dir.display()), error);
+        let io = |error| CliError::io(format!("cannot use {}", dir.display()), error);
         SystemDisk.create_dir_all(dir).map_err(io)?;
-        let kept = kept_shape(dir)?;
-        let shape = Topology::decide(asked, kept)
-            .map_err(|why| Failure::Usage(format!("{}: {why}", dir.display())))?;
-        if kept.is_none() {
-            let text = format!("{}\n", serde_json::json!(shape));
-            replace_file(&SystemDisk, dir, SHAPE_FILE, text.as_bytes()).map_err(io)?;
+        let saved = load_topology(dir)?;
+        let topology = Topology::resolve(requested, saved)
+            .map_err(|why| CliError::Usage(format!("{}: {why}", dir.display())))?;
+        if saved.is_none() {
+            let text = format!("{}\n", serde_json::json!(topology));
+            replace_file(&SystemDisk, dir, TOPOLOGY_FILE, text.as_bytes()).map_err(io)?;
         }
-        let nodes = planned(shape)?;
-        Ok(Self { dir: dir.to_owned(), nodes, extra, resumes: kept.is_some() })
+        let nodes = plan_nodes(topology)?;
+        Ok(Self { dir: dir.to_owned(), nodes, extra_args, resumes: saved.is_some() })
     }
 
     /// The arguments for the process of one node. That process exits when `parent` exits.
@@ -158,7 +162,7 @@ impl Plan {
             "--exit-with-parent".into(),
             parent.to_string().into(),
         ];
-        arguments.extend(self.extra.iter().map(OsString::from));
+        arguments.extend(self.extra_args.iter().map(OsString::from));
         arguments
     }
 
@@ -174,7 +178,7 @@ impl Plan {
     }
 
     /// The nodes whose port is in use.
-    pub fn taken_ports(&self) -> Vec<&PlannedNode> {
+    pub fn nodes_with_port_in_use(&self) -> Vec<&PlannedNode> {
         // Any other error is reported by the node itself.
         let is_taken = |node: &&PlannedNode| {
             let bound = TcpListener::bind(node.listen);
@@ -184,38 +188,40 @@ impl Plan {
     }
 }
 
-fn planned(shape: Topology) -> Result<Vec<PlannedNode>, Failure> {
-    let ports = shape.base_port..=shape.base_port.saturating_add(shape.nodes.saturating_sub(1));
+fn plan_nodes(topology: Topology) -> Result<Vec<PlannedNode>, CliError> {
+    let ports =
+        topology.base_port..=topology.base_port.saturating_add(topology.nodes.saturating_sub(1));
     let node = |(number, port): (usize, u16)| {
         let listen = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let url = format!("http://{listen}").parse();
-        let url =
-            url.map_err(|error: bitacora_types::Invalid| Failure::Usage(error.to_string()))?;
+        let url = url
+            .map_err(|error: bitacora_types::ValidationError| CliError::Usage(error.to_string()))?;
         Ok(PlannedNode { name: format!("node{}", number.saturating_add(1)), listen, url })
     };
     ports.enumerate().map(node).collect()
 }
 
-fn kept_shape(dir: &Path) -> Result<Option<Topology>, Failure> {
-    let path = dir.join(SHAPE_FILE);
-    let bytes = match read_whole(&path) {
+fn load_topology(dir: &Path) -> Result<Option<Topology>, CliError> {
+    let path = dir.join(TOPOLOGY_FILE);
+    let bytes = match read_file(&path) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => {
-            return Err(Failure::machine(format!("cannot read {}", path.display()), error));
+            return Err(CliError::io(format!("cannot read {}", path.display()), error));
         }
     };
-    let wrong = |error| Failure::Failed(format!("{} is corrupt: {error}", path.display()));
-    serde_json::from_slice(&bytes).map(Some).map_err(wrong)
+    let corrupt = |error| CliError::Other(format!("{} is corrupt: {error}", path.display()));
+    serde_json::from_slice(&bytes).map(Some).map_err(corrupt)
 }
 
 /// Whether a variable is removed from the nodes' environment: it configures a single node, is
 /// managed by `up`, or is not an option. All other options are inherited.
-pub fn is_withheld(variable: &OsStr) -> bool {
+pub fn is_excluded_env_var(variable: &OsStr) -> bool {
     let Some(name) = variable.to_str() else {
         return false;
     };
-    let is_for_all = |row: &OptionRow| row.variable() == name && !OPTIONS_OF_UP.contains(&row.name);
+    let is_for_all =
+        |row: &OptionSpec| row.env_var() == name && !MANAGED_OPTIONS.contains(&row.name);
     legacy_env::VARIABLES.iter().any(|(variable, _)| *variable == name)
         || (name.starts_with("BITACORA_") && !OPTIONS.iter().any(is_for_all))
 }
@@ -227,50 +233,61 @@ mod tests {
     #[test]
     fn a_cluster_secret_is_refused_with_the_command_to_use_instead() {
         let (dir, secret) = (tempfile::tempdir().unwrap(), "--cluster-secret-file=s".to_owned());
-        let made = Plan::make(dir.path(), TopologyOptions::default(), vec![secret]);
-        assert!(matches!(made, Err(Failure::Usage(why)) if why.contains("bitacora serve")));
+        let result =
+            ClusterPlan::load_or_create(dir.path(), TopologyOptions::default(), vec![secret]);
+        assert!(matches!(result, Err(CliError::Usage(why)) if why.contains("bitacora serve")));
     }
 
-    const KEPT: Topology = Topology { nodes: 3, base_port: 5000 };
+    const SAVED: Topology = Topology { nodes: 3, base_port: 5000 };
 
-    fn asked(nodes: Option<u16>, base_port: Option<u16>) -> TopologyOptions {
+    fn requested(nodes: Option<u16>, base_port: Option<u16>) -> TopologyOptions {
         TopologyOptions { nodes, base_port }
     }
 
     #[test]
-    fn a_new_directory_takes_what_is_asked_or_the_default() {
-        assert_eq!(Topology::decide(asked(None, None), None), Ok(KEPT));
+    fn new_directory_uses_requested_or_default_topology() {
+        assert_eq!(Topology::resolve(requested(None, None), None), Ok(SAVED));
         let five = Topology { nodes: 5, base_port: 6000 };
-        assert_eq!(Topology::decide(asked(Some(5), Some(6000)), None), Ok(five));
-        assert!(Topology::decide(asked(Some(5), Some(65_534)), None).is_err());
+        assert_eq!(Topology::resolve(requested(Some(5), Some(6000)), None), Ok(five));
+        assert!(Topology::resolve(requested(Some(5), Some(65_534)), None).is_err());
     }
 
     #[test]
-    fn a_directory_is_resumed_in_its_own_shape_and_no_other() {
-        assert_eq!(Topology::decide(asked(None, None), Some(KEPT)), Ok(KEPT));
-        assert_eq!(Topology::decide(asked(Some(3), None), Some(KEPT)), Ok(KEPT));
+    fn existing_directory_keeps_its_topology() {
+        assert_eq!(Topology::resolve(requested(None, None), Some(SAVED)), Ok(SAVED));
+        assert_eq!(Topology::resolve(requested(Some(3), None), Some(SAVED)), Ok(SAVED));
         assert!(
-            Topology::decide(asked(Some(5), None), Some(KEPT)).unwrap_err().contains("3 nodes")
+            Topology::resolve(requested(Some(5), None), Some(SAVED))
+                .unwrap_err()
+                .contains("3 nodes")
         );
-        assert!(Topology::decide(asked(None, Some(6000)), Some(KEPT)).is_err());
+        assert!(Topology::resolve(requested(None, Some(6000)), Some(SAVED)).is_err());
     }
 
     #[test]
     fn a_second_start_finds_what_the_first_one_wrote() {
         let dir = tempfile::tempdir().unwrap();
-        let first = Plan::make(dir.path(), asked(Some(2), Some(7000)), Vec::new()).unwrap();
+        let first =
+            ClusterPlan::load_or_create(dir.path(), requested(Some(2), Some(7000)), Vec::new())
+                .unwrap();
         assert!(!first.resumes);
-        let second = Plan::make(dir.path(), TopologyOptions::default(), Vec::new()).unwrap();
+        let second =
+            ClusterPlan::load_or_create(dir.path(), TopologyOptions::default(), Vec::new())
+                .unwrap();
         assert!(second.resumes);
         assert_eq!(second.nodes, first.nodes);
-        assert!(Plan::make(dir.path(), asked(Some(3), None), Vec::new()).is_err());
+        assert!(
+            ClusterPlan::load_or_create(dir.path(), requested(Some(3), None), Vec::new()).is_err()
+        );
     }
 
     #[test]
     fn the_data_directory_of_a_node_is_refused_and_nothing_is_written_there() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("identity"), "").unwrap();
-        let refused = Plan::make(dir.path(), TopologyOptions::default(), Vec::new()).unwrap_err();
+        let refused =
+            ClusterPlan::load_or_create(dir.path(), TopologyOptions::default(), Vec::new())
+                .unwrap_err();
         assert!(refused.to_string().contains("first move it to DIR/node1"), "{refused}");
         // The node would refuse the data of a node with another name.
         assert!(refused.to_string().contains("into DIR/node1, without --node-id"), "{refused}");
@@ -280,8 +297,10 @@ mod tests {
     #[test]
     fn every_node_gets_the_same_list_of_peers_and_its_own_directory() {
         let dir = tempfile::tempdir().unwrap();
-        let extra = vec!["--log-level".to_owned(), "debug".to_owned()];
-        let plan = Plan::make(dir.path(), asked(Some(2), Some(5000)), extra).unwrap();
+        let extra_args = vec!["--log-level".to_owned(), "debug".to_owned()];
+        let plan =
+            ClusterPlan::load_or_create(dir.path(), requested(Some(2), Some(5000)), extra_args)
+                .unwrap();
         let arguments = plan.arguments(&plan.nodes[1], 77);
         let expected = format!(
             "serve --node-id node2 --listen 127.0.0.1:5001 \
@@ -297,12 +316,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let holder = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = holder.local_addr().unwrap().port();
-        let plan = Plan::make(dir.path(), asked(Some(1), Some(port)), Vec::new()).unwrap();
-        assert_eq!(plan.taken_ports().len(), 1);
+        let plan =
+            ClusterPlan::load_or_create(dir.path(), requested(Some(1), Some(port)), Vec::new())
+                .unwrap();
+        assert_eq!(plan.nodes_with_port_in_use().len(), 1);
     }
 
     #[test]
-    fn variables_meant_for_other_nodes_are_known() {
+    fn per_node_variables_are_excluded() {
         for name in [
             "BITACORA_PEERS",
             "BITACORA_IMAGE",
@@ -311,17 +332,18 @@ mod tests {
             "ES_LIDER",
             "PUERTO",
         ] {
-            assert!(is_withheld(OsStr::new(name)), "{name}");
+            assert!(is_excluded_env_var(OsStr::new(name)), "{name}");
         }
         for name in ["BITACORA_STATE_MAX_BYTES", "PATH"] {
-            assert!(!is_withheld(OsStr::new(name)), "{name}");
+            assert!(!is_excluded_env_var(OsStr::new(name)), "{name}");
         }
     }
 
     #[test]
-    fn by_default_the_nodes_of_up_are_asked() {
+    fn client_defaults_to_the_nodes_of_up() {
         let dir = tempfile::tempdir().unwrap();
-        let plan = Plan::make(dir.path(), TopologyOptions::default(), Vec::new()).unwrap();
+        let plan = ClusterPlan::load_or_create(dir.path(), TopologyOptions::default(), Vec::new())
+            .unwrap();
         assert_eq!(bitacora_client::tools::LOCAL_NODES, plan.addresses());
     }
 }

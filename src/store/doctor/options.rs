@@ -23,15 +23,19 @@ pub struct Options {
 }
 
 /// The reported options of each node, with its name.
-fn told<'a>(case: &'a DiagnosisInput<'_>) -> impl Iterator<Item = (&'a str, &'a Options)> {
-    let reports = case.patients.iter().filter_map(|patient| patient.said(case.cluster));
+fn reported_options<'a>(
+    input: &'a DiagnosisInput<'_>,
+) -> impl Iterator<Item = (&'a str, &'a Options)> {
+    let reports = input.members.iter().filter_map(|member| member.verified_report(input.cluster));
     reports.filter_map(|report| Some((report.node.as_str(), report.options.as_ref()?)))
 }
 
 /// One node refuses bodies that another node accepts.
-pub(super) fn bodies(case: &DiagnosisInput<'_>) -> Option<Finding> {
-    let (small, least) = told(case).min_by_key(|(_, options)| options.body_max_bytes)?;
-    let (large, most) = told(case).max_by_key(|(_, options)| options.body_max_bytes)?;
+pub(super) fn body_limit_mismatch(input: &DiagnosisInput<'_>) -> Option<Finding> {
+    let (small, least) =
+        reported_options(input).min_by_key(|(_, options)| options.body_max_bytes)?;
+    let (large, most) =
+        reported_options(input).max_by_key(|(_, options)| options.body_max_bytes)?;
     let (least, most) = (least.body_max_bytes, most.body_max_bytes);
     (least != most).then(|| {
         Severity::Warning.finding(
@@ -49,10 +53,11 @@ pub(super) fn bodies(case: &DiagnosisInput<'_>) -> Option<Finding> {
 }
 
 /// Two nodes have different values of an option of which only the leader's value applies.
-pub(super) fn of_leader(case: &DiagnosisInput<'_>) -> Option<Finding> {
+pub(super) fn of_leader(input: &DiagnosisInput<'_>) -> Option<Finding> {
     // Older releases do not report these options.
-    let (one, known) = told(case).find(|(_, options)| !options.of_leader.is_empty())?;
-    let (name, what) = told(case).find_map(|(other, options)| {
+    let (one, known) =
+        reported_options(input).find(|(_, options)| !options.of_leader.is_empty())?;
+    let (name, what) = reported_options(input).find_map(|(other, options)| {
         known.of_leader.iter().find_map(|(name, value)| {
             let differs = options.of_leader.get(name).filter(|other| *other != value)?;
             Some((name, format!("{name} is {value} at {one}, but {differs} at {other}")))
@@ -64,17 +69,19 @@ pub(super) fn of_leader(case: &DiagnosisInput<'_>) -> Option<Finding> {
 }
 
 /// As leader, one node sends heartbeats too rarely for the election timeout of another node.
-pub(super) fn times(case: &DiagnosisInput<'_>) -> Option<Finding> {
-    let (slow, rare) = told(case).max_by_key(|(_, options)| options.heartbeat_interval_ms)?;
-    let (hasty, short) = told(case).min_by_key(|(_, options)| options.election_timeout_min_ms)?;
-    let (rare, short) = (rare.heartbeat_interval_ms, short.election_timeout_min_ms);
+pub(super) fn timing_mismatch(input: &DiagnosisInput<'_>) -> Option<Finding> {
+    let (slow, heartbeat) =
+        reported_options(input).max_by_key(|(_, options)| options.heartbeat_interval_ms)?;
+    let (hasty, timeout) =
+        reported_options(input).min_by_key(|(_, options)| options.election_timeout_min_ms)?;
+    let (heartbeat, timeout) = (heartbeat.heartbeat_interval_ms, timeout.election_timeout_min_ms);
     // `config` has the same rule for a single node.
-    (rare.saturating_mul(2) >= short).then(|| {
+    (heartbeat.saturating_mul(2) >= timeout).then(|| {
         Severity::Warning.finding(
             "times",
             format!(
-                "{slow} sends heartbeats every {rare} ms when it leads, but {hasty} starts an \
-                 election after {short} ms without one"
+                "{slow} sends heartbeats every {heartbeat} ms when it leads, but {hasty} starts an \
+                 election after {timeout} ms without one"
             ),
             "set heartbeat_interval_ms and both election timeouts to the same values on all nodes",
         )

@@ -1,4 +1,5 @@
-//! Finds nodes that accept unauthenticated clients, and nodes that do not have the same cluster secret.
+//! Finds nodes that accept unauthenticated clients, and nodes that do not have the same cluster
+//! secret.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -9,8 +10,8 @@ use super::{DiagnosisInput, Finding, MemberReport, Severity};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Security {
-    /// The option `insecure`; empty: every client must authenticate, or only this machine can reach the
-    /// node.
+    /// The option `insecure`; empty: every client must authenticate, or only this machine can reach
+    /// the node.
     pub insecure: String,
     /// The public names of the keys in the file of the cluster secret. The first one is the key
     /// that the node presents; it trusts all. Empty: it has no secret.
@@ -18,8 +19,10 @@ pub struct Security {
 }
 
 /// The reported settings of each node, with its name.
-fn told<'a>(case: &'a DiagnosisInput<'_>) -> impl Iterator<Item = (&'a str, &'a Security)> {
-    let reports = case.patients.iter().filter_map(|patient| patient.said(case.cluster));
+fn reported_security<'a>(
+    input: &'a DiagnosisInput<'_>,
+) -> impl Iterator<Item = (&'a str, &'a Security)> {
+    let reports = input.members.iter().filter_map(|member| member.verified_report(input.cluster));
     reports.filter_map(|report| Some((report.node.as_str(), report.security.as_ref()?)))
 }
 
@@ -28,12 +31,15 @@ fn names<'a>(nodes: impl Iterator<Item = (&'a str, &'a Security)>) -> String {
 }
 
 /// The queried node cannot reach a majority, because their secrets differ.
-pub(super) fn apart(patients: &[MemberReport]) -> Finding {
-    let others = patients.iter().filter(|patient| patient.has_other_secret);
-    let others: Vec<_> = others.map(|patient| patient.member.name.as_str()).collect();
+pub(super) fn secret_mismatch(members: &[MemberReport]) -> Finding {
+    let others = members.iter().filter(|member| member.has_secret_mismatch);
+    let others: Vec<_> = others.map(|member| member.member.name.as_str()).collect();
     Severity::Critical.finding(
         "other_secret",
-        format!("the cluster secret of the queried node differs from that of {}", others.join(", ")),
+        format!(
+            "the cluster secret of the queried node differs from that of {}",
+            others.join(", ")
+        ),
         "copy the file of the cluster secret from one of them to it; the node reads it again \
          within 2 seconds. If the command says that a token is not valid there, log in again with \
          the new secret. The cluster may be healthy without this node",
@@ -41,15 +47,16 @@ pub(super) fn apart(patients: &[MemberReport]) -> Finding {
 }
 
 /// Some nodes accept unauthenticated clients.
-pub(super) fn insecure(case: &DiagnosisInput<'_>) -> Option<Finding> {
-    let open = || told(case).filter(|(_, said)| !said.insecure.is_empty());
-    let (_, widest) = open().min_by_key(|(_, said)| &said.insecure)?;
+pub(super) fn insecure(input: &DiagnosisInput<'_>) -> Option<Finding> {
+    let open = || reported_security(input).filter(|(_, security)| !security.insecure.is_empty());
+    let (_, widest) = open().min_by_key(|(_, security)| &security.insecure)?;
     let (what, severity) = match widest.insecure.as_str() {
         "all" => ("read and change all data, and act as a node", Severity::Warning),
         _ => ("read and change all data", Severity::Note),
     };
     // All have the same secret, and no other one.
-    let is_ready = told(case).all(|(_, said)| said.keys.len() == 1) && secrets(case).is_none();
+    let is_ready = reported_security(input).all(|(_, security)| security.keys.len() == 1)
+        && secret_rotation(input).is_none();
     let next = if is_ready {
         "all nodes have the same cluster secret, and use TLS between each other. When all clients \
          use https:// and tokens, start the nodes without the option insecure"
@@ -65,14 +72,15 @@ pub(super) fn insecure(case: &DiagnosisInput<'_>) -> Option<Finding> {
 }
 
 /// Not all nodes have the same secret. Names the next step of the rotation.
-pub(super) fn secrets(case: &DiagnosisInput<'_>) -> Option<Finding> {
-    let (_, one) = told(case).max_by_key(|(_, said)| said.keys.len())?;
+pub(super) fn secret_rotation(input: &DiagnosisInput<'_>) -> Option<Finding> {
+    let (_, one) = reported_security(input).max_by_key(|(_, security)| security.keys.len())?;
     if one.keys.is_empty()
-        || told(case).all(|(_, said)| said.keys == one.keys && one.keys.len() == 1)
+        || reported_security(input)
+            .all(|(_, security)| security.keys == one.keys && one.keys.len() == 1)
     {
         return None;
     }
-    let without = || told(case).filter(|(_, said)| said.keys.is_empty());
+    let without = || reported_security(input).filter(|(_, security)| security.keys.is_empty());
     if without().next().is_some() {
         return Some(Severity::Warning.finding(
             "secret_missing",
@@ -83,9 +91,9 @@ pub(super) fn secrets(case: &DiagnosisInput<'_>) -> Option<Finding> {
             "start them with --cluster-secret-file and the same file",
         ));
     }
-    let shown = |(name, said): (&str, &Security)| {
+    let describe = |(name, security): (&str, &Security)| {
         let (first, others) =
-            said.keys.split_first().map_or(("", &[][..]), |(a, b)| (a.as_str(), b));
+            security.keys.split_first().map_or(("", &[][..]), |(a, b)| (a.as_str(), b));
         let also = if others.is_empty() {
             String::new()
         } else {
@@ -95,21 +103,24 @@ pub(super) fn secrets(case: &DiagnosisInput<'_>) -> Option<Finding> {
     };
     let what = format!(
         "the cluster secret is being changed: {}",
-        told(case).map(shown).collect::<Vec<_>>().join("; ")
+        reported_security(input).map(describe).collect::<Vec<_>>().join("; ")
     );
-    let knows_less = || {
-        let knows_all = |said: &Security| {
-            told(case).flat_map(|(_, other)| &other.keys).all(|key| said.keys.contains(key))
+    let missing_keys = || {
+        let knows_all = |security: &Security| {
+            reported_security(input)
+                .flat_map(|(_, other)| &other.keys)
+                .all(|key| security.keys.contains(key))
         };
-        told(case).filter(move |(_, said)| !knows_all(said))
+        reported_security(input).filter(move |(_, security)| !knows_all(security))
     };
-    let shows_first = told(case).all(|(_, said)| said.keys.first() == one.keys.first());
-    let next = if knows_less().next().is_some() {
+    let same_active_key =
+        reported_security(input).all(|(_, security)| security.keys.first() == one.keys.first());
+    let next = if missing_keys().next().is_some() {
         format!(
             "copy the file to {}: all nodes must have it before the next step",
-            names(knows_less())
+            names(missing_keys())
         )
-    } else if shows_first {
+    } else if same_active_key {
         "`bitacora secret swap`, or `bitacora secret drop` if you have done that; then copy the \
          file to all nodes"
             .to_owned()
@@ -130,11 +141,11 @@ mod tests {
     use crate::store::Member;
     use crate::store::doctor::Report;
 
-    fn examined(
+    fn run_check(
         find: fn(&DiagnosisInput<'_>) -> Option<Finding>,
-        told: [(&str, &[&str]); 3],
+        reported_security: [(&str, &[&str]); 3],
     ) -> Option<(&'static str, String)> {
-        let patient = |((insecure, keys), id): ((&str, &[&str]), u64)| {
+        let member = |((insecure, keys), id): ((&str, &[&str]), u64)| {
             let name = format!("n{id}");
             let url: bitacora_types::NodeUrl = format!("http://{name}:5000").parse().unwrap();
             let keys = keys.iter().map(|key| (*key).to_owned()).collect();
@@ -153,23 +164,23 @@ mod tests {
                     url,
                     is_voter: true,
                 }),
-                has_other_secret: false,
-                seen: None,
+                has_secret_mismatch: false,
+                leader_view: None,
                 report: Ok(report),
                 round_trip: Duration::ZERO,
                 clock_ahead_ms: None,
             }
         };
-        let patients: Vec<_> = told.into_iter().zip(1..).map(patient).collect();
+        let members: Vec<_> = reported_security.into_iter().zip(1..).map(member).collect();
         let found =
-            find(&DiagnosisInput { cluster: "c", patients: &patients, takes_writes: true })?;
+            find(&DiagnosisInput { cluster: "c", members: &members, accepts_writes: true })?;
         Some((found.code, format!("{}. {}", found.what, found.next)))
     }
 
     #[test]
-    fn each_pass_of_a_new_secret_names_the_next_one() {
-        let next = |keys: [&[&str]; 3]| examined(secrets, keys.map(|keys| ("", keys)));
-        let says = |keys, words: &str| {
+    fn each_step_of_a_secret_rotation_names_the_next_one() {
+        let next = |keys: [&[&str]; 3]| run_check(secret_rotation, keys.map(|keys| ("", keys)));
+        let assert_advice = |keys, words: &str| {
             let (_, text) = next(keys).unwrap();
             assert!(text.contains(words), "{text}");
         };
@@ -177,16 +188,16 @@ mod tests {
         let [first, second]: [&[&str]; 2] = [&["old", "new"], &["new", "old"]];
         assert_eq!(next([old; 3]), None);
         assert_eq!(next([&[]; 3]), None);
-        says([old, first, &[]], "no cluster secret, but others have one: n3");
-        says([first, old, old], "copy the file to n2, n3");
-        says([first; 3], "`bitacora secret swap`, or");
-        says([second, first, first], "that still present the old key");
-        says([new, second, second], "copy the file to n1");
+        assert_advice([old, first, &[]], "no cluster secret, but others have one: n3");
+        assert_advice([first, old, old], "copy the file to n2, n3");
+        assert_advice([first; 3], "`bitacora secret swap`, or");
+        assert_advice([second, first, first], "that still present the old key");
+        assert_advice([new, second, second], "copy the file to n1");
     }
 
     #[test]
     fn an_open_node_is_named_with_what_it_allows() {
-        let found = |told| examined(insecure, told);
+        let found = |reported_security| run_check(insecure, reported_security);
         assert_eq!(found([("", &[]); 3]), None);
         let (_, text) = found([("clients", &[]), ("", &[]), ("clients", &[])]).unwrap();
         assert!(text.contains("everybody who reaches n1, n3 can read and change all data."));

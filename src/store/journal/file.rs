@@ -5,14 +5,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bitacora_os::disk::{self, Disk, DiskFile, OpenMode, SYNC_EVERY_BYTES};
+use bitacora_os::disk::{self, Disk, DiskFile, OpenMode, SYNC_INTERVAL_BYTES};
 use bitacora_types::Index;
 use serde::{Deserialize, Serialize};
 
 use super::line;
 
 /// A power loss can corrupt only this many bytes at the end, because the rest was synced.
-const UNSYNCED_MAX_BYTES: u64 = 2 * SYNC_EVERY_BYTES;
+const UNSYNCED_MAX_BYTES: u64 = 2 * SYNC_INTERVAL_BYTES;
 
 /// The content of the hidden file `.NAME.owner` beside the journal. The journal itself names no
 /// node, so that the files of all nodes are equal.
@@ -62,12 +62,12 @@ impl JournalFile {
 
     /// False if somebody has removed, moved or edited the file.
     pub(super) fn is_unchanged(&self, disk: &dyn Disk) -> bool {
-        disk.about(&self.path).is_ok_and(|about| about.length == self.length)
+        disk.metadata(&self.path).is_ok_and(|metadata| metadata.length == self.length)
     }
 
     /// Appends the lines of the entries before `next`. They are not durable at once.
     pub(super) fn append(&mut self, lines: &[u8], next: Index) -> io::Result<()> {
-        self.length = disk::write_in_steps(&*self.file, lines, self.length)?;
+        self.length = disk::write_with_periodic_sync(&*self.file, lines, self.length)?;
         self.next = next;
         Ok(())
     }
@@ -80,8 +80,8 @@ fn claim(disk: &dyn Disk, path: &Path, me: &Owner) -> io::Result<Box<dyn Send + 
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(in_use()),
         locked => locked,
     };
-    let found = disk.about(path).ok();
-    if found.is_some_and(|about| !about.is_file) {
+    let found = disk.metadata(path).ok();
+    if found.is_some_and(|metadata| !metadata.is_file) {
         return Err(io::Error::other("it must be a regular file, not a directory, device or link"));
     }
     let mut locked = lock()?;
@@ -91,12 +91,12 @@ fn claim(disk: &dyn Disk, path: &Path, me: &Owner) -> io::Result<Box<dyn Send + 
         _ => {}
     }
     let dir = path.parent().unwrap_or(path);
-    if let Some(about) = found {
-        if about.length == 0 {
+    if let Some(metadata) = found {
+        if metadata.length == 0 {
             // Its mode may let others read it.
             disk.remove(path)?;
         } else {
-            move_away(disk, path)?;
+            rotate(disk, path)?;
         }
         disk.sync_dir(dir)?;
         drop(locked);
@@ -107,9 +107,10 @@ fn claim(disk: &dyn Disk, path: &Path, me: &Owner) -> io::Result<Box<dyn Send + 
 }
 
 /// Renames a file to the first free one of `NAME.1`, `NAME.2` and so on.
-fn move_away(disk: &dyn Disk, path: &Path) -> io::Result<()> {
+fn rotate(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     let mut names = (1..u16::MAX).map(|number| path.with_added_extension(number.to_string()));
-    let free = names.find(|name| disk.about(name).is_err()).ok_or(io::ErrorKind::AlreadyExists)?;
+    let free =
+        names.find(|name| disk.metadata(name).is_err()).ok_or(io::ErrorKind::AlreadyExists)?;
     disk.rename(path, &free)?;
     tracing::warn!(
         event = "journal_moved",
@@ -148,9 +149,9 @@ fn with_node_name(path: &Path, node: &str) -> PathBuf {
 fn repair(file: &dyn DiskFile) -> io::Result<(u64, Index)> {
     let length = file.len()?;
     let synced = length.saturating_sub(UNSYNCED_MAX_BYTES);
-    let (begin, tail) = read_tail(file, synced, length)?;
-    let (mut end, mut next) = (begin, Index::default());
-    let mut line_end = begin;
+    let (start, tail) = read_tail(file, synced, length)?;
+    let (mut end, mut next) = (start, Index::default());
+    let mut line_end = start;
     for line in tail.split_inclusive(|byte| *byte == b'\n') {
         line_end = line_end.saturating_add(line.len() as u64);
         match line::next_index(line) {
@@ -165,8 +166,8 @@ fn repair(file: &dyn DiskFile) -> io::Result<(u64, Index)> {
     file.truncate(end)?;
     // After a failed sync, the kernel shows bytes that it will not write unless they are written
     // again.
-    let kept = tail.get(..usize::try_from(end - begin).unwrap_or(usize::MAX)).unwrap_or(&tail);
-    file.write_all_at(kept, begin)?;
+    let kept = tail.get(..usize::try_from(end - start).unwrap_or(usize::MAX)).unwrap_or(&tail);
+    file.write_all_at(kept, start)?;
     file.sync_data()?;
     Ok((end, next))
 }
@@ -177,12 +178,12 @@ fn read_tail(file: &dyn DiskFile, synced: u64, length: u64) -> io::Result<(u64, 
     let size = |bytes: u64| usize::try_from(bytes).map_err(io::Error::other);
     let mut before = UNSYNCED_MAX_BYTES / 16;
     loop {
-        let begin = synced.saturating_sub(before);
-        let tail = disk::read_exact_at(file, begin, size(length - begin)?)?;
-        let safe = tail.get(..size(synced - begin)?).unwrap_or_default();
+        let start = synced.saturating_sub(before);
+        let tail = disk::read_exact_at(file, start, size(length - start)?)?;
+        let safe = tail.get(..size(synced - start)?).unwrap_or_default();
         let mut lines = safe.split_inclusive(|byte| *byte == b'\n').skip(1);
-        if begin == 0 || lines.any(|line| line::next_index(line).is_some()) {
-            return Ok((begin, tail));
+        if start == 0 || lines.any(|line| line::next_index(line).is_some()) {
+            return Ok((start, tail));
         }
         before = before.saturating_mul(2);
     }
@@ -190,7 +191,7 @@ fn read_tail(file: &dyn DiskFile, synced: u64, length: u64) -> io::Result<(u64, 
 
 #[cfg(test)]
 mod tests {
-    use bitacora_os::fake::{MemDisk, Tear};
+    use bitacora_os::fake::{MemDisk, TearPolicy};
 
     use super::*;
 
@@ -209,7 +210,7 @@ mod tests {
     fn after_any_crash_the_file_has_whole_lines_and_continues_after_the_last_one_jo1() {
         let sizes = [10, 700, 1_200_000, 30, 200_000, 5];
         let lines: Vec<_> = (0..).zip(sizes).map(|(index, size)| line(index, size)).collect();
-        for (calls, tear) in (0..12).zip(Tear::ALL.into_iter().cycle()) {
+        for (calls, tear) in (0..12).zip(TearPolicy::ALL.into_iter().cycle()) {
             let disk = MemDisk::new();
             let mut file = open(&disk, "a", "c").unwrap();
             disk.crash_at(disk.calls() + calls);

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 /// What one entry has changed. `None` is a key that it has deleted.
 #[derive(Serialize)]
-struct Write<'a> {
+struct WriteLine<'a> {
     index: u64,
     time: String,
     data: BTreeMap<&'a str, Option<&'a str>>,
@@ -23,7 +23,7 @@ struct Write<'a> {
 }
 
 #[derive(Serialize)]
-struct Gap {
+struct GapLine {
     skipped: Skipped,
     note: &'static str,
 }
@@ -36,13 +36,14 @@ struct Skipped {
 }
 
 /// One line for each entry of `changes`.
-pub(super) fn writes(changes: &[KeyChange]) -> io::Result<Vec<u8>> {
+pub(super) fn encode_writes(changes: &[KeyChange]) -> io::Result<Vec<u8>> {
     let mut text = Vec::new();
-    for of_entry in changes.chunk_by(|one, next| one.index == next.index) {
-        let Some(first) = of_entry.first() else { continue };
+    for entry_changes in changes.chunk_by(|one, next| one.index == next.index) {
+        let Some(first) = entry_changes.first() else { continue };
         let (index, time) = (first.index.get(), rfc3339(first.wall_unix_ms));
-        let mut line = Write { index, time, data: BTreeMap::new(), data_base64: BTreeMap::new() };
-        for KeyChange { key, after, .. } in of_entry {
+        let mut line =
+            WriteLine { index, time, data: BTreeMap::new(), data_base64: BTreeMap::new() };
+        for KeyChange { key, after, .. } in entry_changes {
             let (key, value) = (key.as_bytes(), after.as_ref().map(|it| it.value().as_bytes()));
             if let (Ok(key), Ok(value)) =
                 (str::from_utf8(key), value.map(str::from_utf8).transpose())
@@ -62,7 +63,7 @@ pub(super) fn writes(changes: &[KeyChange]) -> io::Result<Vec<u8>> {
 pub(super) fn skipped(entries: Range<Index>) -> io::Result<Vec<u8>> {
     let skipped = Skipped { from: entries.start.get(), to: entries.end.get().saturating_sub(1) };
     let note = "a snapshot has replaced these entries, or they exceed changes_max_bytes";
-    let mut text = serde_json::to_vec(&Gap { skipped, note })?;
+    let mut text = serde_json::to_vec(&GapLine { skipped, note })?;
     text.push(b'\n');
     Ok(text)
 }

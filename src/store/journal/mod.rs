@@ -36,18 +36,18 @@ const BATCH_BYTES: usize = 1 << 20;
 
 impl Store {
     /// Starts to write the journal to `path`.
-    pub fn write_journal(&self, path: PathBuf, tasks: &Tasks) {
+    pub fn spawn_journal_task(&self, path: PathBuf, tasks: &Tasks) {
         let identity = self.identity();
         let owner =
             Owner { node: identity.name.to_string(), cluster: identity.cluster.to_string() };
         let disk = self.inner.os.disk.clone();
         let journal = Journal { disk, path, owner, file: None, has_failed: false };
-        tasks.spawn("journal", OnError::Log, follow(self.clone(), journal, tasks.clone()));
+        tasks.spawn("journal", OnError::Log, run_journal(self.clone(), journal, tasks.clone()));
     }
 }
 
-async fn follow(store: Store, mut journal: Journal, tasks: Tasks) -> Result<(), TaskFailure> {
-    let (mut applied, stop) = (store.applied(), tasks.stop());
+async fn run_journal(store: Store, mut journal: Journal, tasks: Tasks) -> Result<(), TaskFailure> {
+    let (mut applied, stop) = (store.watch_applied(), tasks.stop_token());
     loop {
         let is_last_round = stop.is_requested();
         applied.mark_unchanged();
@@ -57,10 +57,10 @@ async fn follow(store: Store, mut journal: Journal, tasks: Tasks) -> Result<(), 
             return Ok(());
         }
         if journal.has_failed {
-            stop.pause(RETRY_DELAY).await;
+            stop.sleep(RETRY_DELAY).await;
             continue;
         }
-        stop.pause(BATCH_DELAY).await;
+        stop.sleep(BATCH_DELAY).await;
         // Both branches are cancel-safe.
         tokio::select! {
             _ = applied.changed() => {}
@@ -107,9 +107,9 @@ impl Journal {
         while file.next() < view.next_index() {
             let from = file.next();
             match view.changes(from, &KeyRange::all(), BATCH_CHANGES, BATCH_BYTES) {
-                Ok((changes, next)) => file.append(&line::writes(&changes)?, next)?,
-                Err(forgotten) => {
-                    let next = forgotten.complete_from;
+                Ok((changes, next)) => file.append(&line::encode_writes(&changes)?, next)?,
+                Err(compacted) => {
+                    let next = compacted.complete_from;
                     file.append(&line::skipped(from..next)?, next)?;
                 }
             }

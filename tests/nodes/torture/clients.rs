@@ -21,17 +21,17 @@ use crate::support::history::{now_ns, outcome, request};
 use crate::support::http::{Connection, Request, Response};
 
 const GROUPS: usize = 8;
-const CLIENTS_A_GROUP: usize = 4;
-const KEYS_A_GROUP: usize = 4;
+const CLIENTS_PER_GROUP: usize = 4;
+const KEYS_PER_GROUP: usize = 4;
 /// The number of operations before a new key replaces a key.
-const OPERATIONS_A_KEY: u64 = 400;
+const OPERATIONS_PER_KEY: u64 = 400;
 /// Mean time between a response and the next request.
-const THINK: Duration = Duration::from_millis(15);
+const THINK_TIME: Duration = Duration::from_millis(15);
 /// The timeout that a request gives to a node, and the time that a client waits for the node.
-const TIMEOUT: &str = "1s";
-const PATIENCE: Duration = Duration::from_millis(1500);
+const SERVER_TIMEOUT: &str = "1s";
+const CLIENT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long a client avoids a node that did not respond.
-const SHY: Duration = Duration::from_secs(2);
+const AVOID_DURATION: Duration = Duration::from_secs(2);
 const PAUSE_AFTER_REFUSAL: Duration = Duration::from_millis(10);
 
 /// A request that was served through a majority.
@@ -53,19 +53,19 @@ struct Slot {
 
 pub struct Shared {
     nodes: Vec<(String, u16)>,
-    is_over: AtomicBool,
-    in_a_hurry: AtomicBool,
+    stop: AtomicBool,
+    burst: AtomicBool,
     served: Mutex<Vec<Served>>,
     /// The reasons for refusals and unknown outcomes, with their counts.
     reasons: Mutex<BTreeMap<String, u64>>,
     /// Responses that break the contract.
-    broken: Mutex<Vec<String>>,
-    groups: Vec<Mutex<[Slot; KEYS_A_GROUP]>>,
+    violations: Mutex<Vec<String>>,
+    groups: Vec<Mutex<[Slot; KEYS_PER_GROUP]>>,
 }
 
 impl Shared {
     /// Returns the number of requests served in the last second.
-    pub fn served_a_second(&self) -> usize {
+    pub fn served_last_second(&self) -> usize {
         let served = self.served.lock().unwrap();
         served.iter().rev().take_while(|one| one.at.elapsed() < Duration::from_secs(1)).count()
     }
@@ -83,7 +83,7 @@ impl Shared {
         self.reasons.lock().unwrap().clone()
     }
 
-    fn note(&self, reason: &str) {
+    fn record_reason(&self, reason: &str) {
         *self.reasons.lock().unwrap().entry(reason.to_owned()).or_default() += 1;
     }
 }
@@ -98,11 +98,11 @@ impl Clients {
     pub fn start(seed: u64, nodes: &[Node]) -> Self {
         let shared = Arc::new(Shared {
             nodes: nodes.iter().map(|node| (node.name.clone(), node.port)).collect(),
-            is_over: AtomicBool::new(false),
-            in_a_hurry: AtomicBool::new(false),
+            stop: AtomicBool::new(false),
+            burst: AtomicBool::new(false),
             served: Mutex::default(),
             reasons: Mutex::default(),
-            broken: Mutex::default(),
+            violations: Mutex::default(),
             groups: (0..GROUPS).map(|_| Mutex::default()).collect(),
         });
         let client = |number: usize| {
@@ -110,33 +110,33 @@ impl Clients {
             let thread = std::thread::Builder::new().name(format!("client-{number}"));
             thread.spawn(move || client.run()).unwrap()
         };
-        let threads = (0..GROUPS * CLIENTS_A_GROUP).map(client).collect();
+        let threads = (0..GROUPS * CLIENTS_PER_GROUP).map(client).collect();
         Self { shared, threads }
     }
 
     /// Removes or restores the pauses between requests. Without pauses many requests are in flight.
-    pub fn hurry(&self, do_it: bool) {
-        self.shared.in_a_hurry.store(do_it, Ordering::Relaxed);
+    pub fn set_burst(&self, enabled: bool) {
+        self.shared.burst.store(enabled, Ordering::Relaxed);
     }
 
     /// Returns one more client, which sends only the requests it is told to. Its number is unique,
     /// because every value contains the client's number.
-    pub fn guest(&self) -> Client {
-        Client::new(&self.shared, GROUPS * CLIENTS_A_GROUP, 0)
+    pub fn manual_client(&self) -> Client {
+        Client::new(&self.shared, GROUPS * CLIENTS_PER_GROUP, 0)
     }
 
     /// Stops the clients. Returns all operations, and the responses that break the contract.
     pub fn finish(&mut self) -> (Vec<Operation>, Vec<String>) {
-        self.shared.is_over.store(true, Ordering::Relaxed);
-        let (mut all, mut broken) = (Vec::new(), Vec::new());
+        self.shared.stop.store(true, Ordering::Relaxed);
+        let (mut all, mut violations) = (Vec::new(), Vec::new());
         for client in self.threads.drain(..) {
             match client.join() {
                 Ok(mut operations) => all.append(&mut operations),
-                Err(_) => broken.push("a client panicked".to_owned()),
+                Err(_) => violations.push("a client panicked".to_owned()),
             }
         }
-        broken.append(&mut self.shared.broken.lock().unwrap());
-        (all, broken)
+        violations.append(&mut self.shared.violations.lock().unwrap());
+        (all, violations)
     }
 }
 
@@ -147,7 +147,7 @@ pub struct Client {
     values: u64,
     connections: Vec<Option<Connection>>,
     /// A node that did not respond, and until when the client avoids it.
-    shy_of: (usize, Instant),
+    avoided: (usize, Instant),
     pub operations: Vec<Operation>,
 }
 
@@ -159,23 +159,23 @@ impl Client {
             random: StdRng::seed_from_u64(seed ^ (number as u64 + 1) << 32),
             values: 0,
             connections: shared.nodes.iter().map(|_| None).collect(),
-            shy_of: (0, Instant::now()),
+            avoided: (0, Instant::now()),
             operations: Vec::new(),
         }
     }
 
     fn run(mut self) -> Vec<Operation> {
-        while !self.shared.is_over.load(Ordering::Relaxed) {
-            let slots = [self.draw(KEYS_A_GROUP), self.draw(KEYS_A_GROUP)];
+        while !self.shared.stop.load(Ordering::Relaxed) {
+            let slots = [self.random_below(KEYS_PER_GROUP), self.random_below(KEYS_PER_GROUP)];
             let action = self.choose(slots);
-            let mut node = self.draw(self.connections.len());
-            if node == self.shy_of.0 && Instant::now() < self.shy_of.1 {
+            let mut node = self.random_below(self.connections.len());
+            if node == self.avoided.0 && Instant::now() < self.avoided.1 {
                 node = (node + 1) % self.connections.len();
             }
-            let outcome = self.ask(node, action);
-            self.note_version(slots[0], &outcome);
-            if !self.shared.in_a_hurry.load(Ordering::Relaxed) {
-                let think = u64::try_from(THINK.as_micros()).unwrap();
+            let outcome = self.execute(node, action);
+            self.record_version(slots[0], &outcome);
+            if !self.shared.burst.load(Ordering::Relaxed) {
+                let think = u64::try_from(THINK_TIME.as_micros()).unwrap();
                 let think = self.random.random_range(0..=2 * think);
                 std::thread::sleep(Duration::from_micros(think));
             }
@@ -183,14 +183,18 @@ impl Client {
         self.operations
     }
 
-    fn draw(&mut self, below: usize) -> usize {
+    fn random_below(&mut self, below: usize) -> usize {
         self.random.random_range(0..below)
     }
 
     /// Returns a value that no other client writes. Some values are several sectors long.
     pub fn fresh_value(&mut self) -> String {
         self.values += 1;
-        let padding = if self.draw(32) == 0 { self.draw(8192) } else { self.draw(100) };
+        let padding = if self.random_below(32) == 0 {
+            self.random_below(8192)
+        } else {
+            self.random_below(100)
+        };
         format!("{}-{}-{}", self.number, self.values, "v".repeat(padding))
     }
 
@@ -201,14 +205,14 @@ impl Client {
         let mut use_key = |slot: usize| {
             let state = &mut all[slot];
             state.operations += 1;
-            if state.operations > OPERATIONS_A_KEY {
+            if state.operations > OPERATIONS_PER_KEY {
                 *state = Slot { generation: state.generation + 1, ..Slot::default() };
             }
             (format!("{group}/{slot}/{}", state.generation), state.version)
         };
         let (key, version) = use_key(slots[0]);
         let guarded = version.map_or(Condition::Absent, Condition::ModifiedAt);
-        let change = match self.draw(100) {
+        let change = match self.random_below(100) {
             0..=29 => Change::Put { key, value: self.fresh_value(), condition: Condition::None },
             30..=44 => Change::Put { key, value: self.fresh_value(), condition: guarded },
             45..=54 if slots[0] != slots[1] => {
@@ -224,7 +228,7 @@ impl Client {
         Action::Change(change)
     }
 
-    fn note_version(&self, slot: usize, outcome: &Outcome) {
+    fn record_version(&self, slot: usize, outcome: &Outcome) {
         let version = match outcome {
             Outcome::Changed { index, .. } => Some(*index),
             Outcome::Read { found, .. } => found.as_ref().map(|found| found.modify_index),
@@ -235,13 +239,13 @@ impl Client {
     }
 
     /// Sends one request to a node and records the outcome.
-    pub fn ask(&mut self, node: usize, action: Action) -> Outcome {
-        let request = request(&action, TIMEOUT).within(PATIENCE);
+    pub fn execute(&mut self, node: usize, action: Action) -> Outcome {
+        let request = request(&action, SERVER_TIMEOUT).timeout(CLIENT_TIMEOUT);
         let (called, call_ns) = (Instant::now(), now_ns());
-        let answer = self.exchange(node, &request);
+        let response = self.exchange(node, &request);
         let (at, return_ns) = (Instant::now(), now_ns());
-        let outcome = match (answer, &action) {
-            (Ok(answer), _) => self.told(&action, &answer),
+        let outcome = match (response, &action) {
+            (Ok(response), _) => self.record_response(&action, &response),
             (Err(_), Action::Get { .. }) => Outcome::Unknown,
             (Err(outcome), Action::Change(_)) => outcome,
         };
@@ -253,44 +257,44 @@ impl Client {
             self.shared.served.lock().unwrap().push(Served { is_change, called, at });
         }
         let (client, name) = (self.number as u64, Some(self.shared.nodes[node].0.clone()));
-        let told = outcome.clone();
+        let result = outcome.clone();
         self.operations.push(Operation { client, node: name, call_ns, return_ns, action, outcome });
-        told
+        result
     }
 
     fn exchange(&mut self, node: usize, request: &Request) -> Result<Response, Outcome> {
         let connection = match self.connections[node].take() {
-            Some(connection) if !connection.is_gone() => Ok(connection),
+            Some(connection) if !connection.is_closed() => Ok(connection),
             _ => Connection::open(self.shared.nodes[node].1),
         };
         let Ok(mut connection) = connection else {
-            self.shared.note("no connection");
+            self.shared.record_reason("no connection");
             std::thread::sleep(PAUSE_AFTER_REFUSAL);
             return Err(Outcome::NotApplied);
         };
         match connection.exchange(request) {
-            Ok(answer) => {
-                if answer.header("connection") != Some("close") {
+            Ok(response) => {
+                if response.header("connection") != Some("close") {
                     self.connections[node] = Some(connection);
                 }
-                Ok(answer)
+                Ok(response)
             }
             Err(error) => {
-                self.shared.note(&format!("no response: {:?}", error.kind()));
-                self.shy_of = (node, Instant::now() + SHY);
+                self.shared.record_reason(&format!("no response: {:?}", error.kind()));
+                self.avoided = (node, Instant::now() + AVOID_DURATION);
                 Err(Outcome::Unknown)
             }
         }
     }
 
-    fn told(&self, action: &Action, answer: &Response) -> Outcome {
-        let Some(outcome) = outcome(action, answer) else {
-            let what = format!("{action:?} returned {answer}");
-            self.shared.broken.lock().unwrap().push(what);
+    fn record_response(&self, action: &Action, response: &Response) -> Outcome {
+        let Some(outcome) = outcome(action, response) else {
+            let what = format!("{action:?} returned {response}");
+            self.shared.violations.lock().unwrap().push(what);
             return Outcome::Unknown;
         };
         if matches!(outcome, Outcome::NotApplied | Outcome::Unknown) {
-            self.shared.note(&answer.code());
+            self.shared.record_reason(&response.code());
             std::thread::sleep(PAUSE_AFTER_REFUSAL);
         }
         outcome

@@ -20,7 +20,7 @@ pub enum Role {
 
 impl Role {
     /// Returns the position of this node among three.
-    pub fn place(self, leader: usize) -> usize {
+    pub fn node_index(self, leader: usize) -> usize {
         match self {
             Self::Leader => leader,
             Self::Follower(after) => (leader + after) % 3,
@@ -32,13 +32,13 @@ const ROLES: [Role; 4] = [Role::Leader, Role::Follower(1), Role::Leader, Role::F
 
 /// Which links drop packets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Cut {
+pub enum Partition {
     /// One node and all others, in both directions.
-    Off(Role),
+    Isolate(Role),
     /// Only packets to the leader.
-    LeaderIsDeaf,
+    LeaderInbound,
     /// Only packets from the leader.
-    LeaderIsMute,
+    LeaderOutbound,
     /// The leader and one follower, in both directions. The third node reaches both.
     Bridge,
 }
@@ -52,10 +52,10 @@ pub enum Fault {
     /// `kill -9`.
     Kill(Role),
     /// `kill -9`. The others trim the entries that the node lacks before it returns.
-    LongAbsence,
+    LongOutage,
     /// SIGSTOP, for longer than an election takes.
     Pause(Role),
-    Cut(Cut),
+    Partition(Partition),
     /// One `fdatasync` fails with EIO.
     FailingSync(Role),
     /// Each `fdatasync` of the leader takes longer.
@@ -71,9 +71,9 @@ impl Fault {
             Self::PowerLoss(_) => "power loss of all three",
             Self::PowerLossTwice(_) => "and again while they start",
             Self::Kill(_) => "kill -9",
-            Self::LongAbsence => "gone until others trimmed",
+            Self::LongOutage => "gone until others trimmed",
             Self::Pause(_) => "SIGSTOP",
-            Self::Cut(_) => "partition",
+            Self::Partition(_) => "partition",
             Self::FailingSync(_) => "fdatasync fails",
             Self::SlowSync => "fdatasync is slow",
             Self::FullDisks => "disks full",
@@ -82,17 +82,17 @@ impl Fault {
 }
 
 /// Returns all faults of a run.
-pub fn of(seed: u64) -> Vec<Fault> {
+pub fn generate(seed: u64) -> Vec<Fault> {
     let others = [PowerLoss::JournalWritten, PowerLoss::BetweenWrites];
     let cuts = [
-        Cut::Off(Role::Leader),
-        Cut::Off(Role::Follower(1)),
-        Cut::LeaderIsDeaf,
-        Cut::Bridge,
-        Cut::Off(Role::Leader),
-        Cut::Off(Role::Follower(2)),
-        Cut::LeaderIsMute,
-        Cut::Bridge,
+        Partition::Isolate(Role::Leader),
+        Partition::Isolate(Role::Follower(1)),
+        Partition::LeaderInbound,
+        Partition::Bridge,
+        Partition::Isolate(Role::Leader),
+        Partition::Isolate(Role::Follower(2)),
+        Partition::LeaderOutbound,
+        Partition::Bridge,
     ];
     let turns = |count| ROLES.into_iter().cycle().take(count);
     let mut faults = vec![Fault::PowerLoss(PowerLoss::Sudden); 25];
@@ -101,9 +101,9 @@ pub fn of(seed: u64) -> Vec<Fault> {
     faults.extend(soon.map(Fault::PowerLossTwice));
     faults.extend(turns(20).map(Fault::Kill));
     faults.extend(turns(6).map(Fault::Pause));
-    faults.extend(cuts.map(Fault::Cut));
+    faults.extend(cuts.map(Fault::Partition));
     faults.extend(turns(2).map(Fault::FailingSync));
-    faults.extend([Fault::LongAbsence, Fault::LongAbsence, Fault::SlowSync, Fault::FullDisks]);
+    faults.extend([Fault::LongOutage, Fault::LongOutage, Fault::SlowSync, Fault::FullDisks]);
     faults.shuffle(&mut StdRng::seed_from_u64(seed));
     faults
 }

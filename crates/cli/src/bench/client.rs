@@ -3,64 +3,64 @@
 use std::io;
 use std::sync::Arc;
 
-use bitacora_client::answers::Problem;
+use bitacora_client::responses::Problem;
 use tokio::time::{Instant, timeout};
 
-use super::Shared;
-use super::connection::{ConnectionError, Reply};
-use super::link::{ConnectionState, Link};
-use crate::failure::Failure;
+use super::BenchContext;
+use super::connection::{BufferedResponse, ConnectionError};
+use super::reconnect::{ConnectionState, ReconnectingConnection};
+use crate::error::CliError;
 
 /// Sends requests until the run is over.
-pub async fn client(shared: Arc<Shared>, number: usize) -> Result<(), Failure> {
-    let mut link = Link::new(&shared, number).await;
+pub async fn run_client(shared: Arc<BenchContext>, number: usize) -> Result<(), CliError> {
+    let mut link = ReconnectingConnection::new(&shared, number).await;
     // Connects first: in an open loop, a client that takes a request must be able to send it.
-    while link.ready().await.is_some() {
-        let Some(due) = shared.pace.next().await else {
+    while link.ensure_connected().await.is_some() {
+        let Some(due) = shared.pacer.next_due().await else {
             break;
         };
-        let Some((connection, host)) = link.ready().await else {
-            if shared.pace.is_open() {
-                shared.failed("not connected", due);
+        let Some((connection, host)) = link.ensure_connected().await else {
+            if shared.pacer.is_open_loop() {
+                shared.record_failure("not connected", due);
             }
             break;
         };
-        let ask = shared.load.ask(&shared.random);
-        let request = shared.load.request(host, ask)?;
-        let from = if shared.pace.is_open() { due } else { Instant::now() };
-        let answer = timeout(shared.load.args.timeout, connection.exchange(request)).await;
-        let answer =
-            answer.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut).into()));
-        let fate = count(&shared, ask.is_write, from, answer)?;
-        link.go_on(fate).await;
+        let spec = shared.workload.random_spec(&shared.random);
+        let request = shared.workload.build_request(host, spec)?;
+        let started = if shared.pacer.is_open_loop() { due } else { Instant::now() };
+        let response = timeout(shared.workload.args.timeout, connection.round_trip(request)).await;
+        let response =
+            response.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut).into()));
+        let state = record_response(&shared, spec.is_write, started, response)?;
+        link.reroute(state).await;
     }
     Ok(())
 }
 
-fn count(
-    shared: &Shared,
+fn record_response(
+    shared: &BenchContext,
     is_write: bool,
-    from: Instant,
-    answer: Result<Reply, ConnectionError>,
-) -> Result<ConnectionState, Failure> {
-    let answered = Instant::now();
-    let reply = match answer {
+    started: Instant,
+    response: Result<BufferedResponse, ConnectionError>,
+) -> Result<ConnectionState, CliError> {
+    let finished = Instant::now();
+    let reply = match response {
         Ok(reply) => reply,
         // The server does not speak the expected protocol, so every number would be wrong.
         Err(error @ ConnectionError::Protocol(_)) => {
-            return Err(Failure::Failed(error.to_string()));
+            return Err(CliError::Other(error.to_string()));
         }
         Err(ConnectionError::Io(error)) => {
-            shared.tally().connection_lost(error.to_string());
-            shared.failed("no answer", answered);
+            shared.counters().record_connection_lost(error.to_string());
+            shared.record_failure("no answer", finished);
             return Ok(ConnectionState::Lost);
         }
     };
     if (200..300).contains(&reply.status) {
-        shared.succeeded(is_write, from, answered);
+        shared.record_success(is_write, started, finished);
     } else {
         let problem: Problem = serde_json::from_slice(&reply.body).unwrap_or_default();
-        shared.failed(&format!("{} {}", reply.status, problem.code), answered);
+        shared.record_failure(&format!("{} {}", reply.status, problem.code), finished);
     }
     Ok(if reply.status == 503 { ConnectionState::Busy } else { ConnectionState::Good })
 }

@@ -3,11 +3,11 @@
 
 use std::path::Path;
 
-use bitacora_os::disk::read_whole;
+use bitacora_os::disk::read_file;
 use serde_json::{Map, Value as Json};
 
 use super::report::{Report, Summary};
-use crate::failure::Failure;
+use crate::error::CliError;
 use crate::output;
 
 /// A row of the table: its name, and its value for a column.
@@ -22,28 +22,31 @@ const ROWS: [Row; 5] = [
 ];
 
 /// Reads a report that `--json` printed.
-pub fn read(path: &Path) -> Result<Report, Failure> {
+pub fn read_report(path: &Path) -> Result<Report, CliError> {
     let file = path.display();
     let bytes =
-        read_whole(path).map_err(|error| Failure::machine(format!("cannot read {file}"), error))?;
+        read_file(path).map_err(|error| CliError::io(format!("cannot read {file}"), error))?;
     let report = serde_json::from_slice::<Report>(&bytes).ok().filter(|old| old.measured_s > 0.0);
     let why = || format!("{file} is not a report; `bitacora bench --json > FILE` saves one");
-    report.ok_or_else(|| Failure::Usage(why()))
+    report.ok_or_else(|| CliError::Usage(why()))
 }
 
 /// A table of both runs, with a warning before it if their options differ.
-pub fn text(old: &Report, new: &Report) -> String {
+pub fn format_comparison(old: &Report, new: &Report) -> String {
     let both = new.by_op.iter().filter_map(|(op, new)| {
         let old = old.by_op.get(op)?;
         Some((format!("{op} "), old, new))
     });
     let mut rows = Vec::new();
     for (prefix, old, new) in [(String::new(), &old.all, &new.all)].into_iter().chain(both) {
-        rows.extend(ROWS.iter().map(|(name, of)| row(format!("{prefix}{name}"), of(old), of(new))));
+        rows.extend(
+            ROWS.iter()
+                .map(|(name, metric)| row(format!("{prefix}{name}"), metric(old), metric(new))),
+        );
     }
     let cpu = |report: &Report| report.server_cpu_ms_per_1000_ops;
     rows.push(row("server CPU ms/1,000 ops".to_owned(), cpu(old), cpu(new)));
-    let table = output::table(&["", "OLD", "NEW", "NEW/OLD"], &rows);
+    let table = output::format_table(&["", "OLD", "NEW", "NEW/OLD"], &rows);
     let differences = differences(&old.parameters, &new.parameters);
     if differences.is_empty() {
         return table;
@@ -54,18 +57,21 @@ pub fn text(old: &Report, new: &Report) -> String {
 fn row(name: String, old: Option<f64>, new: Option<f64>) -> Vec<String> {
     let ratio = old.zip(new).filter(|(old, _)| *old > 0.0).map(|(old, new)| new / old);
     // Large values without a fraction, small ones with three digits of it.
-    let shown =
+    let format_value =
         |value: f64| if value >= 100.0 { format!("{value:.0}") } else { format!("{value:.3}") };
-    let [old, new] = [old, new].map(|value| output::or_dash(value.map(shown)));
+    let [old, new] = [old, new].map(|value| output::or_dash(value.map(format_value)));
     vec![name, old, new, output::or_dash(ratio.map(|ratio| format!("{ratio:.2}")))]
 }
 
 /// The parameters that are not the same. Often two versions are compared.
 fn differences(old: &Json, new: &Json) -> Vec<String> {
-    let word = |value: &Json| if value.is_null() { "not set".into() } else { value.to_string() };
+    let describe =
+        |value: &Json| if value.is_null() { "not set".into() } else { value.to_string() };
     let names = new.as_object().into_iter().flat_map(Map::keys);
     let changed = names.filter(|name| *name != "version" && old[*name] != new[*name]);
-    changed.map(|name| format!("{name} {}, now {}", word(&old[name]), word(&new[name]))).collect()
+    changed
+        .map(|name| format!("{name} {}, now {}", describe(&old[name]), describe(&new[name])))
+        .collect()
 }
 
 #[cfg(test)]
@@ -80,8 +86,8 @@ mod tests {
         Report { parameters, all, ..Report::default() }
     }
 
-    fn row_of<'a>(text: &'a str, name: &str) -> Vec<&'a str> {
-        let row = text.lines().find_map(|line| line.strip_prefix(name)).unwrap();
+    fn find_row<'a>(table: &'a str, name: &str) -> Vec<&'a str> {
+        let row = table.lines().find_map(|line| line.strip_prefix(name)).unwrap();
         row.split_whitespace().collect()
     }
 
@@ -89,28 +95,31 @@ mod tests {
     fn a_comparison_has_old_new_and_ratio() {
         let mut new = report(30_000.0, 1.0, 64);
         new.server_cpu_ms_per_1000_ops = Some(70.0);
-        let text = text(&report(20_000.0, 2.0, 64), &new);
-        assert_eq!(row_of(&text, "ops/s "), ["20000", "30000", "1.50"]);
-        assert_eq!(row_of(&text, "p50 ms "), ["2.000", "1.000", "0.50"]);
-        assert_eq!(row_of(&text, "server CPU ms/1,000 ops "), ["-", "70.000", "-"]);
-        assert!(!text.contains("warning"), "{text}");
+        let table = format_comparison(&report(20_000.0, 2.0, 64), &new);
+        assert_eq!(find_row(&table, "ops/s "), ["20000", "30000", "1.50"]);
+        assert_eq!(find_row(&table, "p50 ms "), ["2.000", "1.000", "0.50"]);
+        assert_eq!(find_row(&table, "server CPU ms/1,000 ops "), ["-", "70.000", "-"]);
+        assert!(!table.contains("warning"), "{table}");
     }
 
     #[test]
-    fn runs_that_did_not_measure_the_same_are_warned_of() {
-        let text = text(&report(1.0, 1.0, 64), &report(1.0, 1.0, 256));
-        assert!(text.starts_with("warning: ") && text.contains("clients 64, now 256"), "{text}");
-        assert!(!text.contains("version"));
+    fn warns_if_parameters_differ() {
+        let table = format_comparison(&report(1.0, 1.0, 64), &report(1.0, 1.0, 256));
+        assert!(table.starts_with("warning: ") && table.contains("clients 64, now 256"), "{table}");
+        assert!(!table.contains("version"));
     }
 
     #[test]
-    fn a_file_that_is_no_report_is_refused_with_what_makes_one() {
+    fn invalid_report_file_is_refused_with_hint() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("x");
-        assert!(read(&path).unwrap_err().to_string().contains("cannot read"));
+        assert!(read_report(&path).unwrap_err().to_string().contains("cannot read"));
         for wrong in ["not JSON", "{}", "[]"] {
             std::fs::write(&path, wrong).unwrap();
-            assert!(read(&path).unwrap_err().to_string().contains("--json > FILE"), "{wrong}");
+            assert!(
+                read_report(&path).unwrap_err().to_string().contains("--json > FILE"),
+                "{wrong}"
+            );
         }
     }
 }

@@ -42,14 +42,14 @@ impl From<hyper::Error> for ConnectionError {
 
 /// A complete response.
 #[derive(Debug)]
-pub struct Reply {
+pub struct BufferedResponse {
     /// The HTTP status.
     pub status: u16,
     /// The body.
     pub body: Bytes,
 }
 
-impl Reply {
+impl BufferedResponse {
     /// Reads the body of a response.
     pub async fn read(response: Response<Incoming>) -> io::Result<Self> {
         let status = response.status().as_u16();
@@ -86,8 +86,11 @@ impl Connection {
     }
 
     /// Sends a request and reads the whole response.
-    pub async fn exchange(&mut self, request: Request<Vec<u8>>) -> Result<Reply, ConnectionError> {
+    pub async fn round_trip(
+        &mut self,
+        request: Request<Vec<u8>>,
+    ) -> Result<BufferedResponse, ConnectionError> {
         let response = self.send(request.map(|body| Full::from(body).boxed_unsync())).await?;
-        Ok(Reply::read(response).await?)
+        Ok(BufferedResponse::read(response).await?)
     }
 }

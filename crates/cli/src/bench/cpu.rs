@@ -11,12 +11,12 @@ use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
 /// The metric with the CPU time of a node, in seconds.
-const COUNTER: &str = "process_cpu_seconds_total ";
+const CPU_METRIC: &str = "process_cpu_seconds_total ";
 
 /// CPU time in seconds.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct CpuUse {
+pub struct CpuUsage {
     /// For each node that responded.
     pub nodes_s: BTreeMap<String, f64>,
     /// For each other node, why its CPU time is not known.
@@ -25,15 +25,15 @@ pub struct CpuUse {
     pub bench_s: f64,
 }
 
-impl CpuUse {
+impl CpuUsage {
     /// Reads the cumulative CPU time of all nodes concurrently.
     pub async fn read(client: &Client, nodes: &BTreeMap<String, String>) -> Self {
-        let answers = join_all(nodes.values().map(|url| ask(client, url))).await;
+        let responses = join_all(nodes.values().map(|url| fetch_cpu_seconds(client, url))).await;
         let mut used = Self { bench_s: cpu_time().as_secs_f64(), ..Self::default() };
-        for (name, answer) in nodes.keys().cloned().zip(answers) {
-            match answer {
+        for (name, response) in nodes.keys().cloned().zip(responses) {
+            match response {
                 Ok(seconds) => drop(used.nodes_s.insert(name, seconds)),
-                Err(why) => drop(used.not_known.insert(name, why)),
+                Err(reason) => drop(used.not_known.insert(name, reason)),
             }
         }
         used
@@ -51,8 +51,8 @@ impl CpuUse {
             match before.nodes_s.get(&name) {
                 Some(before) if now >= *before => drop(used.nodes_s.insert(name, now - before)),
                 Some(_) => {
-                    let why = "it was restarted during the measurement".to_owned();
-                    used.not_known.insert(name, why);
+                    let reason = "it was restarted during the measurement".to_owned();
+                    used.not_known.insert(name, reason);
                 }
                 None => {}
             }
@@ -61,26 +61,26 @@ impl CpuUse {
     }
 
     /// The sum for all nodes; `None` if one is not known.
-    pub fn servers_s(&self) -> Option<f64> {
-        let is_whole = self.not_known.is_empty() && !self.nodes_s.is_empty();
-        is_whole.then(|| self.nodes_s.values().sum())
+    pub fn server_total_s(&self) -> Option<f64> {
+        let is_complete = self.not_known.is_empty() && !self.nodes_s.is_empty();
+        is_complete.then(|| self.nodes_s.values().sum())
     }
 }
 
-async fn ask(client: &Client, url: &str) -> Result<f64, String> {
-    let reply = client.exchange(url, &Request::new(Method::GET, "/metrics")).await;
-    let reply = reply.map_err(|no_reply| format!("{url}: {}", no_reply.why))?;
+async fn fetch_cpu_seconds(client: &Client, url: &str) -> Result<f64, String> {
+    let reply = client.send_once(url, &Request::new(Method::GET, "/metrics")).await;
+    let reply = reply.map_err(|no_reply| format!("{url}: {}", no_reply.reason))?;
     let text = String::from_utf8_lossy(&reply.body);
-    let seconds = text.lines().find_map(|line| line.strip_prefix(COUNTER)?.trim().parse().ok());
-    seconds.ok_or_else(|| format!("{url}/metrics has no {COUNTER}(HTTP {})", reply.status))
+    let seconds = text.lines().find_map(|line| line.strip_prefix(CPU_METRIC)?.trim().parse().ok());
+    seconds.ok_or_else(|| format!("{url}/metrics has no {CPU_METRIC}(HTTP {})", reply.status))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn reading(bench_s: f64, nodes: [Option<f64>; 2]) -> CpuUse {
-        let mut used = CpuUse { bench_s, ..CpuUse::default() };
+    fn reading(bench_s: f64, nodes: [Option<f64>; 2]) -> CpuUsage {
+        let mut used = CpuUsage { bench_s, ..CpuUsage::default() };
         for (name, seconds) in ["a", "b"].into_iter().zip(nodes) {
             match seconds {
                 Some(seconds) => drop(used.nodes_s.insert(name.to_owned(), seconds)),
@@ -94,23 +94,23 @@ mod tests {
     fn the_sum_is_known_only_if_every_node_is() {
         let from = reading(0.25, [Some(1.0), Some(2.0)]);
         let used = reading(0.75, [Some(1.5), Some(2.25)]).since(&from);
-        assert_eq!((used.bench_s, used.servers_s()), (0.5, Some(0.75)));
-        for (second, why) in
+        assert_eq!((used.bench_s, used.server_total_s()), (0.5, Some(0.75)));
+        for (second, reason) in
             [(None, "gone"), (Some(0.1), "it was restarted during the measurement")]
         {
             let used = reading(0.75, [Some(1.5), second]).since(&from);
-            assert_eq!((used.nodes_s["a"], used.servers_s()), (0.5, None));
-            assert_eq!(used.not_known["b"], why);
+            assert_eq!((used.nodes_s["a"], used.server_total_s()), (0.5, None));
+            assert_eq!(used.not_known["b"], reason);
         }
     }
 
     #[tokio::test]
-    async fn a_node_that_cannot_be_reached_is_told_with_its_address() {
+    async fn unreachable_node_is_reported_with_its_url() {
         // The port was bound and released, so nothing listens on it during the test.
         let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
         let url = format!("http://127.0.0.1:{port}");
         let client = Client::new([&url], std::time::Duration::from_secs(1)).unwrap();
-        let read = CpuUse::read(&client, &[("a".to_owned(), url.clone())].into()).await;
+        let read = CpuUsage::read(&client, &[("a".to_owned(), url.clone())].into()).await;
         assert!(read.not_known["a"].starts_with(&url));
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bitacora_types::parse_duration;
 use serde_json::{Value as Json, json};
 
-use super::load::Op;
+use super::workload::Op;
 use crate::kv::Consistency;
 use crate::options::parse_acks;
 
@@ -112,7 +112,7 @@ impl BenchArgs {
     }
 
     /// Whether all keys are written before the run.
-    pub fn fills(&self) -> bool {
+    pub fn needs_prefill(&self) -> bool {
         matches!(self.op, Op::Get | Op::Mixed) && !self.no_fill
     }
 
@@ -138,7 +138,7 @@ impl BenchArgs {
             "value_size": self.value_size, "keys": self.keys, "reads": self.reads,
             "pairs": self.pairs, "batch": self.batch, "window": self.window,
             "duration_s": self.duration.as_secs_f64(), "warmup_s": self.warmup.as_secs_f64(),
-            "timeout_s": self.timeout.as_secs_f64(), "filled": self.fills(),
+            "timeout_s": self.timeout.as_secs_f64(), "filled": self.needs_prefill(),
             "acks": self.acks.as_deref().unwrap_or("quorum"), "consistency": consistency,
         })
     }

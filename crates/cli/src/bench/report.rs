@@ -7,8 +7,8 @@ use serde_json::Value as Json;
 
 use crate::output;
 
-use super::cpu::CpuUse;
-use super::pace::ScheduleStats;
+use super::cpu::CpuUsage;
+use super::pacer::ScheduleStats;
 
 /// The whole report.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -29,7 +29,7 @@ pub struct Report {
     pub schedule: Option<ScheduleStats>,
     /// The CPU time during the measurement.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub cpu: Option<CpuUse>,
+    pub cpu: Option<CpuUsage>,
     /// The CPU time of all nodes for 1,000 operations, in milliseconds.
     pub server_cpu_ms_per_1000_ops: Option<f64>,
     /// The number of failed requests, by status and error code.
@@ -79,11 +79,11 @@ const REQUESTS: Row = ("requests/s", |f| format!("{:.0}", f.requests_per_second)
 const ROWS: [Row; 7] = [
     ("ops/s", |f| format!("{:.0}", f.ops_per_second)),
     ("ops", |f| f.ops.to_string()),
-    ("p50", |f| latency(f, |l| l.p50)),
-    ("p90", |f| latency(f, |l| l.p90)),
-    ("p99", |f| latency(f, |l| l.p99)),
-    ("p99.9", |f| latency(f, |l| l.p99_9)),
-    ("max", |f| latency(f, |l| l.max)),
+    ("p50", |f| format_latency(f, |l| l.p50)),
+    ("p90", |f| format_latency(f, |l| l.p90)),
+    ("p99", |f| format_latency(f, |l| l.p99)),
+    ("p99.9", |f| format_latency(f, |l| l.p99_9)),
+    ("max", |f| format_latency(f, |l| l.max)),
 ];
 
 impl Report {
@@ -93,28 +93,31 @@ impl Report {
     }
 
     /// The report as text.
-    pub fn text(&self, title: &str) -> String {
+    pub fn to_text(&self, title: &str) -> String {
         let mut head = vec![title, if self.by_op.is_empty() { "" } else { "all" }];
         head.extend(self.by_op.keys().map(String::as_str));
         let columns: Vec<&Summary> = [&self.all].into_iter().chain(self.by_op.values()).collect();
         let row = |(name, cell): &Row| {
-            let cells = columns.iter().map(|figures| cell(figures));
+            let cells = columns.iter().map(|summary| cell(summary));
             [(*name).to_owned()].into_iter().chain(cells).collect()
         };
         let requests = Some(&REQUESTS).filter(|_| self.all.ops > self.all.requests);
         let rows: Vec<Vec<String>> = ROWS.iter().chain(requests).map(row).collect();
         // The heading of the second table is an empty line.
-        let tables = [output::table(&head, &rows), output::table(&["", ""], &self.others())];
+        let tables = [
+            output::format_table(&head, &rows),
+            output::format_table(&["", ""], &self.error_and_cpu_rows()),
+        ];
         format!("{}\n\n{}", tables.join("\n"), self.explanation())
     }
 
     /// Errors, and the CPU time of the nodes and of the bench. The bench takes it from nodes on the
     /// same machine.
-    fn others(&self) -> Vec<Vec<String>> {
+    fn error_and_cpu_rows(&self) -> Vec<Vec<String>> {
         let row = |name: &str, cell: String| vec![name.to_owned(), cell];
         let total: u64 = self.errors.values().sum();
         let mut rows = vec![row("errors", total.to_string())];
-        rows.extend(self.errors.iter().map(|(what, n)| row(&format!("  {what}"), n.to_string())));
+        rows.extend(self.errors.iter().map(|(label, n)| row(&format!("  {label}"), n.to_string())));
         rows.push(row("connections lost", self.connections_lost.to_string()));
         rows.push(row("connects failed", self.connects_failed.to_string()));
         rows.extend(self.last_connection_error.clone().map(|why| row("  last cause", why)));
@@ -122,10 +125,10 @@ impl Report {
             return rows;
         };
         let cell = |seconds: f64| match self.ms_per_1000_ops(seconds) {
-            Some(each) => format!("{} per 1,000 ops ({seconds:.2} s)", ms(each)),
+            Some(each) => format!("{} per 1,000 ops ({seconds:.2} s)", format_ms(each)),
             None => format!("{seconds:.2} s"),
         };
-        let sum = cpu.servers_s().map_or_else(|| "not known for all nodes".to_owned(), cell);
+        let sum = cpu.server_total_s().map_or_else(|| "not known for all nodes".to_owned(), cell);
         rows.push(row("server CPU", sum));
         let known = cpu.nodes_s.iter().map(|(name, seconds)| (name, cell(*seconds)));
         let unknown = cpu.not_known.iter().map(|(name, why)| (name, format!("not known: {why}")));
@@ -136,7 +139,7 @@ impl Report {
 
     /// Explains what the latencies contain.
     fn explanation(&self) -> String {
-        let Some(kept) = &self.schedule else {
+        let Some(schedule) = &self.schedule else {
             return "Closed loop: each client sends its next request when it has its response. \
                     Latency counts from sending."
                 .to_owned();
@@ -144,12 +147,12 @@ impl Report {
         let open = format!(
             "Open loop: {} requests/s were due on a schedule. Latency counts from the time when a \
              request was due,\nso it contains the wait for a free client.",
-            kept.rate
+            schedule.rate
         );
-        if kept.is_kept() {
+        if schedule.reached_rate() {
             return open;
         }
-        let ScheduleStats { due, never_sent, .. } = kept;
+        let ScheduleStats { due, never_sent, .. } = schedule;
         format!(
             "{open}\nThe rate was NOT reached: {never_sent} of {due} requests were never sent and \
              do not count in the latencies.\nThe queue of waiting requests grew, so a longer run \
@@ -159,11 +162,11 @@ impl Report {
     }
 }
 
-fn latency(figures: &Summary, which: fn(&Latencies) -> f64) -> String {
-    output::or_dash(figures.latency_ms.as_ref().map(which).map(ms))
+fn format_latency(summary: &Summary, which: fn(&Latencies) -> f64) -> String {
+    output::or_dash(summary.latency_ms.as_ref().map(which).map(format_ms))
 }
 
-fn ms(value: f64) -> String {
+fn format_ms(value: f64) -> String {
     format!("{value:.3} ms")
 }
 
@@ -176,19 +179,19 @@ pub(super) fn as_float(count: u64) -> f64 {
 mod tests {
     use super::*;
 
-    fn figures(ops: u64, requests: u64) -> Summary {
+    fn summary(ops: u64, requests: u64) -> Summary {
         let latency_ms = Some(Latencies { p50: 1.0, p99_9: 2.5, ..Latencies::default() });
         Summary { ops, ops_per_second: 99.6, requests, requests_per_second: 6.2, latency_ms }
     }
 
     fn report() -> Report {
-        let cpu = CpuUse {
+        let cpu = CpuUsage {
             nodes_s: [("node1".to_owned(), 0.5), ("node2".to_owned(), 0.25)].into(),
             bench_s: 0.1,
-            ..CpuUse::default()
+            ..CpuUsage::default()
         };
         let errors = [("503 no_leader".to_owned(), 2)].into();
-        Report { all: figures(1_600, 1_600), cpu: Some(cpu), errors, ..Report::default() }
+        Report { all: summary(1_600, 1_600), cpu: Some(cpu), errors, ..Report::default() }
     }
 
     fn row<'a>(text: &'a str, name: &str) -> Vec<&'a str> {
@@ -198,7 +201,7 @@ mod tests {
 
     #[test]
     fn a_report_shows_speed_errors_and_cpu_by_node_and_in_sum() {
-        let text = report().text("put");
+        let text = report().to_text("put");
         assert_eq!(row(&text, "ops/s "), ["100"]);
         assert_eq!(row(&text, "p99.9 "), ["2.500 ms"]);
         assert_eq!(row(&text, "  503 no_leader "), ["2"]);
@@ -208,11 +211,11 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_could_not_be_asked_is_told_and_not_left_out_of_a_sum() {
+    fn unreachable_node_makes_cpu_total_unknown() {
         let mut report = report();
         let not_known = [("node3".to_owned(), "it is down".to_owned())].into();
         report.cpu.as_mut().unwrap().not_known = not_known;
-        let text = report.text("put");
+        let text = report.to_text("put");
         assert_eq!(row(&text, "server CPU "), ["not known for all nodes"]);
         assert_eq!(row(&text, "  node3 "), ["not known: it is down"]);
     }
@@ -220,28 +223,28 @@ mod tests {
     #[test]
     fn reads_and_writes_have_their_columns_and_writes_of_many_keys_their_rows() {
         let mut mixed = report();
-        mixed.by_op = [("get".to_owned(), figures(9, 9)), ("put".to_owned(), figures(1, 1))].into();
-        let text = mixed.text("mixed");
+        mixed.by_op = [("get".to_owned(), summary(9, 9)), ("put".to_owned(), summary(1, 1))].into();
+        let text = mixed.to_text("mixed");
         assert_eq!(row(&text, "mixed "), ["all", "get", "put"]);
         assert_eq!(row(&text, "ops "), ["1600", "9", "1"]);
-        assert_eq!(row(&Report::default().text("put"), "p50 "), ["-"]);
-        let batch = Report { all: figures(1_600, 100), ..Report::default() }.text("batch");
+        assert_eq!(row(&Report::default().to_text("put"), "p50 "), ["-"]);
+        let batch = Report { all: summary(1_600, 100), ..Report::default() }.to_text("batch");
         assert_eq!(row(&batch, "ops/s "), ["100"]);
         assert_eq!(row(&batch, "requests/s "), ["6"]);
     }
 
     #[test]
-    fn a_rate_that_was_not_reached_is_said() {
+    fn missed_rate_is_reported() {
         let of = |never_sent| {
             let schedule = Some(ScheduleStats { rate: 100, due: 1_000, never_sent });
-            Report { schedule, ..report() }.text("put")
+            Report { schedule, ..report() }.to_text("put")
         };
         assert!(of(0).contains("100 requests/s were due") && !of(0).contains("NOT reached"));
         assert!(of(300).contains("NOT reached: 300 of 1000"));
     }
 
     #[test]
-    fn a_saved_report_is_read_as_it_was_and_one_of_an_older_version_as_far_as_it_goes() {
+    fn saved_report_round_trips_and_older_format_parses() {
         let report = report();
         let saved = serde_json::to_string(&report).unwrap();
         assert_eq!(serde_json::from_str::<Report>(&saved).unwrap(), report);

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 
-use bitacora_client::answers::Problem;
+use bitacora_client::responses::Problem;
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt};
@@ -18,15 +18,15 @@ use serde::Deserialize;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
-use super::Shared;
-use super::connection::{ConnectionError, Reply};
-use super::link::{ConnectionState, Link};
-use crate::failure::Failure;
+use super::BenchContext;
+use super::connection::{BufferedResponse, ConnectionError};
+use super::reconnect::{ConnectionState, ReconnectingConnection};
+use crate::error::CliError;
 
 /// A part of the response.
 enum Event {
     Data(Bytes),
-    Refused(Reply),
+    Refused(BufferedResponse),
 }
 
 type Events = BoxStream<'static, Result<Event, ConnectionError>>;
@@ -38,57 +38,64 @@ struct LineResponse {
 }
 
 /// A line without a response.
-struct Sent {
+struct InFlightLine {
     /// The start of its latency.
-    from: Instant,
+    due_at: Instant,
     /// When it was written.
-    at: Instant,
+    sent_at: Instant,
 }
 
 /// One stream.
 struct StreamClient<'a> {
-    shared: &'a Shared,
+    shared: &'a BenchContext,
     /// The body of the request; `None` after its end. The window bounds this queue.
     body: Option<mpsc::UnboundedSender<Bytes>>,
     response: Events,
     /// Lines for the next chunk.
     chunk: Vec<u8>,
-    sent: VecDeque<Sent>,
+    sent: VecDeque<InFlightLine>,
     /// The incomplete last line of the response.
     received: Vec<u8>,
 }
 
 /// Sends lines until the run is over.
-pub async fn client(shared: Arc<Shared>, number: usize) -> Result<(), Failure> {
-    let mut link = Link::new(&shared, number).await;
+pub async fn run_client(shared: Arc<BenchContext>, number: usize) -> Result<(), CliError> {
+    let mut link = ReconnectingConnection::new(&shared, number).await;
     while let Some((mut connection, host)) = link.take().await {
         let (body, mut chunks) = mpsc::unbounded_channel();
         let frames = stream::poll_fn(move |cx| chunks.poll_recv(cx)).map(Frame::data).map(Ok);
-        let request = shared.load.stream_request(host, StreamBody::new(frames).boxed_unsync())?;
-        let response =
-            connection.send(request).err_into().and_then(events).try_flatten_stream().boxed();
+        let request =
+            shared.workload.build_stream_request(host, StreamBody::new(frames).boxed_unsync())?;
+        let response = connection
+            .send(request)
+            .err_into()
+            .and_then(response_events)
+            .try_flatten_stream()
+            .boxed();
         let (chunk, sent, received) = Default::default();
         let mut stream =
             StreamClient { shared: &shared, body: Some(body), response, chunk, sent, received };
-        link.go_on(stream.run().await?).await;
+        link.reroute(stream.run().await?).await;
     }
     Ok(())
 }
 
-async fn events(response: Response<Incoming>) -> Result<Events, ConnectionError> {
+async fn response_events(response: Response<Incoming>) -> Result<Events, ConnectionError> {
     if !response.status().is_success() {
-        return Ok(stream::iter([Ok(Event::Refused(Reply::read(response).await?))]).boxed());
+        return Ok(
+            stream::iter([Ok(Event::Refused(BufferedResponse::read(response).await?))]).boxed()
+        );
     }
     Ok(response.into_body().into_data_stream().map_ok(Event::Data).err_into().boxed())
 }
 
 impl StreamClient<'_> {
     /// Sends lines until the run is over or the stream ends.
-    async fn run(&mut self) -> Result<ConnectionState, Failure> {
-        let failed = |error: ConnectionError| Failure::Failed(error.to_string());
+    async fn run(&mut self) -> Result<ConnectionState, CliError> {
+        let failed = |error: ConnectionError| CliError::Other(error.to_string());
         loop {
-            self.fill();
-            let may_send = !self.is_full() && !self.shared.pace.is_over();
+            self.fill_window();
+            let may_send = !self.is_full() && !self.shared.pacer.is_finished();
             // All branches are cancel-safe.
             let event = tokio::select! {
                 biased;
@@ -99,20 +106,22 @@ impl StreamClient<'_> {
                     self.flush();
                     continue;
                 }
-                due = self.shared.pace.next(), if may_send => {
+                due = self.shared.pacer.next_due(), if may_send => {
                     if let Some(due) = due {
-                        self.ask(due);
+                        self.enqueue_line(due);
                     }
                     continue;
                 }
             };
             match event {
-                Ok(Some(Ok(Event::Data(data)))) => self.read_answers(&data).map_err(failed)?,
-                Ok(Some(Ok(Event::Refused(reply)))) => return self.refused(&reply),
-                Ok(Some(Err(ConnectionError::Io(error)))) => return Ok(self.lose(&error)),
+                Ok(Some(Ok(Event::Data(data)))) => self.read_responses(&data).map_err(failed)?,
+                Ok(Some(Ok(Event::Refused(reply)))) => return self.handle_refusal(&reply),
+                Ok(Some(Err(ConnectionError::Io(error)))) => {
+                    return Ok(self.handle_connection_loss(&error));
+                }
                 Ok(Some(Err(error))) => return Err(failed(error)),
                 Ok(None) => {
-                    self.give_up("stream ended");
+                    self.fail_in_flight("stream ended");
                     return Ok(if self.body.is_none() {
                         ConnectionState::Good
                     } else {
@@ -121,19 +130,22 @@ impl StreamClient<'_> {
                 }
                 // No line was due for a long time.
                 Err(_) if self.sent.is_empty() && self.body.is_some() => {}
-                Err(_) => return Ok(self.lose(&io::ErrorKind::TimedOut.into())),
+                Err(_) => return Ok(self.handle_connection_loss(&io::ErrorKind::TimedOut.into())),
             }
         }
     }
 
-    fn refused(&mut self, Reply { status, body }: &Reply) -> Result<ConnectionState, Failure> {
+    fn handle_refusal(
+        &mut self,
+        BufferedResponse { status, body }: &BufferedResponse,
+    ) -> Result<ConnectionState, CliError> {
         let Problem { code, detail, .. } = serde_json::from_slice(body).unwrap_or_default();
         if (400..500).contains(status) {
-            return Err(Failure::Failed(format!(
+            return Err(CliError::Other(format!(
                 "the node refuses POST /v1/stream: {status} {code} {detail}"
             )));
         }
-        self.give_up(&format!("{status} {code}"));
+        self.fail_in_flight(&format!("{status} {code}"));
         Ok(ConnectionState::Busy)
     }
 
@@ -146,66 +158,66 @@ impl StreamClient<'_> {
     }
 
     fn is_full(&self) -> bool {
-        self.sent.len() >= usize::from(self.shared.load.args.window)
+        self.sent.len() >= usize::from(self.shared.workload.args.window)
     }
 
     /// Takes the lines that are due, up to the window. At the end of the run, closes the stream
     /// when all lines have a response.
-    fn fill(&mut self) {
+    fn fill_window(&mut self) {
         while !self.is_full()
-            && let Some(due) = self.shared.pace.next_now()
+            && let Some(due) = self.shared.pacer.try_next_due()
         {
-            self.ask(due);
+            self.enqueue_line(due);
         }
-        if self.sent.is_empty() && self.shared.pace.is_over() {
+        if self.sent.is_empty() && self.shared.pacer.is_finished() {
             self.body = None;
         }
     }
 
-    fn ask(&mut self, due: Instant) {
-        let Shared { load, random, .. } = self.shared;
-        load.line(&mut self.chunk, load.ask(random).key);
-        self.sent.push_back(Sent { from: due, at: Instant::now() });
+    fn enqueue_line(&mut self, due: Instant) {
+        let BenchContext { workload: load, random, .. } = self.shared;
+        load.append_line(&mut self.chunk, load.random_spec(random).key);
+        self.sent.push_back(InFlightLine { due_at: due, sent_at: Instant::now() });
     }
 
     /// The deadline for the response to the oldest line.
     fn deadline(&self) -> Instant {
-        let oldest = self.sent.front().map_or_else(Instant::now, |sent| sent.at);
-        oldest + self.shared.load.args.timeout
+        let oldest = self.sent.front().map_or_else(Instant::now, |sent| sent.sent_at);
+        oldest + self.shared.workload.args.timeout
     }
 
-    fn read_answers(&mut self, data: &[u8]) -> Result<(), ConnectionError> {
+    fn read_responses(&mut self, data: &[u8]) -> Result<(), ConnectionError> {
         use ConnectionError::Protocol;
         self.received.extend_from_slice(data);
         let end = memchr::memrchr(b'\n', &self.received).map_or(0, |at| at + 1);
         let lines: Vec<u8> = self.received.drain(..end).collect();
-        let answered = Instant::now();
+        let finished = Instant::now();
         for line in lines.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
-            let answer: LineResponse = serde_json::from_slice(line)
+            let response: LineResponse = serde_json::from_slice(line)
                 .map_err(|_| Protocol("a line of the stream is not a response"))?;
             let sent = self.sent.pop_front();
             let sent = sent.ok_or(Protocol("there are more responses than lines"))?;
-            match answer.error {
-                None => self.shared.succeeded(true, sent.from, answered),
-                Some(code) => self.shared.failed(&format!("line {code}"), answered),
+            match response.error {
+                None => self.shared.record_success(true, sent.due_at, finished),
+                Some(code) => self.shared.record_failure(&format!("line {code}"), finished),
             }
         }
         Ok(())
     }
 
     /// The connection is lost, and with it all outstanding responses.
-    fn lose(&mut self, error: &io::Error) -> ConnectionState {
+    fn handle_connection_loss(&mut self, error: &io::Error) -> ConnectionState {
         if self.body.is_none() {
             return ConnectionState::Good;
         }
-        self.shared.tally().connection_lost(error.to_string());
-        self.give_up("no answer");
+        self.shared.counters().record_connection_lost(error.to_string());
+        self.fail_in_flight("no answer");
         ConnectionState::Lost
     }
 
     /// Counts all lines without a response as failed.
-    fn give_up(&mut self, what: &str) {
+    fn fail_in_flight(&mut self, label: &str) {
         let now = Instant::now();
-        self.sent.drain(..).for_each(|_| self.shared.failed(what, now));
+        self.sent.drain(..).for_each(|_| self.shared.record_failure(label, now));
     }
 }

@@ -17,26 +17,26 @@ use futures_util::StreamExt;
 use serde_json::{Value as Json, json};
 use tokio::net::TcpListener;
 
-use super::load::Load;
 use super::options::BenchArgs;
 use super::report::{Latencies, Report, Summary};
+use super::workload::Workload;
 
 const MS: Duration = Duration::from_millis(1);
 
 #[derive(Parser)]
-struct Line {
+struct TestCli {
     #[command(flatten)]
     args: BenchArgs,
 }
 
 pub(super) fn args(options: &str) -> BenchArgs {
     let line = ["bench"].into_iter().chain(options.split_whitespace());
-    Line::try_parse_from(line).unwrap().args
+    TestCli::try_parse_from(line).unwrap().args
 }
 
 /// A server with one node, which records what it receives.
 #[derive(Default)]
-struct Node {
+struct MockNode {
     address: String,
     /// The URL of a member that is listed but does not exist.
     missing: Option<String>,
@@ -49,20 +49,20 @@ struct Node {
     writes: AtomicU64,
     streams: AtomicU64,
     scrapes: AtomicU64,
-    wrong: Mutex<Vec<String>>,
+    violations: Mutex<Vec<String>>,
 }
 
-impl Node {
-    fn complain(&self, what: String) {
-        self.wrong.lock().unwrap().push(what);
+impl MockNode {
+    fn record_violation(&self, what: String) {
+        self.violations.lock().unwrap().push(what);
     }
 
     /// The key of an operation. Records a violation if the operation is not as the API defines it.
-    fn key_of(&self, line: &str) -> String {
+    fn parse_key(&self, line: &str) -> String {
         let operation: Json = serde_json::from_str(line).unwrap_or_default();
         let (key, value) = (operation["key"].as_str(), operation["value"].as_str());
         if key.is_none() || value.is_none_or(|value| value.len() != 256) {
-            self.complain(format!("not an operation: {line:?}"));
+            self.record_violation(format!("not an operation: {line:?}"));
         }
         key.unwrap_or_default().to_owned()
     }
@@ -76,19 +76,19 @@ impl Node {
     }
 }
 
-async fn cluster(State(node): State<Arc<Node>>) -> String {
+async fn cluster(State(node): State<Arc<MockNode>>) -> String {
     let mut members = vec![json!({"name": "node1", "url": format!("http://{}", node.address)})];
     members.extend(node.missing.iter().map(|url| json!({"name": "node2", "url": url})));
     json!({"leader": "node1", "members": members}).to_string()
 }
 
 /// Reports one more second of CPU time each time.
-async fn metrics(State(node): State<Arc<Node>>) -> String {
+async fn metrics(State(node): State<Arc<MockNode>>) -> String {
     let scrapes = node.scrapes.fetch_add(1, Relaxed);
     format!("# TYPE x counter\nprocess_cpu_seconds_total {scrapes}.25\n")
 }
 
-async fn set(State(node): State<Arc<Node>>, _body: Bytes) -> &'static str {
+async fn set(State(node): State<Arc<MockNode>>, _body: Bytes) -> &'static str {
     node.write().await;
     r#"{"index":1}"#
 }
@@ -97,8 +97,8 @@ async fn read(Path(key): Path<String>) -> String {
     format!("fill:{key}")
 }
 
-async fn batch(State(node): State<Arc<Node>>, body: String) -> Response {
-    let keys: BTreeSet<String> = body.lines().map(|line| node.key_of(line)).collect();
+async fn batch(State(node): State<Arc<MockNode>>, body: String) -> Response {
+    let keys: BTreeSet<String> = body.lines().map(|line| node.parse_key(line)).collect();
     if keys.len() != 16 {
         return (StatusCode::BAD_REQUEST, "{}").into_response();
     }
@@ -107,30 +107,30 @@ async fn batch(State(node): State<Arc<Node>>, body: String) -> Response {
 
 /// Responds to each line, even if it comes in parts. Every tenth response is an error; the stream
 /// continues.
-async fn stream(State(node): State<Arc<Node>>, body: Body) -> Response {
+async fn stream(State(node): State<Arc<MockNode>>, body: Body) -> Response {
     let is_first = node.streams.fetch_add(1, Relaxed) == 0;
     let ends_after = node.ends_after.filter(|_| is_first).unwrap_or(u64::MAX);
     let mut parts = body.into_data_stream();
-    let answers = async_lines(move |send| async move {
+    let responses = async_lines(move |send| async move {
         let (mut rest, mut count) = (String::new(), 0);
         while let Some(Ok(part)) = parts.next().await {
             rest.push_str(std::str::from_utf8(&part).unwrap());
             while let Some((line, after)) = rest.split_once('\n') {
-                node.key_of(line);
+                node.parse_key(line);
                 count += 1;
                 if count > ends_after {
                     return;
                 }
-                let answer = match count % 10 {
+                let response = match count % 10 {
                     0 => json!({"line": count, "error": "precondition_failed", "outcome": "x"}),
                     _ => json!({"line": count, "index": count}),
                 };
-                send.send(format!("{answer}\n")).await.unwrap();
+                send.send(format!("{response}\n")).await.unwrap();
                 rest = after.to_owned();
             }
         }
     });
-    Body::from_stream(answers).into_response()
+    Body::from_stream(responses).into_response()
 }
 
 /// The lines that `work` sends, as the body of a response that ends with `work`.
@@ -152,12 +152,12 @@ fn async_lines<F: Future<Output = ()> + Send + 'static>(
 }
 
 /// Adds the header by which a node is known.
-async fn with_name(response: Response) -> impl IntoResponse {
+async fn add_node_header(response: Response) -> impl IntoResponse {
     ([("bitacora-node", "node1")], response)
 }
 
 /// Runs the bench with these options against a node.
-async fn run(mut node: Node, options: &str) -> (Report, Arc<Node>) {
+async fn run(mut node: MockNode, options: &str) -> (Report, Arc<MockNode>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     node.address = listener.local_addr().unwrap().to_string();
     let node = Arc::new(node);
@@ -168,7 +168,7 @@ async fn run(mut node: Node, options: &str) -> (Report, Arc<Node>) {
         .route("/write", post(set))
         .route("/v1/batch", post(batch))
         .route("/v1/stream", post(stream))
-        .layer(map_response(with_name))
+        .layer(map_response(add_node_header))
         .with_state(Arc::clone(&node));
     let duration = if options.contains("--duration") { "" } else { "--duration 300ms" };
     let mut args = args(&format!("--url http://{} {duration} {options}", node.address));
@@ -179,24 +179,24 @@ async fn run(mut node: Node, options: &str) -> (Report, Arc<Node>) {
         _ = async { axum::serve(listener, router).await } => panic!("the server ended"),
         report = super::measure(&args, |_| {}) => report.unwrap(),
     };
-    assert_eq!(*node.wrong.lock().unwrap(), Vec::<String>::new());
+    assert_eq!(*node.violations.lock().unwrap(), Vec::<String>::new());
     (report, node)
 }
 
-fn latency(figures: &Summary) -> Latencies {
-    figures.latency_ms.unwrap()
+fn latency(summary: &Summary) -> Latencies {
+    summary.latency_ms.unwrap()
 }
 
 #[tokio::test]
 async fn a_batch_counts_for_each_of_its_writes() {
-    let (report, _) = run(Node::default(), "--op batch --clients 4 --keys 20").await;
+    let (report, _) = run(MockNode::default(), "--op batch --clients 4 --keys 20").await;
     assert!(report.all.requests > 0 && report.errors.is_empty(), "{report:?}");
     assert_eq!(report.all.ops, 16 * report.all.requests);
 }
 
 #[tokio::test]
-async fn mixed_reads_and_writes_are_told_apart() {
-    let stalls = Node { delay: 5 * MS, ..Node::default() };
+async fn mixed_reads_and_writes_are_reported_separately() {
+    let stalls = MockNode { delay: 5 * MS, ..MockNode::default() };
     let (report, _) = run(stalls, "--op mixed --reads 50 --clients 4 --keys 20").await;
     assert!(report.errors.is_empty(), "{report:?}");
     let (reads, writes) = (report.by_op["get"], report.by_op["put"]);
@@ -206,8 +206,8 @@ async fn mixed_reads_and_writes_are_told_apart() {
 }
 
 #[tokio::test]
-async fn lines_of_a_stream_have_their_answers_and_a_stream_that_ends_is_begun_anew() {
-    let ends = Node { ends_after: Some(95), ..Node::default() };
+async fn stream_matches_responses_and_reopens_after_close() {
+    let ends = MockNode { ends_after: Some(95), ..MockNode::default() };
     // Long enough for a machine that stalls for a moment.
     let (report, node) = run(ends, "--op stream --clients 1 --window 8 --duration 2s").await;
     assert!(report.all.requests > 95, "{report:?}");
@@ -222,18 +222,18 @@ async fn lines_of_a_stream_have_their_answers_and_a_stream_that_ends_is_begun_an
 async fn lines_of_a_stream_go_out_on_schedule() {
     // Long enough for a machine that stalls for a moment.
     let options = "--op stream --clients 2 --rate 1000 --duration 2s";
-    let (report, _) = run(Node::default(), options).await;
-    let kept = report.schedule.unwrap();
-    assert_eq!(kept.due, 2_000);
-    let answered = report.all.requests + report.errors["line precondition_failed"];
-    assert!(answered + kept.never_sent <= 2_000 && answered >= 1_000, "{report:?}");
+    let (report, _) = run(MockNode::default(), options).await;
+    let schedule = report.schedule.unwrap();
+    assert_eq!(schedule.due, 2_000);
+    let completed = report.all.requests + report.errors["line precondition_failed"];
+    assert!(completed + schedule.never_sent <= 2_000 && completed >= 1_000, "{report:?}");
 }
 
 /// The server stalls once for 150 ms. Meanwhile a closed loop sends nothing, so it has only one
 /// slow response. At the same rate, real users would have had 150 slow responses.
 #[tokio::test]
 async fn an_open_loop_counts_the_wait_that_a_closed_loop_leaves_out() {
-    let stalls = || Node { stall: 150 * MS, ..Node::default() };
+    let stalls = || MockNode { stall: 150 * MS, ..MockNode::default() };
     let (closed, _) = run(stalls(), "--clients 1 --duration 2s").await;
     assert!(latency(&closed.all).max >= 150.0, "{closed:?}");
     assert!(latency(&closed.all).p90 < 50.0, "{closed:?}");
@@ -244,27 +244,27 @@ async fn an_open_loop_counts_the_wait_that_a_closed_loop_leaves_out() {
 }
 
 #[tokio::test]
-async fn a_rate_that_is_too_high_is_told() {
-    let slow = Node { delay: 20 * MS, ..Node::default() };
+async fn unreachable_rate_is_reported() {
+    let slow = MockNode { delay: 20 * MS, ..MockNode::default() };
     let (report, node) = run(slow, "--clients 2 --rate 1000").await;
-    let kept = report.schedule.unwrap();
-    assert_eq!(kept.due, 300);
-    assert_eq!(kept.never_sent, 300 - node.writes.load(Relaxed));
-    assert!(report.text("put").contains("NOT reached"));
+    let schedule = report.schedule.unwrap();
+    assert_eq!(schedule.due, 300);
+    assert_eq!(schedule.never_sent, 300 - node.writes.load(Relaxed));
+    assert!(report.to_text("put").contains("NOT reached"));
 }
 
 /// These requests were due during the warm-up and answered during the measurement: their latency is
 /// the whole wait.
 #[tokio::test]
 async fn a_queue_of_the_warm_up_shows_in_the_latencies() {
-    let slow = Node { delay: 20 * MS, ..Node::default() };
+    let slow = MockNode { delay: 20 * MS, ..MockNode::default() };
     let (report, _) = run(slow, "--clients 1 --rate 5000 --warmup 200ms").await;
     assert!(latency(&report.all).p50 > 150.0, "{report:?}");
 }
 
 #[tokio::test]
-async fn cpu_time_is_told_by_node_and_who_could_not_be_asked_is_named() {
-    let (report, _) = run(Node::default(), "--clients 1").await;
+async fn cpu_time_is_per_node_and_lists_unreachable_nodes() {
+    let (report, _) = run(MockNode::default(), "--clients 1").await;
     assert_eq!(report.cpu.as_ref().unwrap().nodes_s, [("node1".to_owned(), 1.0)].into());
     let each = report.server_cpu_ms_per_1000_ops.unwrap();
     #[expect(clippy::cast_precision_loss, reason = "a small count")]
@@ -273,20 +273,20 @@ async fn cpu_time_is_told_by_node_and_who_could_not_be_asked_is_named() {
     // The port was bound and released, so nothing listens on it during the test.
     let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let missing = Some(format!("http://127.0.0.1:{port}"));
-    let (report, _) = run(Node { missing, ..Node::default() }, "--clients 1").await;
+    let (report, _) = run(MockNode { missing, ..MockNode::default() }, "--clients 1").await;
     assert!(report.cpu.unwrap().not_known.contains_key("node2"));
     assert_eq!(report.server_cpu_ms_per_1000_ops, None);
 }
 
 #[test]
-fn a_stream_knows_no_acks() {
-    let refused = Load::new(&args("--op stream --acks all")).unwrap_err();
+fn stream_refuses_acks_option() {
+    let refused = Workload::new(&args("--op stream --acks all")).unwrap_err();
     assert!(refused.to_string().contains("--acks"));
 }
 
 #[test]
 fn a_request_of_more_keys_than_there_are_is_refused() {
     for line in ["--op batch --batch 5 --keys 4", "--op write --pairs 5 --keys 4"] {
-        assert!(Load::new(&args(line)).unwrap_err().to_string().contains("raise --keys"));
+        assert!(Workload::new(&args(line)).unwrap_err().to_string().contains("raise --keys"));
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bitacora_client::answers::{self, Item, PAGE_MAX, Page};
+use bitacora_client::responses::{self, Item, PAGE_MAX, Page};
 use bitacora_client::tools::key_path;
 use bitacora_client::{Client, Error, Method, Request};
 use bitacora_types::Key;
@@ -14,13 +14,13 @@ use serde_json::Value as Json;
 use tokio::time::Instant;
 
 use super::nodes::Node;
-use super::run::Run;
-use crate::failure::Failure;
+use super::run::VerifyRun;
+use crate::error::CliError;
 use crate::log::page_request;
 use crate::output;
 
 /// How long the cluster may take to accept a write, and the nodes to catch up.
-const PATIENCE: Duration = Duration::from_secs(30);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The delay between retries.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How many times the keys of a node are read if other writes interfere.
@@ -28,21 +28,23 @@ const SCANS_MAX: usize = 5;
 
 /// Writes a key until it is acknowledged, and returns its index. A run begins and ends with this,
 /// because a cluster that accepts no writes cannot be verified.
-pub(super) async fn write(run: &Run<'_>) -> Result<u64, Failure> {
-    let deadline = Instant::now() + PATIENCE;
+pub(super) async fn write_barrier(run: &VerifyRun<'_>) -> Result<u64, CliError> {
+    let deadline = Instant::now() + SETTLE_TIMEOUT;
     loop {
         for node in &run.nodes.0 {
             let key = format!("{}served", run.prefix);
-            let (value, condition) = (run.fresh_value(), Condition::None);
+            let (value, condition) = (run.unique_value(), Condition::None);
             let put = Action::Change(Change::Put { key, value, condition });
-            if let Outcome::Changed { index, .. } = run.ask(run.args.clients, node, put).await? {
+            if let Outcome::Changed { index, .. } = run.execute(run.args.clients, node, put).await?
+            {
                 // An earlier attempt may have a lower index. The run still begins at this one.
                 return Ok(index);
             }
         }
         if Instant::now() >= deadline {
-            let why = format!("no node acknowledged a write within {} s", PATIENCE.as_secs());
-            return Err(Failure::Failed(why));
+            let reason =
+                format!("no node acknowledged a write within {} s", SETTLE_TIMEOUT.as_secs());
+            return Err(CliError::Other(reason));
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }
@@ -50,9 +52,9 @@ pub(super) async fn write(run: &Run<'_>) -> Result<u64, Failure> {
 
 /// Reads the keys and the log of every node that has caught up in time. Returns remarks about what
 /// was not checked.
-pub(super) async fn look(run: &Run<'_>) -> Result<Vec<String>, Failure> {
-    let target = newest(run);
-    let deadline = Instant::now() + PATIENCE;
+pub(super) async fn collect_node_state(run: &VerifyRun<'_>) -> Result<Vec<String>, CliError> {
+    let target = highest_seen_index(run);
+    let deadline = Instant::now() + SETTLE_TIMEOUT;
     let ready = loop {
         let mut ready = run.nodes.heartbeats(run.client).await;
         ready.retain(|(_, heartbeat)| heartbeat.applied_index >= Some(target));
@@ -62,7 +64,7 @@ pub(super) async fn look(run: &Run<'_>) -> Result<Vec<String>, Failure> {
         tokio::time::sleep(RETRY_DELAY).await;
     };
     if ready.is_empty() {
-        return Err(Failure::Failed("no node has applied all acknowledged writes".to_owned()));
+        return Err(CliError::Other("no node has applied all acknowledged writes".to_owned()));
     }
     let mut notes = Vec::new();
     for Node { name, .. } in &run.nodes.0 {
@@ -85,15 +87,15 @@ pub(super) async fn look(run: &Run<'_>) -> Result<Vec<String>, Failure> {
     }
     let from = run.history.borrow().head.log_from.unwrap_or(0);
     for (node, _) in ready {
-        let at = run.client.at([&node.url], run.args.timeout)?;
-        let entries = log(&at, from, upto, &run.prefix).await?;
+        let node_client = run.client.with_urls([&node.url], run.args.timeout)?;
+        let entries = read_log(&node_client, from, upto, &run.prefix).await?;
         run.history.borrow_mut().logs.push(NodeLog { node: node.name, entries });
     }
     Ok(notes)
 }
 
 /// The highest index in any response.
-fn newest(run: &Run<'_>) -> u64 {
+fn highest_seen_index(run: &VerifyRun<'_>) -> u64 {
     let history = run.history.borrow();
     let index = |outcome: &Outcome| match outcome {
         Outcome::Changed { index, .. } | Outcome::Read { index, .. } => Some(*index),
@@ -103,8 +105,8 @@ fn newest(run: &Run<'_>) -> u64 {
 }
 
 /// The keys of a node, all read at the same index. `None` if other writes interfered each time.
-async fn scan(run: &Run<'_>, node: &Node) -> Result<Option<Scan>, Failure> {
-    let at = run.client.at([&node.url], run.args.timeout)?;
+async fn scan(run: &VerifyRun<'_>, node: &Node) -> Result<Option<Scan>, CliError> {
+    let node_client = run.client.with_urls([&node.url], run.args.timeout)?;
     for _ in 0..SCANS_MAX {
         let mut scan = Scan { node: node.name.clone(), index: 0, items: Vec::new() };
         let mut indexes = Vec::new();
@@ -115,9 +117,9 @@ async fn scan(run: &Run<'_>, node: &Node) -> Result<Option<Scan>, Failure> {
                 .query("consistency", Some("stale"))
                 .query("limit", Some(PAGE_MAX))
                 .query("cursor", cursor);
-            let page: Page = at.send(&request).await?.json()?;
+            let page: Page = node_client.send(&request).await?.json()?;
             indexes.push(page.index.unwrap_or(0));
-            scan.items.extend(page.items.into_iter().filter_map(kept));
+            scan.items.extend(page.items.into_iter().filter_map(parse_item));
             cursor = page.next_cursor;
             if cursor.is_none() {
                 break;
@@ -132,7 +134,7 @@ async fn scan(run: &Run<'_>, node: &Node) -> Result<Option<Scan>, Failure> {
     Ok(None)
 }
 
-fn kept(item: Json) -> Option<Kept> {
+fn parse_item(item: Json) -> Option<Kept> {
     let item: Item = serde_json::from_value(item).ok()?;
     Some(Kept {
         key: item.key,
@@ -144,24 +146,29 @@ fn kept(item: Json) -> Option<Kept> {
 }
 
 /// The log of a node from one index to another. Begins later if the node has trimmed its log.
-async fn log(at: &Client, mut from: u64, upto: u64, prefix: &str) -> Result<Vec<Entry>, Failure> {
-    let (mut entries, mut ended) = (Vec::new(), BTreeSet::new());
+async fn read_log(
+    node_client: &Client,
+    mut from: u64,
+    upto: u64,
+    prefix: &str,
+) -> Result<Vec<Entry>, CliError> {
+    let (mut entries, mut revoked) = (Vec::new(), BTreeSet::new());
     while from <= upto {
-        let answer = match at.send(&page_request(Some(from), PAGE_MAX)).await {
-            Ok(answer) => answer,
+        let response = match node_client.send(&page_request(Some(from), PAGE_MAX)).await {
+            Ok(response) => response,
             // The log was trimmed after the run began. Starts again at the first entry that is
             // left.
             Err(error) => {
-                from = first_left(&error).filter(|first| *first > from).ok_or(error)?;
+                from = first_retained_index(&error).filter(|first| *first > from).ok_or(error)?;
                 entries.clear();
                 continue;
             }
         };
         let before = entries.len();
-        for line in answer.lines() {
-            let bad = |why| Error::BadAnswer { url: answer.url.clone(), why };
+        for line in response.lines() {
+            let bad = |reason| Error::InvalidResponse { url: response.url.clone(), reason };
             let mut entry = entry(line, prefix).map_err(bad)?;
-            if is_denied(line, &mut ended).map_err(bad)? {
+            if is_denied(line, &mut revoked).map_err(bad)? {
                 entry.change = None;
             }
             from = entry.index.saturating_add(1);
@@ -175,7 +182,7 @@ async fn log(at: &Client, mut from: u64, upto: u64, prefix: &str) -> Result<Vec<
 }
 
 /// The first entry that a node still has, if it refused a request for an older one.
-fn first_left(error: &Error) -> Option<u64> {
+fn first_retained_index(error: &Error) -> Option<u64> {
     let Error::Refused { problem, body, .. } = error else { return None };
     let body: Json = serde_json::from_str(body).ok()?;
     body.get("first_index")?.as_u64().filter(|_| problem.code == "log_trimmed")
@@ -184,7 +191,7 @@ fn first_left(error: &Error) -> Option<u64> {
 /// Converts an entry for the verdict. Entries of other clients keep only their index and term.
 fn entry(line: &[u8], prefix: &str) -> Result<Entry, String> {
     let error = |error: serde_json::Error| error.to_string();
-    let entry: answers::Entry = serde_json::from_slice(line).map_err(error)?;
+    let entry: responses::Entry = serde_json::from_slice(line).map_err(error)?;
     let own = entry.key.clone().filter(|key| key.starts_with(prefix));
     let change = match (entry.kind.as_str(), own) {
         ("put", Some(key)) => {
@@ -198,29 +205,29 @@ fn entry(line: &[u8], prefix: &str) -> Result<Entry, String> {
 }
 
 #[derive(Deserialize)]
-struct OfTokens {
+struct TokenFields {
     token_id: Option<String>,
     end: Option<String>,
 }
 
 /// Whether the entry had no effect because its token was already revoked or expired. Records the
 /// token that this entry removes, if any.
-fn is_denied(line: &[u8], ended: &mut BTreeSet<String>) -> Result<bool, String> {
-    let OfTokens { token_id, end } = serde_json::from_slice(line).map_err(|e| e.to_string())?;
-    let is_denied = token_id.is_some_and(|id| ended.contains(&id));
-    ended.extend(end.filter(|_| !is_denied));
+fn is_denied(line: &[u8], revoked: &mut BTreeSet<String>) -> Result<bool, String> {
+    let TokenFields { token_id, end } = serde_json::from_slice(line).map_err(|e| e.to_string())?;
+    let is_denied = token_id.is_some_and(|id| revoked.contains(&id));
+    revoked.extend(end.filter(|_| !is_denied));
     Ok(is_denied)
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Guards {
+struct Preconditions {
     if_match: Option<Json>,
     if_none_match: Option<String>,
 }
 
 fn condition(line: &[u8]) -> Result<Condition, String> {
-    let guards: Guards = serde_json::from_slice(line).map_err(|error| error.to_string())?;
+    let guards: Preconditions = serde_json::from_slice(line).map_err(|error| error.to_string())?;
     Ok(match (guards.if_match, guards.if_none_match) {
         (Some(index), _) => index.as_u64().map_or(Condition::Present, Condition::ModifiedAt),
         (None, Some(_)) => Condition::Absent,
@@ -229,15 +236,15 @@ fn condition(line: &[u8]) -> Result<Condition, String> {
 }
 
 /// Deletes the keys of the run. An error is only printed: the verdict is valid anyway.
-pub(super) async fn remove_keys(run: &Run<'_>) {
+pub(super) async fn remove_keys(run: &VerifyRun<'_>) {
     if let Err(failure) = try_remove_keys(run).await {
-        output::note(&format!("not all keys were deleted: {failure}"));
-        output::note(&format!("to see the remaining keys: bitacora list {}", run.prefix));
+        output::print_stderr(&format!("not all keys were deleted: {failure}"));
+        output::print_stderr(&format!("to see the remaining keys: bitacora list {}", run.prefix));
     }
 }
 
-async fn try_remove_keys(run: &Run<'_>) -> Result<(), Failure> {
-    let client = run.client.at(run.nodes.0.iter().map(|node| &node.url), PATIENCE)?;
+async fn try_remove_keys(run: &VerifyRun<'_>) -> Result<(), CliError> {
+    let client = run.client.with_urls(run.nodes.0.iter().map(|node| &node.url), SETTLE_TIMEOUT)?;
     loop {
         let request = Request::new(Method::GET, "/v1/kv")
             .query("prefix", Some(&run.prefix))
@@ -268,7 +275,7 @@ mod tests {
     use super::*;
 
     /// A log with two entries on each page. After the first page, its first five entries are gone.
-    async fn trims(RawQuery(query): RawQuery) -> impl IntoResponse {
+    async fn serve_trimmed_log(RawQuery(query): RawQuery) -> impl IntoResponse {
         let query = query.unwrap_or_default();
         let from = query.split('&').find_map(|pair| pair.strip_prefix("from="));
         let from: u64 = from.unwrap().parse().unwrap();
@@ -283,21 +290,21 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_log_that_is_trimmed_while_it_is_read_is_what_is_left_of_it() {
+    async fn log_trimmed_during_read_returns_retained_entries() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let client = Client::new([url], PATIENCE).unwrap();
-        let server = axum::serve(listener, Router::new().route("/v1/log", get(trims)));
+        let client = Client::new([url], SETTLE_TIMEOUT).unwrap();
+        let server = axum::serve(listener, Router::new().route("/v1/log", get(serve_trimmed_log)));
         let entries = tokio::select! {
             _ = async { server.await } => panic!("the server ended"),
-            entries = log(&client, 1, 8, "run/") => entries.unwrap(),
+            entries = read_log(&client, 1, 8, "run/") => entries.unwrap(),
         };
         let indexes: Vec<u64> = entries.iter().map(|entry| entry.index).collect();
         assert_eq!(indexes, [6, 7, 8, 9]);
     }
 
     #[test]
-    fn an_entry_of_the_run_is_kept_with_its_condition_and_others_only_by_their_place() {
+    fn foreign_entries_keep_only_index_and_term() {
         let read = |line: &str| entry(line.as_bytes(), "run/").unwrap();
         let put = read(
             r#"{"index":7,"term":2,"time_ms":1,"node":"n","kind":"put","key":"run/k","value":"v",
@@ -316,9 +323,9 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_is_denied_from_the_end_of_its_token_on() {
-        let mut ended = BTreeSet::new();
-        let mut is_denied = |line: &str| is_denied(line.as_bytes(), &mut ended).unwrap();
+    fn entries_after_token_revocation_are_denied() {
+        let mut revoked = BTreeSet::new();
+        let mut is_denied = |line: &str| is_denied(line.as_bytes(), &mut revoked).unwrap();
         let put = r#"{"index":7,"kind":"put","key":"k","value":"v","token":"ci","token_id":"07"}"#;
         let end = r#"{"index":8,"kind":"token","end":"07","why":"revoked","token_id":"00"}"#;
         assert!(!is_denied(put) && !is_denied(end) && is_denied(put));

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use bitacora_client::Client;
-use bitacora_client::answers::Heartbeat;
-use bitacora_client::tools::are_chosen;
+use bitacora_client::responses::Heartbeat;
+use bitacora_client::tools::is_explicit_node_list;
 use futures_util::future::join_all;
 
-use crate::failure::Failure;
-use crate::members::members;
+use crate::error::CliError;
+use crate::members::resolve_member_urls;
 use crate::output;
 
 /// How long a node may take to send its heartbeat.
@@ -27,15 +27,15 @@ pub(super) struct Nodes(pub Vec<Node>);
 
 impl Nodes {
     /// Finds the nodes that the user has chosen, or all members.
-    pub(super) async fn find(client: &Client) -> Result<Self, Failure> {
-        let urls = if are_chosen(client.urls()) {
+    pub(super) async fn discover(client: &Client) -> Result<Self, CliError> {
+        let urls = if is_explicit_node_list(client.urls()) {
             client.urls().to_vec()
         } else {
-            members(client, &client.cluster().await?).await.into_values().collect()
+            resolve_member_urls(client, &client.cluster().await?).await.into_values().collect()
         };
-        let nodes = answering(client, &urls).await?;
+        let nodes = responding_nodes(client, &urls).await?;
         if nodes.is_empty() {
-            return Err(Failure::Failed("no node reported its name".to_owned()));
+            return Err(CliError::Other("no node reported its name".to_owned()));
         }
         Ok(Self(nodes))
     }
@@ -47,33 +47,33 @@ impl Nodes {
 
     /// The nodes that respond, with their heartbeats.
     pub(super) async fn heartbeats(&self, client: &Client) -> Vec<(Node, Heartbeat)> {
-        let asked = self.0.iter().map(|node| async move {
+        let requests = self.0.iter().map(|node| async move {
             let heartbeat = client.heartbeat(&node.url, HEARTBEAT_TIMEOUT).await.ok()?;
             Some((node.clone(), heartbeat))
         });
-        join_all(asked).await.into_iter().flatten().collect()
+        join_all(requests).await.into_iter().flatten().collect()
     }
 }
 
-async fn answering(client: &Client, urls: &[String]) -> Result<Vec<Node>, Failure> {
-    let heard = join_all(urls.iter().map(|url| client.heartbeat(url, HEARTBEAT_TIMEOUT))).await;
+async fn responding_nodes(client: &Client, urls: &[String]) -> Result<Vec<Node>, CliError> {
+    let result = join_all(urls.iter().map(|url| client.heartbeat(url, HEARTBEAT_TIMEOUT))).await;
     let mut nodes: Vec<Node> = Vec::new();
     let mut cluster: Option<String> = None;
-    for (url, heard) in urls.iter().zip(heard) {
-        let heartbeat = match heard {
+    for (url, result) in urls.iter().zip(result) {
+        let heartbeat = match result {
             Ok(heartbeat) => heartbeat,
-            Err(silence) => {
-                output::note(&format!("{url} is skipped: {}", silence.why));
+            Err(error) => {
+                output::print_stderr(&format!("{url} is skipped: {}", error.reason));
                 continue;
             }
         };
         let Some(id) = heartbeat.cluster_id else {
-            output::note(&format!("{url} is skipped: it belongs to no cluster yet"));
+            output::print_stderr(&format!("{url} is skipped: it belongs to no cluster yet"));
             continue;
         };
         if *cluster.get_or_insert_with(|| id.clone()) != id {
             let why = format!("{url} belongs to another cluster than the URLs before it");
-            return Err(Failure::Usage(why));
+            return Err(CliError::Usage(why));
         }
         let name = heartbeat.node;
         if nodes.iter().all(|node| node.name != name) {

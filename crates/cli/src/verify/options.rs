@@ -5,7 +5,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use crate::options::{parse_timeout, parse_within};
-use crate::output::Format;
+use crate::output::OutputFormat;
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -29,8 +29,8 @@ pub struct VerifyArgs {
     #[arg(long, value_name = "FILE", conflicts_with_all = ["faults", "history", "keep"])]
     pub(super) judge: Option<PathBuf>,
     /// Duration of the workload, from 1s to 60m. Extended up to four times for a slow cluster
-    #[arg(long = "for", value_name = "DURATION", default_value = "30s", value_parser = parse_lasts)]
-    pub(super) lasts: Duration,
+    #[arg(long = "for", value_name = "DURATION", default_value = "30s", value_parser = parse_run_duration)]
+    pub(super) duration: Duration,
     /// Number of concurrent clients, each sending sequential requests to random nodes
     #[arg(long, value_name = "NUMBER", default_value = "10",
           value_parser = clap::value_parser!(u16).range(1..=100))]
@@ -57,7 +57,7 @@ pub struct VerifyArgs {
     /// [without KINDS: disconnect,pause]
     #[arg(long, value_name = "KINDS", num_args = 0..=1, require_equals = true,
           default_missing_value = "disconnect,pause")]
-    pub(super) faults: Option<Kinds>,
+    pub(super) faults: Option<FaultKinds>,
     /// Comma-separated URLs of the nodes to test. With one URL or none, all members are tested
     #[arg(long = "url", env = "BITACORA_URL", value_name = "URL", value_delimiter = ',')]
     pub(super) urls: Vec<String>,
@@ -66,26 +66,26 @@ pub struct VerifyArgs {
     pub(super) timeout: Duration,
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
-    pub output: Format,
+    pub output: OutputFormat,
 }
 
-fn parse_lasts(text: &str) -> Result<Duration, String> {
+fn parse_run_duration(text: &str) -> Result<Duration, String> {
     parse_within(text, Duration::from_secs(1)..=Duration::from_hours(1))
 }
 
 /// The kinds of faults to inject. A crash comes last, because the node may not come back.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Kinds(pub Vec<Kind>);
+pub(super) struct FaultKinds(pub Vec<FaultKind>);
 
 /// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Kind {
+pub(super) enum FaultKind {
     Disconnect,
     Pause,
     Crash,
 }
 
-impl Kind {
+impl FaultKind {
     pub(super) const fn as_str(self) -> &'static str {
         match self {
             Self::Disconnect => "disconnect",
@@ -95,12 +95,12 @@ impl Kind {
     }
 }
 
-impl FromStr for Kinds {
+impl FromStr for FaultKinds {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         let kind = |word: &str| {
-            let mut all = [Kind::Disconnect, Kind::Pause, Kind::Crash].into_iter();
+            let mut all = [FaultKind::Disconnect, FaultKind::Pause, FaultKind::Crash].into_iter();
             let wrong = || format!("expected disconnect, pause or crash, found {word:?}");
             all.find(|kind| kind.as_str() == word).ok_or_else(wrong)
         };
@@ -117,8 +117,8 @@ mod tests {
 
     #[test]
     fn kinds_are_read_once_each_and_a_crash_comes_last() {
-        let kinds: Kinds = "crash,pause,crash,disconnect".parse().unwrap();
-        assert_eq!(kinds.0, [Kind::Disconnect, Kind::Pause, Kind::Crash]);
-        assert!("pause,slow".parse::<Kinds>().unwrap_err().contains("\"slow\""));
+        let kinds: FaultKinds = "crash,pause,crash,disconnect".parse().unwrap();
+        assert_eq!(kinds.0, [FaultKind::Disconnect, FaultKind::Pause, FaultKind::Crash]);
+        assert!("pause,slow".parse::<FaultKinds>().unwrap_err().contains("\"slow\""));
     }
 }

@@ -6,11 +6,11 @@ use bitacora_verify::{Event, Verdict};
 use serde_json::json;
 
 use crate::exit::Exit;
-use crate::output::{self, Format};
+use crate::output::{self, OutputFormat};
 
-const BROKEN: &str = "\
+const VIOLATION_MESSAGE: &str = "\
 A GUARANTEE WAS VIOLATED. Keep the history and the data directories, and report this bug.";
-const HOLDS: &str = "\
+const SUCCESS_MESSAGE: &str = "\
 All checks passed: no acknowledged write is lost or duplicated, no read was older than allowed, no \
 refused write happened, and the nodes agree.";
 
@@ -18,12 +18,12 @@ refused write happened, and the nodes agree.";
 pub(super) struct Report {
     pub verdict: Verdict,
     /// The reasons why it is inconclusive; empty if there are none.
-    pub void: Vec<String>,
+    pub inconclusive: Vec<String>,
     /// Other remarks.
     pub notes: Vec<String>,
     pub events: Vec<Event>,
     /// The file with the history, if there is one.
-    pub kept: Option<PathBuf>,
+    pub history_file: Option<PathBuf>,
 }
 
 impl Report {
@@ -31,71 +31,80 @@ impl Report {
     /// was too short to prove anything else.
     fn result(&self) -> (Exit, &'static str, &'static str) {
         if !self.verdict.violations.is_empty() {
-            (Exit::Unknown, "violated", BROKEN)
-        } else if !self.void.is_empty() {
+            (Exit::Unknown, "violated", VIOLATION_MESSAGE)
+        } else if !self.inconclusive.is_empty() {
             (Exit::Error, "void", "This run is inconclusive, for the reason above.")
         } else if !self.verdict.holds() {
-            let sentence = "No error was found, but not all checks were completed.";
-            (Exit::Error, "not_proven", sentence)
+            let message = "No error was found, but not all checks were completed.";
+            (Exit::Error, "not_proven", message)
         } else {
-            (Exit::Ok, "holds", HOLDS)
+            (Exit::Ok, "holds", SUCCESS_MESSAGE)
         }
     }
 
-    pub(super) fn exit(&self) -> Exit {
+    pub(super) fn exit_code(&self) -> Exit {
         self.result().0
     }
 
-    pub(super) fn print(&self, format: Format) {
-        let kept = self.kept.as_ref().map(|file| file.display().to_string());
-        let (_, result, sentence) = self.result();
-        if format == Format::Json {
+    pub(super) fn print(&self, format: OutputFormat) {
+        let history_file = self.history_file.as_ref().map(|file| file.display().to_string());
+        let (_, result, message) = self.result();
+        if format == OutputFormat::Json {
             let document = json!({
                 "result": result,
-                "void": self.void,
+                "void": self.inconclusive,
                 "notes": self.notes,
                 "events": self.events,
-                "history": kept,
+                "history": history_file,
                 "verdict": self.verdict,
             });
-            output::line(&document.to_string());
+            output::print_line(&document.to_string());
             return;
         }
         let mut lines = vec![self.verdict.to_string().trim_end().to_owned()];
         lines.extend(self.events.iter().map(|Event { at_ns, what }| {
             let seconds = at_ns / 1_000_000_000;
-            format!("at {seconds:>3} s  {}", output::shown(what, 200))
+            format!("at {seconds:>3} s  {}", output::escape_and_truncate(what, 200))
         }));
         lines.extend(self.notes.iter().map(|note| format!("note      {note}")));
-        lines.extend(self.void.iter().map(|why| format!("\nVOID: {why}")));
-        lines.push(format!("\n{sentence}"));
-        lines.extend(kept.map(|kept| {
-            format!("The history is in {kept}; `bitacora verify --judge {kept}` checks it again.")
+        lines.extend(self.inconclusive.iter().map(|why| format!("\nVOID: {why}")));
+        lines.push(format!("\n{message}"));
+        lines.extend(history_file.map(|history_file| {
+            format!(
+                "The history is in {history_file}; `bitacora verify --judge {history_file}` \
+                     checks it again."
+            )
         }));
-        output::say(&lines.join("\n"));
+        output::print_message(&lines.join("\n"));
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use bitacora_verify::{History, Rule, Violation, judge};
+    use bitacora_verify::{History, Rule, Violation, check_history};
 
     use super::*;
 
     fn report() -> Report {
-        let verdict = judge(&History::default());
-        Report { verdict, void: Vec::new(), notes: Vec::new(), events: Vec::new(), kept: None }
+        let verdict = check_history(&History::default());
+        Report {
+            verdict,
+            inconclusive: Vec::new(),
+            notes: Vec::new(),
+            events: Vec::new(),
+            history_file: None,
+        }
     }
 
     #[test]
-    fn the_exit_code_is_the_result_and_a_violation_counts_most() {
+    fn violation_takes_precedence_in_exit_code() {
         let mut report = report();
-        assert_eq!((report.result().1, report.exit()), ("holds", Exit::Ok));
+        assert_eq!((report.result().1, report.exit_code()), ("holds", Exit::Ok));
         report.verdict.keys_given_up.push("k".to_owned());
-        assert_eq!((report.result().1, report.exit()), ("not_proven", Exit::Error));
-        report.void.push("too little".to_owned());
-        assert_eq!((report.result().1, report.exit()), ("void", Exit::Error));
+        assert_eq!((report.result().1, report.exit_code()), ("not_proven", Exit::Error));
+        report.inconclusive.push("too little".to_owned());
+        assert_eq!((report.result().1, report.exit_code()), ("void", Exit::Error));
         report.verdict.violations.push(Violation::new(Rule::Lost, [], "x"));
-        assert_eq!((report.result().1, report.exit().code()), ("violated", 2));
+        assert_eq!((report.result().1, report.exit_code().code()), ("violated", 2));
     }
 }

@@ -10,12 +10,12 @@ use tokio::time::Instant;
 
 use super::nodes::{Node, Nodes};
 use super::options::VerifyArgs;
-use super::{ENOUGH, asking};
-use crate::failure::Failure;
+use super::{OPERATIONS_MIN, requests};
+use crate::error::CliError;
 use crate::output;
 
 /// A run in progress.
-pub(super) struct Run<'a> {
+pub(super) struct VerifyRun<'a> {
     pub client: &'a Client,
     pub nodes: &'a Nodes,
     pub args: &'a VerifyArgs,
@@ -28,7 +28,7 @@ pub(super) struct Run<'a> {
     next_value: Cell<u64>,
 }
 
-impl<'a> Run<'a> {
+impl<'a> VerifyRun<'a> {
     pub(super) fn new(
         client: &'a Client,
         nodes: &'a Nodes,
@@ -54,70 +54,71 @@ impl<'a> Run<'a> {
     }
 
     /// The time until the end of the run.
-    pub(super) fn left(&self) -> Duration {
+    pub(super) fn remaining(&self) -> Duration {
         if self.is_stopped.get() {
             return Duration::ZERO;
         }
-        self.args.lasts.saturating_sub(self.start.elapsed())
+        self.args.duration.saturating_sub(self.start.elapsed())
     }
 
     pub(super) fn is_over(&self) -> bool {
-        self.left().is_zero()
+        self.remaining().is_zero()
     }
 
     /// Whether the traffic continues. A slow cluster gets up to four times as long, because a run
     /// with few operations is inconclusive.
-    pub(super) fn goes_on(&self) -> bool {
-        let is_late = self.start.elapsed() >= self.args.lasts.saturating_mul(4);
-        !self.is_over() || !(self.is_stopped.get() || is_late || self.has_enough())
+    pub(super) fn should_continue(&self) -> bool {
+        let is_late = self.start.elapsed() >= self.args.duration.saturating_mul(4);
+        !self.is_over() || !(self.is_stopped.get() || is_late || self.has_enough_operations())
     }
 
-    fn has_enough(&self) -> bool {
+    fn has_enough_operations(&self) -> bool {
         let history = self.history.borrow();
-        let count = |is_it: fn(&Outcome) -> bool| {
-            history.operations.iter().filter(|one| is_it(&one.outcome)).count()
+        let count = |predicate: fn(&Outcome) -> bool| {
+            history.operations.iter().filter(|one| predicate(&one.outcome)).count()
         };
-        count(|outcome| matches!(outcome, Outcome::Changed { .. })) >= ENOUGH
-            && count(|outcome| matches!(outcome, Outcome::Read { .. })) >= ENOUGH
+        count(|outcome| matches!(outcome, Outcome::Changed { .. })) >= OPERATIONS_MIN
+            && count(|outcome| matches!(outcome, Outcome::Read { .. })) >= OPERATIONS_MIN
     }
 
     /// Prints an event and adds it to the report.
-    pub(super) fn event(&self, what: String) {
-        output::note(&what);
+    pub(super) fn record_event(&self, what: String) {
+        output::print_stderr(&what);
         self.history.borrow_mut().events.push(Event { at_ns: self.now_ns(), what });
     }
 
     /// A random number below `below`; 0 if `below` is 0.
-    pub(super) fn draw(&self, below: usize) -> usize {
+    pub(super) fn random_below(&self, below: usize) -> usize {
         let below = u64::try_from(below).unwrap_or(1).max(1);
         usize::try_from(self.random.next_u64() % below).unwrap_or(0)
     }
 
     /// A value that no other write of this run uses.
-    pub(super) fn fresh_value(&self) -> String {
+    pub(super) fn unique_value(&self) -> String {
         let number = self.next_value.get();
         self.next_value.set(number.saturating_add(1));
         format!("value-{number}")
     }
 
     /// Sends a request to a node and records the outcome.
-    pub(super) async fn ask(
+    pub(super) async fn execute(
         &self,
         client: u16,
         node: &Node,
         action: Action,
-    ) -> Result<Outcome, Failure> {
-        let request = asking::request(&action)
-            .ok_or_else(|| Failure::Usage("--prefix is not valid in a key".to_owned()))?
+    ) -> Result<Outcome, CliError> {
+        let request = requests::build_request(&action)
+            .ok_or_else(|| CliError::Usage("--prefix is not valid in a key".to_owned()))?
             .timeout(self.args.timeout);
         let call_ns = self.now_ns();
-        let reply = self.client.exchange(&node.url, &request).await;
+        let reply = self.client.send_once(&node.url, &request).await;
         let return_ns = self.now_ns();
-        let outcome = asking::outcome(&action, &reply);
-        let outcome = outcome.map_err(|why| Error::BadAnswer { url: node.url.clone(), why })?;
-        let (client, name, told) = (client.into(), Some(node.name.clone()), outcome.clone());
+        let outcome = requests::classify_response(&action, &reply);
+        let outcome =
+            outcome.map_err(|why| Error::InvalidResponse { url: node.url.clone(), reason: why })?;
+        let (client, name, result) = (client.into(), Some(node.name.clone()), outcome.clone());
         let operation = Operation { client, node: name, call_ns, return_ns, action, outcome };
         self.history.borrow_mut().operations.push(operation);
-        Ok(told)
+        Ok(result)
     }
 }

@@ -1,7 +1,7 @@
 //! The traffic of `bitacora verify`: clients that send one request after another, to all nodes.
 //!
 //! At most five clients share a key, and after 500 operations a new key replaces it. This keeps the
-//! search for a valid order of the operations short (`verify::linear`).
+//! search for a valid order of the operations short (`verify::linearizability`).
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -12,22 +12,22 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use super::faults;
-use super::run::Run;
-use crate::failure::Failure;
+use super::run::VerifyRun;
+use crate::error::CliError;
 use crate::output;
 
 /// How many clients share a key.
-const CLIENTS_A_KEY: usize = 5;
+const CLIENTS_PER_KEY: usize = 5;
 /// After this many operations, a new key replaces a key.
-const OPERATIONS_A_KEY: u64 = 500;
+const OPERATIONS_PER_KEY: u64 = 500;
 /// The interval between progress lines.
-const PROGRESS: Duration = Duration::from_secs(5);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause after a request without success. The next request may go to another node.
-const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(20);
+const FAILURE_BACKOFF: Duration = Duration::from_millis(20);
 
 /// A key in use. `generation` grows when a new key replaces it.
 #[derive(Debug, Clone, Default)]
-struct Slot {
+struct KeySlot {
     generation: u64,
     operations: u64,
     /// The index of its last change, as far as the clients know.
@@ -35,97 +35,101 @@ struct Slot {
 }
 
 struct Traffic<'a> {
-    run: &'a Run<'a>,
+    run: &'a VerifyRun<'a>,
     /// How many groups of clients there are. Each has its own keys.
     groups: usize,
-    slots: RefCell<Vec<Slot>>,
+    slots: RefCell<Vec<KeySlot>>,
 }
 
-/// Sends the traffic and injects the requested faults. Returns the reasons why the run is inconclusive.
-pub(super) async fn play(run: &Run<'_>) -> Result<Vec<String>, Failure> {
-    let groups = usize::from(run.args.clients).div_ceil(CLIENTS_A_KEY);
-    let slots = vec![Slot::default(); usize::from(run.args.keys).max(groups)];
+/// Sends the traffic and injects the requested faults. Returns the reasons why the run is
+/// inconclusive.
+pub(super) async fn run_traffic(run: &VerifyRun<'_>) -> Result<Vec<String>, CliError> {
+    let groups = usize::from(run.args.clients).div_ceil(CLIENTS_PER_KEY);
+    let slots = vec![KeySlot::default(); usize::from(run.args.keys).max(groups)];
     let traffic = Traffic { run, groups, slots: RefCell::new(slots) };
-    let clients = join_all((0..run.args.clients).map(|number| traffic.client(number)));
-    let played = async {
-        let (asked, void) = tokio::join!(clients, faults::play(run));
-        asked.into_iter().collect::<Result<(), Failure>>().map(|()| void)
+    let clients = join_all((0..run.args.clients).map(|number| traffic.run_client(number)));
+    let workload = async {
+        let (results, inconclusive) = tokio::join!(clients, faults::inject_faults(run));
+        results.into_iter().collect::<Result<(), CliError>>().map(|()| inconclusive)
     };
     // Ticks and signals never cancel the traffic. A signal only tells the clients to end.
-    tokio::pin!(played);
-    let mut ticks = tokio::time::interval(PROGRESS);
+    tokio::pin!(workload);
+    let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
     ticks.tick().await;
     let mut stop = Box::pin(stop_requested());
     loop {
         tokio::select! {
-            done = &mut played => return done,
-            _ = ticks.tick() => tell(run),
+            done = &mut workload => return done,
+            _ = ticks.tick() => print_progress(run),
             _ = &mut stop, if !run.is_stopped.get() => {
-                output::note("stopping; checking the traffic so far");
+                output::print_stderr("stopping; checking the traffic so far");
                 run.is_stopped.set(true);
             }
         }
     }
 }
 
-fn tell(run: &Run<'_>) {
+fn print_progress(run: &VerifyRun<'_>) {
     let history = run.history.borrow();
     let count = |wanted: fn(&Outcome) -> bool| {
         history.operations.iter().filter(|one| wanted(&one.outcome)).count()
     };
     let acknowledged = count(|outcome| matches!(outcome, Outcome::Changed { .. }));
     let unknown = count(|outcome| *outcome == Outcome::Unknown);
-    let (seconds, asked) = (run.start.elapsed().as_secs(), history.operations.len());
-    output::note(&format!(
-        "{seconds} s: {asked} requests, {acknowledged} writes acknowledged, {unknown} unknown"
+    let (seconds, requests) = (run.start.elapsed().as_secs(), history.operations.len());
+    output::print_stderr(&format!(
+        "{seconds} s: {requests} requests, {acknowledged} writes acknowledged, {unknown} unknown"
     ));
 }
 
 impl Traffic<'_> {
-    async fn client(&self, number: u16) -> Result<(), Failure> {
+    async fn run_client(&self, number: u16) -> Result<(), CliError> {
         let run = self.run;
         let period = Duration::from_secs(1) * u32::from(run.args.clients) / run.args.rate;
-        let mut turn = run.start;
-        while run.goes_on() {
-            let Some(node) = run.nodes.0.get(run.draw(run.nodes.0.len())) else { return Ok(()) };
-            let slot = self.slot_of(number);
-            let action = self.choose(slot);
-            let outcome = run.ask(number, node, action).await?;
-            self.note_version(slot, &outcome);
+        let mut next_send = run.start;
+        while run.should_continue() {
+            let Some(node) = run.nodes.0.get(run.random_below(run.nodes.0.len())) else {
+                return Ok(());
+            };
+            let slot = self.pick_slot(number);
+            let action = self.pick_action(slot);
+            let outcome = run.execute(number, node, action).await?;
+            self.record_version(slot, &outcome);
             if matches!(outcome, Outcome::Unknown | Outcome::NotApplied) {
-                tokio::time::sleep(PAUSE_AFTER_FAILURE).await;
+                tokio::time::sleep(FAILURE_BACKOFF).await;
             }
             // A late client does not send faster to catch up.
-            turn = (turn + period).max(Instant::now());
-            tokio::time::sleep_until(turn).await;
+            next_send = (next_send + period).max(Instant::now());
+            tokio::time::sleep_until(next_send).await;
         }
         Ok(())
     }
 
     /// A random key among those of this client's group.
-    fn slot_of(&self, number: u16) -> usize {
-        let group = usize::from(number) / CLIENTS_A_KEY;
+    fn pick_slot(&self, number: u16) -> usize {
+        let group = usize::from(number) / CLIENTS_PER_KEY;
         let slots = self.slots.borrow().len();
         let own = slots.saturating_sub(group).div_ceil(self.groups);
-        group.saturating_add(self.run.draw(own).saturating_mul(self.groups))
+        group.saturating_add(self.run.random_below(own).saturating_mul(self.groups))
     }
 
-    fn choose(&self, slot: usize) -> Action {
+    fn pick_action(&self, slot: usize) -> Action {
         let run = self.run;
         let mut slots = self.slots.borrow_mut();
         let Some(state) = slots.get_mut(slot) else {
             return Action::Get { key: self.key(slot, 0), consistency: Consistency::Linearizable };
         };
         state.operations = state.operations.saturating_add(1);
-        if state.operations > OPERATIONS_A_KEY {
-            *state = Slot { generation: state.generation.saturating_add(1), ..Slot::default() };
+        if state.operations > OPERATIONS_PER_KEY {
+            *state =
+                KeySlot { generation: state.generation.saturating_add(1), ..KeySlot::default() };
         }
         let key = self.key(slot, state.generation);
         let guarded = state.version.map_or(Condition::Absent, Condition::ModifiedAt);
         let put = |key, condition| {
-            Action::Change(Change::Put { key, value: run.fresh_value(), condition })
+            Action::Change(Change::Put { key, value: run.unique_value(), condition })
         };
-        match run.draw(100) {
+        match run.random_below(100) {
             0..=34 => put(key, Condition::None),
             35..=49 => put(key, guarded),
             50..=54 => Action::Change(Change::Delete { key, condition: Condition::None }),
@@ -139,7 +143,7 @@ impl Traffic<'_> {
         format!("{}{slot}-{generation}", self.run.prefix)
     }
 
-    fn note_version(&self, slot: usize, outcome: &Outcome) {
+    fn record_version(&self, slot: usize, outcome: &Outcome) {
         let version = match outcome {
             Outcome::Changed { index, .. } => Some(*index),
             Outcome::Read { found, .. } => found.as_ref().map(|found| found.modify_index),

@@ -30,12 +30,12 @@ pub use bitacora_state::snapshot::SnapshotError;
 
 const FORMAT: &str = "bitacora-backup";
 /// Maximum length of a line of the header.
-const HEAD_MAX_BYTES: u64 = 1 << 20;
+const HEADER_MAX_BYTES: u64 = 1 << 20;
 
 /// The header of a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Head {
+pub struct BackupHeader {
     format: String,
     version: u8,
     /// The cluster it was taken from, as in the API.
@@ -78,7 +78,7 @@ pub enum BackupError {
     NotABackup,
     /// The header is not valid.
     #[error("the backup is corrupt: {0}")]
-    Head(String),
+    InvalidHeader(String),
     /// This release cannot read its format.
     #[error("the backup has {0}")]
     Format(#[from] UnsupportedFormat),
@@ -92,13 +92,13 @@ pub enum BackupError {
 
 impl BackupError {
     /// Whether the content is corrupt, as opposed to unreadable or in an unsupported format.
-    pub fn is_damage(&self) -> bool {
+    pub fn is_corruption(&self) -> bool {
         match self {
             Self::Read(_) | Self::Format(_) => false,
             Self::Snapshot(error) => {
                 !matches!(error, SnapshotError::Read(_) | SnapshotError::Format(_))
             }
-            Self::NotABackup | Self::Head(_) | Self::Mismatch(_) => true,
+            Self::NotABackup | Self::InvalidHeader(_) | Self::Mismatch(_) => true,
         }
     }
 }
@@ -106,29 +106,29 @@ impl BackupError {
 /// A backup that is to be written.
 pub struct Backup {
     /// Its header.
-    pub head: Head,
-    lines: Bytes,
+    pub header: BackupHeader,
+    header_lines: Bytes,
     view: StateView,
     extra: Bytes,
 }
 
 impl Backup {
-    fn new(mut head: Head, view: StateView, meta: &SnapshotMeta) -> io::Result<Self> {
-        let (view, extra) = (view.without_changes(), encode_snapshot_meta(meta));
-        head.snapshot_bytes = snapshot::encoded_len(&view, &extra);
-        let line = serde_json::to_string(&head).map_err(io::Error::other)?;
-        let lines = format!("{line}\n{:08x}\n", crc32c::crc32c(line.as_bytes())).into();
-        Ok(Self { head, lines, view, extra })
+    fn new(mut header: BackupHeader, view: StateView, meta: &SnapshotMeta) -> io::Result<Self> {
+        let (view, extra) = (view.without_history(), encode_snapshot_meta(meta));
+        header.snapshot_bytes = snapshot::encoded_len(&view, &extra);
+        let line = serde_json::to_string(&header).map_err(io::Error::other)?;
+        let header_lines = format!("{line}\n{:08x}\n", crc32c::crc32c(line.as_bytes())).into();
+        Ok(Self { header, header_lines, view, extra })
     }
 
     /// Its length in bytes.
-    pub fn length(&self) -> u64 {
-        self.head.snapshot_bytes.saturating_add(self.lines.len() as u64)
+    pub fn encoded_len(&self) -> u64 {
+        self.header.snapshot_bytes.saturating_add(self.header_lines.len() as u64)
     }
 
     /// Its bytes, in chunks. Later writes do not change them.
     pub fn chunks(&self) -> impl Iterator<Item = Bytes> + Send + '_ {
-        std::iter::once(self.lines.clone()).chain(snapshot::encode(&self.view, &self.extra))
+        std::iter::once(self.header_lines.clone()).chain(snapshot::encode(&self.view, &self.extra))
     }
 }
 
@@ -137,13 +137,13 @@ impl Backup {
     ///
     /// # Errors
     /// Returns an error if the header cannot be serialized.
-    pub fn of(raft: &Raft) -> io::Result<Option<Self>> {
+    pub fn create(raft: &Raft) -> io::Result<Option<Self>> {
         // Read the staleness first, so that it is an upper bound for the view.
         let (status, staleness) = (raft.status(), raft.staleness());
-        let ((view, meta), context) = (raft.cut(), raft.context());
+        let ((view, meta), context) = (raft.view_with_meta(), raft.context());
         let Some(Position { term, index }) = view.applied() else { return Ok(None) };
         let ms = |age: Duration| u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-        let head = Head {
+        let header = BackupHeader {
             format: FORMAT.to_owned(),
             version: view.format().get(),
             cluster_id: context.me.cluster.to_string(),
@@ -153,11 +153,11 @@ impl Backup {
             keys: view.len() as u64,
             snapshot_bytes: 0,
             created_unix_ms: context.os.clock.wall_unix_ms(),
-            current: is_current(&status, term, staleness, raft.lease()),
+            current: is_current(&status, term, staleness, raft.leader_lease()),
             staleness_ms: staleness.map(ms),
             members: status.members.iter().map(|member| member.name.to_string()).collect(),
         };
-        Self::new(head, view, &meta).map(Some)
+        Self::new(header, view, &meta).map(Some)
     }
 }
 
@@ -169,22 +169,22 @@ fn is_current(
     lease: Duration,
 ) -> bool {
     // The only voter leads at once after its start, before it has applied its whole log.
-    let is_alone = status.role == Role::Leader && status.voters() == 1;
-    (is_alone && applied == status.term)
+    let is_single_voter = status.role == Role::Leader && status.voter_count() == 1;
+    (is_single_voter && applied == status.term)
         || staleness.is_some_and(|age| age <= lease.saturating_mul(2))
 }
 
 /// A backup that was read and verified.
-pub struct Contents {
+pub struct VerifiedBackup {
     /// Its header.
-    pub head: Head,
+    pub header: BackupHeader,
     /// Its state.
     pub(crate) state: State,
     /// Its length in bytes.
     pub bytes: u64,
 }
 
-impl Contents {
+impl VerifiedBackup {
     /// A fingerprint of the keys, as in `GET /heartbeat`.
     pub fn state_hash(&self) -> String {
         self.state.current().hash().to_string()
@@ -202,51 +202,53 @@ impl Contents {
 /// # Errors
 /// Returns an error if reading fails, or if the input is not a backup, is corrupt, or has an
 /// unsupported format.
-pub fn read(mut reader: impl BufRead) -> Result<Contents, BackupError> {
+pub fn read(mut reader: impl BufRead) -> Result<VerifiedBackup, BackupError> {
     let line = read_line(&mut reader)?;
     if !line.starts_with(format!("{{\"format\":\"{FORMAT}\"").as_bytes()) {
         return Err(BackupError::NotABackup);
     }
-    let check = read_line(&mut reader)?;
-    let length = (line.len() as u64).saturating_add(check.len() as u64).saturating_add(2);
-    if check != format!("{:08x}", crc32c::crc32c(&line)).into_bytes() {
-        return Err(BackupError::Head("the checksum of its header does not match".to_owned()));
+    let checksum = read_line(&mut reader)?;
+    let length = (line.len() as u64).saturating_add(checksum.len() as u64).saturating_add(2);
+    if checksum != format!("{:08x}", crc32c::crc32c(&line)).into_bytes() {
+        return Err(BackupError::InvalidHeader(
+            "the checksum of its header does not match".to_owned(),
+        ));
     }
-    let damaged = |error: serde_json::Error| BackupError::Head(error.to_string());
+    let corrupt = |error: serde_json::Error| BackupError::InvalidHeader(error.to_string());
     // The header of a newer version may have unknown fields.
-    let begin: VersionHeader = serde_json::from_slice(&line).map_err(damaged)?;
-    if begin.format != FORMAT {
+    let versioned: VersionHeader = serde_json::from_slice(&line).map_err(corrupt)?;
+    if versioned.format != FORMAT {
         return Err(BackupError::NotABackup);
     }
-    Format::supported(begin.version)?;
-    let head: Head = serde_json::from_slice(&line).map_err(damaged)?;
-    let (state, extra) = snapshot::decode_with(reader, u64::MAX, process::side_by_side)?;
+    Format::supported(versioned.version)?;
+    let header: BackupHeader = serde_json::from_slice(&line).map_err(corrupt)?;
+    let (state, extra) = snapshot::decode_with(reader, u64::MAX, process::run_in_parallel)?;
     let meta = decode_snapshot_meta(extra.clone().into());
-    let meta = meta.map_err(|error| BackupError::Head(error.to_string()))?;
+    let meta = meta.map_err(|error| BackupError::InvalidHeader(error.to_string()))?;
     let view = state.current();
     let at = view.applied().map(|at| (at.term.get(), at.index.get()));
-    let of_meta = meta.last_log_id.map(|id| (id.leader_id.term, id.index));
-    if at != Some((head.term, head.index)) || at != of_meta {
+    let meta_position = meta.last_log_id.map(|id| (id.leader_id.term, id.index));
+    if at != Some((header.term, header.index)) || at != meta_position {
         return Err(BackupError::Mismatch("index"));
     }
-    if view.len() as u64 != head.keys {
+    if view.len() as u64 != header.keys {
         return Err(BackupError::Mismatch("number of keys"));
     }
-    if snapshot::encoded_len(view, &extra) != head.snapshot_bytes {
+    if snapshot::encoded_len(view, &extra) != header.snapshot_bytes {
         return Err(BackupError::Mismatch("length"));
     }
-    let bytes = head.snapshot_bytes.saturating_add(length);
-    Ok(Contents { head, state, bytes })
+    let bytes = header.snapshot_bytes.saturating_add(length);
+    Ok(VerifiedBackup { header, state, bytes })
 }
 
 /// A line without its newline. An error if there is no newline.
 fn read_line(reader: &mut impl BufRead) -> Result<Vec<u8>, BackupError> {
     let mut line = Vec::new();
-    reader.by_ref().take(HEAD_MAX_BYTES).read_until(b'\n', &mut line)?;
+    reader.by_ref().take(HEADER_MAX_BYTES).read_until(b'\n', &mut line)?;
     match line.pop() {
         Some(b'\n') => Ok(line),
         _ if line.starts_with(b"{") => {
-            Err(BackupError::Head("its header is truncated".to_owned()))
+            Err(BackupError::InvalidHeader("its header is truncated".to_owned()))
         }
         _ => Err(BackupError::NotABackup),
     }
@@ -272,7 +274,7 @@ mod tests {
             let proposal = Proposal {
                 wall_unix_ms: 7,
                 origin: "node1".parse().unwrap(),
-                by: None,
+                principal: None,
                 command: Command::write(pairs.into_iter().map(pair).collect()),
             };
             let at = Position { term: Term::new(3), index: Index::new(index) };
@@ -286,7 +288,7 @@ mod tests {
             last_log_id: last,
             last_membership: StoredMembership::new(Some(log_id(1, 0)), members.unwrap()),
         };
-        let head = Head {
+        let header = BackupHeader {
             format: FORMAT.to_owned(),
             version: Format::OLDEST.get(),
             cluster_id: "ab".repeat(16),
@@ -300,9 +302,9 @@ mod tests {
             staleness_ms: Some(12),
             members: vec!["node1".to_owned()],
         };
-        let backup = Backup::new(head, state.view(), &meta).unwrap();
+        let backup = Backup::new(header, state.view(), &meta).unwrap();
         let bytes: Vec<u8> = backup.chunks().flat_map(|chunk| chunk.to_vec()).collect();
-        assert_eq!(bytes.len() as u64, backup.length());
+        assert_eq!(bytes.len() as u64, backup.encoded_len());
         bytes
     }
 
@@ -316,37 +318,37 @@ mod tests {
         let golden = std::fs::read(path).unwrap();
         assert_eq!(sample(), golden);
         let contents = read(&golden[..]).unwrap();
-        assert_eq!((contents.head.index, contents.head.keys), (4, 3));
+        assert_eq!((contents.header.index, contents.header.keys), (4, 3));
         assert_eq!(contents.bytes, golden.len() as u64);
     }
 
     #[test]
-    fn a_backup_in_an_unsupported_format_is_not_called_damaged() {
+    fn unsupported_format_is_not_reported_as_corruption() {
         for (version, advice) in [(300, "Use a newer release"), (2, "Use the build that wrote")] {
             let line = format!("{{\"format\":\"{FORMAT}\",\"version\":{version},\"later\":[1]}}");
             let bytes = format!("{line}\n{:08x}\nwhat comes then", crc32c::crc32c(line.as_bytes()));
             let error = read(bytes.as_bytes()).err().unwrap();
-            assert!(matches!(error, BackupError::Format(_)) && !error.is_damage(), "{error}");
+            assert!(matches!(error, BackupError::Format(_)) && !error.is_corruption(), "{error}");
             assert!(error.to_string().contains(advice), "{error}");
         }
     }
 
     #[test]
-    fn every_flipped_bit_every_cut_and_an_additional_byte_are_refused_as_damage_ba1() {
+    fn bit_flips_truncation_and_trailing_bytes_are_corruption_ba1() {
         let good = sample();
         for length in 0..good.len() {
             let error = read(&good[..length]).err().unwrap();
-            assert!(error.is_damage(), "cut at {length}: {error}");
+            assert!(error.is_corruption(), "cut at {length}: {error}");
         }
         for at in 0..good.len() {
             for bit in 0..8 {
                 let mut bad = good.clone();
                 bad[at] ^= 1 << bit;
                 let error = read(&bad[..]).err();
-                assert!(error.is_some_and(|e| e.is_damage()), "bit {bit} of byte {at}");
+                assert!(error.is_some_and(|e| e.is_corruption()), "bit {bit} of byte {at}");
             }
         }
         let more = [good.as_slice(), b"\n"].concat();
-        assert!(read(&more[..]).err().unwrap().is_damage());
+        assert!(read(&more[..]).err().unwrap().is_corruption());
     }
 }

@@ -6,7 +6,7 @@
 //!
 //! # Invariants
 //! - RS1 The identity is written last, and no node starts with a log or a snapshot but without an
-//!   identity ([`identity::refuse_leftovers`]). So an incomplete directory is never used.
+//!   identity ([`identity::ensure_no_orphaned_files`]). So an incomplete directory is never used.
 
 use std::path::Path;
 
@@ -14,17 +14,17 @@ use bitacora_os::Os;
 use bitacora_peer::envelope::Address;
 use bitacora_types::{ClusterId, Index, NodeName, NodeUrl, Position, RaftId, Term};
 
-use super::backup::Contents;
+use super::backup::VerifiedBackup;
 use crate::identity::{self, Identity, InitialMember};
 use crate::raft::error::StartError;
-use crate::raft::{FirstNode, MemberNode, write_files};
+use crate::raft::{FirstNode, MemberNode, write_initial_files};
 
 /// The id of the new cluster's first node.
-const NODE: RaftId = RaftId::new(1);
+const FIRST_NODE_ID: RaftId = RaftId::new(1);
 
 /// The node of the new cluster.
 #[derive(Debug, Clone)]
-pub struct Target<'a> {
+pub struct RestoreTarget<'a> {
     /// Its data directory, which is empty.
     pub data_dir: &'a Path,
     /// The directory of its log.
@@ -39,16 +39,20 @@ pub struct Target<'a> {
 ///
 /// # Errors
 /// Returns an error if the log, the snapshot or the identity cannot be written.
-pub fn restore(os: &Os, contents: &Contents, target: &Target<'_>) -> Result<Identity, StartError> {
+pub fn restore(
+    os: &Os,
+    contents: &VerifiedBackup,
+    target: &RestoreTarget<'_>,
+) -> Result<Identity, StartError> {
     let identity = Identity {
         cluster: ClusterId::from_bytes(os.random.next_bytes16()),
         name: target.name.clone(),
-        node: NODE,
-        founder: true,
+        node: FIRST_NODE_ID,
+        is_bootstrap_node: true,
         has_log: true,
         joined: None,
         members: vec![InitialMember {
-            node: NODE,
+            node: FIRST_NODE_ID,
             name: target.name.clone(),
             url: target.url.clone(),
         }],
@@ -56,14 +60,14 @@ pub fn restore(os: &Os, contents: &Contents, target: &Target<'_>) -> Result<Iden
     let node = FirstNode {
         data_dir: target.data_dir,
         log_dir: target.log_dir,
-        address: Address { cluster: identity.cluster, node: NODE },
+        address: Address { cluster: identity.cluster, node: FIRST_NODE_ID },
         member: MemberNode::new(target.name.clone(), target.url.clone()),
     };
-    let head = &contents.head;
-    let last = Position { term: Term::new(head.term), index: Index::new(head.index) };
+    let header = &contents.header;
+    let last = Position { term: Term::new(header.term), index: Index::new(header.index) };
     let mut state = contents.state.clone();
-    state.forget_tokens();
-    write_files(os, node, last, &state.view())?;
+    state.clear_tokens();
+    write_initial_files(os, node, last, &state.view())?;
     identity::save(&*os.disk, target.data_dir, &identity)?;
     Ok(identity)
 }
@@ -80,13 +84,13 @@ mod tests {
 
     use super::super::backup;
     use super::*;
-    use crate::identity::{SNAPSHOT_SUFFIX, SNAPSHOTS_FOLDER};
+    use crate::identity::{SNAPSHOT_SUFFIX, SNAPSHOTS_DIR};
 
     const SAMPLE: &[u8] = include_bytes!("../../../../tests/data/formats/backup.bin");
 
-    fn restore_on(disk: &MemDisk, contents: &Contents) -> Result<Identity, StartError> {
+    fn restore_on(disk: &MemDisk, contents: &VerifiedBackup) -> Result<Identity, StartError> {
         let os = Os { disk: Arc::new(disk.clone()), ..Os::system() };
-        let target = Target {
+        let target = RestoreTarget {
             data_dir: Path::new("/data"),
             log_dir: Path::new("/data/log"),
             name: "node1".parse().unwrap(),
@@ -96,14 +100,14 @@ mod tests {
     }
 
     fn snapshots(disk: &MemDisk) -> usize {
-        let names = disk.list(&Path::new("/data").join(SNAPSHOTS_FOLDER)).unwrap();
+        let names = disk.list(&Path::new("/data").join(SNAPSHOTS_DIR)).unwrap();
         names.iter().filter(|name| name.ends_with(SNAPSHOT_SUFFIX)).count()
     }
 
     fn is_refused(disk: &MemDisk) -> bool {
         let (dir, log) = (Path::new("/data"), Path::new("/data/log"));
         assert_eq!(identity::load(disk, dir).unwrap(), None);
-        identity::refuse_leftovers(disk, dir, log).is_err()
+        identity::ensure_no_orphaned_files(disk, dir, log).is_err()
     }
 
     #[test]
@@ -113,8 +117,8 @@ mod tests {
         let new = NewToken { id, name, hash: [7; 32], rights: Rights::ADMIN, expires_unix_ms: 0 };
         let (origin, command) =
             ("node1".parse().unwrap(), Command::Token(TokenChange::Create(new)));
-        let proposal = Proposal { wall_unix_ms: 0, origin, by: None, command };
-        let at = Position { term: Term::new(9), index: Index::new(contents.head.index + 1) };
+        let proposal = Proposal { wall_unix_ms: 0, origin, principal: None, command };
+        let at = Position { term: Term::new(9), index: Index::new(contents.header.index + 1) };
         contents.state.apply(at, Some(proposal));
         assert_eq!(contents.state.current().tokens_len(), 1);
         restore_on(&disk, &contents).unwrap();
@@ -134,14 +138,14 @@ mod tests {
         restore_on(&full, &contents).unwrap_err();
         assert_eq!(snapshots(&full), 0);
 
-        let whole = MemDisk::new();
-        restore_on(&whole, &contents).unwrap();
-        assert_eq!(snapshots(&whole), 1);
+        let complete = MemDisk::new();
+        restore_on(&complete, &contents).unwrap();
+        assert_eq!(snapshots(&complete), 1);
         // The files that exist after each step that follows the log.
         let kinds: [&[&str]; 3] = [&["identity"], &["identity", "snap"], &["identity", "segment"]];
         for gone in kinds {
             let disk = MemDisk::new();
-            for (path, _) in whole.contents() {
+            for (path, _) in complete.contents() {
                 let name = path.to_string_lossy();
                 if !gone.iter().any(|kind| name.contains(kind)) {
                     disk.put(&path, b"");

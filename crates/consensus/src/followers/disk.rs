@@ -18,7 +18,7 @@ pub enum SpaceLevel {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskSpace {
     /// What may still be written.
-    pub room: SpaceLevel,
+    pub level: SpaceLevel,
     /// Free bytes.
     #[serde(rename = "free_bytes")]
     pub free: u64,
@@ -32,7 +32,7 @@ pub struct DiskSpace {
 
 impl DiskSpace {
     /// Bytes to free until the node accepts writes again.
-    pub fn missing(&self) -> u64 {
+    pub fn missing_bytes(&self) -> u64 {
         self.enough.saturating_sub(self.free)
     }
 }

@@ -41,12 +41,12 @@ pub struct MemberStatus {
     /// Whether it leads.
     pub is_leader: bool,
     /// Whether it responds.
-    pub heard: Liveness,
+    pub liveness: Liveness,
     /// Time since this leader sent the newest message that it has acknowledged. `None`: it has not
     /// responded to this leader yet.
-    pub silence: Option<Duration>,
+    pub since_last_contact: Option<Duration>,
     /// What its disk has space for.
-    pub room: SpaceLevel,
+    pub space_level: SpaceLevel,
     /// The last index that it is known to have.
     pub matched: Option<Index>,
     /// Number of entries that it is not known to have.
@@ -58,40 +58,40 @@ pub struct MemberStatus {
 
 impl MemberStatus {
     /// Whether it has responded recently.
-    pub fn answers(&self) -> bool {
-        self.heard == Liveness::Alive
+    pub fn is_alive(&self) -> bool {
+        self.liveness == Liveness::Alive
     }
 
-    /// How many entries this member lacks. `None` until the member has responded to this leader: the
-    /// leader does not know which entries the member got from earlier leaders.
-    pub fn lacks(&self) -> Option<u64> {
-        self.silence.is_some().then_some(self.lag_entries)
+    /// How many entries this member lacks. `None` until the member has responded to this leader:
+    /// the leader does not know which entries the member got from earlier leaders.
+    pub fn known_lag_entries(&self) -> Option<u64> {
+        self.since_last_contact.is_some().then_some(self.lag_entries)
     }
 
     /// Whether it has been silent for so long that it counts as gone.
-    pub fn is_silent(&self) -> bool {
-        self.heard == Liveness::Dead
+    pub fn is_dead(&self) -> bool {
+        self.liveness == Liveness::Dead
     }
 
     /// Whether its disk accepts entries.
-    pub fn has_room(&self) -> bool {
-        self.room != SpaceLevel::Reserve
+    pub fn has_space(&self) -> bool {
+        self.space_level != SpaceLevel::Reserve
     }
 
     /// Whether it is nearly up to date.
-    pub fn is_near(&self) -> bool {
+    pub fn is_caught_up(&self) -> bool {
         self.lag_entries <= VOTER_LAG_MAX_ENTRIES && self.lag <= VOTER_LAG_MAX
     }
 
     /// Whether a new entry will soon be on its disk.
-    fn takes_part(&self) -> bool {
-        self.is_voter && self.answers() && self.has_room() && self.is_near()
+    fn is_active_voter(&self) -> bool {
+        self.is_voter && self.is_alive() && self.has_space() && self.is_caught_up()
     }
 
     /// Whether writes can count on it (SE1). A leader refuses writes if no majority has space for
     /// them.
-    pub fn is_well(&self) -> bool {
-        self.takes_part() && self.room == SpaceLevel::Enough
+    pub fn is_healthy(&self) -> bool {
+        self.is_active_voter() && self.space_level == SpaceLevel::Enough
     }
 }
 
@@ -105,16 +105,16 @@ pub struct ClusterHealth {
     /// Number of voters that are a majority.
     pub quorum: usize,
     /// Number of voters that respond, accept entries and lack at most [`VOTER_LAG_MAX_ENTRIES`].
-    pub answering: usize,
+    pub active_voters: usize,
     /// How many of these also have space for writes.
-    pub well: usize,
+    pub healthy_voters: usize,
     /// Whether the leader is one of them. If not, it refuses writes until another node leads.
-    pub is_leader_well: bool,
+    pub is_leader_healthy: bool,
 }
 
 impl ClusterHealth {
     /// The state of a cluster with these members.
-    pub fn of(members: &[MemberStatus]) -> Self {
+    pub fn from_members(members: &[MemberStatus]) -> Self {
         let names = |wanted: bool| {
             let chosen = members.iter().filter(move |member| member.is_voter == wanted);
             chosen.map(|member| member.name.clone()).collect::<Vec<_>>()
@@ -124,20 +124,20 @@ impl ClusterHealth {
             quorum: if voters.is_empty() { 0 } else { voters.len() / 2 + 1 },
             voters,
             learners: names(false),
-            answering: members.iter().filter(|member| member.takes_part()).count(),
-            well: members.iter().filter(|member| member.is_well()).count(),
-            is_leader_well: members.iter().any(|member| member.is_leader && member.is_well()),
+            active_voters: members.iter().filter(|member| member.is_active_voter()).count(),
+            healthy_voters: members.iter().filter(|member| member.is_healthy()).count(),
+            is_leader_healthy: members.iter().any(|member| member.is_leader && member.is_healthy()),
         }
     }
 
     /// How many more voter failures the cluster can tolerate.
-    pub fn may_fail(&self) -> usize {
-        self.well.saturating_sub(self.quorum)
+    pub fn failure_tolerance(&self) -> usize {
+        self.healthy_voters.saturating_sub(self.quorum)
     }
 
     /// Whether the cluster accepts and commits writes.
-    pub fn takes_writes(&self) -> bool {
-        self.is_leader_well && self.well >= self.quorum
+    pub fn accepts_writes(&self) -> bool {
+        self.is_leader_healthy && self.healthy_voters >= self.quorum
     }
 }
 
@@ -145,19 +145,19 @@ impl ClusterHealth {
 impl MemberStatus {
     /// Members in short form: `n1*` leads, `n2!` has been silent for long, `n2?` has not responded
     /// yet, `+n4` is a learner.
-    pub(crate) fn all(text: &str) -> Vec<Self> {
+    pub(crate) fn parse_list(text: &str) -> Vec<Self> {
         let member = |(id, word): (u64, &str)| Self {
             node: RaftId::new(id),
             name: word.trim_matches(['*', '!', '?', '+']).parse().unwrap(),
             is_voter: !word.starts_with('+'),
             is_leader: word.ends_with('*'),
-            heard: match word.chars().last() {
+            liveness: match word.chars().last() {
                 Some('!') => Liveness::Dead,
                 Some('?') => Liveness::Suspect,
                 _ => Liveness::Alive,
             },
-            silence: None,
-            room: SpaceLevel::Enough,
+            since_last_contact: None,
+            space_level: SpaceLevel::Enough,
             matched: None,
             lag_entries: 0,
             lag: Duration::ZERO,
@@ -171,42 +171,53 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_voter_that_is_silent_far_behind_or_short_of_space_does_not_count_se1() {
-        let may_fail = |members: &[MemberStatus]| ClusterHealth::of(members).may_fail();
-        let three = || MemberStatus::all("n1* n2 n3");
-        assert_eq!(may_fail(&three()), 1);
-        assert_eq!(may_fail(&MemberStatus::all("n1* n2 n3?")), 0);
-        assert_eq!(may_fail(&MemberStatus::all("n1* n2 +n3")), 0, "a learner does not count");
+    fn unresponsive_lagging_or_low_space_voter_does_not_count_se1() {
+        let failure_tolerance =
+            |members: &[MemberStatus]| ClusterHealth::from_members(members).failure_tolerance();
+        let three = || MemberStatus::parse_list("n1* n2 n3");
+        assert_eq!(failure_tolerance(&three()), 1);
+        assert_eq!(failure_tolerance(&MemberStatus::parse_list("n1* n2 n3?")), 0);
+        assert_eq!(
+            failure_tolerance(&MemberStatus::parse_list("n1* n2 +n3")),
+            0,
+            "a learner does not count"
+        );
         let changed = |change: fn(&mut MemberStatus)| {
             let mut members = three();
             change(&mut members[2]);
-            may_fail(&members)
+            failure_tolerance(&members)
         };
         assert_eq!(changed(|seen| seen.lag_entries = VOTER_LAG_MAX_ENTRIES), 1);
         assert_eq!(changed(|seen| seen.lag_entries = VOTER_LAG_MAX_ENTRIES + 1), 0);
         assert_eq!(changed(|seen| seen.lag = VOTER_LAG_MAX * 2), 0, "its disk hangs");
-        for room in [SpaceLevel::Deletes, SpaceLevel::Reserve] {
+        for space_level in [SpaceLevel::Deletes, SpaceLevel::Reserve] {
             let mut members = three();
-            members[2].room = room;
-            assert_eq!(may_fail(&members), 0, "{room:?}");
+            members[2].space_level = space_level;
+            assert_eq!(failure_tolerance(&members), 0, "{space_level:?}");
         }
     }
 
     #[test]
-    fn what_a_member_lacks_is_unknown_until_it_has_answered_this_leader() {
-        let replaced = MemberStatus { lag_entries: 58, ..MemberStatus::all("n1!").remove(0) };
-        assert_eq!(replaced.lacks(), None);
-        assert_eq!(MemberStatus { silence: Some(Duration::ZERO), ..replaced }.lacks(), Some(58));
+    fn lag_is_unknown_until_the_member_responds_to_this_leader() {
+        let replaced =
+            MemberStatus { lag_entries: 58, ..MemberStatus::parse_list("n1!").remove(0) };
+        assert_eq!(replaced.known_lag_entries(), None);
+        assert_eq!(
+            MemberStatus { since_last_contact: Some(Duration::ZERO), ..replaced }
+                .known_lag_entries(),
+            Some(58)
+        );
     }
 
     #[test]
     fn writes_need_a_healthy_majority_and_a_healthy_leader() {
-        let takes_writes = |members: &[MemberStatus]| ClusterHealth::of(members).takes_writes();
-        assert!(takes_writes(&MemberStatus::all("n1*")));
-        assert!(takes_writes(&MemberStatus::all("n1* n2 n3!")));
-        assert!(!takes_writes(&MemberStatus::all("n1* n2! n3!")));
-        let mut short = MemberStatus::all("n1* n2 n3");
-        short[0].room = SpaceLevel::Deletes;
-        assert!(!takes_writes(&short), "this leader refuses writes");
+        let accepts_writes =
+            |members: &[MemberStatus]| ClusterHealth::from_members(members).accepts_writes();
+        assert!(accepts_writes(&MemberStatus::parse_list("n1*")));
+        assert!(accepts_writes(&MemberStatus::parse_list("n1* n2 n3!")));
+        assert!(!accepts_writes(&MemberStatus::parse_list("n1* n2! n3!")));
+        let mut short = MemberStatus::parse_list("n1* n2 n3");
+        short[0].space_level = SpaceLevel::Deletes;
+        assert!(!accepts_writes(&short), "this leader refuses writes");
     }
 }

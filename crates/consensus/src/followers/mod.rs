@@ -1,17 +1,17 @@
 //! What a leader knows about each follower: one record for each, and conclusions from all of them.
-//! `raft` reports responses, acknowledgements and snapshots. `disk_space`, `leadership` and `members`
-//! decide with these records. No I/O, no openraft.
+//! `raft` reports responses, acknowledgements and snapshots. `disk_space`, `leadership` and
+//! `members` decide with these records. No I/O, no openraft.
 
-mod appended;
+mod append_history;
 mod disk;
 mod member_status;
-mod record;
-mod transfer;
-mod votes;
+mod progress;
+mod snapshot_progress;
+mod vote_history;
 
 pub use self::disk::{DiskSpace, SpaceLevel};
 pub use self::member_status::{ClusterHealth, Liveness, MemberStatus, VOTER_LAG_MAX_ENTRIES};
-pub use self::record::LogSync;
-pub(crate) use self::record::{Followers, TransferGuard};
-pub use self::transfer::Transfer;
-pub use self::votes::VoteRecord;
+pub use self::progress::LogSync;
+pub(crate) use self::progress::{ProgressTracker, SnapshotTransferGuard};
+pub use self::snapshot_progress::SnapshotProgress;
+pub use self::vote_history::VoteRecord;

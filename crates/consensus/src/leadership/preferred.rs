@@ -12,7 +12,7 @@ use std::time::Duration;
 use bitacora_tasks::OnError;
 
 use super::Leadership;
-use crate::control::{ControlRequest, ask};
+use crate::control::{ControlRequest, send_control_request};
 use crate::status::{Member, Role, Status};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -21,9 +21,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 impl Leadership {
     /// Makes this node the preferred leader.
-    pub(crate) fn prefer_this_node(&self) {
+    pub(crate) fn spawn_preferred_leader_task(&self) {
         let (this, tasks) = (self.clone(), &self.raft.context().tasks);
-        let stop = tasks.stop();
+        let stop = tasks.stop_token();
         tasks.spawn("preferred-leader", OnError::StopNode, async move {
             // Cancel-safe: the leader finishes a transfer by itself.
             tokio::select! {
@@ -35,12 +35,12 @@ impl Leadership {
     }
 
     async fn reclaim_after_each_return(&self) {
-        let lease = self.raft.lease();
+        let lease = self.raft.leader_lease();
         // The last contact with a leader, or as a leader with a majority.
         let (mut has_returned, mut contact) = (true, None::<Duration>);
         // Otherwise the pauses of this loop could look like an absence.
         let (poll, retry) = (POLL_INTERVAL.min(lease / 5), RETRY_DELAY.min(lease / 2));
-        let (mut changes, mut last_term_led) = (self.raft.changes(), None);
+        let (mut changes, mut last_term_led) = (self.raft.watch_leadership(), None);
         loop {
             // Both branches are cancel-safe. A poll alone could miss a short leadership.
             tokio::select! {
@@ -48,12 +48,12 @@ impl Leadership {
                 () = tokio::time::sleep(poll) => {}
             }
             let (status, before) = (self.raft.status(), contact);
-            contact = self.raft.last_sign();
+            contact = self.raft.last_leader_contact();
             has_returned |= before.zip(contact).is_some_and(|(before, now)| now > before + lease);
             if status.role == Role::Leader && last_term_led != Some(status.term) {
                 (has_returned, contact, last_term_led) = (false, None, Some(status.term));
             }
-            has_returned &= !status.leads_majority(lease);
+            has_returned &= !status.is_leader_with_quorum(lease);
             let Some(leader) = self.leader_if_caught_up(&status).filter(|_| has_returned) else {
                 continue;
             };
@@ -67,16 +67,18 @@ impl Leadership {
 
     /// The leader, if this node is a voter that follows it and has caught up.
     fn leader_if_caught_up<'a>(&self, status: &'a Status) -> Option<&'a Arc<Member>> {
-        let is_fresh = self.raft.staleness().is_some_and(|age| age < self.raft.lease());
-        let is_ready = status.role == Role::Follower && self.raft.may_stand() && is_fresh;
-        self.raft.leader_now(status).filter(|_| is_ready)
+        let is_fresh = self.raft.staleness().is_some_and(|age| age < self.raft.leader_lease());
+        let is_ready = status.role == Role::Follower && self.raft.can_campaign() && is_fresh;
+        self.raft.active_leader(status).filter(|_| is_ready)
     }
 
     /// Whether the leader has tried to transfer leadership.
     async fn request_leadership(&self, leader: &Member) -> bool {
         let context = self.raft.context();
         let (cluster_id, raft_id) = (context.me.cluster.to_string(), context.me.node.get());
-        let question = ControlRequest::HandOver { cluster_id, raft_id };
-        ask(&*context.transport, &leader.url, &question).await.is_ok_and(|it| it.wait.is_none())
+        let request = ControlRequest::TransferLeadership { cluster_id, raft_id };
+        send_control_request(&*context.transport, &leader.url, &request)
+            .await
+            .is_ok_and(|it| it.retry_reason.is_none())
     }
 }

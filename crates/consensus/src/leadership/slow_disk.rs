@@ -5,63 +5,69 @@
 //! for entries, and how long each follower takes to acknowledge them, network included.
 //!
 //! # Invariants
-//! - Leadership does not go back and forth. The successor must be [`CLEARLY`] times faster for
-//!   [`SUSTAINED`], and a new leader keeps leadership for [`TENURE`].
+//! - Leadership does not go back and forth. The successor must be [`SPEEDUP_MIN`] times faster for
+//!   [`SLOW_DURATION_MIN`], and a new leader keeps leadership for [`TENURE_MIN`].
 
 use std::time::Duration;
 
 use bitacora_types::{RaftId, Term};
 
-use super::disk_observations::{Action, DiskObservations};
+use super::disk_observations::{DiskAction, DiskObservations};
 
 /// How many times faster a successor must be.
-const CLEARLY: u32 = 4;
+const SPEEDUP_MIN: u32 = 4;
 /// How long the difference must last.
-const SUSTAINED: Duration = Duration::from_secs(3);
+const SLOW_DURATION_MIN: Duration = Duration::from_secs(3);
 /// How long a leader leads at least, before it transfers leadership because of its disk.
-const TENURE: Duration = Duration::from_secs(10);
+const TENURE_MIN: Duration = Duration::from_secs(10);
 
 /// Since when this node leads, and since when its disk is slow.
 #[derive(Default)]
-pub(super) struct SlowDisk {
+pub(super) struct SlowDiskPolicy {
     term: Term,
     leads_since: Duration,
     slow_since: Option<Duration>,
 }
 
-impl SlowDisk {
+impl SlowDiskPolicy {
     /// `threshold`: a disk that takes this long is slow. Zero turns this off.
     pub(super) fn decide(
         &mut self,
-        facts: &DiskObservations,
-        bound: Duration,
+        observations: &DiskObservations,
+        threshold: Duration,
         now: Duration,
-    ) -> Option<Action> {
-        if self.term != facts.term {
-            *self = Self { term: facts.term, leads_since: now, slow_since: None };
+    ) -> Option<DiskAction> {
+        if self.term != observations.term {
+            *self = Self { term: observations.term, leads_since: now, slow_since: None };
         }
-        let Some(to) = clearly_faster(facts.took, &facts.others_took, bound) else {
+        let Some(to) =
+            find_faster_voter(observations.sync_latency, &observations.peer_latencies, threshold)
+        else {
             self.slow_since = None;
             return None;
         };
         let slow_since = *self.slow_since.get_or_insert(now);
-        let is_time = now.saturating_sub(self.leads_since) >= TENURE
-            && now.saturating_sub(slow_since) >= SUSTAINED;
+        let is_time = now.saturating_sub(self.leads_since) >= TENURE_MIN
+            && now.saturating_sub(slow_since) >= SLOW_DURATION_MIN;
         if !is_time {
             return None;
         }
         // If the transfer fails, the next one comes after another minimum tenure.
         *self = Self::default();
-        Some(Action::LeaveSlowDisk { to, took: facts.took })
+        Some(DiskAction::TransferForSlowDisk { to, sync_latency: observations.sync_latency })
     }
 }
 
 /// The fastest of `others`, if this node's disk takes `threshold` or longer and that one is clearly
 /// faster.
-fn clearly_faster(own: Duration, others: &[(RaftId, Duration)], bound: Duration) -> Option<RaftId> {
-    let (node, took) = others.iter().min_by_key(|(_, took)| *took)?;
-    let is_slow = !bound.is_zero() && own >= bound;
-    (is_slow && own >= took.saturating_mul(CLEARLY)).then_some(*node)
+fn find_faster_voter(
+    own: Duration,
+    others: &[(RaftId, Duration)],
+    threshold: Duration,
+) -> Option<RaftId> {
+    let (node, latency) = others.iter().min_by_key(|(_, latency)| *latency)?;
+    let is_slow = !threshold.is_zero() && own >= threshold;
+    (is_slow && own >= latency.saturating_mul(SPEEDUP_MIN)).then_some(*node)
 }
 
 #[cfg(test)]
@@ -75,32 +81,32 @@ mod tests {
 
     const A: RaftId = RaftId::new(2);
     const B: RaftId = RaftId::new(3);
-    const BOUND: Duration = ms(250);
+    const THRESHOLD: Duration = ms(250);
 
     #[test]
-    fn leadership_goes_only_if_the_disk_is_slow_and_four_times_slower_than_the_best() {
-        let faster = |own, a, b| clearly_faster(ms(own), &[(A, ms(a)), (B, ms(b))], BOUND);
+    fn transfers_only_if_slow_and_four_times_slower_than_the_best() {
+        let faster = |own, a, b| find_faster_voter(ms(own), &[(A, ms(a)), (B, ms(b))], THRESHOLD);
         assert_eq!(faster(249, 1, 1), None, "slower, but not slow");
         assert_eq!(faster(250, 100, 62), Some(B));
         assert_eq!(faster(250, 100, 63), None, "all are slow");
-        assert_eq!(clearly_faster(ms(900), &[], BOUND), None);
-        assert_eq!(clearly_faster(ms(900), &[(A, ms(1))], Duration::ZERO), None, "turned off");
+        assert_eq!(find_faster_voter(ms(900), &[], THRESHOLD), None);
+        assert_eq!(find_faster_voter(ms(900), &[(A, ms(1))], Duration::ZERO), None, "turned off");
     }
 
     #[test]
-    fn leadership_goes_only_after_its_tenure_and_when_the_difference_lasts() {
-        let mut slow = SlowDisk::default();
+    fn transfers_only_after_minimum_tenure_and_sustained_slowness() {
+        let mut slow = SlowDiskPolicy::default();
         let mut at = |term, faster: Option<RaftId>, now| {
-            let facts = DiskObservations {
+            let observations = DiskObservations {
                 term: Term::new(term),
-                took: BOUND,
-                others_took: faster.map(|node| (node, ms(1))).into_iter().collect(),
-                room: SpaceLevel::Enough,
+                sync_latency: THRESHOLD,
+                peer_latencies: faster.map(|node| (node, ms(1))).into_iter().collect(),
+                space_level: SpaceLevel::Enough,
                 successors: Vec::new(),
             };
-            slow.decide(&facts, BOUND, ms(now))
+            slow.decide(&observations, THRESHOLD, ms(now))
         };
-        let leave = Some(Action::LeaveSlowDisk { to: B, took: BOUND });
+        let leave = Some(DiskAction::TransferForSlowDisk { to: B, sync_latency: THRESHOLD });
         assert_eq!(at(4, Some(A), 0), None);
         assert_eq!(at(4, Some(A), 9_900), None, "a new leader");
         assert_eq!(at(4, None, 9_950), None, "no difference for a moment");

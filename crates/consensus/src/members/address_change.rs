@@ -1,11 +1,11 @@
 //! How members find each other after their addresses have changed.
 //!
 //! A member asks all other members that it can find whether it is still a member, and tells them
-//! its address. It does so when it starts, when it has no contact with a leader, and when its address is not the
-//! one in the membership. Each member that is asked checks the address: it is right if the same
-//! process responds there. From then on, messages go to the new address. So a leader can be elected
-//! even if all members have moved. When every member that responds agrees, the leader writes the
-//! address into the membership.
+//! its address. It does so when it starts, when it has no contact with a leader, and when its
+//! address is not the one in the membership. Each member that is asked checks the address: it is
+//! right if the same process responds there. From then on, messages go to the new address. So a
+//! leader can be elected even if all members have moved. When every member that responds agrees,
+//! the leader writes the address into the membership.
 //!
 //! # Invariants
 //! - An address counts only if the member with that id responds there.
@@ -23,67 +23,77 @@ use tokio::time::Instant;
 
 use super::Cluster;
 use super::addresses::RemovalReason;
-use super::change::RETRIED_WITHIN;
+use super::change::AUTOMATIC_CHANGE_TIMEOUT;
 use super::reconcile::Reconciler;
 use super::recovery::rejoin::is_replaced;
-use crate::control::{ControlRequest, ControlResponse, MembershipStatus, ReportedAddress, ask};
+use crate::control::{
+    ControlRequest, ControlResponse, MembershipStatus, ReportedAddress, send_control_request,
+};
 use crate::raft::{ChangeMembers, MemberAddress};
 use crate::status::{Role, Status};
 
 /// Timeout for finding out which node is at an address. The member that asked is waiting.
-const LOOK_WITHIN: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of addresses from other members that are asked in the next round. No cluster has
 /// more members.
-const RUMOURS_MAX: usize = 64;
-const NOT_FOUND: &str = "other members do not find this node at its address; correct its own entry \
-                         in --peers, its --advertise, or the network";
+const GOSSIPED_URLS_MAX: usize = 64;
+const UNREACHABLE_HINT: &str = "other members do not find this node at its address; correct its \
+                                own entry in --peers, its --advertise, or the network";
 
 /// Why the address that a member has reported is not used.
 enum AddressRejection {
     /// The member is not found there.
-    NotThere(String),
+    Unreachable(String),
     /// Another process with the same id is known, at this address.
-    Copied(NodeUrl),
+    DuplicateIdentity(NodeUrl),
 }
 
 impl Cluster {
     /// Where this node is reached. A guessed address is used only if the address in the membership
     /// does not lead to this node.
-    async fn place(&self, tending: &mut Reconciler) -> MemberAddress {
-        let (home, identity) = (&self.inner.home, &self.inner.identity);
+    async fn effective_address(&self, reconciler: &mut Reconciler) -> MemberAddress {
+        let (advertised, identity) = (&self.inner.advertised, &self.inner.identity);
         // Until the first entries arrive, only the identity has the address.
         let first = identity.members.iter().find(|member| member.node == identity.node);
-        let recorded = self.recorded().map(|it| it.url).or_else(|| first.map(|it| it.url.clone()));
-        let Some(recorded) = recorded.filter(|url| !home.is_given && *url != home.place.url) else {
-            return home.place.clone();
+        let recorded =
+            self.recorded_address().map(|it| it.url).or_else(|| first.map(|it| it.url.clone()));
+        let Some(recorded) =
+            recorded.filter(|url| !advertised.is_explicit && *url != advertised.address.url)
+        else {
+            return advertised.address.clone();
         };
-        if tending.leads_here.as_ref() != Some(&recorded) {
-            let there = self.who_is_at(&recorded).await;
-            if !there.is_ok_and(|there| there.instance == Some(home.instance.get())) {
-                return home.place.clone();
+        if reconciler.verified_alias.as_ref() != Some(&recorded) {
+            let there = self.identify_peer(&recorded).await;
+            if !there.is_ok_and(|there| there.instance == Some(advertised.instance.get())) {
+                return advertised.address.clone();
             }
-            tending.leads_here = Some(recorded.clone());
+            reconciler.verified_alias = Some(recorded.clone());
         }
-        MemberAddress { url: recorded, client_url: home.place.client_url.clone() }
+        MemberAddress { url: recorded, client_url: advertised.address.client_url.clone() }
     }
 
     /// This node's addresses in the newest membership.
-    fn recorded(&self) -> Option<MemberAddress> {
-        let members = self.inner.raft.newest_membership();
+    fn recorded_address(&self) -> Option<MemberAddress> {
+        let members = self.inner.raft.effective_membership();
         let node = members.membership().get_node(&self.inner.identity.node.get())?;
         Some(MemberAddress { url: node.url.clone(), client_url: node.client_url.clone() })
     }
 
     /// Whether this node's addresses are not those in the membership.
-    pub(super) async fn is_elsewhere(&self, tending: &mut Reconciler) -> bool {
-        let Some(recorded) = self.recorded() else { return false };
-        recorded != self.inner.home.place && recorded != self.place(tending).await
+    pub(super) async fn has_address_changed(&self, reconciler: &mut Reconciler) -> bool {
+        let Some(recorded) = self.recorded_address() else { return false };
+        recorded != self.inner.advertised.address
+            && recorded != self.effective_address(reconciler).await
     }
 
-    pub(crate) async fn who_is_at(&self, url: &NodeUrl) -> Result<ControlResponse, PeerError> {
-        let asked = ask(&*self.inner.raft.context().transport, url, &ControlRequest::Hello);
-        let answer = tokio::time::timeout(LOOK_WITHIN, asked).await;
-        answer.unwrap_or(Err(PeerError::Timeout(LOOK_WITHIN)))
+    pub(crate) async fn identify_peer(&self, url: &NodeUrl) -> Result<ControlResponse, PeerError> {
+        let pending = send_control_request(
+            &*self.inner.raft.context().transport,
+            url,
+            &ControlRequest::Hello,
+        );
+        let response = tokio::time::timeout(PROBE_TIMEOUT, pending).await;
+        response.unwrap_or(Err(PeerError::Timeout(PROBE_TIMEOUT)))
     }
 
     /// The addresses at which this node looks for the other members. A leader uses only the
@@ -91,103 +101,111 @@ impl Cluster {
     /// addresses in its options, those of the members that it met when it joined, and those at
     /// which it has seen members. A leader that knows no other member, or that has lost entries,
     /// does the same.
-    pub(super) fn others(&self) -> BTreeSet<NodeUrl> {
+    pub(super) fn peer_urls(&self) -> BTreeSet<NodeUrl> {
         let (status, identity) = (self.inner.raft.status(), &self.inner.identity);
         let members = status.members.iter().filter(|member| member.node != identity.node);
         let mut others: BTreeSet<_> = members.map(|member| member.url.clone()).collect();
         if status.role != Role::Leader || others.is_empty() || self.lost_entries().is_some() {
             let met = identity.members.iter().filter(|member| member.node != identity.node);
-            others.extend(met.map(|member| &member.url).chain(&self.inner.home.others).cloned());
-            others.extend(self.inner.raft.addresses().seen());
+            others.extend(
+                met.map(|member| &member.url).chain(&self.inner.advertised.peer_urls).cloned(),
+            );
+            others.extend(self.inner.raft.addresses().observed_urls());
         }
         others
     }
 
     /// Asks all other members whether this node is still a member, tells them its address, and
     /// learns their addresses.
-    pub(super) async fn look_around(&self, status: &Status, tending: &mut Reconciler) {
+    pub(super) async fn check_membership(&self, status: &Status, reconciler: &mut Reconciler) {
         let identity = &self.inner.identity;
-        let place = self.place(tending).await;
-        let question = ControlRequest::Standing {
+        let address = self.effective_address(reconciler).await;
+        let request = ControlRequest::CheckMembership {
             cluster_id: identity.cluster.to_string(),
             raft_id: identity.node.get(),
             joined_at: identity.joined.map_or(0, |joined| joined.at.get()),
-            at: Some(ReportedAddress {
-                url: place.url.to_string(),
-                client_url: place.client_url.as_ref().map(ToString::to_string),
-                instance: self.inner.home.instance.get(),
-                is_agreed: tending.agreed.as_ref() == Some(&place),
+            address: Some(ReportedAddress {
+                url: address.url.to_string(),
+                client_url: address.client_url.as_ref().map(ToString::to_string),
+                instance: self.inner.advertised.instance.get(),
+                is_agreed: reconciler.agreed_address.as_ref() == Some(&address),
             }),
         };
-        let mut urls = self.others();
-        urls.append(&mut tending.rumours);
-        let (transport, question) = (&*self.inner.raft.context().transport, &question);
+        let mut urls = self.peer_urls();
+        urls.append(&mut reconciler.gossiped_urls);
+        let (transport, request) = (&*self.inner.raft.context().transport, &request);
         // All at the same time, so that a silent member does not delay the others.
-        let mut asked: FuturesUnordered<_> = urls
+        let mut pending: FuturesUnordered<_> = urls
             .iter()
-            .map(|url| async move { (url, ask(transport, url, question).await) })
+            .map(|url| async move { (url, send_control_request(transport, url, request).await) })
             .collect();
         let mut found = BTreeMap::<RaftId, Vec<&NodeUrl>>::new();
-        let (mut believers, mut doubts) = (0_usize, Vec::new());
+        let (mut confirmations, mut objections) = (0_usize, Vec::new());
         let mut silent = BTreeMap::new();
-        while let Some((url, answer)) = asked.next().await {
-            let answer = match answer {
-                Ok(answer) => answer,
+        while let Some((url, response)) = pending.next().await {
+            let response = match response {
+                Ok(response) => response,
                 Err(error) => {
                     silent.insert(url, error);
                     continue;
                 }
             };
-            let node = answer.raft_id.map(RaftId::new).filter(|node| *node != identity.node);
-            if let Some(dismissal) = self.dismissal(url, &answer, &place) {
-                self.inner.dismissed.send_replace(Some(dismissal));
+            let node = response.raft_id.map(RaftId::new).filter(|node| *node != identity.node);
+            if let Some(removal_reason) = self.removal_reason(url, &response, &address) {
+                self.inner.removal.send_replace(Some(removal_reason));
                 return;
             }
             let Some(node) = node else { continue };
             found.entry(node).or_default().push(url);
-            match answer.wait {
-                Some(why) => doubts.push(format!("{} says: {why}", answer.node)),
-                None if answer.standing == Some(MembershipStatus::Member) => believers += 1,
+            match response.retry_reason {
+                Some(why) => objections.push(format!("{} says: {why}", response.node)),
+                None if response.membership == Some(MembershipStatus::Member) => confirmations += 1,
                 None => {}
             }
-            let rumours =
-                answer.members.iter().filter_map(|member| member.url.parse::<NodeUrl>().ok());
-            let rumours = rumours.filter(|told| !urls.contains(told) && *told != place.url);
-            tending.rumours.extend(rumours.take(RUMOURS_MAX));
+            let gossiped =
+                response.members.iter().filter_map(|member| member.url.parse::<NodeUrl>().ok());
+            let gossiped =
+                gossiped.filter(|reported| !urls.contains(reported) && *reported != address.url);
+            reconciler.gossiped_urls.extend(gossiped.take(GOSSIPED_URLS_MAX));
         }
-        drop(asked);
+        drop(pending);
         // The members respond in any order, and the same objections are logged once.
-        doubts.sort();
-        let doubts = (!doubts.is_empty()).then(|| doubts.join("; "));
-        self.note_missing(status, |node| found.contains_key(&node), &silent, doubts.as_deref());
+        objections.sort();
+        let objections = (!objections.is_empty()).then(|| objections.join("; "));
+        self.report_missing_voters(
+            status,
+            |node| found.contains_key(&node),
+            &silent,
+            objections.as_deref(),
+        );
         for (node, urls) in &found {
             // A member that responds at its known address has not moved.
-            let known = self.inner.raft.addresses().of(*node);
+            let known = self.inner.raft.addresses().resolve(*node);
             let is_there = known.is_some_and(|known| urls.contains(&&known));
             // At an address of `join` there may be a load balancer, and another member each time.
-            let own = urls.iter().find(|url| !self.inner.home.joins_at.contains(url));
+            let own = urls.iter().find(|url| !self.inner.advertised.join_urls.contains(url));
             if let Some(url) = own.filter(|_| !is_there) {
-                self.see(*node, url);
+                self.observe_address(*node, url);
             }
         }
         let is_alone = status.members.iter().all(|member| member.node == identity.node);
-        self.settle(place, believers > 0 || is_alone, doubts, tending);
+        self.record_address_check(address, confirmations > 0 || is_alone, objections, reconciler);
     }
 
     /// Records which members do not respond: without a leader, this node is waiting for them.
-    fn note_missing(
+    fn report_missing_voters(
         &self,
         status: &Status,
         is_found: impl Fn(RaftId) -> bool,
         silent: &BTreeMap<&NodeUrl, PeerError>,
-        doubts: Option<&str>,
+        objections: Option<&str>,
     ) {
         let identity = &self.inner.identity;
         let members = status.members.iter().filter(|member| member.is_voter);
         let mut voters: Vec<_> = members.map(|one| (one.node, &one.name, &one.url)).collect();
-        let has_begun = !voters.is_empty();
-        if !has_begun {
-            if identity.founder {
+        let is_initialized = !voters.is_empty();
+        if !is_initialized {
+            if identity.is_bootstrap_node {
                 // The bootstrap node reports more exactly what is missing.
                 return;
             }
@@ -201,20 +219,21 @@ impl Cluster {
             });
         let missing: Vec<_> = missing.collect();
         let (all, majority) = (voters.len(), voters.len() / 2 + 1);
-        let answer = all.saturating_sub(missing.len());
-        if let Some(doubts) = doubts.filter(|_| has_begun && answer >= majority) {
-            return self.wait_for_others(&format!("{NOT_FOUND}. {doubts}"));
+        let responding = all.saturating_sub(missing.len());
+        if let Some(objections) = objections.filter(|_| is_initialized && responding >= majority) {
+            return self.set_wait_reason(&format!("{UNREACHABLE_HINT}. {objections}"));
         }
-        self.wait_for_others(&match missing.as_slice() {
-            [] if has_begun => format!(
+        self.set_wait_reason(&match missing.as_slice() {
+            [] if is_initialized => format!(
                 "all {all} voters respond. An election takes a few seconds; if there is still no \
                  leader then, run bitacora doctor"
             ),
-            [] => "this node has no entry of the cluster yet. If this lasts, either the bootstrap node still waits for other members, or the leader cannot reach this node at the URL \
-                   in its option advertise"
+            [] => "this node has no entry of the cluster yet. If this lasts, either the bootstrap \
+                   node still waits for other members, or the leader cannot reach this node at the \
+                   URL in its option advertise"
                 .to_owned(),
             missing => format!(
-                "{answer} of {all} voters respond, and {majority} are a majority; missing: {}. \
+                "{responding} of {all} voters respond, and {majority} are a majority; missing: {}. \
                  Check that they run, and the network. A node with a new address finds the others \
                  by its peers or its join",
                 missing.join(", ")
@@ -223,76 +242,78 @@ impl Cluster {
     }
 
     /// Sets what this node waits for while it has no leader.
-    pub(super) fn wait_for_others(&self, what: &str) {
-        let news = self.inner.waits_for.send_if_modified(|known| {
-            let news = known != what;
+    pub(super) fn set_wait_reason(&self, what: &str) {
+        let is_changed = self.inner.wait_reason.send_if_modified(|known| {
+            let is_changed = known != what;
             what.clone_into(known);
-            news
+            is_changed
         });
-        if news && self.inner.raft.leader_now(&self.inner.raft.status()).is_none() {
+        if is_changed && self.inner.raft.active_leader(&self.inner.raft.status()).is_none() {
             tracing::info!(event = "waiting", "waiting for a leader: {what}");
         }
     }
 
     /// What this node waits for while it has no leader, as text.
-    pub fn waits_for(&self) -> String {
-        self.inner.waits_for.borrow().clone()
+    pub fn wait_reason(&self) -> String {
+        self.inner.wait_reason.borrow().clone()
     }
 
-    fn dismissal(
+    fn removal_reason(
         &self,
         url: &NodeUrl,
-        answer: &ControlResponse,
-        place: &MemberAddress,
+        response: &ControlResponse,
+        address: &MemberAddress,
     ) -> Option<RemovalReason> {
-        let wait = || answer.wait.clone().unwrap_or_default();
-        match answer.standing? {
+        let wait = || response.retry_reason.clone().unwrap_or_default();
+        match response.membership? {
             MembershipStatus::Removed
-                if is_replaced(&self.inner.identity, &answer.members, &place.url) =>
+                if is_replaced(&self.inner.identity, &response.members, &address.url) =>
             {
                 let why = "this is an older copy of its data: since then the node has joined under \
                            another raft id";
-                Some(self.anew(why.to_owned(), &answer.members))
+                Some(self.plan_rejoin(why.to_owned(), &response.members))
             }
             MembershipStatus::Removed => {
                 let cluster = format!("{} (as {url} says)", self.inner.identity.cluster);
                 Some(RemovalReason::Removed { cluster })
             }
-            MembershipStatus::Copied => {
-                Some(RemovalReason::Copied { at: format!("{} (as {url} says)", wait()) })
+            MembershipStatus::Duplicate => {
+                Some(RemovalReason::DuplicateIdentity { at: format!("{} (as {url} says)", wait()) })
             }
             MembershipStatus::Member | MembershipStatus::Unknown => None,
         }
     }
 
     /// Records whether the others found this node at its address.
-    fn settle(
+    fn record_address_check(
         &self,
-        place: MemberAddress,
+        address: MemberAddress,
         is_seen: bool,
-        doubts: Option<String>,
-        tending: &mut Reconciler,
+        objections: Option<String>,
+        reconciler: &mut Reconciler,
     ) {
-        if let Some(why) = doubts {
-            if tending.doubts.as_ref() != Some(&why) {
-                let url = &place.url;
-                tracing::warn!(event = "not_found", %url, %why, "{NOT_FOUND}");
-                tending.doubts = Some(why);
+        if let Some(why) = objections {
+            if reconciler.objections.as_ref() != Some(&why) {
+                let url = &address.url;
+                tracing::warn!(event = "not_found", %url, %why, "{UNREACHABLE_HINT}");
+                reconciler.objections = Some(why);
             }
-            tending.agreed = None;
+            reconciler.agreed_address = None;
         } else if is_seen {
-            self.inner.raft.addresses().tell(self.inner.identity.node, place.clone());
-            if tending.agreed.as_ref() != Some(&place) && self.recorded().as_ref() != Some(&place) {
+            self.inner.raft.addresses().record_reported(self.inner.identity.node, address.clone());
+            if reconciler.agreed_address.as_ref() != Some(&address)
+                && self.recorded_address().as_ref() != Some(&address)
+            {
                 // The others must learn soon that the leader may record the address.
-                tending.asked = None;
+                reconciler.checked_at = None;
             }
-            tending.agreed = Some(place);
+            reconciler.agreed_address = Some(address);
         }
     }
 
-    fn see(&self, node: RaftId, url: &NodeUrl) {
-        let was_known = self.inner.raft.addresses().of(node).is_some();
-        if self.inner.raft.addresses().see(node, url) {
+    fn observe_address(&self, node: RaftId, url: &NodeUrl) {
+        let was_known = self.inner.raft.addresses().resolve(node).is_some();
+        if self.inner.raft.addresses().record_observed(node, url) {
             self.inner.raft.refresh_members();
             if !was_known {
                 return;
@@ -307,96 +328,108 @@ impl Cluster {
     }
 
     /// Tells a member whether it is still one, and checks the address that it has reported.
-    pub(super) async fn answer_standing(
+    pub(super) async fn handle_membership_check(
         &self,
         node: RaftId,
         joined_at: Index,
         at: Option<ReportedAddress>,
         known: ControlResponse,
     ) -> ControlResponse {
-        let standing = self.standing(node, joined_at);
-        let known =
-            ControlResponse { standing: Some(standing), members: self.written_members(), ..known };
+        let membership = self.membership_status(node, joined_at);
+        let known = ControlResponse {
+            membership: Some(membership),
+            members: self.member_records(),
+            ..known
+        };
         // In the newest membership: without a leader, a node may not know which one is committed.
         let is_member = self.inner.raft.status().member(node).is_some();
-        let Some(at) = at.filter(|_| is_member && standing != MembershipStatus::Removed) else {
+        let Some(at) = at.filter(|_| is_member && membership != MembershipStatus::Removed) else {
             return known;
         };
-        match self.believe(node, &at).await {
-            Ok(()) => ControlResponse { standing: Some(MembershipStatus::Member), ..known },
-            Err(AddressRejection::NotThere(why)) => ControlResponse {
-                standing: Some(MembershipStatus::Member),
-                wait: Some(why),
+        match self.verify_reported_address(node, &at).await {
+            Ok(()) => ControlResponse { membership: Some(MembershipStatus::Member), ..known },
+            Err(AddressRejection::Unreachable(why)) => ControlResponse {
+                membership: Some(MembershipStatus::Member),
+                retry_reason: Some(why),
                 ..known
             },
-            Err(AddressRejection::Copied(url)) => ControlResponse {
-                standing: Some(MembershipStatus::Copied),
-                wait: Some(url.to_string()),
+            Err(AddressRejection::DuplicateIdentity(url)) => ControlResponse {
+                membership: Some(MembershipStatus::Duplicate),
+                retry_reason: Some(url.to_string()),
                 ..known
             },
         }
     }
 
-    async fn believe(&self, node: RaftId, at: &ReportedAddress) -> Result<(), AddressRejection> {
+    async fn verify_reported_address(
+        &self,
+        node: RaftId,
+        at: &ReportedAddress,
+    ) -> Result<(), AddressRejection> {
         if node == self.inner.identity.node {
-            let is_me = at.instance == self.inner.home.instance.get();
-            let copied = || AddressRejection::Copied(self.inner.home.place.url.clone());
+            let is_me = at.instance == self.inner.advertised.instance.get();
+            let copied =
+                || AddressRejection::DuplicateIdentity(self.inner.advertised.address.url.clone());
             return if is_me { Ok(()) } else { Err(copied()) };
         }
         let parse = |url: &str| {
-            url.parse::<NodeUrl>().map_err(|why| AddressRejection::NotThere(why.to_string()))
+            url.parse::<NodeUrl>().map_err(|why| AddressRejection::Unreachable(why.to_string()))
         };
         let url = parse(&at.url)?;
         let client_url = at.client_url.as_deref().map(parse).transpose()?;
-        let before = self.inner.raft.addresses().of(node).filter(|before| *before != url);
-        let look_back = async {
+        let before = self.inner.raft.addresses().resolve(node).filter(|before| *before != url);
+        let probe_previous = async {
             match &before {
-                Some(before) => self.who_is_at(before).await.ok(),
+                Some(before) => self.identify_peer(before).await.ok(),
                 None => None,
             }
         };
-        let (there, back) = tokio::join!(self.who_is_at(&url), look_back);
+        let (there, previous) = tokio::join!(self.identify_peer(&url), probe_previous);
         let cluster = self.inner.identity.cluster.to_string();
-        let is_it = |answer: &ControlResponse| {
-            answer.raft_id == Some(node.get()) && answer.cluster_id.as_ref() == Some(&cluster)
+        let is_expected = |response: &ControlResponse| {
+            response.raft_id == Some(node.get()) && response.cluster_id.as_ref() == Some(&cluster)
         };
-        let is_other =
-            |answer: &ControlResponse| is_it(answer) && answer.instance != Some(at.instance);
-        if let Some(before) = before.filter(|_| back.as_ref().is_some_and(is_other)) {
-            return Err(AddressRejection::Copied(before));
+        let is_other = |response: &ControlResponse| {
+            is_expected(response) && response.instance != Some(at.instance)
+        };
+        if let Some(before) = before.filter(|_| previous.as_ref().is_some_and(is_other)) {
+            return Err(AddressRejection::DuplicateIdentity(before));
         }
         match there {
-            Ok(there) if is_other(&there) => Err(AddressRejection::Copied(url)),
-            Ok(there) if is_it(&there) => {
-                self.see(node, &url);
+            Ok(there) if is_other(&there) => Err(AddressRejection::DuplicateIdentity(url)),
+            Ok(there) if is_expected(&there) => {
+                self.observe_address(node, &url);
                 if at.is_agreed {
-                    self.inner.raft.addresses().tell(node, MemberAddress { url, client_url });
+                    self.inner
+                        .raft
+                        .addresses()
+                        .record_reported(node, MemberAddress { url, client_url });
                 }
                 Ok(())
             }
             Ok(there) => {
-                Err(AddressRejection::NotThere(format!("{} responds at {url}", there.node)))
+                Err(AddressRejection::Unreachable(format!("{} responds at {url}", there.node)))
             }
-            Err(error) => Err(AddressRejection::NotThere(format!("{url}: {error}"))),
+            Err(error) => Err(AddressRejection::Unreachable(format!("{url}: {error}"))),
         }
     }
 
     /// On a leader with a majority: writes the addresses that members have reported into the
     /// membership. This changes no vote. Messages are addressed to an id, so another node at an old
     /// address refuses them.
-    pub(super) async fn record_places(&self, status: &Status) {
-        let changed = self.inner.raft.addresses().unrecorded();
-        let has_majority = status.leads_majority(self.inner.raft.lease());
-        if changed.is_empty() || !has_majority || self.is_changing() {
+    pub(super) async fn commit_address_changes(&self, status: &Status) {
+        let changed = self.inner.raft.addresses().pending_changes();
+        let has_majority = status.is_leader_with_quorum(self.inner.raft.leader_lease());
+        if changed.is_empty() || !has_majority || self.is_in_joint_config() {
             return;
         }
-        let Ok(_alone) = self.inner.changing.try_lock() else { return };
-        let members = self.inner.raft.newest_membership();
-        let told: Vec<_> = changed.values().cloned().collect();
-        let deadline = Instant::now() + RETRIED_WITHIN;
+        let Ok(_guard) = self.inner.change_lock.try_lock() else { return };
+        let members = self.inner.raft.effective_membership();
+        let reported: Vec<_> = changed.values().cloned().collect();
+        let deadline = Instant::now() + AUTOMATIC_CHANGE_TIMEOUT;
         match self.apply_change(ChangeMembers::SetNodes(changed), &members, deadline).await {
             Ok(_) => {
-                for member in told {
+                for member in reported {
                     let (name, url) = (member.name, member.url);
                     let client_url = member.client_url.map(|url| url.to_string());
                     tracing::info!(event = "moved", %name, %url, client_url, "a member has moved");
@@ -409,11 +442,11 @@ impl Cluster {
     }
 
     /// Waits until this node learns that it can no longer take part, and returns the reason.
-    pub async fn dismissed(&self) -> RemovalReason {
-        let mut dismissed = self.inner.dismissed.subscribe();
+    pub async fn wait_for_removal(&self) -> RemovalReason {
+        let mut removal = self.inner.removal.subscribe();
         // `self` owns the sender, so this cannot happen. Waiting would do no harm.
-        match dismissed.wait_for(Option::is_some).await.map(|dismissal| dismissal.clone()) {
-            Ok(Some(dismissal)) => dismissal,
+        match removal.wait_for(Option::is_some).await.map(|removal_reason| removal_reason.clone()) {
+            Ok(Some(removal_reason)) => removal_reason,
             Ok(None) | Err(_) => std::future::pending().await,
         }
     }

@@ -1,57 +1,59 @@
 //! This node's advertised addresses, its configured peers, and the reasons for its removal.
 
 use bitacora_config::{Bootstrap, JoinAs, NodeConfig};
-use bitacora_types::{Instance, NodeUrl};
+use bitacora_types::{InstanceId, NodeUrl};
 
 use crate::raft::MemberAddress;
 
 /// What a node knows about addresses from its options.
 pub struct AdvertisedAddresses {
     /// The process of this node.
-    pub(super) instance: Instance,
+    pub(super) instance: InstanceId,
     /// Where this node is reached.
-    pub(super) place: MemberAddress,
+    pub(super) address: MemberAddress,
     /// Whether an option gave this address. Otherwise it is a guess.
-    pub(super) is_given: bool,
+    pub(super) is_explicit: bool,
     /// Possible addresses of the other members: `peers` and `join`.
-    pub(super) others: Vec<NodeUrl>,
+    pub(super) peer_urls: Vec<NodeUrl>,
     /// The addresses that only `join` has.
-    pub(super) joins_at: Vec<NodeUrl>,
+    pub(super) join_urls: Vec<NodeUrl>,
 }
 
 impl AdvertisedAddresses {
     /// From the options.
-    pub fn new(config: &NodeConfig, instance: Instance) -> Self {
-        let others = others_of(config);
+    pub fn new(config: &NodeConfig, instance: InstanceId) -> Self {
+        let others = configured_peer_urls(config);
         let (url, client_url) = (config.advertise.clone(), config.advertise_client.clone());
-        let place = MemberAddress { url, client_url };
-        let joins_at = match &config.founding {
+        let address = MemberAddress { url, client_url };
+        let join_urls = match &config.bootstrap {
             Bootstrap::Join(urls) => urls.clone(),
-            Bootstrap::Static { members, ask } => {
+            Bootstrap::Static { members, join_urls: ask } => {
                 let is_peers = |url: &&NodeUrl| members.iter().any(|member| member.url == **url);
                 ask.iter().filter(|url| !is_peers(url)).cloned().collect()
             }
-            Bootstrap::Leader(_) | Bootstrap::Follower(_) | Bootstrap::Alone => Vec::new(),
+            Bootstrap::LegacyLeader(_) | Bootstrap::LegacyFollower(_) | Bootstrap::SingleNode => {
+                Vec::new()
+            }
         };
-        Self { instance, place, is_given: config.is_advertised, others, joins_at }
+        Self { instance, address, is_explicit: config.is_advertised, peer_urls: others, join_urls }
     }
 
     /// This node's URL for other nodes, as far as it knows.
     pub(super) const fn url(&self) -> &NodeUrl {
-        &self.place.url
+        &self.address.url
     }
 }
 
 /// The addresses of other members in the options.
-pub fn others_of(config: &NodeConfig) -> Vec<NodeUrl> {
-    match &config.founding {
-        Bootstrap::Static { members, ask } => {
+pub fn configured_peer_urls(config: &NodeConfig) -> Vec<NodeUrl> {
+    match &config.bootstrap {
+        Bootstrap::Static { members, join_urls: ask } => {
             let others = members.iter().filter(|member| member.name != config.name);
             others.map(|member| &member.url).chain(ask).cloned().collect()
         }
-        Bootstrap::Leader(urls) | Bootstrap::Join(urls) => urls.clone(),
-        Bootstrap::Follower(url) => vec![url.clone()],
-        Bootstrap::Alone => Vec::new(),
+        Bootstrap::LegacyLeader(urls) | Bootstrap::Join(urls) => urls.clone(),
+        Bootstrap::LegacyFollower(url) => vec![url.clone()],
+        Bootstrap::SingleNode => Vec::new(),
     }
 }
 
@@ -64,21 +66,21 @@ pub enum RemovalReason {
         cluster: String,
     },
     /// Another process has its id.
-    Copied {
+    DuplicateIdentity {
         /// The address of that process, and the node that said so.
         at: String,
     },
     /// Its data must be quarantined, and it joins again.
-    Anew(RejoinPlan),
+    Rejoin(RejoinPlan),
     /// It was elected although its disk has lost entries, so it must restart.
-    Elected,
+    ElectedWithLostEntries,
 }
 
 /// How a node joins again after its data was quarantined.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RejoinPlan {
     /// What is wrong with its data.
-    pub why: String,
+    pub reason: String,
     /// The members that may admit it.
     pub urls: Vec<NodeUrl>,
     /// Whether it is to vote.

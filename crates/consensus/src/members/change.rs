@@ -5,7 +5,7 @@
 //! change (`reconcile`).
 //!
 //! # Invariants
-//! - A change is proposed only if its `plan` allows it.
+//! - A change is proposed only if its `plan_change` allows it.
 //! - A node is told that it was admitted only after the admission is committed. It is told that
 //!   it was removed only by a node with a committed membership from after it joined.
 
@@ -18,16 +18,17 @@ use tokio::sync::MutexGuard;
 use tokio::time::Instant;
 
 use super::Cluster;
-use super::plan::{self, Change, NoSuchMember, Plan};
+use super::plan::{self, ChangePlan, MembershipChange, NoSuchMember};
 use crate::followers::{Liveness, MemberStatus};
-use crate::leadership::hand_over::HandOverError;
+use crate::leadership::transfer::TransferError;
 use crate::raft::{
-    ChangeMembers, MemberNode, NotChanged, POLL_INTERVAL, StoredMembership, is_joint, position,
+    ChangeMembers, ChangeMembersError, MemberNode, POLL_INTERVAL, StoredMembership, is_joint,
+    position,
 };
 use crate::status::Role;
 
 /// Timeout of a change that no operator requested. Such a change is retried.
-pub(super) const RETRIED_WITHIN: Duration = Duration::from_secs(4);
+pub(super) const AUTOMATIC_CHANGE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Why a change was not made.
 #[derive(Debug, thiserror::Error)]
@@ -53,23 +54,24 @@ pub enum ChangeError {
     #[error(transparent)]
     NoSuchMember(#[from] NoSuchMember),
     /// It would do harm, or is not possible.
-    #[error("{}", .0.why_not())]
-    Refused(Box<Plan>),
+    #[error("{}", .0.refusal_reason())]
+    Refused(Box<ChangePlan>),
     /// This node leads and is to be removed, but no other node took over.
     #[error("this node leads and could not transfer leadership: {0}")]
-    CannotHandOver(HandOverError),
+    TransferFailed(TransferError),
     /// It was proposed, but is not committed yet.
     #[error(
-        "the change was proposed, but is not committed yet: {0}. It completes by itself when a majority responds; GET /v1/cluster/members shows whether it was made"
+        "the change was proposed, but is not committed yet: {0}. It completes by itself when a \
+         majority responds; GET /v1/cluster/members shows whether it was made"
     )]
     Unknown(String),
 }
 
 /// A change that was made.
 #[derive(Debug, Clone)]
-pub struct Changed {
+pub struct AppliedChange {
     /// What it changed.
-    pub plan: Plan,
+    pub plan: ChangePlan,
     /// The index of its last entry.
     pub index: Index,
 }
@@ -80,13 +82,17 @@ impl Cluster {
     ///
     /// # Errors
     /// [`ChangeError::NotLeader`], [`ChangeError::NoSuchMember`].
-    pub async fn plan(&self, change: &Change, deadline: Instant) -> Result<Plan, ChangeError> {
-        let began = Instant::now();
-        let deadline = deadline.min(began + self.inner.leadership.patience());
-        // A live member responds to one of the next heartbeats. A dead one must not delay a change that
-        // is allowed without it.
-        let heard_all =
-            began + self.inner.raft.context().timing.heartbeat_interval.saturating_mul(3);
+    pub async fn plan_change(
+        &self,
+        change: &MembershipChange,
+        deadline: Instant,
+    ) -> Result<ChangePlan, ChangeError> {
+        let started = Instant::now();
+        let deadline = deadline.min(started + self.inner.leadership.dead_member_timeout());
+        // A live member responds to one of the next heartbeats. A dead one must not delay a change
+        // that is allowed without it.
+        let contact_deadline =
+            started + self.inner.raft.context().timing.heartbeat_interval.saturating_mul(3);
         loop {
             let status = self.inner.raft.status();
             // A leader that was removed continues for a moment, until another node takes over. It
@@ -95,14 +101,14 @@ impl Cluster {
             if status.role != Role::Leader || !is_member {
                 return Err(ChangeError::NotLeader);
             }
-            // A member that responded a moment ago may be dead by now. So only responses to messages
-            // that were sent since then count.
-            let seen = self.inner.leadership.seen(&status, began.elapsed());
-            let plan = plan::plan(change, &seen)?;
-            let is_known = |member: &MemberStatus| member.heard != Liveness::Suspect;
+            // A member that responded a moment ago may be dead by now. So only responses to
+            // messages that were sent since then count.
+            let statuses = self.inner.leadership.member_statuses(&status, started.elapsed());
+            let plan = plan::plan(change, &statuses)?;
+            let is_known = |member: &MemberStatus| member.liveness != Liveness::Suspect;
             let now = Instant::now();
-            let is_enough = plan.objections.is_empty() && now >= heard_all;
-            if is_enough || seen.iter().all(is_known) || now + POLL_INTERVAL >= deadline {
+            let is_enough = plan.objections.is_empty() && now >= contact_deadline;
+            if is_enough || statuses.iter().all(is_known) || now + POLL_INTERVAL >= deadline {
                 return Ok(plan);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -114,14 +120,14 @@ impl Cluster {
     /// # Errors
     /// Only after [`ChangeError::Unknown`] and [`ChangeError::Deposed`] may the change still take
     /// effect.
-    pub async fn change(
+    pub async fn change_membership(
         &self,
-        change: &Change,
+        change: &MembershipChange,
         is_forced: bool,
         deadline: Instant,
-    ) -> Result<Changed, ChangeError> {
-        let _alone = self.alone(deadline).await?;
-        let changed = self.carry_out(change, is_forced, deadline, steps).await?;
+    ) -> Result<AppliedChange, ChangeError> {
+        let _guard = self.lock_membership(deadline).await?;
+        let changed = self.execute_change(change, is_forced, deadline, steps).await?;
         let change = &changed.plan.change;
         tracing::info!(event = "members_changed", %change, "the members changed");
         Ok(changed)
@@ -135,32 +141,34 @@ impl Cluster {
         format: Format,
         deadline: Instant,
     ) -> Result<Index, ChangeError> {
-        let _alone = self.alone(deadline).await?;
+        let _guard = self.lock_membership(deadline).await?;
         if format < self.inner.raft.view().format() {
             return Err(ChangeError::OldRelease);
         }
-        let change = Change::Admit { name: member.name.clone(), node };
-        let steps = |plan: &Plan| {
+        let change = MembershipChange::Admit { name: member.name.clone(), node };
+        let steps = |plan: &ChangePlan| {
             vec![
                 ChangeMembers::RemoveNodes(ids(&plan.removed_learners)),
                 ChangeMembers::AddNodes(BTreeMap::from([(node.get(), member.clone())])),
             ]
         };
-        let Changed { index, .. } = self.carry_out(&change, false, deadline, steps).await?;
+        let AppliedChange { index, .. } =
+            self.execute_change(&change, false, deadline, steps).await?;
         let MemberNode { name, url, .. } = member;
         tracing::info!(event = "admitted", %name, %url, raft_id = node.get(), "admitted a node");
         Ok(index)
     }
 
     /// Plans a change and proposes it. While an earlier change is not committed, does both again:
-    /// the plan may be different after that change. The caller must hold the guard of [`Self::alone`].
-    async fn carry_out(
+    /// the plan may be different after that change. The caller must hold the guard of
+    /// [`Self::lock_membership`].
+    async fn execute_change(
         &self,
-        change: &Change,
+        change: &MembershipChange,
         is_forced: bool,
         deadline: Instant,
-        steps: impl Fn(&Plan) -> Vec<ChangeMembers>,
-    ) -> Result<Changed, ChangeError> {
+        steps: impl Fn(&ChangePlan) -> Vec<ChangeMembers>,
+    ) -> Result<AppliedChange, ChangeError> {
         loop {
             match self.try_change(change, is_forced, deadline, &steps).await {
                 Ok(Some(changed)) => return Ok(changed),
@@ -177,36 +185,36 @@ impl Cluster {
     /// `None`: an earlier change was finished first, and this one must be planned again.
     async fn try_change(
         &self,
-        change: &Change,
+        change: &MembershipChange,
         is_forced: bool,
         deadline: Instant,
-        steps: impl Fn(&Plan) -> Vec<ChangeMembers>,
-    ) -> Result<Option<Changed>, ChangeError> {
-        let members = self.inner.raft.newest_membership();
+        steps: impl Fn(&ChangePlan) -> Vec<ChangeMembers>,
+    ) -> Result<Option<AppliedChange>, ChangeError> {
+        let members = self.inner.raft.effective_membership();
         // On a joint membership, a change would have another effect than planned: it could remove
         // the leader that still has to take the second step.
         if is_joint(&members) {
-            return self.second_step(&members, deadline).await.map(|_| None);
+            return self.leave_joint_config(&members, deadline).await.map(|_| None);
         }
-        let plan = self.plan(change, deadline).await?;
+        let plan = self.plan_change(change, deadline).await?;
         if !plan.is_allowed(is_forced) {
             return Err(ChangeError::Refused(Box::new(plan)));
         }
         if plan.removes_leader {
             // The next leader makes the change. The caller must ask it.
-            return Err(match self.inner.leadership.hand_over(None, deadline).await {
-                Ok(_) | Err(HandOverError::NotLeader) => ChangeError::NotLeader,
-                Err(why) => ChangeError::CannotHandOver(why),
+            return Err(match self.inner.leadership.transfer(None, deadline).await {
+                Ok(_) | Err(TransferError::NotLeader) => ChangeError::NotLeader,
+                Err(why) => ChangeError::TransferFailed(why),
             });
         }
         let steps = ChangeMembers::Batch(steps(&plan));
         let index = self.apply_change(steps, &members, deadline).await?;
-        Ok(Some(Changed { plan, index }))
+        Ok(Some(AppliedChange { plan, index }))
     }
 
     /// Finishes an earlier change whose leader failed before the second step. An error means that
     /// nothing was done for the caller's own change.
-    async fn second_step(
+    async fn leave_joint_config(
         &self,
         members: &StoredMembership,
         deadline: Instant,
@@ -220,8 +228,11 @@ impl Cluster {
     }
 
     /// Waits until no other change is in progress. Until the guard is dropped, none starts.
-    pub(crate) async fn alone(&self, deadline: Instant) -> Result<MutexGuard<'_, ()>, ChangeError> {
-        let waited = tokio::time::timeout_at(deadline, self.inner.changing.lock()).await;
+    pub(crate) async fn lock_membership(
+        &self,
+        deadline: Instant,
+    ) -> Result<MutexGuard<'_, ()>, ChangeError> {
+        let waited = tokio::time::timeout_at(deadline, self.inner.change_lock.lock()).await;
         waited.map_err(|_| ChangeError::InProgress)
     }
 
@@ -233,34 +244,36 @@ impl Cluster {
         deadline: Instant,
     ) -> Result<Index, ChangeError> {
         let changed = self.inner.raft.change_members(change, members, deadline).await;
-        changed.map_err(|not_changed| match not_changed {
-            NotChanged::InProgress => ChangeError::InProgress,
-            NotChanged::Deposed => ChangeError::Deposed,
-            NotChanged::Unknown(why) => ChangeError::Unknown(why),
+        changed.map_err(|error| match error {
+            ChangeMembersError::InProgress => ChangeError::InProgress,
+            ChangeMembersError::Deposed => ChangeError::Deposed,
+            ChangeMembersError::Unknown(why) => ChangeError::Unknown(why),
         })
     }
 
     /// Finishes a change whose leader failed before the second step.
-    pub(super) async fn finish_change(&self) {
-        let members = self.inner.raft.newest_membership();
+    pub(super) async fn resume_joint_change(&self) {
+        let members = self.inner.raft.effective_membership();
         let committed = self.inner.raft.committed();
         if !is_joint(&members) || members.log_id().map(position) > committed {
             return;
         }
-        let Ok(_alone) = self.inner.changing.try_lock() else { return };
-        if let Err(error) = self.second_step(&members, Instant::now() + RETRIED_WITHIN).await {
+        let Ok(_guard) = self.inner.change_lock.try_lock() else { return };
+        if let Err(error) =
+            self.leave_joint_config(&members, Instant::now() + AUTOMATIC_CHANGE_TIMEOUT).await
+        {
             tracing::warn!(event = "change_resumed", %error, "the change is not finished yet");
         }
     }
 
     /// Whether a change of the voters has taken the first of its two steps.
-    pub fn is_changing(&self) -> bool {
-        is_joint(&self.inner.raft.newest_membership())
+    pub fn is_in_joint_config(&self) -> bool {
+        is_joint(&self.inner.raft.effective_membership())
     }
 }
 
 /// The changes that openraft must make.
-fn steps(plan: &Plan) -> Vec<ChangeMembers> {
+fn steps(plan: &ChangePlan) -> Vec<ChangeMembers> {
     let mut steps = Vec::new();
     if !plan.promoted.is_empty() {
         steps.push(ChangeMembers::AddVoterIds(ids(&plan.promoted)));

@@ -11,18 +11,18 @@ use tokio::time::Instant;
 
 use super::Cluster;
 use super::bootstrap::new_cluster;
-use super::change::{ChangeError, RETRIED_WITHIN};
-use super::plan::Change;
+use super::change::{AUTOMATIC_CHANGE_TIMEOUT, ChangeError};
+use super::plan::MembershipChange;
 use crate::control::{self, ControlRequest, ControlResponse, MembershipStatus};
-use crate::identity::{DRAWN_FROM, InitialMember, MemberRecord};
-use crate::leadership::hand_over::HandOverError;
+use crate::identity::{InitialMember, MemberRecord, RANDOM_ID_MIN};
+use crate::leadership::transfer::TransferError;
 use crate::raft::{MemberNode, POLL_INTERVAL};
 use crate::status::Member;
 
 impl Cluster {
     /// Whether `node` is a member, as far as this node knows. `joined_at` is the index of a
     /// membership that contained it.
-    pub(super) fn standing(&self, node: RaftId, joined_at: Index) -> MembershipStatus {
+    pub(super) fn membership_status(&self, node: RaftId, joined_at: Index) -> MembershipStatus {
         let members = self.inner.raft.committed_membership();
         if members.membership().get_node(&node.get()).is_some() {
             return MembershipStatus::Member;
@@ -34,23 +34,25 @@ impl Cluster {
     }
 
     /// Handles a control request. These have no envelope.
-    pub(crate) async fn answer(&self, body: Bytes) -> Result<Bytes, Refusal> {
-        let (identity, known) = (&self.inner.identity, self.own_response());
+    pub(crate) async fn handle_control_request(&self, body: Bytes) -> Result<Bytes, Refusal> {
+        let (identity, base) = (&self.inner.identity, self.base_response());
         let cluster = identity.cluster.to_string();
-        let answer = match control::parse(&body)? {
-            ControlRequest::Hello => ControlResponse { members: self.written_members(), ..known },
-            ControlRequest::Join { cluster_id, .. } => new_cluster::rejoin(identity, &cluster_id)?,
+        let response = match control::decode_request(&body)? {
+            ControlRequest::Hello => ControlResponse { members: self.member_records(), ..base },
+            ControlRequest::Join { cluster_id, .. } => {
+                new_cluster::handle_repeated_join(identity, &cluster_id)?
+            }
             ControlRequest::Invite { .. } => {
                 let why = format!("this node belongs to cluster {cluster} already");
                 return Err(Refusal::new(RefusalReason::WrongCluster, why));
             }
             ControlRequest::Admit { cluster_id, .. }
             | ControlRequest::Promote { cluster_id, .. }
-            | ControlRequest::HandOver { cluster_id, .. }
-            | ControlRequest::Standing { cluster_id, .. }
-            | ControlRequest::Room { cluster_id }
+            | ControlRequest::TransferLeadership { cluster_id, .. }
+            | ControlRequest::CheckMembership { cluster_id, .. }
+            | ControlRequest::DiskSpace { cluster_id }
             | ControlRequest::Acknowledged { cluster_id, .. }
-            | ControlRequest::GoOnWithout { cluster_id, .. }
+            | ControlRequest::CheckRejoin { cluster_id, .. }
                 if cluster_id != cluster =>
             {
                 let why = format!("this node belongs to cluster {cluster}, not {cluster_id}");
@@ -60,47 +62,49 @@ impl Cluster {
                 let malformed = |why| Refusal::new(RefusalReason::Malformed, why);
                 let name: NodeName = node.parse().map_err(malformed)?;
                 let url: NodeUrl = url.parse().map_err(malformed)?;
-                if raft_id < DRAWN_FROM {
+                if raft_id < RANDOM_ID_MIN {
                     let why = format!("{raft_id} is not an id for a node that joins");
                     return Err(Refusal::new(RefusalReason::Malformed, why));
                 }
-                self.admit(RaftId::new(raft_id), &name, &url, known).await
+                self.handle_admit(RaftId::new(raft_id), &name, &url, base).await
             }
             ControlRequest::Promote { raft_id, .. } => {
-                self.let_vote(RaftId::new(raft_id), known).await
+                self.handle_promote(RaftId::new(raft_id), base).await
             }
-            ControlRequest::HandOver { raft_id, .. } => {
-                self.hand_over(RaftId::new(raft_id), known).await
+            ControlRequest::TransferLeadership { raft_id, .. } => {
+                self.handle_transfer(RaftId::new(raft_id), base).await
             }
-            ControlRequest::Standing { raft_id, joined_at, at, .. } => {
+            ControlRequest::CheckMembership { raft_id, joined_at, address: at, .. } => {
                 let (node, joined_at) = (RaftId::new(raft_id), Index::new(joined_at));
-                self.answer_standing(node, joined_at, at, known).await
+                self.handle_membership_check(node, joined_at, at, base).await
             }
-            ControlRequest::Room { .. } => {
+            ControlRequest::DiskSpace { .. } => {
                 let wall_unix_ms = Some(self.inner.raft.context().os.clock.wall_unix_ms());
-                ControlResponse { disk: Some(self.inner.disks.own()), wall_unix_ms, ..known }
+                ControlResponse { disk: Some(self.inner.disks.local_space()), wall_unix_ms, ..base }
             }
-            ControlRequest::Acknowledged { known: told, .. } => {
-                self.hear(&told).await;
-                ControlResponse { known: Some(self.told()), ..known }
+            ControlRequest::Acknowledged { durability: report, .. } => {
+                self.handle_durability_report(&report).await;
+                ControlResponse { durability: Some(self.durability_report()), ..base }
             }
-            ControlRequest::GoOnWithout { raft_id, term, index, .. } => {
-                let wait = self.goes_on_without(RaftId::new(raft_id), term, index).await.err();
+            ControlRequest::CheckRejoin { raft_id, term, index, .. } => {
+                let wait = self.check_quorum_without(RaftId::new(raft_id), term, index).await.err();
                 ControlResponse {
-                    wait,
-                    leader: self.other_leader(),
-                    standing: Some(self.standing(RaftId::new(raft_id), Index::default())),
-                    known: Some(self.told()),
-                    members: self.written_members(),
-                    ..known
+                    retry_reason: wait,
+                    leader: self.remote_leader_url(),
+                    membership: Some(
+                        self.membership_status(RaftId::new(raft_id), Index::default()),
+                    ),
+                    durability: Some(self.durability_report()),
+                    members: self.member_records(),
+                    ..base
                 }
             }
         };
-        control::encode(&answer)
+        control::encode_response(&response)
     }
 
     /// The fields that every response of this node has.
-    fn own_response(&self) -> ControlResponse {
+    fn base_response(&self) -> ControlResponse {
         // From the log itself: the status is empty until openraft's first report.
         let bounds = self.inner.raft.wal().bounds();
         let begun = bounds.last.or(bounds.purged).is_some();
@@ -108,70 +112,70 @@ impl Cluster {
         let cluster = identity.cluster.to_string();
         ControlResponse {
             raft_id: Some(identity.node.get()),
-            instance: Some(self.inner.home.instance.get()),
-            ..ControlResponse::of(&identity.name, Some(cluster), begun)
+            instance: Some(self.inner.advertised.instance.get()),
+            ..ControlResponse::new(&identity.name, Some(cluster), begun)
         }
     }
 
-    async fn admit(
+    async fn handle_admit(
         &self,
         node: RaftId,
         name: &NodeName,
         url: &NodeUrl,
-        known: ControlResponse,
+        base: ControlResponse,
     ) -> ControlResponse {
-        let deadline = Instant::now() + RETRIED_WITHIN;
-        if self.standing(node, Index::new(u64::MAX)) != MembershipStatus::Member {
-            if let Some(wait) = self.hidden_from(url) {
-                return ControlResponse { wait: Some(wait), ..known };
+        let deadline = Instant::now() + AUTOMATIC_CHANGE_TIMEOUT;
+        if self.membership_status(node, Index::new(u64::MAX)) != MembershipStatus::Member {
+            if let Some(wait) = self.loopback_conflict(url) {
+                return ControlResponse { retry_reason: Some(wait), ..base };
             }
-            let format = match self.visit(name, url).await {
+            let format = match self.probe_joining_node(name, url).await {
                 Ok(format) => format,
-                Err(wait) => return ControlResponse { wait: Some(wait), ..known },
+                Err(wait) => return ControlResponse { retry_reason: Some(wait), ..base },
             };
             let is_taken = |m: &&Arc<Member>| m.url == *url && m.name != *name;
             if let Some(other) = self.inner.raft.members().iter().find(is_taken) {
                 let (url, name) = (&other.url, &other.name);
                 let wait = Some(format!("{url} is the address of {name}; remove {name} first"));
-                return ControlResponse { wait, ..known };
+                return ControlResponse { retry_reason: wait, ..base };
             }
             let member = MemberNode::new(name.clone(), url.clone());
             if let Err(error) = self.admit_learner(node, member, format, deadline).await {
-                return self.not_yet(&error, known);
+                return self.retry_response(&error, base);
             }
         }
         // The leader has committed the admission, but this node may not have applied it yet.
-        while self.standing(node, Index::new(u64::MAX)) != MembershipStatus::Member {
+        while self.membership_status(node, Index::new(u64::MAX)) != MembershipStatus::Member {
             if Instant::now() >= deadline {
                 return ControlResponse {
-                    wait: Some("the admission is not applied yet".to_owned()),
-                    ..known
+                    retry_reason: Some("the admission is not applied yet".to_owned()),
+                    ..base
                 };
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         let joined_at = self.inner.raft.committed_membership().log_id().map(|at| at.index);
-        ControlResponse { joined_at, members: self.written_members(), ..known }
+        ControlResponse { joined_at, members: self.member_records(), ..base }
     }
 
     /// Why a node at `url` could not reach all members: one advertises a loopback address.
-    pub(super) fn hidden_from(&self, url: &NodeUrl) -> Option<String> {
+    pub(super) fn loopback_conflict(&self, url: &NodeUrl) -> Option<String> {
         let members = self.inner.raft.members();
-        let hidden = members.iter().find(|member| member.url.is_loopback());
-        let Member { name, url: known, .. } = &**hidden.filter(|_| !url.is_loopback())?;
+        let loopback = members.iter().find(|member| member.url.is_loopback());
+        let Member { name, url: member_url, .. } = &**loopback.filter(|_| !url.is_loopback())?;
         Some(format!(
-            "the other members know {name} as {known}, which leads to their own machine; start \
-             {name} again with --advertise and a URL that all nodes reach"
+            "the other members know {name} as {member_url}, which leads to their own machine; \
+             start {name} again with --advertise and a URL that all nodes reach"
         ))
     }
 
     /// Asks the node that wants to join at the address that it gives. Returns the newest format
     /// that it knows, or why it cannot be admitted: another node responds there, or none.
-    async fn visit(&self, name: &NodeName, url: &NodeUrl) -> Result<Format, String> {
+    async fn probe_joining_node(&self, name: &NodeName, url: &NodeUrl) -> Result<Format, String> {
         let next = format!(
             "start {name} with --advertise and a URL at which the other nodes reach it, not {url}"
         );
-        match self.who_is_at(url).await {
+        match self.identify_peer(url).await {
             Ok(there) if there.node == name.as_str() && there.cluster_id.is_none() => {
                 Ok(there.format())
             }
@@ -180,47 +184,59 @@ impl Cluster {
         }
     }
 
-    async fn let_vote(&self, node: RaftId, known: ControlResponse) -> ControlResponse {
+    async fn handle_promote(&self, node: RaftId, base: ControlResponse) -> ControlResponse {
         let status = self.inner.raft.status();
         let Some(member) = status.member(node) else {
             let wait = Some("the leader does not know this node as a member".to_owned());
-            return ControlResponse { wait, ..known };
+            return ControlResponse { retry_reason: wait, ..base };
         };
         if member.is_voter {
-            return known;
+            return base;
         }
-        let change = Change::Promote { name: member.name.clone() };
-        match self.change(&change, false, Instant::now() + RETRIED_WITHIN).await {
-            Ok(_) => known,
-            Err(error) => self.not_yet(&error, known),
+        let change = MembershipChange::Promote { name: member.name.clone() };
+        match self
+            .change_membership(&change, false, Instant::now() + AUTOMATIC_CHANGE_TIMEOUT)
+            .await
+        {
+            Ok(_) => base,
+            Err(error) => self.retry_response(&error, base),
         }
     }
 
     /// Sets `wait` only if the attempt has not disturbed any client, so that it may be repeated.
-    async fn hand_over(&self, to: RaftId, known: ControlResponse) -> ControlResponse {
-        match self.inner.leadership.hand_over(Some(to), Instant::now() + RETRIED_WITHIN).await {
-            Ok(_) | Err(HandOverError::Late | HandOverError::ElectedAgain) => known,
-            Err(error) => ControlResponse { wait: Some(error.to_string()), ..known },
+    async fn handle_transfer(&self, to: RaftId, base: ControlResponse) -> ControlResponse {
+        match self
+            .inner
+            .leadership
+            .transfer(Some(to), Instant::now() + AUTOMATIC_CHANGE_TIMEOUT)
+            .await
+        {
+            Ok(_) | Err(TransferError::Timeout | TransferError::Reelected) => base,
+            Err(error) => ControlResponse { retry_reason: Some(error.to_string()), ..base },
         }
     }
 
-    fn not_yet(&self, error: &ChangeError, known: ControlResponse) -> ControlResponse {
-        ControlResponse { leader: self.other_leader(), wait: Some(error.to_string()), ..known }
+    fn retry_response(&self, error: &ChangeError, base: ControlResponse) -> ControlResponse {
+        ControlResponse {
+            leader: self.remote_leader_url(),
+            retry_reason: Some(error.to_string()),
+            ..base
+        }
     }
 
     /// The leader's URL, if another node leads.
-    fn other_leader(&self) -> Option<String> {
+    fn remote_leader_url(&self) -> Option<String> {
         let status = self.inner.raft.status();
         let leader = status.leader().filter(|leader| leader.node != self.inner.identity.node);
         leader.map(|leader| leader.url.to_string())
     }
 
-    pub(super) fn written_members(&self) -> Vec<MemberRecord> {
+    pub(super) fn member_records(&self) -> Vec<MemberRecord> {
         let members = self.inner.raft.members();
-        let written = members.iter().map(|member| {
+        let records = members.iter().map(|member| {
             let (node, name, url) = (member.node, member.name.clone(), member.url.clone());
             MemberRecord::from(&InitialMember { node, name, url })
         });
-        written.collect()
+        records.collect()
     }
 }

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use super::Cluster;
-use crate::control::{ControlRequest, ask};
+use crate::control::{ControlRequest, send_control_request};
 use crate::raft::error::StartError;
 use crate::raft::{MemberNode, POLL_INTERVAL};
 
@@ -27,7 +27,7 @@ pub struct UnjoinedNode {
 pub enum InviteError {
     /// It does not respond.
     #[error("{url} does not respond: {error}; start the node with --join wait, then try again")]
-    Silent {
+    Unreachable {
         /// Its URL.
         url: NodeUrl,
         /// The error.
@@ -35,13 +35,13 @@ pub enum InviteError {
     },
     /// It is a member already.
     #[error("{0} is a member of this cluster already")]
-    Member(NodeName),
+    AlreadyMember(NodeName),
     /// It belongs to another cluster.
     #[error(
         "{name} belongs to cluster {cluster}; a node joins with an empty data directory and \
          --join wait"
     )]
-    Elsewhere {
+    OtherCluster {
         /// The node.
         name: String,
         /// Its cluster.
@@ -57,10 +57,10 @@ pub enum InviteError {
     },
     /// A member advertises a loopback URL, at which the node could not reach it.
     #[error("{0}")]
-    Hidden(String),
+    LoopbackMember(String),
     /// It did not become a member in time.
     #[error("{0} was invited, but is not a member yet; GET /v1/cluster/members shows when it is")]
-    Late(NodeName),
+    Timeout(NodeName),
 }
 
 impl Cluster {
@@ -68,18 +68,23 @@ impl Cluster {
     ///
     /// # Errors
     /// Returns an error if the node is unreachable, or already belongs to this or another cluster.
-    pub async fn visitor(&self, url: &NodeUrl) -> Result<UnjoinedNode, InviteError> {
-        let answer = ask(&*self.inner.raft.context().transport, url, &ControlRequest::Hello).await;
-        let silent = |error| InviteError::Silent { url: url.clone(), error };
-        let answer = answer.map_err(silent)?;
-        let name = answer.node.parse::<NodeName>();
-        let name = name.map_err(|why| silent(PeerError::Broken(why.to_string())))?;
-        match answer.cluster_id {
+    pub async fn identify_unjoined_node(&self, url: &NodeUrl) -> Result<UnjoinedNode, InviteError> {
+        let response = send_control_request(
+            &*self.inner.raft.context().transport,
+            url,
+            &ControlRequest::Hello,
+        )
+        .await;
+        let unreachable = |error| InviteError::Unreachable { url: url.clone(), error };
+        let response = response.map_err(unreachable)?;
+        let name = response.node.parse::<NodeName>();
+        let name = name.map_err(|why| unreachable(PeerError::Broken(why.to_string())))?;
+        match response.cluster_id {
             None => Ok(UnjoinedNode { name, url: url.clone() }),
             Some(cluster) if cluster == self.inner.identity.cluster.to_string() => {
-                Err(InviteError::Member(name))
+                Err(InviteError::AlreadyMember(name))
             }
-            Some(cluster) => Err(InviteError::Elsewhere { name: name.to_string(), cluster }),
+            Some(cluster) => Err(InviteError::OtherCluster { name: name.to_string(), cluster }),
         }
     }
 
@@ -88,37 +93,39 @@ impl Cluster {
     ///
     /// # Errors
     /// Returns an error if the node could not reach a member's loopback URL, or declines. After
-    /// [`InviteError::Late`] it may still join.
+    /// [`InviteError::Timeout`] it may still join.
     pub async fn invite(
         &self,
-        visitor: &UnjoinedNode,
+        invitee: &UnjoinedNode,
         is_learner: bool,
         deadline: Instant,
     ) -> Result<Index, InviteError> {
-        if let Some(why) = self.hidden_from(&visitor.url) {
-            return Err(InviteError::Hidden(why));
+        if let Some(why) = self.loopback_conflict(&invitee.url) {
+            return Err(InviteError::LoopbackMember(why));
         }
         let members = self.inner.raft.members();
         let known: BTreeSet<RaftId> = members.iter().map(|member| member.node).collect();
-        let question = ControlRequest::Invite {
+        let request = ControlRequest::Invite {
             cluster_id: self.inner.identity.cluster.to_string(),
             urls: members.iter().map(|member| member.url.to_string()).collect(),
             learner: is_learner,
         };
-        let asked = ask(&*self.inner.raft.context().transport, &visitor.url, &question).await;
-        asked.map_err(|error| InviteError::Declined { url: visitor.url.clone(), error })?;
+        let result =
+            send_control_request(&*self.inner.raft.context().transport, &invitee.url, &request)
+                .await;
+        result.map_err(|error| InviteError::Declined { url: invitee.url.clone(), error })?;
         // A lost member of the same name may still be in the membership, so only a new id counts.
-        let is_it = |(id, node): (&u64, &MemberNode)| {
-            !known.contains(&RaftId::new(*id)) && node.name == visitor.name
+        let is_invitee = |(id, node): (&u64, &MemberNode)| {
+            !known.contains(&RaftId::new(*id)) && node.name == invitee.name
         };
         loop {
             let committed = self.inner.raft.committed_membership();
-            let has_come = committed.membership().nodes().any(is_it);
-            if let (true, Some(at)) = (has_come, committed.log_id()) {
+            let has_joined = committed.membership().nodes().any(is_invitee);
+            if let (true, Some(at)) = (has_joined, committed.log_id()) {
                 return Ok(Index::new(at.index));
             }
             if Instant::now() + POLL_INTERVAL >= deadline {
-                return Err(InviteError::Late(visitor.name.clone()));
+                return Err(InviteError::Timeout(invitee.name.clone()));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -128,7 +135,7 @@ impl Cluster {
 impl Cluster {
     /// For a node that was started with `join` although it has an identity: logs that `join` is
     /// ignored, and warns if one of these addresses belongs to another cluster.
-    pub fn look_at_join(&self, urls: &[NodeUrl]) {
+    pub fn warn_join_ignored(&self, urls: &[NodeUrl]) {
         let cluster = self.inner.identity.cluster;
         tracing::info!(
             event = "join_ignored",
@@ -136,25 +143,29 @@ impl Cluster {
             "this node already belongs to a cluster: --join is only for empty data directories"
         );
         let (this, stop, urls) =
-            (self.clone(), self.inner.raft.context().tasks.stop(), urls.to_vec());
-        let look = async move {
+            (self.clone(), self.inner.raft.context().tasks.stop_token(), urls.to_vec());
+        let check = async move {
             let hello = |url: &NodeUrl| {
                 let (this, url) = (this.clone(), url.clone());
                 async move {
                     (
-                        ask(&*this.inner.raft.context().transport, &url, &ControlRequest::Hello)
-                            .await,
+                        send_control_request(
+                            &*this.inner.raft.context().transport,
+                            &url,
+                            &ControlRequest::Hello,
+                        )
+                        .await,
                         url,
                     )
                 }
             };
             // Cancel-safe: the requests change nothing on any node.
-            let answers = tokio::select! {
-                answers = join_all(urls.iter().map(hello)) => answers,
+            let responses = tokio::select! {
+                responses = join_all(urls.iter().map(hello)) => responses,
                 () = stop.requested() => return Ok::<(), StartError>(()),
             };
-            for (answer, url) in answers {
-                let other = answer.ok().and_then(|answer| answer.cluster_id);
+            for (response, url) in responses {
+                let other = response.ok().and_then(|response| response.cluster_id);
                 if let Some(other) = other.filter(|other| *other != cluster.to_string()) {
                     tracing::warn!(
                         event = "join_elsewhere",
@@ -168,6 +179,6 @@ impl Cluster {
             }
             Ok(())
         };
-        self.inner.raft.context().tasks.spawn("look-at-join", OnError::Log, look);
+        self.inner.raft.context().tasks.spawn("look-at-join", OnError::Log, check);
     }
 }

@@ -15,11 +15,11 @@ use std::sync::atomic::AtomicBool;
 
 use tokio::sync::watch;
 
-pub use self::recovery::disk_state::{DATA_DAMAGED, LostEntries};
+pub use self::recovery::disk_state::{DATA_CORRUPT_MESSAGE, LostEntries};
 
 use self::addresses::{AdvertisedAddresses, RemovalReason};
-use self::recovery::disk_state::OwnDisk;
-use super::disk_space::Disks;
+use self::recovery::disk_state::DiskIntegrity;
+use super::disk_space::DiskSpaceMonitor;
 use super::identity::Identity;
 use super::leadership::Leadership;
 use super::raft::Raft;
@@ -32,48 +32,48 @@ pub struct Cluster {
 
 struct Inner {
     raft: Raft,
-    disks: Disks,
+    disks: DiskSpaceMonitor,
     leadership: Leadership,
     identity: Identity,
-    home: AdvertisedAddresses,
-    own_disk: watch::Sender<OwnDisk>,
+    advertised: AdvertisedAddresses,
+    disk_integrity: watch::Sender<DiskIntegrity>,
     /// False as soon as this process has known another voter.
-    may_vote_alone: AtomicBool,
+    may_be_single_voter: AtomicBool,
     /// Held while the members change: one change at a time.
-    changing: tokio::sync::Mutex<()>,
+    change_lock: tokio::sync::Mutex<()>,
     /// What this node waits for while it has no leader, as text.
-    waits_for: watch::Sender<String>,
+    wait_reason: watch::Sender<String>,
     /// Set when this node learns that it must exit.
-    dismissed: watch::Sender<Option<RemovalReason>>,
+    removal: watch::Sender<Option<RemovalReason>>,
 }
 
 impl Cluster {
     pub(super) fn new(
         raft: Raft,
-        disks: Disks,
+        disks: DiskSpaceMonitor,
         leadership: Leadership,
         identity: Identity,
-        home: AdvertisedAddresses,
+        advertised: AdvertisedAddresses,
     ) -> Self {
         let inner = Inner {
-            own_disk: watch::Sender::new(OwnDisk::at_start(&identity)),
-            may_vote_alone: AtomicBool::new(identity.has_log),
-            changing: tokio::sync::Mutex::new(()),
-            waits_for: watch::Sender::new("the other members are being asked".to_owned()),
-            dismissed: watch::Sender::new(None),
+            disk_integrity: watch::Sender::new(DiskIntegrity::at_start(&identity)),
+            may_be_single_voter: AtomicBool::new(identity.has_log),
+            change_lock: tokio::sync::Mutex::new(()),
+            wait_reason: watch::Sender::new("the other members are being asked".to_owned()),
+            removal: watch::Sender::new(None),
             raft,
             disks,
             leadership,
             identity,
-            home,
+            advertised,
         };
         Self { inner: Arc::new(inner) }
     }
 
     /// Starts the tasks that maintain this node's membership.
-    pub(super) fn watch(&self) {
-        self.watch_own_disk();
-        self.tend();
+    pub(super) fn spawn_tasks(&self) {
+        self.spawn_integrity_checker();
+        self.spawn_reconciler();
     }
 
     /// This node's identity.

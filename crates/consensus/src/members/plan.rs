@@ -15,11 +15,11 @@ use bitacora_types::{NodeName, RaftId};
 use crate::followers::{ClusterHealth, Liveness, MemberStatus, SpaceLevel};
 
 /// A learner that lacks more entries than this has not caught up.
-pub const LAG_MAX_ENTRIES: u64 = 1_000;
+pub const LEARNER_LAG_MAX_ENTRIES: u64 = 1_000;
 
 /// A membership change, which are given by their names.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Change {
+pub enum MembershipChange {
     /// Admits a node as a learner.
     Admit {
         /// Its name.
@@ -58,14 +58,14 @@ pub enum Change {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Objection {
     /// The reason, as text.
-    pub why: String,
+    pub reason: String,
     /// Whether the change can be forced.
     pub may_be_forced: bool,
 }
 
 /// What a change would do.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Plan {
+pub struct ChangePlan {
     /// The change, as text.
     pub change: String,
     /// The cluster before the change.
@@ -86,20 +86,21 @@ pub struct Plan {
     pub removes_leader: bool,
 }
 
-impl Plan {
+impl ChangePlan {
     /// Whether the change may be made. `is_forced`: the operator forces it.
     pub fn is_allowed(&self, is_forced: bool) -> bool {
         self.objections.iter().all(|objection| is_forced && objection.may_be_forced)
     }
 
     /// All objections in one text.
-    pub fn why_not(&self) -> String {
-        let why: Vec<_> = self.objections.iter().map(|objection| objection.why.as_str()).collect();
-        why.join("; ")
+    pub fn refusal_reason(&self) -> String {
+        let reason: Vec<_> =
+            self.objections.iter().map(|objection| objection.reason.as_str()).collect();
+        reason.join("; ")
     }
 
-    fn object(&mut self, may_be_forced: bool, why: impl Into<String>) {
-        self.objections.push(Objection { why: why.into(), may_be_forced });
+    fn add_objection(&mut self, may_be_forced: bool, reason: impl Into<String>) {
+        self.objections.push(Objection { reason: reason.into(), may_be_forced });
     }
 }
 
@@ -117,35 +118,45 @@ pub struct NoSuchMember {
 ///
 /// # Errors
 /// If it names a node that is not a member.
-pub fn plan(change: &Change, members: &[MemberStatus]) -> Result<Plan, NoSuchMember> {
-    let mut plan =
-        Plan { change: describe(change), before: ClusterHealth::of(members), ..Plan::default() };
-    let after = match change {
-        Change::Admit { name, node } => plan.admit(members, name, *node),
-        Change::Add { name, is_learner } => plan.add(members, name, *is_learner),
-        Change::Promote { name } => plan.promote(members, name)?,
-        Change::Remove { name } => plan.remove(members, name)?,
-        Change::Replace { old, new } => plan.replace(members, old, new)?,
+pub fn plan(
+    change: &MembershipChange,
+    members: &[MemberStatus],
+) -> Result<ChangePlan, NoSuchMember> {
+    let mut plan = ChangePlan {
+        change: describe(change),
+        before: ClusterHealth::from_members(members),
+        ..ChangePlan::default()
     };
-    plan.after = ClusterHealth::of(&after);
-    plan.judge();
+    let after = match change {
+        MembershipChange::Admit { name, node } => plan.admit(members, name, *node),
+        MembershipChange::Add { name, is_learner } => plan.add(members, name, *is_learner),
+        MembershipChange::Promote { name } => plan.promote(members, name)?,
+        MembershipChange::Remove { name } => plan.remove(members, name)?,
+        MembershipChange::Replace { old, new } => plan.replace(members, old, new)?,
+    };
+    plan.after = ClusterHealth::from_members(&after);
+    plan.check_quorum();
     Ok(plan)
 }
 
-fn describe(change: &Change) -> String {
+fn describe(change: &MembershipChange) -> String {
     match change {
-        Change::Admit { name, .. } => format!("{name} joins as a learner"),
-        Change::Add { name, is_learner: true } => format!("{name} joins and stays a learner"),
-        Change::Add { name, is_learner: false } => {
+        MembershipChange::Admit { name, .. } => format!("{name} joins as a learner"),
+        MembershipChange::Add { name, is_learner: true } => {
+            format!("{name} joins and stays a learner")
+        }
+        MembershipChange::Add { name, is_learner: false } => {
             format!("{name} joins as a learner and becomes a voter when it has caught up")
         }
-        Change::Promote { name } => format!("{name} becomes a voter"),
-        Change::Remove { name } => format!("{name} is removed"),
-        Change::Replace { old, new } => format!("{new} becomes a voter in place of {old}"),
+        MembershipChange::Promote { name } => format!("{name} becomes a voter"),
+        MembershipChange::Remove { name } => format!("{name} is removed"),
+        MembershipChange::Replace { old, new } => {
+            format!("{new} becomes a voter in place of {old}")
+        }
     }
 }
 
-fn named<'a>(
+fn find_by_name<'a>(
     members: &'a [MemberStatus],
     name: &NodeName,
 ) -> Result<Vec<&'a MemberStatus>, NoSuchMember> {
@@ -157,7 +168,7 @@ fn named<'a>(
     Ok(found)
 }
 
-impl Plan {
+impl ChangePlan {
     fn admit(
         &mut self,
         members: &[MemberStatus],
@@ -166,8 +177,8 @@ impl Plan {
     ) -> Vec<MemberStatus> {
         let mut after = members.to_vec();
         for other in members.iter().filter(|member| member.name == *name && member.node != node) {
-            if !other.is_silent() {
-                self.object(
+            if !other.is_dead() {
+                self.add_objection(
                     false,
                     format!(
                         "a member called {name} responds; give the new node another name, or stop \
@@ -180,7 +191,7 @@ impl Plan {
             }
         }
         after.retain(|member| !self.removed_learners.contains(&member.node));
-        after.push(newcomer(name, node, false));
+        after.push(joining_member(name, node, false));
         after
     }
 
@@ -193,7 +204,7 @@ impl Plan {
         let mut after = self.admit(members, name, RaftId::new(0));
         after.pop();
         after.retain(|member| member.name != *name);
-        after.push(newcomer(name, RaftId::new(0), !is_learner));
+        after.push(joining_member(name, RaftId::new(0), !is_learner));
         after
     }
 
@@ -202,18 +213,18 @@ impl Plan {
         members: &[MemberStatus],
         name: &NodeName,
     ) -> Result<Vec<MemberStatus>, NoSuchMember> {
-        let found = named(members, name)?;
+        let found = find_by_name(members, name)?;
         let Some(learner) = found.iter().find(|member| !member.is_voter) else {
-            self.object(false, format!("{name} is a voter already"));
+            self.add_objection(false, format!("{name} is a voter already"));
             return Ok(members.to_vec());
         };
         for old in found.iter().filter(|member| member.is_voter) {
-            if !old.is_silent() {
-                let why = format!(
+            if !old.is_dead() {
+                let reason = format!(
                     "another voter called {name} responds, and only a lost voter can be replaced \
                      like this; stop one of the two"
                 );
-                self.object(false, why);
+                self.add_objection(false, reason);
             }
             self.notes.push(format!(
                 "the lost voter {name} is removed in the same step: its disk is gone"
@@ -229,15 +240,15 @@ impl Plan {
         members: &[MemberStatus],
         name: &NodeName,
     ) -> Result<Vec<MemberStatus>, NoSuchMember> {
-        let found = named(members, name)?;
+        let found = find_by_name(members, name)?;
         if found.iter().any(|member| member.is_voter)
-            && found.iter().any(|member| !member.is_voter && !member.is_silent())
+            && found.iter().any(|member| !member.is_voter && !member.is_dead())
         {
-            let why = format!(
+            let reason = format!(
                 "two members are called {name}: a voter that has lost its disk, and a learner that \
                  replaces it by itself when it has caught up; this would remove both"
             );
-            self.object(true, why);
+            self.add_objection(true, reason);
         }
         for member in found {
             let removed =
@@ -257,19 +268,19 @@ impl Plan {
         old: &NodeName,
         new: &NodeName,
     ) -> Result<Vec<MemberStatus>, NoSuchMember> {
-        let (going, coming) = (named(members, old)?, named(members, new)?);
+        let (going, coming) = (find_by_name(members, old)?, find_by_name(members, new)?);
         let voter = going.iter().find(|member| member.is_voter);
         let learner = coming.iter().find(|member| !member.is_voter);
         let Some(voter) = voter else {
-            self.object(false, format!("{old} does not vote; remove it instead"));
+            self.add_objection(false, format!("{old} does not vote; remove it instead"));
             return Ok(members.to_vec());
         };
         let Some(learner) = learner else {
-            let why = format!(
+            let reason = format!(
                 "{new} is a voter already; add a new node as a learner (join_as = learner), and \
                  replace {old} with that one"
             );
-            self.object(false, why);
+            self.add_objection(false, reason);
             return Ok(members.to_vec());
         };
         if voter.is_leader {
@@ -293,60 +304,61 @@ impl Plan {
 
     fn check_caught_up(&mut self, learner: &MemberStatus) {
         let name = &learner.name;
-        if !learner.answers() {
-            self.object(true, format!("{name} does not respond"));
-        } else if !learner.has_room() {
-            self.object(true, format!("the disk of {name} is full"));
-        } else if learner.lag_entries > LAG_MAX_ENTRIES {
+        if !learner.is_alive() {
+            self.add_objection(true, format!("{name} does not respond"));
+        } else if !learner.has_space() {
+            self.add_objection(true, format!("the disk of {name} is full"));
+        } else if learner.lag_entries > LEARNER_LAG_MAX_ENTRIES {
             let lag = learner.lag_entries;
-            self.object(
+            self.add_objection(
                 true,
                 format!("{name} lacks {lag} entries; it becomes a voter when it has caught up"),
             );
         }
     }
 
-    fn judge(&mut self) {
+    fn check_quorum(&mut self) {
         let (before, after) = (self.before.clone(), self.after.clone());
-        if before.answering < before.quorum {
-            self.object(
+        if before.active_voters < before.quorum {
+            self.add_objection(
                 false,
                 format!(
                     "{} of {} voters respond, are up to date and have disk space, and {} are a \
                      majority: no change is possible until more of them are back",
-                    before.answering,
+                    before.active_voters,
                     before.voters.len(),
                     before.quorum
                 ),
             );
         }
         if after.voters.is_empty() {
-            self.object(false, "a cluster needs at least one voter");
+            self.add_objection(false, "a cluster needs at least one voter");
             return;
         }
-        if after.answering < after.quorum {
-            self.object(
+        if after.active_voters < after.quorum {
+            self.add_objection(
                 true,
                 format!(
                     "afterwards {} of {} voters would respond, be up to date and have disk space, \
                      and {} are a majority: writes would stop",
-                    after.answering,
+                    after.active_voters,
                     after.voters.len(),
                     after.quorum
                 ),
             );
         }
-        if after.may_fail() < before.may_fail() {
-            let (less, more) = (after.may_fail(), before.may_fail());
+        if after.failure_tolerance() < before.failure_tolerance() {
+            let (less, more) = (after.failure_tolerance(), before.failure_tolerance());
             self.notes.push(format!(
                 "afterwards {less} more voter failures can be tolerated, now {more}"
             ));
         }
         if after.voters.len() != before.voters.len() && after.voters.len().is_multiple_of(2) {
             let voters = after.voters.len();
-            let (fewer, may_fail) = (voters.saturating_sub(1), voters.saturating_sub(after.quorum));
+            let (fewer, tolerance) =
+                (voters.saturating_sub(1), voters.saturating_sub(after.quorum));
             self.notes.push(format!(
-                "{voters} voters survive the loss of {may_fail}, the same as {fewer} voters: an \
+                "{voters} voters survive the loss of {tolerance}, the same as {fewer} voters: an \
                  odd number is better"
             ));
         }
@@ -354,15 +366,15 @@ impl Plan {
 }
 
 /// A node that joins counts as responsive, because it has asked to be admitted.
-fn newcomer(name: &NodeName, node: RaftId, is_voter: bool) -> MemberStatus {
+fn joining_member(name: &NodeName, node: RaftId, is_voter: bool) -> MemberStatus {
     MemberStatus {
         node,
         name: name.clone(),
         is_voter,
         is_leader: false,
-        heard: Liveness::Alive,
-        silence: None,
-        room: SpaceLevel::Enough,
+        liveness: Liveness::Alive,
+        since_last_contact: None,
+        space_level: SpaceLevel::Enough,
         matched: None,
         lag_entries: 0,
         lag: Duration::ZERO,
@@ -378,12 +390,12 @@ mod tests {
         text.parse().unwrap()
     }
 
-    fn remove(who: &str, of: &str) -> Plan {
-        plan(&Change::Remove { name: name(who) }, &MemberStatus::all(of)).unwrap()
+    fn remove(who: &str, of: &str) -> ChangePlan {
+        plan(&MembershipChange::Remove { name: name(who) }, &MemberStatus::parse_list(of)).unwrap()
     }
 
     #[test]
-    fn a_node_is_removed_if_the_others_have_a_majority_that_answers_pl2() {
+    fn removal_needs_a_live_majority_afterwards_pl2() {
         assert!(remove("n3", "n1* n2 n3").is_allowed(false));
         assert!(remove("n3", "n1* n2 n3!").is_allowed(false));
         assert!(
@@ -391,10 +403,10 @@ mod tests {
             "it is not known whether n3 answers"
         );
         let risky = remove("n2", "n1* n2 n3!");
-        assert!(!risky.is_allowed(false) && risky.is_allowed(true), "{}", risky.why_not());
+        assert!(!risky.is_allowed(false) && risky.is_allowed(true), "{}", risky.refusal_reason());
         assert!(
             risky
-                .why_not()
+                .refusal_reason()
                 .contains("1 of 2 voters would respond, be up to date and have disk space, and 2")
         );
     }
@@ -403,7 +415,11 @@ mod tests {
     fn nothing_is_tried_that_a_majority_cannot_commit_pl1() {
         let stuck = remove("n3", "n1* n2! n3!");
         assert!(!stuck.is_allowed(true), "force does not make a majority");
-        assert!(stuck.why_not().contains("1 of 3 voters respond"), "{}", stuck.why_not());
+        assert!(
+            stuck.refusal_reason().contains("1 of 3 voters respond"),
+            "{}",
+            stuck.refusal_reason()
+        );
     }
 
     #[test]
@@ -413,74 +429,80 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_hands_over_before_it_is_removed() {
+    fn leader_transfers_leadership_before_removal() {
         assert!(remove("n1", "n1* n2 n3").removes_leader);
         assert!(!remove("n2", "n1* n2 n3").removes_leader);
     }
 
     #[test]
     fn an_unknown_name_is_reported_with_the_names_of_the_members() {
-        let gone = plan(&Change::Remove { name: name("n9") }, &MemberStatus::all("n1* n2 n3"))
-            .unwrap_err();
+        let gone = plan(
+            &MembershipChange::Remove { name: name("n9") },
+            &MemberStatus::parse_list("n1* n2 n3"),
+        )
+        .unwrap_err();
         assert_eq!(gone.to_string(), "there is no member called n9; the members are n1, n2, n3");
     }
 
     #[test]
     fn a_learner_that_has_caught_up_replaces_the_lost_voter_of_its_name() {
-        let mut seen = MemberStatus::all("n1* n2 n3! +n3");
-        let promote = Change::Promote { name: name("n3") };
-        let ready = plan(&promote, &seen).unwrap();
-        assert!(ready.is_allowed(false), "{}", ready.why_not());
+        let mut statuses = MemberStatus::parse_list("n1* n2 n3! +n3");
+        let promote = MembershipChange::Promote { name: name("n3") };
+        let ready = plan(&promote, &statuses).unwrap();
+        assert!(ready.is_allowed(false), "{}", ready.refusal_reason());
         assert_eq!(ready.promoted, BTreeSet::from([RaftId::new(4)]));
         assert_eq!(ready.removed_voters, BTreeSet::from([RaftId::new(3)]));
-        assert_eq!((ready.after.voters.len(), ready.after.may_fail()), (3, 1));
-        seen[3].lag_entries = LAG_MAX_ENTRIES + 1;
-        assert!(!plan(&promote, &seen).unwrap().is_allowed(false));
-        let again = plan(&Change::Promote { name: name("n2") }, &seen).unwrap();
+        assert_eq!((ready.after.voters.len(), ready.after.failure_tolerance()), (3, 1));
+        statuses[3].lag_entries = LEARNER_LAG_MAX_ENTRIES + 1;
+        assert!(!plan(&promote, &statuses).unwrap().is_allowed(false));
+        let again = plan(&MembershipChange::Promote { name: name("n2") }, &statuses).unwrap();
         assert!(!again.is_allowed(true), "it votes already");
     }
 
     #[test]
     fn a_voter_that_is_not_lost_is_not_replaced_by_a_learner_of_its_name() {
-        let promote = Change::Promote { name: name("n3") };
+        let promote = MembershipChange::Promote { name: name("n3") };
         for of in ["n1* n2 n3 +n3", "n1* n2 n3? +n3", "n1 n2 n3* +n3"] {
-            assert!(!plan(&promote, &MemberStatus::all(of)).unwrap().is_allowed(true), "{of}");
+            assert!(
+                !plan(&promote, &MemberStatus::parse_list(of)).unwrap().is_allowed(true),
+                "{of}"
+            );
         }
     }
 
     #[test]
     fn a_lost_voter_is_not_removed_together_with_its_successor_by_accident() {
         let both = remove("n3", "n1* n2 n3! +n3");
-        assert!(!both.is_allowed(false) && both.is_allowed(true), "{}", both.why_not());
+        assert!(!both.is_allowed(false) && both.is_allowed(true), "{}", both.refusal_reason());
         assert!(remove("n3", "n1* n2 n3! +n3!").is_allowed(false), "both are gone");
     }
 
     #[test]
     fn a_voter_that_is_far_behind_does_not_count_for_a_majority() {
-        let mut seen = MemberStatus::all("n1* n2 n3");
-        seen[2].lag_entries = VOTER_LAG_MAX_ENTRIES + 1;
-        let change = Change::Remove { name: name("n2") };
-        assert!(!plan(&change, &seen).unwrap().is_allowed(false));
-        seen[2].lag_entries -= 1;
-        assert!(plan(&change, &seen).unwrap().is_allowed(false));
-        seen[2].room = SpaceLevel::Reserve;
-        assert!(!plan(&change, &seen).unwrap().is_allowed(false), "its disk is full");
+        let mut statuses = MemberStatus::parse_list("n1* n2 n3");
+        statuses[2].lag_entries = VOTER_LAG_MAX_ENTRIES + 1;
+        let change = MembershipChange::Remove { name: name("n2") };
+        assert!(!plan(&change, &statuses).unwrap().is_allowed(false));
+        statuses[2].lag_entries -= 1;
+        assert!(plan(&change, &statuses).unwrap().is_allowed(false));
+        statuses[2].space_level = SpaceLevel::Reserve;
+        assert!(!plan(&change, &statuses).unwrap().is_allowed(false), "its disk is full");
     }
 
     #[test]
     fn a_learner_with_a_full_disk_does_not_become_a_voter() {
-        let mut seen = MemberStatus::all("n1* n2 n3 +n4");
-        let promote = Change::Promote { name: name("n4") };
-        assert!(plan(&promote, &seen).unwrap().is_allowed(false));
-        seen[3].room = SpaceLevel::Reserve;
-        assert!(!plan(&promote, &seen).unwrap().is_allowed(false));
+        let mut statuses = MemberStatus::parse_list("n1* n2 n3 +n4");
+        let promote = MembershipChange::Promote { name: name("n4") };
+        assert!(plan(&promote, &statuses).unwrap().is_allowed(false));
+        statuses[3].space_level = SpaceLevel::Reserve;
+        assert!(!plan(&promote, &statuses).unwrap().is_allowed(false));
     }
 
     #[test]
-    fn no_node_joins_under_the_name_of_a_member_that_answers() {
+    fn no_node_joins_under_the_name_of_a_live_member() {
         let admit = |of| {
-            let change = Change::Admit { name: name("n3"), node: RaftId::new(99) };
-            plan(&change, &MemberStatus::all(of)).unwrap()
+            let change = MembershipChange::Admit { name: name("n3"), node: RaftId::new(99) };
+            plan(&change, &MemberStatus::parse_list(of)).unwrap()
         };
         assert!(!admit("n1* n2 n3").is_allowed(true));
         assert!(!admit("n1* n2 n3?").is_allowed(true), "it may still answer");
@@ -493,11 +515,14 @@ mod tests {
     #[test]
     fn a_learner_can_replace_a_voter_in_one_step_and_a_voter_cannot() {
         let replace = |old: &str, new: &str, of: &str| {
-            plan(&Change::Replace { old: name(old), new: name(new) }, &MemberStatus::all(of))
-                .unwrap()
+            plan(
+                &MembershipChange::Replace { old: name(old), new: name(new) },
+                &MemberStatus::parse_list(of),
+            )
+            .unwrap()
         };
         let good = replace("n3", "n4", "n1* n2 n3! +n4");
-        assert!(good.is_allowed(false), "{}", good.why_not());
+        assert!(good.is_allowed(false), "{}", good.refusal_reason());
         assert_eq!(good.after.voters, [name("n1"), name("n2"), name("n4")]);
         assert!(!replace("n3", "n2", "n1* n2 n3!").is_allowed(true));
         assert!(!replace("n4", "n4", "n1* n2 n3 +n4").is_allowed(true));
@@ -505,11 +530,14 @@ mod tests {
     }
 
     #[test]
-    fn the_plan_for_a_fourth_voter_says_what_it_is_worth() {
-        let change = Change::Add { name: name("n4"), is_learner: false };
-        let four = plan(&change, &MemberStatus::all("n1* n2 n3")).unwrap();
+    fn plan_for_a_fourth_voter_recommends_an_odd_number() {
+        let change = MembershipChange::Add { name: name("n4"), is_learner: false };
+        let four = plan(&change, &MemberStatus::parse_list("n1* n2 n3")).unwrap();
         assert!(four.is_allowed(false));
-        assert_eq!((four.after.quorum, four.after.may_fail(), four.before.may_fail()), (3, 1, 1));
+        assert_eq!(
+            (four.after.quorum, four.after.failure_tolerance(), four.before.failure_tolerance()),
+            (3, 1, 1)
+        );
         assert!(four.notes.iter().any(|note| note.contains("an odd number")), "{:?}", four.notes);
     }
 }

@@ -9,112 +9,114 @@ use bitacora_tasks::OnError;
 use bitacora_types::NodeUrl;
 
 use super::Cluster;
-use super::bootstrap::join::why;
-use crate::control::{ControlRequest, ControlResponse, ask};
+use super::bootstrap::join::retry_reason;
+use crate::control::{ControlRequest, ControlResponse, send_control_request};
 use crate::raft::MemberAddress;
 use crate::raft::error::StartError;
 use crate::status::{Role, Status};
 
 /// Pause between two rounds.
-const TEND_INTERVAL: Duration = Duration::from_millis(200);
+const RECONCILE_INTERVAL: Duration = Duration::from_millis(200);
 /// How often a learner logs its progress.
-const TELL_INTERVAL: Duration = Duration::from_secs(2);
+const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(2);
 /// A learner that lacks at most this many entries requests promotion. The leader decides.
-const NEARLY_ENTRIES: u64 = 1_000;
+const PROMOTION_LAG_MAX_ENTRIES: u64 = 1_000;
 /// How often a node without a leader asks whether it is still a member.
-const ASK_STANDING: Duration = Duration::from_secs(1);
+const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What is kept from one round to the next.
 pub(super) struct Reconciler {
-    began: Duration,
+    started_at: Duration,
     /// When the others were last asked about this node.
-    pub(super) asked: Option<Duration>,
-    told: Duration,
-    refused: Option<String>,
+    pub(super) checked_at: Option<Duration>,
+    logged_at: Duration,
+    last_refusal: Option<String>,
     /// Another address than this node's own guess that also leads to this node.
-    pub(super) leads_here: Option<NodeUrl>,
+    pub(super) verified_alias: Option<NodeUrl>,
     /// The address at which all members that respond have found this node.
-    pub(super) agreed: Option<MemberAddress>,
+    pub(super) agreed_address: Option<MemberAddress>,
     /// Why some of them did not find it.
-    pub(super) doubts: Option<String>,
+    pub(super) objections: Option<String>,
     /// Addresses of members that other members have reported.
-    pub(super) rumours: BTreeSet<NodeUrl>,
+    pub(super) gossiped_urls: BTreeSet<NodeUrl>,
 }
 
 impl Reconciler {
-    pub(super) fn new(began: Duration) -> Self {
+    pub(super) fn new(started_at: Duration) -> Self {
         Self {
-            began,
-            asked: None,
-            told: began,
-            refused: None,
-            leads_here: None,
-            agreed: None,
-            doubts: None,
-            rumours: BTreeSet::new(),
+            started_at,
+            checked_at: None,
+            logged_at: started_at,
+            last_refusal: None,
+            verified_alias: None,
+            agreed_address: None,
+            objections: None,
+            gossiped_urls: BTreeSet::new(),
         }
     }
 }
 
 impl Cluster {
     /// Spawns the membership reconciliation task.
-    pub(super) fn tend(&self) {
-        let (this, stop) = (self.clone(), self.inner.raft.context().tasks.stop());
-        let mut tending = Reconciler::new(self.inner.raft.now());
-        let tend = async move {
+    pub(super) fn spawn_reconciler(&self) {
+        let (this, stop) = (self.clone(), self.inner.raft.context().tasks.stop_token());
+        let mut reconciler = Reconciler::new(self.inner.raft.now());
+        let task = async move {
             while !stop.is_requested() {
                 // Cancel-safe: every step of a round is idempotent.
                 tokio::select! {
-                    () = this.tend_once(&mut tending) => {}
+                    () = this.reconcile_once(&mut reconciler) => {}
                     () = stop.requested() => {}
                 }
-                stop.pause(TEND_INTERVAL).await;
+                stop.sleep(RECONCILE_INTERVAL).await;
             }
             Ok::<(), StartError>(())
         };
-        self.inner.raft.context().tasks.spawn("membership", OnError::StopNode, tend);
+        self.inner.raft.context().tasks.spawn("membership", OnError::StopNode, task);
     }
 
-    async fn tend_once(&self, tending: &mut Reconciler) {
+    async fn reconcile_once(&self, reconciler: &mut Reconciler) {
         let status = self.inner.raft.status();
         let now = self.inner.raft.now();
         match status.role {
             Role::Leader => {
-                self.finish_change().await;
-                self.record_places(&status).await;
+                self.resume_joint_change().await;
+                self.commit_address_changes(&status).await;
             }
-            Role::Learner => self.ask_to_vote(&status, tending).await,
+            Role::Learner => self.request_promotion(&status, reconciler).await,
             Role::Follower | Role::Candidate => {}
         }
-        let sign = self.inner.raft.last_sign().unwrap_or(tending.began);
-        let is_silent = now.saturating_sub(sign) >= self.inner.raft.lease();
+        let last_contact = self.inner.raft.last_leader_contact().unwrap_or(reconciler.started_at);
+        let is_silent = now.saturating_sub(last_contact) >= self.inner.raft.leader_lease();
         // The first time is before this node can have asked for a vote: its data may be a copy of
         // another node's data.
-        let is_due = tending.asked.is_none_or(|at| now.saturating_sub(at) >= ASK_STANDING);
-        let is_first = tending.asked.is_none();
+        let is_due = reconciler
+            .checked_at
+            .is_none_or(|at| now.saturating_sub(at) >= MEMBERSHIP_CHECK_INTERVAL);
+        let is_first = reconciler.checked_at.is_none();
         if self.is_leaving()
             || (is_due
                 && (is_first
                     || is_silent
-                    || self.has_no_place(&status)
-                    || self.is_elsewhere(tending).await))
+                    || self.is_missing_from_membership(&status)
+                    || self.has_address_changed(reconciler).await))
         {
-            tending.asked = Some(now);
-            self.look_around(&status, tending).await;
+            reconciler.checked_at = Some(now);
+            self.check_membership(&status, reconciler).await;
         }
     }
 
     /// A learner logs its progress, and requests promotion when it has nearly caught up.
-    async fn ask_to_vote(&self, status: &Status, tending: &mut Reconciler) {
+    async fn request_promotion(&self, status: &Status, reconciler: &mut Reconciler) {
         let identity = &self.inner.identity;
         let Some(leader) = status.leader() else { return };
         let has = status.applied.map_or(0, |applied| applied.next().get());
         let all = status.cluster_committed.map_or(0, |committed| committed.next().get());
         let now = self.inner.raft.now();
-        let lacks = all.saturating_sub(has);
-        if lacks > NEARLY_ENTRIES {
-            if now.saturating_sub(tending.told) >= TELL_INTERVAL {
-                tending.told = now;
+        let lag = all.saturating_sub(has);
+        if lag > PROMOTION_LAG_MAX_ENTRIES {
+            if now.saturating_sub(reconciler.logged_at) >= PROGRESS_LOG_INTERVAL {
+                reconciler.logged_at = now;
                 let percent = has.saturating_mul(100).checked_div(all).unwrap_or_default();
                 tracing::info!(event = "catching_up", has, of = all, percent, "catching up");
             }
@@ -124,19 +126,21 @@ impl Cluster {
         if !wants || status.applied.is_none() {
             return;
         }
-        let question = ControlRequest::Promote {
+        let request = ControlRequest::Promote {
             cluster_id: identity.cluster.to_string(),
             raft_id: identity.node.get(),
         };
-        match ask(&*self.inner.raft.context().transport, &leader.url, &question).await {
-            Ok(ControlResponse { wait: None, .. }) => {
+        match send_control_request(&*self.inner.raft.context().transport, &leader.url, &request)
+            .await
+        {
+            Ok(ControlResponse { retry_reason: None, .. }) => {
                 tracing::info!(event = "promoted", "this node votes from now on");
             }
-            answer => {
-                let why = why(&answer);
-                if tending.refused.as_ref() != Some(&why) {
+            response => {
+                let why = retry_reason(&response);
+                if reconciler.last_refusal.as_ref() != Some(&why) {
                     tracing::info!(event = "not_promoted", %why, "this node does not vote yet");
-                    tending.refused = Some(why);
+                    reconciler.last_refusal = Some(why);
                 }
             }
         }
@@ -155,7 +159,7 @@ impl Cluster {
 
     /// Whether the newest membership does not contain this node. That is also so while a learner
     /// reads entries from before it joined.
-    fn has_no_place(&self, status: &Status) -> bool {
+    fn is_missing_from_membership(&self, status: &Status) -> bool {
         !status.members.is_empty() && status.member(self.inner.identity.node).is_none()
     }
 }

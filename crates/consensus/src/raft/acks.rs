@@ -7,7 +7,7 @@ use bitacora_types::{Index, Position, RaftId};
 use bitacora_wal::Slot;
 use tokio::time::Instant;
 
-use super::node::{Committed, Raft};
+use super::node::{CommittedProposal, Raft};
 use super::storage::commit_hint;
 use super::types::{LogId, position};
 use crate::context::Context;
@@ -22,21 +22,22 @@ pub struct Ack {
     /// Whether this member is the leader.
     pub is_leader: bool,
     /// Time from the proposal until the entry was on the member's disk. `None`: not known yet.
-    pub after: Option<Duration>,
+    pub latency: Option<Duration>,
 }
 
 impl Raft {
     /// The voters that have the entry of `committed` on disk by now, ordered by name, and how many
     /// voters are a majority.
-    pub fn acks(&self, committed: &Committed) -> (Vec<Ack>, usize) {
+    pub fn acks(&self, committed: &CommittedProposal) -> (Vec<Ack>, usize) {
         // Held, so that no newer membership is recorded before this one.
         let metrics = self.metrics();
-        let reached = self.inner.followers.all_reached(committed.position);
-        let has = |node| reached(node).is_some();
-        let voters = self.inner.memberships.that_committed(&metrics.membership_config, has);
+        let durable_at = self.inner.followers.durable_at_lookup(committed.position);
+        let has = |node| durable_at(node).is_some();
+        let voters = self.inner.memberships.committing_quorum(&metrics.membership_config, has);
         let ack = |member: &Arc<Member>| Ack {
             is_leader: member.node == self.inner.context.me.node,
-            after: reached(member.node).map(|at| at.saturating_sub(committed.phases.proposed_at)),
+            latency: durable_at(member.node)
+                .map(|at| at.saturating_sub(committed.phases.proposed_at)),
             member: member.clone(),
         };
         let members = voters.members.iter().filter(|member| member.is_voter);
@@ -51,7 +52,7 @@ impl Raft {
             return;
         }
         let status = self.status();
-        let has = |node| self.inner.followers.reached(node, position).is_some();
+        let has = |node| self.inner.followers.durable_at(node, position).is_some();
         let followers = status.members.iter().filter(|it| it.is_voter && it.node != me.node);
         let count = followers.filter(|follower| has(follower.node)).count();
         let required = wanted.max(status.quorum).saturating_sub(1);
@@ -62,19 +63,19 @@ impl Raft {
     /// have.
     pub async fn wait_for_acks(
         &self,
-        committed: &Committed,
+        committed: &CommittedProposal,
         wanted: usize,
         deadline: Instant,
     ) -> bool {
         if wanted == 0 {
             return true;
         }
-        let mut changes = self.inner.followers.changes();
+        let mut changes = self.inner.followers.subscribe();
         loop {
             changes.mark_unchanged();
             let term = self.status().term;
             let (acks, _) = self.acks(committed);
-            let durable = acks.iter().filter(|ack| ack.after.is_some()).count();
+            let durable = acks.iter().filter(|ack| ack.latency.is_some()).count();
             if durable >= wanted {
                 return true;
             }
@@ -96,14 +97,16 @@ impl Raft {
 
     /// Records the members, and on a leader what they have acknowledged. Also saves this in the
     /// log.
-    pub(crate) fn note_acknowledged(&self) {
+    pub(crate) fn record_acknowledged(&self) {
         let followers = &self.inner.followers;
         {
             let metrics = self.metrics();
             if let (Some(has), Some(committed)) = (&metrics.replication, metrics.local_committed) {
                 let has = has.iter().filter_map(|(node, upto)| Some((*node, (*upto)?)));
                 let committed = |upto: LogId| position(upto.min(committed));
-                followers.learn(has.map(|(node, upto)| (RaftId::new(node), committed(upto))));
+                followers.merge_acknowledged(
+                    has.map(|(node, upto)| (RaftId::new(node), committed(upto))),
+                );
             }
             let (members, me) =
                 (metrics.membership_config.membership(), self.inner.context.me.node);

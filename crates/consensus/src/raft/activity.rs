@@ -10,20 +10,20 @@ use bitacora_state::command::Outcome;
 use bitacora_types::Position;
 
 use super::acks::Ack;
-use super::node::{Committed, Raft};
-use super::phases::Phases;
+use super::node::{CommittedProposal, Raft};
+use super::write_phases::WritePhases;
 use crate::followers::{LogSync, VoteRecord};
 
-const WRITES_KEPT: usize = 4;
+const RECENT_WRITES_MAX: usize = 4;
 
 /// The newest writes that this node has proposed and applied.
 #[derive(Default)]
-pub(super) struct RecentWrites(Mutex<VecDeque<(Position, Phases)>>);
+pub(super) struct RecentWrites(Mutex<VecDeque<(Position, WritePhases)>>);
 
 impl RecentWrites {
-    pub(super) fn add(&self, position: Position, phases: Phases) {
+    pub(super) fn add(&self, position: Position, phases: WritePhases) {
         let mut writes = lock(&self.0);
-        if writes.len() >= WRITES_KEPT {
+        if writes.len() >= RECENT_WRITES_MAX {
             writes.pop_front();
         }
         writes.push_back((position, phases));
@@ -38,7 +38,7 @@ pub struct Activity {
     /// The newest syncs of its own log.
     pub syncs: Vec<LogSync>,
     /// The newest votes that it has asked for.
-    pub ballots: Vec<VoteRecord>,
+    pub votes: Vec<VoteRecord>,
     /// Number of heartbeats that it has received.
     pub heartbeats: u64,
 }
@@ -49,7 +49,7 @@ pub struct WriteTimeline {
     /// Its log position.
     pub position: Position,
     /// When it reached each step on the leader.
-    pub phases: Phases,
+    pub phases: WritePhases,
     /// The acknowledgements as in a receipt, each with the time from the proposal until the leader
     /// sent the write to this voter, if that is known.
     pub acks: Vec<(Ack, Option<Duration>)>,
@@ -64,23 +64,24 @@ impl Raft {
         let writes = lock(&self.inner.recent_writes.0).clone();
         // The acknowledgements of earlier terms are soon forgotten.
         let writes = writes.into_iter().filter(|(position, _)| position.term == term);
-        let writes = writes.map(|(position, phases)| self.journey(position, phases));
+        let writes = writes.map(|(position, phases)| self.write_timeline(position, phases));
         // After membership changes, the current voters may not be those that committed it.
         let has_majority = |write: &WriteTimeline| {
-            write.acks.iter().filter(|(ack, _)| ack.after.is_some()).count() >= write.quorum
+            write.acks.iter().filter(|(ack, _)| ack.latency.is_some()).count() >= write.quorum
         };
         Activity {
             writes: writes.filter(has_majority).collect(),
-            syncs: followers.syncs(self.inner.context.me.node),
-            ballots: followers.ballots.all(),
+            syncs: followers.recent_syncs(self.inner.context.me.node),
+            votes: followers.votes.all(),
             heartbeats: self.heartbeats_received(),
         }
     }
 
-    fn journey(&self, position: Position, phases: Phases) -> WriteTimeline {
-        let (acks, quorum) = self.acks(&Committed { position, outcome: Outcome::Nothing, phases });
+    fn write_timeline(&self, position: Position, phases: WritePhases) -> WriteTimeline {
+        let (acks, quorum) =
+            self.acks(&CommittedProposal { position, outcome: Outcome::Noop, phases });
         let with_sending = |ack: Ack| {
-            let sent = ack.after.and(self.inner.followers.sent(ack.member.node, position));
+            let sent = ack.latency.and(self.inner.followers.sent_at(ack.member.node, position));
             (ack, sent.map(|at| at.saturating_sub(phases.proposed_at)))
         };
         WriteTimeline {

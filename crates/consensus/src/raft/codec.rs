@@ -22,7 +22,7 @@ pub(super) const VERSION: u8 = 1;
 pub enum CodecError {
     /// They end too early.
     #[error("the bytes end too early")]
-    Short,
+    Truncated,
     /// There are more bytes after the end.
     #[error("{0} bytes are left over")]
     Trailing(usize),
@@ -34,7 +34,7 @@ pub enum CodecError {
     },
     /// A field has a value that is not valid.
     #[error("{what} has the invalid value {found}")]
-    Unknown {
+    InvalidValue {
         /// Which field.
         what: &'static str,
         /// Its value.
@@ -53,13 +53,13 @@ impl From<CodecError> for std::io::Error {
 
 impl From<TryGetError> for CodecError {
     fn from(_: TryGetError) -> Self {
-        Self::Short
+        Self::Truncated
     }
 }
 
 pub(super) type Result<T> = std::result::Result<T, CodecError>;
 
-pub(super) fn versioned(capacity: usize) -> BytesMut {
+pub(super) fn versioned_buffer(capacity: usize) -> BytesMut {
     let mut out = BytesMut::with_capacity(capacity);
     out.put_u8(VERSION);
     out
@@ -78,16 +78,16 @@ pub(super) fn finish<T>(bytes: &Bytes, value: T) -> Result<T> {
 
 pub(super) fn take(bytes: &mut Bytes, length: usize) -> Result<Bytes> {
     if bytes.len() < length {
-        return Err(CodecError::Short);
+        return Err(CodecError::Truncated);
     }
     Ok(bytes.split_to(length))
 }
 
-pub(super) fn flag(bytes: &mut Bytes, what: &'static str) -> Result<bool> {
+pub(super) fn get_flag(bytes: &mut Bytes, what: &'static str) -> Result<bool> {
     match bytes.try_get_u8()? {
         0 => Ok(false),
         1 => Ok(true),
-        found => Err(CodecError::Unknown { what, found: u64::from(found) }),
+        found => Err(CodecError::InvalidValue { what, found: u64::from(found) }),
     }
 }
 
@@ -99,7 +99,7 @@ const INDEX_MAX: u64 = 1 << 56;
 fn get_term(bytes: &mut Bytes) -> Result<u64> {
     match bytes.try_get_u64_le()? {
         term if term < TERM_MAX => Ok(term),
-        found => Err(CodecError::Unknown { what: "a term", found }),
+        found => Err(CodecError::InvalidValue { what: "a term", found }),
     }
 }
 
@@ -111,7 +111,7 @@ pub(super) fn put_vote(out: &mut BytesMut, vote: &Vote) {
 
 pub(super) fn get_vote(bytes: &mut Bytes) -> Result<Vote> {
     let (term, voted_for) = (get_term(bytes)?, bytes.try_get_u64_le()?);
-    let committed = flag(bytes, "a vote's committed flag")?;
+    let committed = get_flag(bytes, "a vote's committed flag")?;
     Ok(Vote { leader_id: LeaderId { term, voted_for }, committed })
 }
 
@@ -124,7 +124,7 @@ pub(super) fn get_log_id(bytes: &mut Bytes) -> Result<LogId> {
     let term = get_term(bytes)?;
     match bytes.try_get_u64_le()? {
         index if index < INDEX_MAX => Ok(log_id(term, index)),
-        found => Err(CodecError::Unknown { what: "an index", found }),
+        found => Err(CodecError::InvalidValue { what: "an index", found }),
     }
 }
 
@@ -141,7 +141,7 @@ pub(super) fn put_optional_log_id(out: &mut BytesMut, id: Option<LogId>) {
 }
 
 pub(super) fn get_optional_log_id(bytes: &mut Bytes) -> Result<Option<LogId>> {
-    if flag(bytes, "a position's flag")? { Ok(Some(get_log_id(bytes)?)) } else { Ok(None) }
+    if get_flag(bytes, "a position's flag")? { Ok(Some(get_log_id(bytes)?)) } else { Ok(None) }
 }
 
 fn put_text(out: &mut BytesMut, text: Option<&str>) {
@@ -212,20 +212,20 @@ const ENTRY_NORMAL: u8 = 1;
 const ENTRY_MEMBERSHIP: u8 = 2;
 
 /// Length of an entry without its payload.
-const ENTRY_HEAD_BYTES: usize = 18;
+const ENTRY_HEADER_BYTES: usize = 18;
 
 /// About how long an entry is.
-pub(super) fn length_of(entry: &Entry) -> usize {
+pub(super) fn estimated_entry_len(entry: &Entry) -> usize {
     let payload = match &entry.payload {
         EntryPayload::Normal(payload) => payload.bytes.len(),
         EntryPayload::Blank | EntryPayload::Membership(_) => 256,
     };
-    payload.saturating_add(ENTRY_HEAD_BYTES)
+    payload.saturating_add(ENTRY_HEADER_BYTES)
 }
 
 /// An entry as it is stored in the log.
 pub(super) fn encode_entry(entry: &Entry) -> Bytes {
-    let mut out = BytesMut::with_capacity(length_of(entry));
+    let mut out = BytesMut::with_capacity(estimated_entry_len(entry));
     put_entry(&mut out, entry);
     out.freeze()
 }
@@ -260,7 +260,10 @@ pub(super) fn decode_entry(mut bytes: Bytes) -> Result<Entry> {
         ENTRY_BLANK => finish(&bytes, EntryPayload::Blank)?,
         ENTRY_NORMAL => EntryPayload::Normal(Payload::from(bytes)),
         found => {
-            return Err(CodecError::Unknown { what: "an entry's kind", found: u64::from(found) });
+            return Err(CodecError::InvalidValue {
+                what: "an entry's kind",
+                found: u64::from(found),
+            });
         }
     };
     Ok(Entry { log_id, payload })
@@ -268,7 +271,7 @@ pub(super) fn decode_entry(mut bytes: Bytes) -> Result<Entry> {
 
 /// A vote as it is stored in the log.
 pub(super) fn encode_vote(vote: &Vote) -> Bytes {
-    let mut out = versioned(18);
+    let mut out = versioned_buffer(18);
     put_vote(&mut out, vote);
     out.freeze()
 }
@@ -281,7 +284,7 @@ pub(super) fn decode_vote(mut bytes: Bytes) -> Result<Vote> {
 
 /// A position as it is stored in the log: the purge frontier.
 pub(super) fn encode_log_id(id: LogId) -> Bytes {
-    let mut out = versioned(17);
+    let mut out = versioned_buffer(17);
     put_log_id(&mut out, id);
     out.freeze()
 }
@@ -294,7 +297,7 @@ pub(super) fn decode_log_id(mut bytes: Bytes) -> Result<LogId> {
 
 /// What a snapshot covers. It is stored in the snapshot's file, and sent with each chunk.
 pub(crate) fn encode_snapshot_meta(meta: &SnapshotMeta) -> Bytes {
-    let mut out = versioned(256);
+    let mut out = versioned_buffer(256);
     put_optional_log_id(&mut out, meta.last_log_id);
     put_optional_log_id(&mut out, *meta.last_membership.log_id());
     put_membership(&mut out, meta.last_membership.membership());
@@ -324,10 +327,11 @@ mod tests {
     use super::super::types::TypeConfig;
     use super::*;
     use crate::raft::network::messages::{
-        Append, NO_QUORUM_YET, SnapshotChunk, SnapshotProgress, decode_append,
-        decode_append_response, decode_arrival, decode_chunk, decode_transfer, decode_vote_request,
-        decode_vote_response, encode_append, encode_append_response, encode_arrival, encode_chunk,
-        encode_transfer, encode_vote_request, encode_vote_response,
+        AppendMessage, ChunkResponse, NO_QUORUM_YET, SnapshotChunk, decode_append,
+        decode_append_response, decode_chunk, decode_chunk_response, decode_transfer,
+        decode_vote_request, decode_vote_response, encode_append, encode_append_response,
+        encode_chunk, encode_chunk_response, encode_transfer, encode_vote_request,
+        encode_vote_response,
     };
 
     fn vote(committed: bool) -> Vote {
@@ -391,8 +395,8 @@ mod tests {
             ("vote_response", encode_vote_response(&vote_response)),
             ("transfer", encode_transfer(&transfer)),
             ("snapshot_chunk", encode_chunk(&chunk())),
-            ("snapshot_answer", encode_arrival(&vote(true), SnapshotProgress::Next(516))),
-            ("snapshot_decoding", encode_arrival(&vote(true), SnapshotProgress::Decoding(300))),
+            ("snapshot_answer", encode_chunk_response(&vote(true), ChunkResponse::Next(516))),
+            ("snapshot_decoding", encode_chunk_response(&vote(true), ChunkResponse::Decoding(300))),
             ("log_id", encode_log_id(log_id(3, 9))),
             ("vote", encode_vote(&vote(true))),
         ]
@@ -434,7 +438,7 @@ mod tests {
     #[test]
     fn an_append_is_read_as_it_was_written() {
         let bytes = encode_append(&append(), Some(Duration::from_millis(20)));
-        let Append { request: read, quorum_age } = decode_append(bytes).unwrap();
+        let AppendMessage { request: read, quorum_age } = decode_append(bytes).unwrap();
         assert_eq!(read.entries, append().entries);
         assert_eq!((read.vote, read.prev_log_id), (append().vote, append().prev_log_id));
         assert_eq!(
@@ -447,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn every_cut_of_a_message_is_refused_and_never_panics() {
+    fn truncated_messages_are_refused_without_panic() {
         for (name, bytes) in messages() {
             for length in 0..bytes.len() {
                 let cut = bytes.slice(..length);
@@ -456,7 +460,7 @@ mod tests {
                     "vote_request" => decode_vote_request(cut).is_err(),
                     "vote_response" => decode_vote_response(cut).is_err(),
                     "transfer" => decode_transfer(cut).is_err(),
-                    "snapshot_answer" | "snapshot_decoding" => decode_arrival(cut).is_err(),
+                    "snapshot_answer" | "snapshot_decoding" => decode_chunk_response(cut).is_err(),
                     "log_id" => decode_log_id(cut).is_err(),
                     "vote" => decode_vote(cut).is_err(),
                     // The bytes of a chunk have no length of their own: they end with the message.
@@ -534,8 +538,8 @@ mod tests {
     }
 
     fn any_meta() -> impl Strategy<Value = SnapshotMeta> {
-        let place = || proptest::option::of(any_log_id());
-        (place(), place(), any_membership()).prop_map(|(last_log_id, at, membership)| {
+        let position = || proptest::option::of(any_log_id());
+        (position(), position(), any_membership()).prop_map(|(last_log_id, at, membership)| {
             let last_membership = StoredMembership::new(at, membership);
             SnapshotMeta { last_log_id, last_membership }
         })
@@ -561,18 +565,18 @@ mod tests {
             let read = decode_transfer(encode_transfer(&transfer)).unwrap();
             prop_assert_eq!((read.from_leader(), read.to_node_id()), (&vote, &number));
             prop_assert_eq!(read.last_log_id().copied(), other);
-            for arrival in [SnapshotProgress::Next(number), SnapshotProgress::Decoding(number)] {
-                let read = decode_arrival(encode_arrival(&vote, arrival));
+            for arrival in [ChunkResponse::Next(number), ChunkResponse::Decoding(number)] {
+                let read = decode_chunk_response(encode_chunk_response(&vote, arrival));
                 prop_assert_eq!(read, Ok((vote, arrival)));
             }
-            for answer in [
+            for response in [
                 AppendEntriesResponse::Success,
                 AppendEntriesResponse::PartialSuccess(other),
                 AppendEntriesResponse::Conflict,
                 AppendEntriesResponse::HigherVote(vote),
             ] {
-                let read = decode_append_response(encode_append_response(&answer));
-                prop_assert_eq!(read, Ok(answer));
+                let read = decode_append_response(encode_append_response(&response));
+                prop_assert_eq!(read, Ok(response));
             }
         }
 
@@ -601,7 +605,7 @@ mod tests {
                 entries: entries.clone(),
                 leader_commit: previous,
             };
-            let Append { request: read, quorum_age } =
+            let AppendMessage { request: read, quorum_age } =
                 decode_append(encode_append(&request, age)).unwrap();
             prop_assert_eq!((read.vote, read.prev_log_id, quorum_age), (vote, previous, age));
             prop_assert_eq!((read.leader_commit, read.entries), (previous, entries));

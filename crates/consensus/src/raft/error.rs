@@ -41,7 +41,7 @@ pub enum StartError {
     NoSnapshot(Index),
     /// A newer release has written the data.
     #[error("cannot read {file}: {why}. Start this node with the newer release")]
-    Newer {
+    NewerFormat {
         /// The file.
         file: String,
         /// What this release does not know.
@@ -58,12 +58,12 @@ pub enum StartError {
 impl StartError {
     /// The error for a snapshot that cannot be read: either the disk failed, or the file is
     /// corrupt.
-    pub(super) fn of_snapshot(file: String, error: &io::Error) -> Self {
+    pub(super) fn from_snapshot_error(file: String, error: &io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => {
                 Self::Snapshot { file, why: error.to_string() }
             }
-            io::ErrorKind::Unsupported => Self::Newer { file, why: error.to_string() },
+            io::ErrorKind::Unsupported => Self::NewerFormat { file, why: error.to_string() },
             kind => Self::Io(io::Error::new(kind, format!("cannot read {file}: {error}"))),
         }
     }
@@ -87,9 +87,9 @@ pub enum ProposeError {
     #[error("not all members know this command")]
     NotUpgraded {
         /// They run an older release.
-        old: Vec<NodeName>,
+        outdated: Vec<NodeName>,
         /// They have not responded to the leader yet.
-        silent: Vec<NodeName>,
+        unresponsive: Vec<NodeName>,
     },
     /// Consensus has stopped; the node is about to exit.
     #[error("consensus has stopped: {0}")]
@@ -98,12 +98,12 @@ pub enum ProposeError {
 
 impl ProposeError {
     /// While leadership is transferred, no proposal is accepted.
-    pub(super) fn handing_over() -> Self {
+    pub(super) fn transferring_leadership() -> Self {
         Self::NotProposed("this node is transferring leadership".to_owned())
     }
 
     /// There was no response before the deadline.
-    pub fn late() -> Self {
+    pub fn timeout() -> Self {
         Self::Unknown("a majority did not respond within the timeout".to_owned())
     }
 }
@@ -188,10 +188,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_snapshot_that_cannot_be_read_is_not_called_damaged() {
-        let of = |error: io::Error| StartError::of_snapshot("x".to_owned(), &error);
+    fn snapshot_io_error_is_not_reported_as_corruption() {
+        let of = |error: io::Error| StartError::from_snapshot_error("x".to_owned(), &error);
         assert!(matches!(of(io::Error::from_raw_os_error(5)), StartError::Io(_)));
-        let rot = io::Error::new(io::ErrorKind::InvalidData, "its checksum does not match");
-        assert!(matches!(of(rot), StartError::Snapshot { .. }));
+        let corruption = io::Error::new(io::ErrorKind::InvalidData, "its checksum does not match");
+        assert!(matches!(of(corruption), StartError::Snapshot { .. }));
     }
 }

@@ -9,12 +9,12 @@ use bytes::{Buf, Bytes};
 
 use super::codec;
 use super::network::messages;
-use super::snapshot::files::Snapshots;
-use super::snapshot::receive::{Incoming, Received};
-use crate::identity::SNAPSHOTS_FOLDER;
+use super::snapshot::files::SnapshotStore;
+use super::snapshot::receive::{ChunkOutcome, SnapshotReceiver};
+use crate::identity::SNAPSHOTS_DIR;
 
 /// The next piece of the input: its length, then its bytes. If the input is too short: the rest.
-pub(crate) fn piece<'a>(input: &mut &'a [u8]) -> &'a [u8] {
+pub(crate) fn next_chunk<'a>(input: &mut &'a [u8]) -> &'a [u8] {
     let length = input.try_get_u16_le().map_or(usize::MAX, usize::from);
     let (taken, rest) = input.split_at(length.min(input.len()));
     *input = rest;
@@ -22,7 +22,7 @@ pub(crate) fn piece<'a>(input: &mut &'a [u8]) -> &'a [u8] {
 }
 
 /// Decodes, encodes, decodes and encodes. `is_strict`: there is only one way to encode a value.
-pub(crate) fn around<T, E>(
+pub(crate) fn check_round_trip<T, E>(
     bytes: &Bytes,
     is_strict: bool,
     decode: impl Fn(Bytes) -> Result<T, E>,
@@ -36,57 +36,75 @@ pub(crate) fn around<T, E>(
 }
 
 /// Decodes and encodes a raft message. `kind` from 0 to 10 selects the kind of message.
-pub(crate) fn message(kind: u8, body: &Bytes) {
+pub(crate) fn check_message(kind: u8, body: &Bytes) {
     match kind {
-        0 => around(body, false, messages::decode_append, |append| {
+        0 => check_round_trip(body, false, messages::decode_append, |append| {
             messages::encode_append(&append.request, append.quorum_age)
         }),
         1 => {
-            around(body, true, messages::decode_append_response, messages::encode_append_response);
+            check_round_trip(
+                body,
+                true,
+                messages::decode_append_response,
+                messages::encode_append_response,
+            );
         }
-        2 => around(body, true, messages::decode_vote_request, messages::encode_vote_request),
-        3 => around(body, true, messages::decode_vote_response, messages::encode_vote_response),
-        4 => around(body, true, messages::decode_transfer, messages::encode_transfer),
-        5 => around(body, false, messages::decode_chunk, messages::encode_chunk),
-        6 => around(body, true, messages::decode_arrival, |(vote, arrival)| {
-            messages::encode_arrival(vote, *arrival)
+        2 => check_round_trip(
+            body,
+            true,
+            messages::decode_vote_request,
+            messages::encode_vote_request,
+        ),
+        3 => check_round_trip(
+            body,
+            true,
+            messages::decode_vote_response,
+            messages::encode_vote_response,
+        ),
+        4 => check_round_trip(body, true, messages::decode_transfer, messages::encode_transfer),
+        5 => check_round_trip(body, false, messages::decode_chunk, messages::encode_chunk),
+        6 => check_round_trip(body, true, messages::decode_chunk_response, |(vote, progress)| {
+            messages::encode_chunk_response(vote, *progress)
         }),
-        7 => around(body, true, codec::decode_log_id, |id| codec::encode_log_id(*id)),
-        8 => around(body, true, codec::decode_vote, codec::encode_vote),
-        9 => around(body, false, codec::decode_snapshot_meta, codec::encode_snapshot_meta),
-        _ => around(body, false, codec::decode_entry, codec::encode_entry),
+        7 => check_round_trip(body, true, codec::decode_log_id, |id| codec::encode_log_id(*id)),
+        8 => check_round_trip(body, true, codec::decode_vote, codec::encode_vote),
+        9 => {
+            check_round_trip(body, false, codec::decode_snapshot_meta, codec::encode_snapshot_meta)
+        }
+        _ => check_round_trip(body, false, codec::decode_entry, codec::encode_entry),
     }
 }
 
 /// The state in a node's newest snapshot, if `bytes` are a snapshot.
 pub(crate) fn newest_snapshot(bytes: &[u8]) -> Option<State> {
     let disk = MemDisk::new();
-    let dir = Path::new("data").join(SNAPSHOTS_FOLDER);
+    let dir = Path::new("data").join(SNAPSHOTS_DIR);
     disk.put(&dir.join("00000000000000000001-00000000000000000001.snap"), bytes);
-    let (_, found) = Snapshots::open(Arc::new(disk), Path::new("data"), u64::MAX).ok()?;
+    let (_, found) = SnapshotStore::open(Arc::new(disk), Path::new("data"), u64::MAX).ok()?;
     found.map(|(_, state)| state)
 }
 
 /// Takes chunks of snapshots, one after the other, as a follower does.
-pub(crate) fn incoming(mut input: &[u8]) {
+pub(crate) fn check_snapshot_receive(mut input: &[u8]) {
     let disk = MemDisk::new();
-    let Ok((snapshots, _)) = Snapshots::open(Arc::new(disk.clone()), Path::new("data"), u64::MAX)
+    let Ok((snapshots, _)) =
+        SnapshotStore::open(Arc::new(disk.clone()), Path::new("data"), u64::MAX)
     else {
         return;
     };
-    let incoming = Incoming::new(snapshots.clone());
+    let receiver = SnapshotReceiver::new(snapshots.clone());
     while !input.is_empty() {
-        let message = Bytes::copy_from_slice(piece(&mut input));
+        let message = Bytes::copy_from_slice(next_chunk(&mut input));
         let Ok(chunk) = messages::decode_chunk(message) else { continue };
-        let Ok(Received::Complete(file, _)) = incoming.take(&chunk) else { continue };
+        let Ok(ChunkOutcome::Complete(file, _)) = receiver.receive_chunk(&chunk) else { continue };
         assert_eq!(file.length(), chunk.total, "a complete snapshot has the announced length");
-        let Ok(file) = file.decoded(&chunk.meta, &|_| Ok(())) else { continue };
+        let Ok(file) = file.into_decoded(&chunk.meta, &|_| Ok(())) else { continue };
         assert!(
             snapshots.install(&chunk.meta, &file).is_ok(),
             "a decoded snapshot can be installed"
         );
     }
-    drop(incoming);
-    let again = Snapshots::open(Arc::new(disk), Path::new("data"), u64::MAX);
+    drop(receiver);
+    let again = SnapshotStore::open(Arc::new(disk), Path::new("data"), u64::MAX);
     assert!(again.is_ok(), "a node starts after it has received and installed snapshots");
 }

@@ -3,21 +3,21 @@
 
 mod acks;
 mod activity;
-mod barrier;
 mod codec;
 mod election;
 pub mod error;
-mod gate;
 mod membership;
 mod network;
 mod node;
-mod phases;
+mod proposal_gate;
+mod read_barrier;
 mod runtime;
 pub mod snapshot;
 mod start;
 mod storage;
 mod types;
 mod watch;
+mod write_phases;
 
 #[cfg(any(test, feature = "test-util"))]
 pub(crate) mod fuzzing;
@@ -25,13 +25,12 @@ pub(crate) mod fuzzing;
 pub use self::acks::Ack;
 pub use self::activity::{Activity, WriteTimeline};
 pub(crate) use self::codec::{checked_position, decode_snapshot_meta, encode_snapshot_meta};
-pub(crate) use self::election::campaign::would_elect;
-pub(crate) use self::membership::addresses::MemberAddress;
-pub(crate) use self::membership::change::{NotChanged, is_joint};
+pub(crate) use self::election::campaign::encode_pre_vote_probe;
+pub(crate) use self::membership::address_book::MemberAddress;
+pub(crate) use self::membership::change::{ChangeMembersError, is_joint};
 pub(crate) use self::node::POLL_INTERVAL;
-pub use self::node::{Backlog, Committed, Raft};
-pub use self::phases::Phases;
-pub(crate) use self::storage::initial_files::{FirstNode, write_files};
+pub use self::node::{CommittedProposal, DiskBacklog, Raft};
+pub(crate) use self::storage::initial_files::{FirstNode, write_initial_files};
 pub use self::storage::log_reader::{EntryKind, LogEntry};
 #[cfg(test)]
 pub(crate) use self::types::Membership;
@@ -40,3 +39,4 @@ pub(crate) use self::types::log_id;
 pub(crate) use self::types::{
     ChangeMembers, Entry, MemberNode, SnapshotMeta, StoredMembership, is_write, position,
 };
+pub use self::write_phases::WritePhases;

@@ -27,27 +27,27 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::activity::RecentWrites;
-use super::barrier::Barriers;
-use super::election::leader::Leader;
+use super::election::leader_contact::LeaderContact;
 use super::error::{BarrierError, ProposeError};
-use super::gate::Gate;
-use super::membership::addresses::Addresses;
-use super::membership::view::Memberships;
-use super::phases::Phases;
-use super::snapshot::receive::Incoming;
+use super::membership::address_book::AddressBook;
+use super::membership::view::MembershipCache;
+use super::proposal_gate::ProposalGate;
+use super::read_barrier::ReadBarriers;
+use super::snapshot::receive::SnapshotReceiver;
 use super::storage::log_storage::LogStorage;
 use super::storage::state_machine::StateMachine;
 use super::types::{Payload, SnapshotMeta, StoredMembership, TypeConfig, position};
+use super::write_phases::WritePhases;
 use crate::context::Context;
-use crate::followers::{DiskSpace, Followers, Transfer};
+use crate::followers::{DiskSpace, ProgressTracker, SnapshotProgress};
 use crate::status::{Member, Members, Role, Status};
 
 /// How often a waiting task checks for changes that are not announced.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How often it checks for a change that is announced, in case it has missed the announcement.
-const LOOK_SELDOM: Duration = Duration::from_millis(500);
+const FALLBACK_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The first pause of a waiting task. A new leader often lacks only one response of a follower.
-const LOOK_SOON: Duration = Duration::from_millis(1);
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(1);
 
 pub(super) type Openraft = openraft::Raft<TypeConfig, StateMachine>;
 
@@ -64,19 +64,19 @@ pub(super) struct Inner {
     pub(super) metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
     pub(super) log: LogStorage,
     pub(super) machine: StateMachine,
-    pub(super) followers: Arc<Followers>,
-    pub(super) memberships: Memberships,
-    pub(super) leader: Leader,
-    pub(super) gate: Gate,
-    pub(super) barriers: Barriers,
-    pub(super) incoming: Incoming,
+    pub(super) followers: Arc<ProgressTracker>,
+    pub(super) memberships: MembershipCache,
+    pub(super) leader: LeaderContact,
+    pub(super) gate: ProposalGate,
+    pub(super) barriers: ReadBarriers,
+    pub(super) incoming: SnapshotReceiver,
     pub(super) recent_writes: RecentWrites,
 }
 
 /// Announces changes of term, role and leader.
-pub(crate) struct Changes(WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>);
+pub(crate) struct LeadershipWatch(WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>);
 
-impl Changes {
+impl LeadershipWatch {
     /// Waits for the next change. False if consensus has stopped and none will come.
     pub(crate) async fn next(&mut self) -> bool {
         self.0.changed().await.is_ok()
@@ -85,18 +85,18 @@ impl Changes {
 
 /// A proposal that was applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Committed {
+pub struct CommittedProposal {
     /// Its log position.
     pub position: Position,
     /// Its result.
     pub outcome: Outcome,
     /// When it reached each step.
-    pub phases: Phases,
+    pub phases: WritePhases,
 }
 
 /// Entries that are in a node's log and wait for disks.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Backlog {
+pub struct DiskBacklog {
     /// Number of entries.
     pub entries: u64,
     /// Their bytes.
@@ -114,9 +114,9 @@ impl Raft {
         &self,
         bytes: Bytes,
         trace: Option<TraceContext>,
-    ) -> Result<Committed, ProposeError> {
-        let Some(_in_flight) = self.inner.gate.enter() else {
-            return Err(ProposeError::handing_over());
+    ) -> Result<CommittedProposal, ProposeError> {
+        let Some(_in_flight) = self.inner.gate.try_enter() else {
+            return Err(ProposeError::transferring_leadership());
         };
         let payload = Payload { bytes, trace: trace.map(Box::new) };
         let proposed_at = self.now();
@@ -126,8 +126,8 @@ impl Raft {
         let gone = |_| ProposeError::Stopped("no response arrived".to_owned());
         let written = decided.await.map_err(gone)??;
         let position = position(written.log_id);
-        let phases = self.phases(position, proposed_at);
-        Ok(Committed { position, outcome: written.data, phases })
+        let phases = self.record_phases(position, proposed_at);
+        Ok(CommittedProposal { position, outcome: written.data, phases })
     }
 
     /// Puts encoded proposals into the log, one after the other with nothing between them, each as
@@ -141,16 +141,16 @@ impl Raft {
         proposals: Vec<Bytes>,
         deadline: Instant,
     ) -> Result<Vec<Result<(Position, Outcome), ProposeError>>, ProposeError> {
-        let Some(_in_flight) = self.inner.gate.enter() else {
-            return Err(ProposeError::handing_over());
+        let Some(_in_flight) = self.inner.gate.try_enter() else {
+            return Err(ProposeError::transferring_leadership());
         };
         let proposed_at = self.now();
         let count = proposals.len();
         let mut results = Vec::with_capacity(count);
         let payloads: Vec<_> = proposals.into_iter().map(Payload::from).collect();
-        let mut answers = self.inner.openraft.client_write_many(payloads).await?;
+        let mut responses = self.inner.openraft.client_write_many(payloads).await?;
         let ended = loop {
-            match tokio::time::timeout_at(deadline, answers.next()).await {
+            match tokio::time::timeout_at(deadline, responses.next()).await {
                 Ok(Some(Ok(Ok(written)))) => {
                     results.push(Ok((position(written.log_id), written.response)));
                 }
@@ -161,28 +161,30 @@ impl Raft {
                 },
                 Ok(Some(Err(fatal))) => break ProposeError::from(fatal),
                 Ok(None) => break ProposeError::Stopped("no more responses arrived".to_owned()),
-                Err(_) => break ProposeError::late(),
+                Err(_) => break ProposeError::timeout(),
             }
             if results.len() == count {
-                break ProposeError::late();
+                break ProposeError::timeout();
             }
         };
         // The stream must not be read again: a late response would count for the wrong proposal.
         results.resize(count, Err(ended));
         // The last one is measured for all: they were replicated together.
         if let Some(Ok((last, _))) = results.last() {
-            self.phases(*last, proposed_at);
+            self.record_phases(*last, proposed_at);
         }
         results.iter().flatten().for_each(|(position, _)| self.log_confirmations(*position, 0));
         Ok(results)
     }
 
     /// The phases of a write that was just applied. Also records them.
-    fn phases(&self, position: Position, proposed_at: Duration) -> Phases {
+    fn record_phases(&self, position: Position, proposed_at: Duration) -> WritePhases {
         let (followers, applied_at) = (&self.inner.followers, self.now());
-        let appended = followers.appended.at(position.index);
-        let (logged, replicated) = followers.milestones(self.inner.context.me.node, position);
-        let phases = Phases::between(proposed_at, [appended, logged, replicated], applied_at);
+        let appended = followers.appended.appended_at(position.index);
+        let (logged, replicated) =
+            followers.local_and_quorum_durable_at(self.inner.context.me.node, position);
+        let phases =
+            WritePhases::from_timestamps(proposed_at, [appended, logged, replicated], applied_at);
         phases.observe(&self.inner.context.metrics);
         self.inner.recent_writes.add(position, phases);
         phases
@@ -196,17 +198,17 @@ impl Raft {
     /// stopped.
     pub async fn read_barrier(&self) -> Result<(), BarrierError> {
         let raft = &self.inner.openraft;
-        let ask = async move || {
+        let confirm = async move || {
             let barrier = raft.get_read_linearizer(ReadPolicy::ReadIndex).await?;
             let ready = barrier.await_ready(raft).await;
             ready.map(|_| ()).map_err(|fatal| BarrierError::Stopped(fatal.to_string()))
         };
-        self.inner.barriers.join(ask).await
+        self.inner.barriers.join(confirm).await
     }
 
     /// The span of the batch that wrote an entry, if that span is not in the entry's own trace.
-    pub fn batch_span(&self, committed: &Committed) -> Option<TraceContext> {
-        self.inner.context.spans.batch_of(committed.position.index)
+    pub fn batch_span(&self, committed: &CommittedProposal) -> Option<TraceContext> {
+        self.inner.context.spans.batch_span(committed.position.index)
     }
 
     /// The state of this node.
@@ -215,13 +217,13 @@ impl Raft {
     }
 
     /// Runs a short closure on this node's state. Blocks writes meanwhile.
-    pub fn with_state<T>(&self, look: impl FnOnce(&StateView) -> T) -> T {
-        self.inner.machine.look(look)
+    pub fn with_state<T>(&self, read: impl FnOnce(&StateView) -> T) -> T {
+        self.inner.machine.with_state(read)
     }
 
     /// The last applied index, now and whenever it grows.
-    pub fn applied(&self) -> watch::Receiver<Option<Index>> {
-        self.inner.machine.applied()
+    pub fn watch_applied(&self) -> watch::Receiver<Option<Index>> {
+        self.inner.machine.watch_applied()
     }
 
     /// openraft's metrics. Holding the result blocks its next update.
@@ -245,15 +247,16 @@ impl Raft {
     /// number. Otherwise, a leader with a slow disk would accept more and more writes, because the
     /// followers can commit them. A leader with slow followers would do the same, because a
     /// follower with a slow disk still responds to heartbeats.
-    pub fn disk_backlog(&self) -> Backlog {
+    pub fn disk_backlog(&self) -> DiskBacklog {
         let (last, synced) = self.wal().last_and_synced();
         let synced = synced.min(self.committed().map(|at| at.index));
         let count = |index: Option<Index>| index.map_or(0, |index| index.next().get());
         match count(last).saturating_sub(count(synced)) {
-            0 => Backlog::default(),
-            entries => {
-                Backlog { entries, bytes: self.inner.followers.appended.behind(synced).bytes }
-            }
+            0 => DiskBacklog::default(),
+            entries => DiskBacklog {
+                entries,
+                bytes: self.inner.followers.appended.backlog_after(synced).bytes,
+            },
         }
     }
 
@@ -278,51 +281,57 @@ impl Raft {
         // new leader has all acknowledged entries in its log, but not yet in its state: the time
         // counts only after an entry of its own term is applied.
         let leads = status.role == Role::Leader;
-        let led = applied.filter(|at| status.voters() > 1 || leads && at.term == status.term);
+        let led = applied.filter(|at| status.voter_count() > 1 || leads && at.term == status.term);
         let led = led.and_then(|at| self.inner.followers.quorum_age(at.term, now));
         let led = led.map(|age| now.saturating_sub(age));
         self.inner.leader.freshness.staleness(status.applied, led, now)
     }
 
     /// Time since this leader sent the newest message that `member` has acknowledged.
-    pub(crate) fn last_answer(&self, member: RaftId) -> Option<Duration> {
-        let at = self.inner.followers.last_answer(member, self.status().term)?;
+    pub(crate) fn since_last_contact(&self, member: RaftId) -> Option<Duration> {
+        let at = self.inner.followers.last_contact(member, self.status().term)?;
         Some(self.now().saturating_sub(at))
     }
 
     /// Waits until `predicate` is true of the status, at most until `deadline`. Returns the last
     /// status.
-    pub async fn wait_for(&self, deadline: Instant, wanted: impl Fn(&Status) -> bool) -> Status {
+    pub async fn wait_for_status(
+        &self,
+        deadline: Instant,
+        predicate: impl Fn(&Status) -> bool,
+    ) -> Status {
         // Some changes are not announced, for example the responses of a majority.
-        let pauses = [LOOK_SOON, LOOK_SOON * 2, LOOK_SOON * 4, POLL_INTERVAL];
-        self.look_after(&pauses, deadline, wanted).await
+        let pauses =
+            [POLL_INTERVAL_MIN, POLL_INTERVAL_MIN * 2, POLL_INTERVAL_MIN * 4, POLL_INTERVAL];
+        self.poll_status(&pauses, deadline, predicate).await
     }
 
-    /// Like [`Raft::wait_for`], but only for changes of term, role and leader. openraft announces
-    /// these changes, so this node rarely has to check, and thousands of requests can wait.
+    /// Like [`Raft::wait_for_status`], but only for changes of term, role and leader. openraft
+    /// announces these changes, so this node rarely has to check, and thousands of requests can
+    /// wait.
     pub async fn wait_for_leader(
         &self,
         deadline: Instant,
-        wanted: impl Fn(&Status) -> bool,
+        predicate: impl Fn(&Status) -> bool,
     ) -> Status {
-        self.look_after(&[POLL_INTERVAL, LOOK_SELDOM], deadline, wanted).await
+        self.poll_status(&[POLL_INTERVAL, FALLBACK_POLL_INTERVAL], deadline, predicate).await
     }
 
     /// Polls after each of these pauses, and repeats the last one.
-    async fn look_after(
+    async fn poll_status(
         &self,
         pauses: &[Duration],
         deadline: Instant,
-        wanted: impl Fn(&Status) -> bool,
+        predicate: impl Fn(&Status) -> bool,
     ) -> Status {
         let status = self.status();
-        if wanted(&status) {
+        if predicate(&status) {
             return status;
         }
-        let (mut changes, mut left) = (self.changes(), pauses.iter());
+        let (mut changes, mut left) = (self.watch_leadership(), pauses.iter());
         loop {
             let status = self.status();
-            if wanted(&status) || Instant::now() >= deadline {
+            if predicate(&status) || Instant::now() >= deadline {
                 return status;
             }
             let pause = left.next().or(pauses.last()).unwrap_or(&POLL_INTERVAL);
@@ -340,51 +349,54 @@ impl Raft {
 
     /// The leader, if one leads now: this node has heard from it within a lease, or this node leads
     /// and has a majority. openraft reports the last leader until another node becomes a candidate.
-    pub fn leader_now<'a>(&self, status: &'a Status) -> Option<&'a Arc<Member>> {
-        let leads_on = if status.role == Role::Leader {
+    pub fn active_leader<'a>(&self, status: &'a Status) -> Option<&'a Arc<Member>> {
+        let is_active = if status.role == Role::Leader {
             // A new leader has the votes of a majority, even if it has no responses yet.
             let tenure = || self.inner.followers.tenure(status.term, self.now());
-            status.voters() == 1 || status.quorum_age.unwrap_or_else(tenure) <= self.lease()
+            status.voter_count() == 1
+                || status.quorum_age.unwrap_or_else(tenure) <= self.leader_lease()
         } else {
-            let sign = self.last_sign();
-            sign.is_some_and(|sign| self.now().saturating_sub(sign) <= self.lease())
+            let last_contact = self.last_leader_contact();
+            last_contact.is_some_and(|last_contact| {
+                self.now().saturating_sub(last_contact) <= self.leader_lease()
+            })
         };
-        status.leader().filter(|_| leads_on)
+        status.leader().filter(|_| is_active)
     }
 
     /// When this node last received a message of a leader, on its monotonic clock.
-    pub(crate) fn last_sign(&self) -> Option<Duration> {
-        self.inner.leader.pulse.last_sign()
+    pub(crate) fn last_leader_contact(&self) -> Option<Duration> {
+        self.inner.leader.heartbeats.last_contact()
     }
 
     /// This node leads, and a majority last responded at `last_contact`: no heartbeat is due.
-    pub(crate) fn leads(&self, now: Duration, sign: Option<Duration>) {
-        self.inner.leader.pulse.leads(now, sign);
+    pub(crate) fn record_leading(&self, now: Duration, last_contact: Option<Duration>) {
+        self.inner.leader.heartbeats.record_leading(now, last_contact);
     }
 
     /// Number of heartbeats that this node has received.
     pub(crate) fn heartbeats_received(&self) -> u64 {
-        self.inner.leader.pulse.count()
+        self.inner.leader.heartbeats.count()
     }
 
     /// Heartbeats that are overdue and were not counted before.
-    pub(crate) fn newly_missed(&self, now: Duration) -> u64 {
+    pub(crate) fn take_missed_heartbeats(&self, now: Duration) -> u64 {
         let interval = self.inner.context.timing.heartbeat_interval;
-        self.inner.leader.pulse.newly_missed(now, interval)
+        self.inner.leader.heartbeats.take_newly_missed(now, interval)
     }
 
     /// Announces each change of term, role or leader.
-    pub(crate) fn changes(&self) -> Changes {
-        Changes(self.inner.openraft.server_metrics())
+    pub(crate) fn watch_leadership(&self) -> LeadershipWatch {
+        LeadershipWatch(self.inner.openraft.server_metrics())
     }
 
     /// How long a leader accepts proposals without a response of a majority.
-    pub fn lease(&self) -> Duration {
+    pub fn leader_lease(&self) -> Duration {
         self.inner.context.timing.election_timeout_max
     }
 
     /// The newest membership, committed or not.
-    pub(crate) fn newest_membership(&self) -> StoredMembership {
+    pub(crate) fn effective_membership(&self) -> StoredMembership {
         (*self.metrics().membership_config).clone()
     }
 
@@ -401,7 +413,7 @@ impl Raft {
     }
 
     /// Where the members are reached now.
-    pub(crate) fn addresses(&self) -> &Addresses {
+    pub(crate) fn addresses(&self) -> &AddressBook {
         &self.inner.memberships.addresses
     }
 
@@ -411,7 +423,7 @@ impl Raft {
     }
 
     /// The gate for proposals.
-    pub(crate) fn gate(&self) -> &Gate {
+    pub(crate) fn gate(&self) -> &ProposalGate {
         &self.inner.gate
     }
 
@@ -421,13 +433,13 @@ impl Raft {
     }
 
     /// What this leader knows about the members.
-    pub fn followers(&self) -> &Followers {
+    pub fn followers(&self) -> &ProgressTracker {
         &self.inner.followers
     }
 
     /// Delays a transfer of leadership until the guard is dropped.
     pub fn hold_leadership(&self) -> impl Drop {
-        self.inner.gate.stay()
+        self.inner.gate.hold()
     }
 
     /// Logs the messages between nodes.
@@ -450,8 +462,8 @@ impl Raft {
     }
 
     /// The progress of the snapshot that this leader is sending to a member, if any.
-    pub fn snapshot_to(&self, member: RaftId) -> Option<Transfer> {
-        self.inner.followers.snapshot_to(member)
+    pub fn snapshot_progress(&self, member: RaftId) -> Option<SnapshotProgress> {
+        self.inner.followers.snapshot_progress(member)
     }
 
     /// The last entry that is known to be committed.
@@ -465,8 +477,8 @@ impl Raft {
     }
 
     /// Sets the memory that recent changes may take, up to `changes_max_bytes`.
-    pub(crate) fn limit_changes(&self, max_bytes: u64) {
-        self.inner.machine.limit_changes(max_bytes);
+    pub(crate) fn set_changes_max_bytes(&self, max_bytes: u64) {
+        self.inner.machine.set_changes_max_bytes(max_bytes);
     }
 
     /// Bytes of proposals applied since the last snapshot.
@@ -480,7 +492,7 @@ impl Raft {
     }
 
     /// Starts a snapshot.
-    pub(crate) async fn make_snapshot(&self) {
+    pub(crate) async fn trigger_snapshot(&self) {
         // An error means that consensus has stopped, which `wait_for_failure` reports.
         let _ = self.inner.openraft.trigger().snapshot().await;
     }
@@ -492,12 +504,12 @@ impl Raft {
     }
 
     /// The state of this node, and the metadata for a snapshot of it.
-    pub(crate) fn cut(&self) -> (StateView, SnapshotMeta) {
-        self.inner.machine.cut()
+    pub(crate) fn view_with_meta(&self) -> (StateView, SnapshotMeta) {
+        self.inner.machine.view_with_meta()
     }
 
     /// Waits until consensus has failed, and returns the reason.
-    pub async fn failed(&self) -> String {
+    pub async fn wait_for_failure(&self) -> String {
         let mut metrics = self.inner.openraft.metrics();
         loop {
             if let Err(fatal) = &metrics.borrow_watched().running_state {
@@ -515,13 +527,13 @@ impl Raft {
     ///
     /// # Errors
     /// What is wrong with the state.
-    pub async fn check(&self) -> Result<(), String> {
+    pub async fn validate_state(&self) -> Result<(), String> {
         use validit::Validate as _;
-        let check = |state: &openraft::RaftState<TypeConfig>| {
+        let validate_state = |state: &openraft::RaftState<TypeConfig>| {
             state.validate().map_err(|wrong| wrong.to_string())
         };
         // If there is no response, consensus has stopped, which `wait_for_failure` reports.
-        self.inner.openraft.with_raft_state(check).await.unwrap_or(Ok(()))
+        self.inner.openraft.with_raft_state(validate_state).await.unwrap_or(Ok(()))
     }
 
     /// Stops consensus on this node. The log stays open.

@@ -11,38 +11,38 @@ use bitacora_state::State;
 use openraft::SnapshotPolicy;
 
 use super::activity::RecentWrites;
-use super::barrier::Barriers;
 use super::election::heartbeat_stats::SentHeartbeats;
-use super::election::leader::Leader;
+use super::election::leader_contact::LeaderContact;
 use super::error::StartError;
-use super::gate::Gate;
-use super::membership::addresses::Addresses;
-use super::membership::view::Memberships;
-use super::network::outbound::{Network, Shared};
+use super::membership::address_book::AddressBook;
+use super::membership::view::MembershipCache;
+use super::network::outbound::{Network, NetworkContext};
 use super::node::{Inner, Openraft, Raft};
-use super::snapshot::files::Snapshots;
-use super::snapshot::receive::Incoming;
+use super::proposal_gate::ProposalGate;
+use super::read_barrier::ReadBarriers;
+use super::snapshot::files::SnapshotStore;
+use super::snapshot::receive::SnapshotReceiver;
 use super::storage::log_storage::LogStorage;
 use super::storage::state_machine::StateMachine;
 use super::types::SnapshotMeta;
 use crate::context::Context;
-use crate::followers::Followers;
+use crate::followers::ProgressTracker;
 
 /// Lower limit of the time that a follower has to sync entries. After that time the leader sends
 /// them again.
 const APPEND_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 impl Raft {
-    /// Reads the newest snapshot and the log, and starts openraft. `can_campaign`: whether this node
-    /// may campaign at once.
+    /// Reads the newest snapshot and the log, and starts openraft. `can_campaign`: whether this
+    /// node may campaign at once.
     pub(crate) async fn start(
         context: Arc<Context>,
         wal: bitacora_wal::Handle,
         data_dir: &Path,
-        may_stand: bool,
+        can_campaign: bool,
     ) -> Result<Self, StartError> {
         let (addresses, followers) =
-            (Arc::new(Addresses::default()), Arc::new(Followers::default()));
+            (Arc::new(AddressBook::default()), Arc::new(ProgressTracker::default()));
         let (snapshots, restored) = open_snapshots(&context, data_dir).await?;
         let has = restored.as_ref().and_then(|(meta, _)| meta.last_log_id);
         if let Some(purged) = wal.bounds().purged
@@ -53,14 +53,14 @@ impl Raft {
         let machine = StateMachine::new(snapshots.clone(), restored, context.clone());
         let log = LogStorage { wal, followers: followers.clone(), context: context.clone() };
         let timing = &context.timing;
-        let network = Network(Shared {
+        let network = Network(NetworkContext {
             context: context.clone(),
             followers: followers.clone(),
             addresses: addresses.clone(),
-            own_beat: Arc::new(SentHeartbeats::new(timing.heartbeat_interval)),
+            sent_heartbeats: Arc::new(SentHeartbeats::new(timing.heartbeat_interval)),
             append_timeout: APPEND_TIMEOUT_MIN.max(timing.election_timeout_max.saturating_mul(4)),
         });
-        let config = Arc::new(openraft_config(&context, may_stand)?);
+        let config = Arc::new(openraft_config(&context, can_campaign)?);
         let id = context.me.node.get();
         let openraft = Openraft::new(id, config, network, log.clone(), machine.clone()).await;
         let openraft = openraft.map_err(|fatal| StartError::Raft(fatal.to_string()))?;
@@ -72,16 +72,16 @@ impl Raft {
                 log,
                 machine,
                 followers,
-                memberships: Memberships::new(addresses),
-                leader: Leader::default(),
-                gate: Gate::default(),
-                barriers: Barriers::default(),
-                incoming: Incoming::new(snapshots),
+                memberships: MembershipCache::new(addresses),
+                leader: LeaderContact::default(),
+                gate: ProposalGate::default(),
+                barriers: ReadBarriers::default(),
+                incoming: SnapshotReceiver::new(snapshots),
                 recent_writes: RecentWrites::default(),
             }),
         };
-        raft.allow_elections(may_stand);
-        raft.keep_beating();
+        raft.allow_elections(can_campaign);
+        raft.spawn_heartbeat_task();
         Ok(raft)
     }
 }
@@ -90,10 +90,11 @@ impl Raft {
 async fn open_snapshots(
     context: &Context,
     data_dir: &Path,
-) -> Result<(Snapshots, Option<(SnapshotMeta, State)>), StartError> {
+) -> Result<(SnapshotStore, Option<(SnapshotMeta, State)>), StartError> {
     let (disk, data_dir) = (context.os.disk.clone(), data_dir.to_owned());
     let max_bytes = context.changes_max_bytes;
-    let open = move || process::in_background(|| Snapshots::open(disk, &data_dir, max_bytes));
+    let open =
+        move || process::run_at_low_priority(|| SnapshotStore::open(disk, &data_dir, max_bytes));
     let opened = context.tasks.spawn_blocking("snapshot-open", open).await;
     opened.map_err(io::Error::other)?
 }
@@ -107,7 +108,7 @@ fn ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn openraft_config(context: &Context, may_stand: bool) -> Result<openraft::Config, StartError> {
+fn openraft_config(context: &Context, can_campaign: bool) -> Result<openraft::Config, StartError> {
     let timing = &context.timing;
     let election_max = ms(timing.election_timeout_max);
     let config = openraft::Config {
@@ -115,7 +116,7 @@ fn openraft_config(context: &Context, may_stand: bool) -> Result<openraft::Confi
         // openraft uses this also as the deadline for a heartbeat's response, and ignores later
         // responses. So the deadline is long, and `heartbeat` sends heartbeats more often.
         heartbeat_interval: heartbeat_deadline_ms(timing),
-        enable_elect: may_stand,
+        enable_elect: can_campaign,
         election_timeout_min: ms(timing.election_timeout_min),
         election_timeout_max: election_max,
         max_payload_entries: 1024,

@@ -25,7 +25,7 @@ struct Shared<T> {
     senders: AtomicUsize,
     receivers: AtomicUsize,
     /// Notified after each change, and when the last sender is gone.
-    news: Notify,
+    notify: Notify,
 }
 
 impl<T> Shared<T> {
@@ -49,7 +49,7 @@ impl Watch for Channel {
             version: AtomicU64::new(0),
             senders: AtomicUsize::new(1),
             receivers: AtomicUsize::new(0),
-            news: Notify::new(),
+            notify: Notify::new(),
         }));
         let receiver = sender.subscribe();
         (sender, receiver)
@@ -79,7 +79,7 @@ impl<T: Send + Sync> WatchSender<Channel, T> for Sender<T> {
         }
         self.0.version.fetch_add(1, Ordering::SeqCst);
         drop(value);
-        self.0.news.notify_waiters();
+        self.0.notify.notify_waiters();
         true
     }
 
@@ -102,7 +102,7 @@ impl<T> Clone for Sender<T> {
 impl<T> Drop for Sender<T> {
     fn drop(&mut self) {
         if self.0.senders.fetch_sub(1, Ordering::SeqCst) == 1 {
-            self.0.news.notify_waiters();
+            self.0.notify.notify_waiters();
         }
     }
 }
@@ -127,7 +127,7 @@ impl<T: Send + Sync> WatchReceiver<Channel, T> for Receiver<T> {
         cooperative(async {
             loop {
                 // In this order, no change and no end is missed (WA1).
-                let news = self.shared.news.notified();
+                let notify = self.shared.notify.notified();
                 let is_closed = self.shared.senders.load(Ordering::SeqCst) == 0;
                 let version = self.shared.version();
                 if std::mem::replace(&mut self.seen, version) != version {
@@ -136,7 +136,7 @@ impl<T: Send + Sync> WatchReceiver<Channel, T> for Receiver<T> {
                 if is_closed {
                     return Err(RecvError(()));
                 }
-                news.await;
+                notify.await;
             }
         })
         .await
@@ -221,15 +221,15 @@ mod tests {
     async fn no_change_and_no_end_from_another_thread_is_missed_wa1() {
         const ROUNDS: u64 = 20_000;
         let (sender, mut receiver) = Channel::channel(0);
-        let (ask, asked) = std::sync::mpsc::channel();
-        let send = move || asked.iter().try_for_each(|round| sender.send(round));
+        let (request, requests) = std::sync::mpsc::channel();
+        let send = move || requests.iter().try_for_each(|round| sender.send(round));
         let thread = std::thread::Builder::new().spawn(send).unwrap();
         let mut changed = async || timeout(Duration::from_secs(30), receiver.changed()).await;
         for round in 0..ROUNDS {
-            ask.send(round).unwrap();
+            request.send(round).unwrap();
             assert_eq!(changed().await, Ok(Ok(())), "round {round}");
         }
-        drop(ask);
+        drop(request);
         assert_eq!(changed().await, Ok(Err(RecvError(()))));
         thread.join().unwrap().unwrap();
     }

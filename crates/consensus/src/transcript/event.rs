@@ -13,7 +13,7 @@ use bitacora_types::{Index, NodeName, NodeUrl, RaftId, Term};
 use bytes::Bytes;
 use tracing::Level;
 
-use super::keys::describe;
+use super::command_summary::describe_command;
 use crate::status::Member;
 
 /// Another node.
@@ -48,7 +48,7 @@ pub struct Heartbeats {
 
 /// The events that a summary replaces, by kind.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Totals {
+pub struct EventTotals {
     pub(super) writes: u64,
     pub(super) committed: u64,
     pub(super) failed: u64,
@@ -75,7 +75,7 @@ pub enum Event<'a> {
         peer: Peer<'a>,
         last: Index,
         result: AckResult,
-        took: Duration,
+        elapsed: Duration,
     },
     ReplicationFailed {
         peer: Peer<'a>,
@@ -93,7 +93,7 @@ pub enum Event<'a> {
         leader: Option<&'a NodeName>,
         proposal: Option<&'a Bytes>,
     },
-    Summary(Totals),
+    Summary(EventTotals),
     HeartbeatsSent {
         peers: &'a BTreeMap<NodeName, Heartbeats>,
         period: Duration,
@@ -151,7 +151,7 @@ pub enum Event<'a> {
         peer: Peer<'a>,
         after: Duration,
     },
-    HandOver(Peer<'a>),
+    LeadershipTransfer(Peer<'a>),
 }
 
 impl Event<'_> {
@@ -165,7 +165,7 @@ impl Event<'_> {
             Self::LeaderElected { .. }
             | Self::LeaderBack { .. }
             | Self::PeerBack { .. }
-            | Self::HandOver(_) => Level::INFO,
+            | Self::LeadershipTransfer(_) => Level::INFO,
             _ => Level::DEBUG,
         }
     }
@@ -194,7 +194,7 @@ impl Event<'_> {
             Self::PeerLost { is_reminder: true, .. } => "peer_still_lost",
             Self::PeerLost { .. } => "peer_lost",
             Self::PeerBack { .. } => "peer_back",
-            Self::HandOver(_) => "hand_over",
+            Self::LeadershipTransfer(_) => "hand_over",
         }
     }
 
@@ -212,7 +212,7 @@ impl Event<'_> {
             | Self::LeaderLost { last: Some(peer), .. }
             | Self::PeerLost { peer, .. }
             | Self::PeerBack { peer, .. }
-            | Self::HandOver(peer) => (Some(peer.name), None),
+            | Self::LeadershipTransfer(peer) => (Some(peer.name), None),
             _ => (None, None),
         }
     }
@@ -223,18 +223,18 @@ impl Event<'_> {
         let granted = |is_granted| if is_granted { "granted" } else { "denied" };
         match *self {
             Self::WriteReceived(command) =>
-                format!("write received: {}", describe(Some(command), English)),
+                format!("write received: {}", describe_command(Some(command), English)),
             Self::WriteFailed { command, code, .. } =>
-                format!("write failed with {code}: {}", describe(Some(command), English)),
+                format!("write failed with {code}: {}", describe_command(Some(command), English)),
             Self::NotLeader(Some(peer)) => format!("write refused: the leader is {peer}"),
             Self::NotLeader(None) => "write refused: this node is not the leader".into(),
-            Self::Response { peer, last, result, took } => {
+            Self::Response { peer, last, result, elapsed } => {
                 let meaning = match result {
                     AckResult::Success => format!("entry {last} is on its disk"),
                     AckResult::Conflict => "it lacks earlier entries".into(),
                     _ => "it knows a newer term".into(),
                 };
-                format!("response from {peer}: 200 ({meaning}, {})", ms(took))
+                format!("response from {peer}: 200 ({meaning}, {})", ms(elapsed))
             }
             Self::ReplicationFailed { peer, error } =>
                 format!("cannot replicate to {peer}: {error}"),
@@ -270,7 +270,7 @@ impl Event<'_> {
                 format!("{peer} has not responded for {}: {error}", seconds(since)),
             Self::PeerBack { peer, after } =>
                 format!("{peer} responds again after {}", seconds(after)),
-            Self::HandOver(peer) => format!("transferring leadership to {peer}"),
+            Self::LeadershipTransfer(peer) => format!("transferring leadership to {peer}"),
         }
     }
 
@@ -281,21 +281,21 @@ impl Event<'_> {
         let granted = |is_granted| if is_granted { "concedido" } else { "denegado" };
         match *self {
             Self::WriteReceived(command) =>
-                format!("Escritura recibida: {}", describe(Some(command), Spanish)),
+                format!("Escritura recibida: {}", describe_command(Some(command), Spanish)),
             Self::WriteFailed { command, code, lacks_confirmations: true } => format!(
                 "No hay suficientes confirmaciones de seguidores para {} ({code})",
-                describe(Some(command), Spanish)),
+                describe_command(Some(command), Spanish)),
             Self::WriteFailed { command, code, .. } =>
-                format!("Escritura fallida: {} ({code})", describe(Some(command), Spanish)),
+                format!("Escritura fallida: {} ({code})", describe_command(Some(command), Spanish)),
             Self::NotLeader(Some(peer)) => format!("Escritura rechazada (403): el líder es {peer}"),
             Self::NotLeader(None) => "Escritura rechazada (403): este nodo no es el líder".into(),
-            Self::Response { peer: Peer { name, url, .. }, last, result, took } => {
+            Self::Response { peer: Peer { name, url, .. }, last, result, elapsed } => {
                 let meaning = match result {
                     AckResult::Success => format!("{name} tiene la entrada {last} en disco"),
                     AckResult::Conflict => format!("a {name} le faltan entradas anteriores"),
                     _ => format!("{name} conoce un término más reciente"),
                 };
-                format!("Respuesta de {url}: 200 ({meaning}, {})", ms(took))
+                format!("Respuesta de {url}: 200 ({meaning}, {})", ms(elapsed))
             }
             Self::ReplicationFailed { peer, error } =>
                 format!("Error al replicar a {}: {}", peer.url, in_spanish(error)),
@@ -336,12 +336,12 @@ impl Event<'_> {
                 "{peer} no responde desde hace {}: {}", seconds(since), in_spanish(error)),
             Self::PeerBack { peer, after } =>
                 format!("{peer} responde de nuevo después de {}", seconds(after)),
-            Self::HandOver(peer) => format!("Cediendo el liderazgo a {peer}"),
+            Self::LeadershipTransfer(peer) => format!("Cediendo el liderazgo a {peer}"),
         }
     }
 }
 
-impl Totals {
+impl EventTotals {
     /// The numbers that are not 0, each with its label.
     fn list(self, labels: [&str; 6]) -> String {
         let Self { writes, committed, failed, responses, errors, replicated } = self;
@@ -354,7 +354,7 @@ impl Totals {
 
 fn entry(proposal: Option<&Bytes>, language: Language) -> String {
     match proposal.map(|bytes| decode_proposal(bytes)).transpose() {
-        Ok(proposal) => describe(proposal.as_ref().map(|it| &it.command), language),
+        Ok(proposal) => describe_command(proposal.as_ref().map(|it| &it.command), language),
         Err(error) => error.to_string(),
     }
 }

@@ -10,8 +10,8 @@
 //! - TR3 A peer that stops responding causes one warning, a reminder every `REMINDER_INTERVAL`,
 //!   and one line when it responds again.
 
+mod command_summary;
 mod event;
-mod keys;
 
 use std::collections::BTreeMap;
 use std::mem::replace;
@@ -25,7 +25,7 @@ use bitacora_types::{NodeName, RaftId, Term};
 use tracing::Level;
 use tracing::level_filters::LevelFilter;
 
-pub use self::event::{Event, Heartbeats, Peer, Totals};
+pub use self::event::{Event, EventTotals, Heartbeats, Peer};
 
 use super::status::{Role, Status};
 
@@ -76,7 +76,12 @@ impl Transcript {
     }
 
     /// Records the result of a heartbeat that this node has sent as the leader.
-    pub(crate) fn heartbeat_sent(&self, peer: Peer<'_>, error: Option<&PeerError>, now: Duration) {
+    pub(crate) fn record_heartbeat_sent(
+        &self,
+        peer: Peer<'_>,
+        error: Option<&PeerError>,
+        now: Duration,
+    ) {
         if self.is_detailed() {
             let mut heartbeats = lock(&self.heartbeats);
             let counts = heartbeats.sent.entry(peer.name.clone()).or_default();
@@ -169,7 +174,7 @@ struct Throttle {
     events: u64,
     /// Whether the last interval had too many events. Then this one logs none.
     is_busy: bool,
-    omitted: Totals,
+    omitted: EventTotals,
 }
 
 impl Throttle {
@@ -191,12 +196,12 @@ impl Throttle {
     }
 
     /// If the interval is over, starts the next one, and returns what was omitted.
-    fn end_interval(&mut self, now: Duration) -> Option<Totals> {
+    fn end_interval(&mut self, now: Duration) -> Option<EventTotals> {
         if now.saturating_sub(self.since) < SUMMARY_INTERVAL {
             return None;
         }
         let next = Self { since: now, is_busy: self.events > LINES_MAX, ..Self::default() };
-        Some(replace(self, next).omitted).filter(|it| *it != Totals::default())
+        Some(replace(self, next).omitted).filter(|it| *it != EventTotals::default())
     }
 }
 

@@ -7,14 +7,14 @@ use std::sync::Arc;
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
 
-use super::{MemDisk, failed};
+use super::{MemDisk, eio};
 use crate::disk::DiskFile;
 
 /// A write can be torn between units of this size.
 pub const SECTOR_BYTES: u64 = 512;
 /// What a crash leaves of the writes and names that were not synced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Tear {
+pub enum TearPolicy {
     /// Nothing remains.
     Nothing,
     /// The first few remain, in order. The last of them may be incomplete.
@@ -30,7 +30,7 @@ pub enum Tear {
     Everything,
 }
 
-impl Tear {
+impl TearPolicy {
     /// All policies.
     pub const ALL: [Self; 6] =
         [Self::Nothing, Self::Prefix, Self::Sectors, Self::Zeroed, Self::Garbage, Self::Everything];
@@ -41,7 +41,7 @@ pub(super) struct Inode {
     /// The content as programs see it.
     pub(super) bytes: Vec<u8>,
     /// Pending writes, oldest first.
-    pending: Vec<Pending>,
+    pending: Vec<PendingWrite>,
     /// The content on the disk, if it differs after a failed sync: the writes of that sync count as
     /// written but are not on the disk.
     on_disk: Option<Vec<u8>>,
@@ -52,7 +52,7 @@ pub(super) struct Inode {
 /// A write that was not synced. It stores the old bytes, so that a successful sync has nothing to
 /// copy.
 #[derive(Debug, Clone)]
-pub(super) struct Pending {
+pub(super) struct PendingWrite {
     offset: usize,
     length: usize,
     /// The old bytes, up to the end of the file.
@@ -76,14 +76,14 @@ impl Inode {
     }
 
     /// Flips bits of one byte, also on the disk. Returns the old byte.
-    pub(super) fn flip(&mut self, at: usize, mask: u8) -> Option<u8> {
+    pub(super) fn flip_bits(&mut self, at: usize, mask: u8) -> Option<u8> {
         if let Some(byte) = self.on_disk.as_mut().and_then(|disk| disk.get_mut(at)) {
             *byte ^= mask;
         }
         let byte = self.bytes.get_mut(at)?;
-        let was = *byte;
+        let old = *byte;
         *byte ^= mask;
-        Some(was)
+        Some(old)
     }
 
     /// Makes the pending writes durable, and nothing else.
@@ -100,22 +100,22 @@ impl Inode {
     /// A failed sync: some of the pending sectors reach the disk, or none. Programs still see the
     /// others, but no later sync saves them.
     pub(super) fn fail_sync(&mut self, random: &mut StdRng) {
-        let tear = if random.random() { Tear::Nothing } else { Tear::Sectors };
+        let tear = if random.random() { TearPolicy::Nothing } else { TearPolicy::Sectors };
         self.on_disk = Some(tear_inode(self, tear, random));
         self.pending.clear();
     }
 
     pub(super) fn write(&mut self, offset: u64, bytes: &[u8]) {
-        let begin = usize::try_from(offset).unwrap_or(usize::MAX);
+        let start = usize::try_from(offset).unwrap_or(usize::MAX);
         let file_length = self.bytes.len();
-        let end = begin.saturating_add(bytes.len()).min(file_length);
-        let before = self.bytes.get(begin..end).unwrap_or_default().to_vec();
-        self.pending.push(Pending { offset: begin, length: bytes.len(), before, file_length });
+        let end = start.saturating_add(bytes.len()).min(file_length);
+        let before = self.bytes.get(start..end).unwrap_or_default().to_vec();
+        self.pending.push(PendingWrite { offset: start, length: bytes.len(), before, file_length });
         overlay(&mut self.bytes, offset, bytes);
     }
 
     /// Returns the bytes that certainly survive a crash, and the data of the pending writes.
-    fn taken_apart(&self) -> (Vec<u8>, Vec<(u64, Vec<u8>)>) {
+    fn split_durable_and_pending(&self) -> (Vec<u8>, Vec<(u64, Vec<u8>)>) {
         let mut bytes = self.bytes.clone();
         let mut written = Vec::new();
         for write in self.pending.iter().rev() {
@@ -132,57 +132,57 @@ impl Inode {
 
 /// Replaces the bytes that a write would change with `junk`. Bytes that are written with their old
 /// value stay the same.
-fn spoil(target: &mut Vec<u8>, offset: u64, written: &[u8], junk: &[u8]) {
-    let begin = usize::try_from(offset).unwrap_or(usize::MAX);
-    let end = begin.saturating_add(written.len());
+fn corrupt(target: &mut Vec<u8>, offset: u64, written: &[u8], junk: &[u8]) {
+    let start = usize::try_from(offset).unwrap_or(usize::MAX);
+    let end = start.saturating_add(written.len());
     if target.len() < end {
         target.resize(end, 0);
     }
-    let places = target.get_mut(begin..end).unwrap_or_default();
-    for ((place, written), junk) in places.iter_mut().zip(written).zip(junk) {
-        if place != written {
-            *place = *junk;
+    let range = target.get_mut(start..end).unwrap_or_default();
+    for ((dest, written), junk) in range.iter_mut().zip(written).zip(junk) {
+        if dest != written {
+            *dest = *junk;
         }
     }
 }
 
 fn overlay(target: &mut Vec<u8>, offset: u64, bytes: &[u8]) {
-    let begin = usize::try_from(offset).unwrap_or(usize::MAX);
-    let end = begin.saturating_add(bytes.len());
+    let start = usize::try_from(offset).unwrap_or(usize::MAX);
+    let end = start.saturating_add(bytes.len());
     if target.len() < end {
         target.resize(end, 0);
     }
-    if let Some(place) = target.get_mut(begin..end) {
-        place.copy_from_slice(bytes);
+    if let Some(dest) = target.get_mut(start..end) {
+        dest.copy_from_slice(bytes);
     }
 }
 
-pub(super) fn tear_inode(inode: &Inode, tear: Tear, random: &mut StdRng) -> Vec<u8> {
-    let (mut bytes, pending) = inode.taken_apart();
+pub(super) fn tear_inode(inode: &Inode, tear: TearPolicy, random: &mut StdRng) -> Vec<u8> {
+    let (mut bytes, pending) = inode.split_durable_and_pending();
     let prefix = random.random_range(0..=pending.len());
     for (at, (offset, written)) in pending.iter().enumerate() {
         match tear {
-            Tear::Everything => overlay(&mut bytes, *offset, written),
-            Tear::Prefix if at < prefix => overlay(&mut bytes, *offset, written),
-            Tear::Prefix if at == prefix => {
-                let sectors = sectors_of(*offset, written);
+            TearPolicy::Everything => overlay(&mut bytes, *offset, written),
+            TearPolicy::Prefix if at < prefix => overlay(&mut bytes, *offset, written),
+            TearPolicy::Prefix if at == prefix => {
+                let sectors = split_into_sectors(*offset, written);
                 let keep = random.random_range(0..=sectors.len());
                 for (offset, part) in sectors.into_iter().take(keep) {
                     overlay(&mut bytes, offset, part);
                 }
             }
-            Tear::Nothing | Tear::Prefix => {}
-            Tear::Sectors | Tear::Zeroed | Tear::Garbage => {
-                for (offset, part) in sectors_of(*offset, written) {
+            TearPolicy::Nothing | TearPolicy::Prefix => {}
+            TearPolicy::Sectors | TearPolicy::Zeroed | TearPolicy::Garbage => {
+                for (offset, part) in split_into_sectors(*offset, written) {
                     let survives: bool = random.random();
                     if survives {
                         overlay(&mut bytes, offset, part);
-                    } else if tear == Tear::Zeroed {
-                        spoil(&mut bytes, offset, part, &vec![0; part.len()]);
-                    } else if tear == Tear::Garbage {
+                    } else if tear == TearPolicy::Zeroed {
+                        corrupt(&mut bytes, offset, part, &vec![0; part.len()]);
+                    } else if tear == TearPolicy::Garbage {
                         let mut garbage = vec![0; part.len()];
                         random.fill_bytes(&mut garbage);
-                        spoil(&mut bytes, offset, part, &garbage);
+                        corrupt(&mut bytes, offset, part, &garbage);
                     }
                 }
             }
@@ -192,15 +192,15 @@ pub(super) fn tear_inode(inode: &Inode, tear: Tear, random: &mut StdRng) -> Vec<
 }
 
 /// Splits a write at the sector boundaries.
-fn sectors_of(offset: u64, mut bytes: &[u8]) -> Vec<(u64, &[u8])> {
+fn split_into_sectors(offset: u64, mut bytes: &[u8]) -> Vec<(u64, &[u8])> {
     let mut parts = Vec::new();
     let mut at = offset;
     while !bytes.is_empty() {
-        let room = SECTOR_BYTES.saturating_sub(at % SECTOR_BYTES);
-        let room = usize::try_from(room).unwrap_or(usize::MAX).min(bytes.len());
-        let (part, rest) = bytes.split_at(room);
+        let length = SECTOR_BYTES.saturating_sub(at % SECTOR_BYTES);
+        let length = usize::try_from(length).unwrap_or(usize::MAX).min(bytes.len());
+        let (part, rest) = bytes.split_at(length);
         parts.push((at, part));
-        at += room as u64;
+        at += length as u64;
         bytes = rest;
     }
     parts
@@ -215,13 +215,13 @@ pub(super) struct MemFile {
 
 impl DiskFile for MemFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        let machine = self.disk.machine();
-        if machine.has_crashed() {
-            return Err(failed());
+        let state = self.disk.state();
+        if state.has_crashed() {
+            return Err(eio());
         }
-        let inode = machine.inodes.get(&self.inode).ok_or_else(failed)?;
-        let begin = usize::try_from(offset).unwrap_or(usize::MAX);
-        let rest = inode.bytes.get(begin..).unwrap_or_default();
+        let inode = state.inodes.get(&self.inode).ok_or_else(eio)?;
+        let start = usize::try_from(offset).unwrap_or(usize::MAX);
+        let rest = inode.bytes.get(start..).unwrap_or_default();
         let length = rest.len().min(buffer.len());
         if let (Some(to), Some(from)) = (buffer.get_mut(..length), rest.get(..length)) {
             to.copy_from_slice(from);
@@ -233,24 +233,24 @@ impl DiskFile for MemFile {
         if !self.is_writable {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
-        let mut machine = self.disk.machine();
-        let (happens, result) = machine.count();
-        if happens {
-            let old = machine.inodes.get(&self.inode).ok_or_else(failed)?.bytes.len();
-            if !machine.has_room(old, offset.saturating_add(bytes.len() as u64)) {
+        let mut state = self.disk.state();
+        let (takes_effect, result) = state.count_call();
+        if takes_effect {
+            let old = state.inodes.get(&self.inode).ok_or_else(eio)?.bytes.len();
+            if !state.can_grow(old, offset.saturating_add(bytes.len() as u64)) {
                 return Err(io::ErrorKind::StorageFull.into());
             }
-            machine.inode_mut(self.inode)?.write(offset, bytes);
+            state.inode_mut(self.inode)?.write(offset, bytes);
         }
         result
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        let mut machine = self.disk.machine();
-        let (call, does_nothing) = (machine.calls, machine.ignores_syncs);
-        let (_, result) = machine.count();
-        let has_crashed = machine.has_crashed();
-        let inode = machine.inode_mut(self.inode)?;
+        let mut state = self.disk.state();
+        let (call, does_nothing) = (state.calls, state.ignores_syncs);
+        let (_, result) = state.count_call();
+        let has_crashed = state.has_crashed();
+        let inode = state.inode_mut(self.inode)?;
         match result {
             Ok(()) if does_nothing => {}
             Ok(()) => inode.sync(),
@@ -264,17 +264,17 @@ impl DiskFile for MemFile {
     fn truncate(&self, length: u64) -> io::Result<()> {
         // Simpler than a real disk: syncs first, and the new length is durable at once.
         self.sync_data()?;
-        let mut machine = self.disk.machine();
+        let mut state = self.disk.state();
         let (inode, length) =
-            (machine.inode_mut(self.inode)?, usize::try_from(length).unwrap_or(usize::MAX));
+            (state.inode_mut(self.inode)?, usize::try_from(length).unwrap_or(usize::MAX));
         inode.bytes.truncate(length);
         inode.on_disk.iter_mut().for_each(|bytes| bytes.truncate(length));
         Ok(())
     }
 
     fn len(&self) -> io::Result<u64> {
-        let machine = self.disk.machine();
-        let inode = machine.inodes.get(&self.inode).ok_or_else(failed)?;
+        let state = self.disk.state();
+        let inode = state.inodes.get(&self.inode).ok_or_else(eio)?;
         Ok(inode.bytes.len() as u64)
     }
 }

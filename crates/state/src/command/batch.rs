@@ -19,7 +19,7 @@ pub struct Operation {
 impl From<Operation> for Command {
     fn from(Operation { key, value, precondition }: Operation) -> Self {
         match value {
-            Some(value) => Self::Put { key, value, precondition, ends: Expiry::Never },
+            Some(value) => Self::Put { key, value, precondition, expiry: Expiry::Never },
             None => Self::Delete { key, precondition },
         }
     }
@@ -54,10 +54,10 @@ impl Txn {
     /// The operations from which [`Command::write`] or [`Command::batch`] built this transaction.
     pub fn batch_operations(&self) -> impl Iterator<Item = Operation> {
         let mut conditions = self.conditions.iter().peekable();
-        self.then.iter().filter_map(move |step| {
-            let (key, value) = match step {
+        self.then.iter().filter_map(move |op| {
+            let (key, value) = match op {
                 TxnOp::Put { key, value, .. } => (key.clone(), Some(value.clone())),
-                TxnOp::Delete { keys } => (Key::new(keys.key()?).ok()?, None),
+                TxnOp::Delete { keys } => (Key::new(keys.single_key()?).ok()?, None),
                 _ => return None,
             };
             let condition =

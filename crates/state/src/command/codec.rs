@@ -19,7 +19,7 @@ pub use self::token::{decode_token, encode_token};
 
 use std::str::FromStr;
 
-use bitacora_types::{Index, Invalid, Key, TokenId, Value};
+use bitacora_types::{Index, Key, TokenId, ValidationError, Value};
 use bytes::{BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -36,12 +36,12 @@ const KIND_DELETE: u8 = 3;
 const KIND_BATCH: u8 = 4;
 const KIND_TXN: u8 = 5;
 const KIND_UPGRADE: u8 = 6;
-const KIND_ONCE: u8 = 7;
+const KIND_IDEMPOTENT: u8 = 7;
 const KIND_CANCEL: u8 = 8;
-const KIND_PUT_THAT_ENDS: u8 = 9;
-const KIND_BY_TOKEN: u8 = 10;
+const KIND_PUT_WITH_EXPIRY: u8 = 9;
+const KIND_WITH_PRINCIPAL: u8 = 10;
 const KIND_CREATE_TOKEN: u8 = 11;
-const KIND_END_TOKEN: u8 = 12;
+const KIND_REMOVE_TOKEN: u8 = 12;
 
 /// Why bytes cannot be decoded as a proposal.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -58,7 +58,7 @@ pub enum DecodeError {
     #[error("unknown {what} {found}; a newer release may have written it")]
     Unknown { what: &'static str, found: u8 },
     #[error("the proposal contains an invalid lease")]
-    NoLease,
+    InvalidLease,
     #[error("a transaction has more than {} others inside each other", super::txn::NESTING_MAX)]
     TooDeep,
     #[error("{found} bytes are too few for {count} conditions or operations")]
@@ -67,7 +67,7 @@ pub enum DecodeError {
     Invalid {
         what: &'static str,
         #[source]
-        source: Invalid,
+        source: ValidationError,
     },
     #[error("the proposal has {0} additional bytes at its end")]
     TrailingBytes(usize),
@@ -75,18 +75,19 @@ pub enum DecodeError {
 
 /// Encodes a proposal, in the oldest format that has its command. Allocates once.
 pub fn encode_proposal(proposal: &Proposal) -> Bytes {
-    let Proposal { wall_unix_ms, origin, by, command } = proposal;
-    let of_token = by.as_ref().map_or(0, |by| 10 + by.name.as_str().len());
-    let head = 16 + origin.as_str().len() + of_token;
-    let mut out = BytesMut::with_capacity(head + room_for(command));
+    let Proposal { wall_unix_ms, origin, principal, command } = proposal;
+    let principal_len =
+        principal.as_ref().map_or(0, |principal| 10 + principal.name.as_str().len());
+    let head = 16 + origin.as_str().len() + principal_len;
+    let mut out = BytesMut::with_capacity(head + encoded_size_hint(command));
     out.put_u8(command.format().get());
-    out.put_u8(if by.is_some() { KIND_BY_TOKEN } else { kind_of(command) });
+    out.put_u8(if principal.is_some() { KIND_WITH_PRINCIPAL } else { command_kind(command) });
     out.put_u64_le(*wall_unix_ms);
     put_text(&mut out, origin.as_str());
-    if let Some(Principal { token, name }) = by {
+    if let Some(Principal { token, name }) = principal {
         out.put_u64_le(token.get());
         put_text(&mut out, name.as_str());
-        out.put_u8(kind_of(command));
+        out.put_u8(command_kind(command));
     }
     put_body(&mut out, command);
     out.freeze()
@@ -94,16 +95,16 @@ pub fn encode_proposal(proposal: &Proposal) -> Bytes {
 
 /// A hash of the encoded command.
 pub fn command_hash(command: &Command) -> u128 {
-    let mut out = BytesMut::with_capacity(1 + room_for(command));
-    out.put_u8(kind_of(command));
+    let mut out = BytesMut::with_capacity(1 + encoded_size_hint(command));
+    out.put_u8(command_kind(command));
     put_body(&mut out, command);
     xxh3_128(&out)
 }
 
-const fn kind_of(command: &Command) -> u8 {
+const fn command_kind(command: &Command) -> u8 {
     match command {
-        Command::Put { ends: Expiry::Never, .. } => KIND_PUT,
-        Command::Put { .. } => KIND_PUT_THAT_ENDS,
+        Command::Put { expiry: Expiry::Never, .. } => KIND_PUT,
+        Command::Put { .. } => KIND_PUT_WITH_EXPIRY,
         Command::Delete { .. } => KIND_DELETE,
         Command::Txn(txn) => match txn.kind {
             TxnKind::General => KIND_TXN,
@@ -111,24 +112,24 @@ const fn kind_of(command: &Command) -> u8 {
             TxnKind::Batch => KIND_BATCH,
         },
         Command::Upgrade { .. } => KIND_UPGRADE,
-        Command::Once { .. } => KIND_ONCE,
+        Command::Idempotent { .. } => KIND_IDEMPOTENT,
         Command::Cancel { .. } => KIND_CANCEL,
         Command::Token(TokenChange::Create(_)) => KIND_CREATE_TOKEN,
-        Command::Token(TokenChange::End { .. }) => KIND_END_TOKEN,
+        Command::Token(TokenChange::Remove { .. }) => KIND_REMOVE_TOKEN,
     }
 }
 
 fn put_body(out: &mut BytesMut, command: &Command) {
     match command {
-        Command::Put { key, value, precondition, ends } => {
-            let mut put_end = |lease, ttl_ms| {
+        Command::Put { key, value, precondition, expiry } => {
+            let mut put_expiry = |lease, ttl_ms| {
                 txn::put_lease(out, lease);
                 out.put_u64_le(ttl_ms);
             };
-            match ends {
+            match expiry {
                 Expiry::Never => {}
-                Expiry::With(lease) => put_end(Some(*lease), 0),
-                Expiry::After { ttl_ms } => put_end(None, *ttl_ms),
+                Expiry::WithLease(lease) => put_expiry(Some(*lease), 0),
+                Expiry::After { ttl_ms } => put_expiry(None, *ttl_ms),
             }
             put_precondition(out, *precondition);
             put_key(out, key);
@@ -140,9 +141,9 @@ fn put_body(out: &mut BytesMut, command: &Command) {
         }
         Command::Txn(txn) => txn::put(out, txn),
         Command::Upgrade { format } => out.put_u8(format.get()),
-        Command::Once { id, command } => {
+        Command::Idempotent { id, command } => {
             put_text(out, id.as_str());
-            out.put_u8(kind_of(command));
+            out.put_u8(command_kind(command));
             put_body(out, command);
         }
         Command::Cancel { id } => put_text(out, id.as_str()),
@@ -152,21 +153,21 @@ fn put_body(out: &mut BytesMut, command: &Command) {
 
 /// Decodes a proposal.
 pub fn decode_proposal(bytes: &[u8]) -> Result<Proposal, DecodeError> {
-    let mut input = Input(bytes);
+    let mut input = Decoder(bytes);
     input.format()?;
     let kind = input.u8("kind")?;
     let wall_unix_ms = input.u64("wall clock")?;
     let origin = input.text("origin")?;
-    let (by, command) = match kind {
-        KIND_BY_TOKEN => {
+    let (principal, command) = match kind {
+        KIND_WITH_PRINCIPAL => {
             let token = TokenId::new(input.u64("token id")?);
-            let by = Principal { token, name: input.text("token name")? };
+            let principal = Principal { token, name: input.text("token name")? };
             let kind = input.u8("kind")?;
-            (Some(by), input.command(kind)?)
+            (Some(principal), input.command(kind)?)
         }
         kind => (None, input.command(kind)?),
     };
-    let proposal = Proposal { wall_unix_ms, origin, by, command };
+    let proposal = Proposal { wall_unix_ms, origin, principal, command };
     match input.0.len() {
         0 => Ok(proposal),
         trailing => Err(DecodeError::TrailingBytes(trailing)),
@@ -174,14 +175,14 @@ pub fn decode_proposal(bytes: &[u8]) -> Result<Proposal, DecodeError> {
 }
 
 /// At least the size of the encoded command, and hardly more.
-fn room_for(command: &Command) -> usize {
+fn encoded_size_hint(command: &Command) -> usize {
     let one = |key: &Key, value: Option<&Value>| {
-        16 + key.as_bytes().len() + value.map_or(0, |value| value.stored().len())
+        16 + key.as_bytes().len() + value.map_or(0, |value| value.stored_bytes().len())
     };
     match command {
         Command::Put { key, value, .. } => one(key, Some(value)),
         Command::Delete { key, .. } => one(key, None),
-        Command::Once { id, command } => 2 + id.as_str().len() + room_for(command),
+        Command::Idempotent { id, command } => 2 + id.as_str().len() + encoded_size_hint(command),
         // The buffer grows while they are encoded.
         Command::Txn(_) | Command::Upgrade { .. } | Command::Cancel { .. } | Command::Token(_) => 0,
     }
@@ -213,7 +214,7 @@ fn put_value(out: &mut BytesMut, value: &Value) {
             out.put_u8(content_type_len);
         }
     }
-    out.put_slice(value.stored());
+    out.put_slice(value.stored_bytes());
 }
 
 fn put_precondition(out: &mut BytesMut, precondition: Precondition) {
@@ -229,9 +230,9 @@ fn put_precondition(out: &mut BytesMut, precondition: Precondition) {
 }
 
 /// The bytes that are not decoded yet.
-struct Input<'a>(&'a [u8]);
+struct Decoder<'a>(&'a [u8]);
 
-impl<'a> Input<'a> {
+impl<'a> Decoder<'a> {
     fn take(&mut self, what: &'static str, expected: usize) -> Result<&'a [u8], DecodeError> {
         let truncated = DecodeError::Truncated { what, expected, found: self.0.len() };
         let (taken, rest) = self.0.split_at_checked(expected).ok_or(truncated)?;
@@ -259,7 +260,10 @@ impl<'a> Input<'a> {
     }
 
     /// A name with at most 255 bytes.
-    fn text<T: FromStr<Err = Invalid>>(&mut self, what: &'static str) -> Result<T, DecodeError> {
+    fn text<T: FromStr<Err = ValidationError>>(
+        &mut self,
+        what: &'static str,
+    ) -> Result<T, DecodeError> {
         let length = self.u8(what)?;
         let bytes = self.take(what, usize::from(length))?;
         // Invalid UTF-8 becomes replacement characters, which no name may contain.
@@ -272,13 +276,13 @@ impl<'a> Input<'a> {
         Ok(match kind {
             KIND_UPGRADE => Command::Upgrade { format: self.format()? },
             KIND_CANCEL => Command::Cancel { id: self.text("write id")? },
-            KIND_ONCE => {
+            KIND_IDEMPOTENT => {
                 let id = self.text("write id")?;
                 let kind = self.u8("kind")?;
-                Command::Once { id, command: Box::new(self.body(kind)?) }
+                Command::Idempotent { id, command: Box::new(self.body(kind)?) }
             }
             KIND_CREATE_TOKEN => Command::Token(TokenChange::Create(self.new_token()?)),
-            KIND_END_TOKEN => Command::Token(self.end_of_token()?),
+            KIND_REMOVE_TOKEN => Command::Token(self.token_removal()?),
             kind => self.body(kind)?,
         })
     }
@@ -289,13 +293,13 @@ impl<'a> Input<'a> {
             KIND_WRITE => Command::Txn(Txn { kind: TxnKind::Write, ..self.txn(0)? }),
             KIND_DELETE => Command::Delete { precondition: self.precondition()?, key: self.key()? },
             KIND_PUT => self.put(Expiry::Never)?,
-            KIND_PUT_THAT_ENDS => {
-                let ends = match (self.lease_or_none()?, self.u64("ttl")?) {
-                    (Some(lease), 0) => Expiry::With(lease),
+            KIND_PUT_WITH_EXPIRY => {
+                let expiry = match (self.lease_or_none()?, self.u64("ttl")?) {
+                    (Some(lease), 0) => Expiry::WithLease(lease),
                     (None, ttl_ms) if ttl_ms > 0 => Expiry::After { ttl_ms },
-                    _ => return Err(DecodeError::NoLease),
+                    _ => return Err(DecodeError::InvalidLease),
                 };
-                self.put(ends)?
+                self.put(expiry)?
             }
             KIND_BATCH => Command::Txn(Txn { kind: TxnKind::Batch, ..self.txn(0)? }),
             KIND_TXN => Command::Txn(self.txn(0)?),
@@ -303,9 +307,9 @@ impl<'a> Input<'a> {
         })
     }
 
-    fn put(&mut self, ends: Expiry) -> Result<Command, DecodeError> {
+    fn put(&mut self, expiry: Expiry) -> Result<Command, DecodeError> {
         let (precondition, key) = (self.precondition()?, self.key()?);
-        Ok(Command::Put { key, value: self.value()?, precondition, ends })
+        Ok(Command::Put { key, value: self.value()?, precondition, expiry })
     }
 
     fn key(&mut self) -> Result<Key, DecodeError> {
@@ -320,13 +324,13 @@ impl<'a> Input<'a> {
         let content_type_len = match length & HAS_CONTENT_TYPE {
             0 => 0,
             _ => match self.u8("content type's length")? {
-                0 => return Err(invalid(Invalid::ContentType)),
+                0 => return Err(invalid(ValidationError::ContentType)),
                 content_type_len => content_type_len,
             },
         };
         let length = usize::try_from(length & !HAS_CONTENT_TYPE).unwrap_or(usize::MAX);
         let both = self.take("value", length.saturating_add(usize::from(content_type_len)))?;
-        Value::joined(both, content_type_len.into()).map_err(invalid)
+        Value::from_stored_bytes(both, content_type_len.into()).map_err(invalid)
     }
 
     /// Reads a count of elements that need at least `min_bytes` each.

@@ -17,7 +17,7 @@ pub use self::codec::{
 };
 pub use self::format::{Format, UnsupportedFormat};
 pub use self::rights::Denied;
-pub use self::token::{EndReason, NewToken, Principal, TokenChange, TokenOutcome};
+pub use self::token::{NewToken, Principal, TokenChange, TokenOutcome, TokenRemovalReason};
 
 use bitacora_types::{Index, Key, LeaseId, NodeName, Position, Value, WriteId};
 
@@ -33,7 +33,7 @@ pub struct Proposal {
     pub origin: NodeName,
     /// The token of the client's request. `None`: a node has proposed the command by itself, or the
     /// request had no token. Then everything is allowed.
-    pub by: Option<Principal>,
+    pub principal: Option<Principal>,
     /// The command.
     pub command: Command,
 }
@@ -51,7 +51,7 @@ pub enum Command {
         /// The command changes nothing if this does not hold.
         precondition: Precondition,
         /// When the key expires.
-        ends: Expiry,
+        expiry: Expiry,
     },
     /// Removes one key.
     Delete {
@@ -63,10 +63,10 @@ pub enum Command {
     /// Changes several keys atomically.
     Txn(Txn),
     /// A write that is applied only once, even if its client retries it.
-    Once {
+    Idempotent {
         /// Chosen by the client.
         id: WriteId,
-        /// See [`Command::once`].
+        /// See [`Command::with_write_id`].
         command: Box<Command>,
     },
     /// Ensures that a write that has not been applied yet never will be.
@@ -85,24 +85,24 @@ pub enum Command {
 
 /// How much more space the keys and values may need after a command.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Growth {
+pub enum StateGrowth {
     /// No more than before.
     #[default]
     None,
     /// A little more, until a lease ends.
     Leased,
     /// More.
-    Lasting,
+    Permanent,
 }
 
 /// Maximum size of the value that a client publishes while it is in the queue of a lock.
 pub const LOCK_VALUE_MAX_BYTES: usize = 4 << 10;
 
-impl Growth {
+impl StateGrowth {
     /// The growth of a key with a lease.
     fn leased(value: &Value) -> Self {
         let is_small = value.as_bytes().len() <= LOCK_VALUE_MAX_BYTES;
-        if is_small { Self::Leased } else { Self::Lasting }
+        if is_small { Self::Leased } else { Self::Permanent }
     }
 }
 
@@ -110,7 +110,7 @@ impl Command {
     /// The format that the cluster must have before this command is proposed.
     pub fn format(&self) -> Format {
         match self {
-            Self::Once { command, .. } => command.format(),
+            Self::Idempotent { command, .. } => command.format(),
             Self::Put { .. }
             | Self::Delete { .. }
             | Self::Txn(_)
@@ -122,38 +122,43 @@ impl Command {
 
     /// A client's write, with the id that the client gave it. A `Cancel` has its own.
     #[must_use]
-    pub fn once(self, id: Option<WriteId>) -> Self {
+    pub fn with_write_id(self, id: Option<WriteId>) -> Self {
         let Some(id) = id else { return self };
         match self {
             Self::Put { .. } | Self::Delete { .. } | Self::Txn(_) => {
-                Self::Once { id, command: Box::new(self) }
+                Self::Idempotent { id, command: Box::new(self) }
             }
-            Self::Once { .. } | Self::Cancel { .. } | Self::Upgrade { .. } | Self::Token(_) => self,
+            Self::Idempotent { .. }
+            | Self::Cancel { .. }
+            | Self::Upgrade { .. }
+            | Self::Token(_) => self,
         }
     }
 
-    /// Whether the command sets or removes one of these keys, if its conditions hold. Keys that are removed with their lease do not count.
-    pub fn writes(&self, keys: &KeyRange) -> bool {
+    /// Whether the command sets or removes one of these keys, if its conditions hold. Keys that are
+    /// removed with their lease do not count.
+    pub fn writes_to(&self, keys: &KeyRange) -> bool {
         match self.inner() {
             Self::Put { key, .. } | Self::Delete { key, .. } => keys.contains(key),
-            Self::Txn(txn) => txn.writes(keys),
-            Self::Once { .. } | Self::Cancel { .. } | Self::Upgrade { .. } | Self::Token(_) => {
-                false
-            }
+            Self::Txn(txn) => txn.writes_to(keys),
+            Self::Idempotent { .. }
+            | Self::Cancel { .. }
+            | Self::Upgrade { .. }
+            | Self::Token(_) => false,
         }
     }
 
     /// How much space it may need.
-    pub fn growth(&self) -> Growth {
+    pub fn growth(&self) -> StateGrowth {
         match self.inner() {
-            Self::Put { ends: Expiry::Never, .. }
-            | Self::Once { .. }
-            | Self::Token(TokenChange::Create(_)) => Growth::Lasting,
-            Self::Put { value, .. } => Growth::leased(value),
+            Self::Put { expiry: Expiry::Never, .. }
+            | Self::Idempotent { .. }
+            | Self::Token(TokenChange::Create(_)) => StateGrowth::Permanent,
+            Self::Put { value, .. } => StateGrowth::leased(value),
             Self::Delete { .. }
             | Self::Upgrade { .. }
             | Self::Cancel { .. }
-            | Self::Token(TokenChange::End { .. }) => Growth::None,
+            | Self::Token(TokenChange::Remove { .. }) => StateGrowth::None,
             Self::Txn(txn) => txn.growth(),
         }
     }
@@ -161,7 +166,7 @@ impl Command {
     /// The command itself, without the id of its write.
     pub fn inner(&self) -> &Self {
         match self {
-            Self::Once { command, .. } => command,
+            Self::Idempotent { command, .. } => command,
             command => command,
         }
     }
@@ -174,7 +179,7 @@ pub enum Expiry {
     #[default]
     Never,
     /// When this lease ends.
-    With(LeaseId),
+    WithLease(LeaseId),
     /// After this time, unless it is set again. It gets a lease of its own.
     After {
         /// In milliseconds.
@@ -224,14 +229,14 @@ pub enum Outcome {
         actual: Option<Index>,
     },
     /// A write with this id was already applied.
-    Repeated {
+    Duplicate {
         /// The entry that applied it.
         position: Position,
         /// Its outcome.
         outcome: Box<Outcome>,
     },
     /// The write id belongs to another write. Nothing changed.
-    OtherWrite,
+    WriteIdConflict,
     /// The write was not applied, and never will be.
     Cancelled,
     /// `Token` was applied.
@@ -239,5 +244,5 @@ pub enum Outcome {
     /// The token of the request does not allow the command. Nothing changed.
     Denied(Denied),
     /// The entry has no command: it is the first entry of a new leader, or a change of the members.
-    Nothing,
+    Noop,
 }

@@ -15,15 +15,15 @@ use super::{Command, Precondition};
 pub enum Denied {
     /// There is no such token any more.
     #[error("the token has expired, or an administrator has revoked it; request a new one")]
-    Ended,
+    ExpiredOrRevoked,
     /// Only an administrator may do this.
     #[error("this needs a token with the right admin")]
     NotAdmin,
     /// The command needs a token that may write any key.
     #[error("the token may write no key; use one that may write")]
-    NoWrites,
+    NoWriteRight,
     /// The token lacks a right.
-    #[error("the token has no right to {} {}; use one that has it", .right.as_str(), shown(.keys))]
+    #[error("the token has no right to {} {}; use one that has it", .right.as_str(), describe_range(.keys))]
     Keys {
         /// The first right that it lacks.
         right: Right,
@@ -32,13 +32,13 @@ pub enum Denied {
     },
     /// Revoking the lease would remove other keys, whose names this client must not see.
     #[error("lease {0} has keys that the token may not write; use a token that may write all")]
-    KeysOfLease(LeaseId),
+    LeaseKeys(LeaseId),
 }
 
-fn shown(keys: &KeyRange) -> String {
+fn describe_range(keys: &KeyRange) -> String {
     let text = String::from_utf8_lossy;
     let start = text(&keys.start);
-    match (keys.key(), &keys.end) {
+    match (keys.single_key(), &keys.end) {
         (Some(key), _) => format!("the key {:?}", text(key)),
         _ if keys.start.is_empty() && keys.end.is_none() => "all keys".to_owned(),
         _ if *keys == KeyRange::prefix(keys.start.clone()) => {
@@ -51,13 +51,13 @@ fn shown(keys: &KeyRange) -> String {
 
 impl Command {
     /// Why a token with these rights does not allow the command. The state also checks the keys of
-    /// the leases in [`Command::revoked`].
-    pub fn denied(&self, rights: &Rights) -> Option<Denied> {
+    /// the leases in [`Command::revoked_leases`].
+    pub fn denial_reason(&self, rights: &Rights) -> Option<Denied> {
         if rights.admin { None } else { Authorizer(rights).check_command(self).err() }
     }
 
     /// The leases that the command may revoke.
-    pub fn revoked(&self) -> BTreeSet<LeaseId> {
+    pub fn revoked_leases(&self) -> BTreeSet<LeaseId> {
         let mut leases = BTreeSet::new();
         if let Self::Txn(txn) = self.inner() {
             collect_revoked(txn, &mut leases);
@@ -67,8 +67,8 @@ impl Command {
 }
 
 fn collect_revoked(txn: &Txn, leases: &mut BTreeSet<LeaseId>) {
-    for step in txn.then.iter().chain(&txn.otherwise) {
-        match step {
+    for op in txn.then.iter().chain(&txn.otherwise) {
+        match op {
             TxnOp::Revoke { lease, .. } => {
                 leases.insert(*lease);
             }
@@ -85,7 +85,7 @@ impl KeyRange {
             Right::Read => &rights.read,
             Right::Write => &rights.write,
         };
-        rights.admin || prefixes.iter().any(|prefix| self.is_within(prefix))
+        rights.admin || prefixes.iter().any(|prefix| self.is_within_prefix(prefix))
     }
 }
 
@@ -97,7 +97,7 @@ impl Authorizer<'_> {
         if is_allowed { Ok(()) } else { Err(Denied::Keys { right, keys: keys.clone() }) }
     }
 
-    fn check_both(&self, keys: &KeyRange) -> Result<(), Denied> {
+    fn check_read_write(&self, keys: &KeyRange) -> Result<(), Denied> {
         self.check(Right::Write, keys)?;
         self.check(Right::Read, keys)
     }
@@ -109,7 +109,7 @@ impl Authorizer<'_> {
             }
             Command::Txn(txn) => self.check_txn(txn),
             Command::Cancel { .. } => self.check_any_write(),
-            Command::Once { .. } | Command::Upgrade { .. } | Command::Token(_) => {
+            Command::Idempotent { .. } | Command::Upgrade { .. } | Command::Token(_) => {
                 Err(Denied::NotAdmin)
             }
         }
@@ -120,34 +120,34 @@ impl Authorizer<'_> {
         // Whether the condition holds reveals something about the key.
         match precondition {
             Precondition::None => self.check(Right::Write, &keys),
-            _ => self.check_both(&keys),
+            _ => self.check_read_write(&keys),
         }
     }
 
     fn check_any_write(&self) -> Result<(), Denied> {
-        if self.0.write.is_empty() { Err(Denied::NoWrites) } else { Ok(()) }
+        if self.0.write.is_empty() { Err(Denied::NoWriteRight) } else { Ok(()) }
     }
 
     fn check_txn(&self, txn: &Txn) -> Result<(), Denied> {
         txn.conditions.iter().try_for_each(|condition| self.check(Right::Read, &condition.keys))?;
-        txn.then.iter().chain(&txn.otherwise).try_for_each(|step| match (txn.kind, step) {
+        txn.then.iter().chain(&txn.otherwise).try_for_each(|op| match (txn.kind, op) {
             (TxnKind::Write | TxnKind::Batch, TxnOp::Put { key, .. }) => {
                 self.check(Right::Write, &key.into())
             }
             (TxnKind::Batch, TxnOp::Delete { keys }) => self.check(Right::Write, keys),
-            _ => self.check_step(step),
+            _ => self.check_op(op),
         })
     }
 
-    fn check_step(&self, step: &TxnOp) -> Result<(), Denied> {
-        match step {
+    fn check_op(&self, op: &TxnOp) -> Result<(), Denied> {
+        match op {
             TxnOp::Get { key } => self.check(Right::Read, &key.into()),
             TxnOp::List { keys, .. } => self.check(Right::Read, keys),
             // The results reveal whether the keys existed.
             TxnOp::Put { key, .. } | TxnOp::Update { key, .. } | TxnOp::Add { key, .. } => {
-                self.check_both(&key.into())
+                self.check_read_write(&key.into())
             }
-            TxnOp::Delete { keys } => self.check_both(keys),
+            TxnOp::Delete { keys } => self.check_read_write(keys),
             TxnOp::Grant { .. } | TxnOp::Revoke { .. } => self.check_any_write(),
             // A compaction removes the history of all keys.
             TxnOp::Compact { .. } => self.check(Right::Write, &KeyRange::all()),
@@ -162,7 +162,7 @@ mod tests {
 
     use super::*;
     use crate::command::txn::{Condition, Field, Operand, Relation};
-    use crate::command::{EndReason, Expiry, Operation, TokenChange};
+    use crate::command::{Expiry, Operation, TokenChange, TokenRemovalReason};
 
     fn key(text: &str) -> Key {
         text.parse().unwrap()
@@ -175,15 +175,20 @@ mod tests {
     }
 
     fn put(precondition: Precondition) -> Command {
-        Command::Put { key: key("a/1"), value: Value::default(), precondition, ends: Expiry::Never }
+        Command::Put {
+            key: key("a/1"),
+            value: Value::default(),
+            precondition,
+            expiry: Expiry::Never,
+        }
     }
 
-    fn then(step: TxnOp) -> Command {
-        Command::Txn(vec![step].into())
+    fn then(op: TxnOp) -> Command {
+        Command::Txn(vec![op].into())
     }
 
     #[test]
-    fn a_command_needs_a_right_for_all_that_it_changes_and_all_that_it_tells() {
+    fn a_command_needs_rights_for_all_keys_that_it_writes_or_reveals() {
         let (one, all) = (key("a/1"), KeyRange::prefix(b"a/".to_vec()));
         let (lease, value) = (LeaseId::new(7).unwrap(), Value::default());
         let exists = Condition {
@@ -200,7 +205,7 @@ mod tests {
             (Command::write(vec![(one.clone(), value.clone())]), false, true),
             (put(Precondition::None), false, true),
             (put(Precondition::Absent), true, true),
-            (put(Precondition::None).once("id".parse().ok()), false, true),
+            (put(Precondition::None).with_write_id("id".parse().ok()), false, true),
             (Command::Cancel { id: "id".parse().unwrap() }, false, true),
             (Command::Delete { key: one.clone(), precondition: Precondition::Present }, true, true),
             (Command::batch(vec![operation]), false, true),
@@ -217,39 +222,40 @@ mod tests {
             (then(update), true, true),
         ];
         let compact = then(TxnOp::Compact { before: Index::new(1) });
-        assert!(compact.denied(&rights(&["a/"], &["a/"])).is_some());
-        assert_eq!(compact.denied(&rights(&[], &[""])), None);
+        assert!(compact.denial_reason(&rights(&["a/"], &["a/"])).is_some());
+        assert_eq!(compact.denial_reason(&rights(&[], &[""])), None);
         for (command, reads, writes) in table {
             for (may_read, may_write) in
                 [(false, false), (true, false), (false, true), (true, true)]
             {
                 let prefixes = |is_given: bool| if is_given { &["b", "a/"][..] } else { &[] };
-                let denied = command.denied(&rights(prefixes(may_read), prefixes(may_write)));
+                let denied =
+                    command.denial_reason(&rights(prefixes(may_read), prefixes(may_write)));
                 let is_allowed = (may_read || !reads) && (may_write || !writes);
                 assert_eq!(denied.is_none(), is_allowed, "{command:?}: {denied:?}");
             }
-            assert_eq!(command.denied(&Rights::ADMIN), None);
+            assert_eq!(command.denial_reason(&Rights::ADMIN), None);
         }
     }
 
     #[test]
     fn only_an_administrator_changes_tokens() {
-        let end = TokenChange::End { id: TokenId::new(7), why: EndReason::Revoked };
+        let end = TokenChange::Remove { id: TokenId::new(7), reason: TokenRemovalReason::Revoked };
         let command = Command::Token(end);
-        assert_eq!(command.denied(&rights(&[""], &[""])), Some(Denied::NotAdmin));
-        assert_eq!(command.denied(&Rights::ADMIN), None);
+        assert_eq!(command.denial_reason(&rights(&[""], &[""])), Some(Denied::NotAdmin));
+        assert_eq!(command.denial_reason(&Rights::ADMIN), None);
     }
 
     #[test]
     fn a_refusal_names_the_right_and_the_keys() {
-        let said = |command: Command| {
-            command.denied(&rights(&["a/"], &["b"])).map(|denied| denied.to_string())
+        let message = |command: Command| {
+            command.denial_reason(&rights(&["a/"], &["b"])).map(|denied| denied.to_string())
         };
         let list = |start: &str, end: Option<&str>| {
             let keys = KeyRange { start: start.into(), end: end.map(Vec::from) };
-            said(then(TxnOp::List { keys, limit: 1 })).unwrap()
+            message(then(TxnOp::List { keys, limit: 1 })).unwrap()
         };
-        let write = said(put(Precondition::None)).unwrap();
+        let write = message(put(Precondition::None)).unwrap();
         assert_eq!(write, r#"the token has no right to write the key "a/1"; use one that has it"#);
         for (start, end, keys) in [
             ("", None, "all keys"),
@@ -260,7 +266,7 @@ mod tests {
             assert!(list(start, end).contains(&format!("no right to read {keys};")), "{start}");
         }
         assert_eq!(
-            said(then(TxnOp::List { keys: KeyRange::prefix("a/b".into()), limit: 1 })),
+            message(then(TxnOp::List { keys: KeyRange::prefix("a/b".into()), limit: 1 })),
             None
         );
     }
@@ -268,7 +274,8 @@ mod tests {
     #[test]
     fn a_range_is_within_a_prefix_if_all_its_keys_are() {
         let is_within = |start: &[u8], end: Option<&[u8]>, prefix: &[u8]| {
-            KeyRange { start: start.to_vec(), end: end.map(<[u8]>::to_vec) }.is_within(prefix)
+            KeyRange { start: start.to_vec(), end: end.map(<[u8]>::to_vec) }
+                .is_within_prefix(prefix)
         };
         assert!(is_within(b"", None, b""));
         assert!(is_within(b"a/", Some(b"a0"), b"a/"));
@@ -277,7 +284,7 @@ mod tests {
         assert!(!is_within(b"a/", Some(b"a0\0"), b"a/"));
         assert!(!is_within(b"a/", None, b"a/"));
         assert!(!is_within(b"a", Some(b"a0"), b"a/"));
-        assert!(KeyRange::from(&key("a/")).is_within(b"a/"));
-        assert!(!KeyRange::from(&key("a")).is_within(b"a/"));
+        assert!(KeyRange::from(&key("a/")).is_within_prefix(b"a/"));
+        assert!(!KeyRange::from(&key("a")).is_within_prefix(b"a/"));
     }
 }

@@ -17,11 +17,11 @@ pub enum TokenChange {
     /// Creates a token.
     Create(NewToken),
     /// Removes a token. It is named by its id, because a newer token may have the same name.
-    End {
+    Remove {
         /// The token.
         id: TokenId,
         /// Why it is removed.
-        why: EndReason,
+        reason: TokenRemovalReason,
     },
 }
 
@@ -42,7 +42,7 @@ pub struct NewToken {
 
 names! {
     /// Why a token is removed.
-    EndReason {
+    TokenRemovalReason {
         /// An administrator has revoked it.
         Revoked = "revoked",
         /// Its time has passed.
@@ -54,7 +54,7 @@ names! {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TokenOutcome {
     /// The token was created or removed.
-    Done,
+    Applied,
     /// Another token has this name or this id. Nothing changed.
     Exists,
     /// The token limit is reached. Nothing changed.

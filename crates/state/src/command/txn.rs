@@ -5,9 +5,9 @@
 
 use std::ops::RangeBounds;
 
-use bitacora_types::{Index, Invalid, KEY_MAX_BYTES, Key, KeyEntry, LeaseId, Value, names};
+use bitacora_types::{Index, KEY_MAX_BYTES, Key, KeyEntry, LeaseId, ValidationError, Value, names};
 
-use super::Growth;
+use super::StateGrowth;
 
 /// Maximum nesting depth of transactions.
 pub const NESTING_MAX: u32 = 8;
@@ -40,37 +40,37 @@ pub struct Txn {
 
 impl Txn {
     /// How much space it may need.
-    pub(super) fn growth(&self) -> Growth {
-        let growth = |step: &TxnOp| match step {
+    pub(super) fn growth(&self) -> StateGrowth {
+        let growth = |op: &TxnOp| match op {
             TxnOp::Put { lease: None, .. }
             | TxnOp::Add { .. }
-            | TxnOp::Update { value: Some(_), .. } => Growth::Lasting,
-            TxnOp::Put { value, .. } => Growth::leased(value),
-            TxnOp::Grant { .. } => Growth::Leased,
+            | TxnOp::Update { value: Some(_), .. } => StateGrowth::Permanent,
+            TxnOp::Put { value, .. } => StateGrowth::leased(value),
+            TxnOp::Grant { .. } => StateGrowth::Leased,
             TxnOp::Update { value: None, .. }
             | TxnOp::Delete { .. }
             | TxnOp::Get { .. }
             | TxnOp::List { .. }
             | TxnOp::Revoke { .. }
-            | TxnOp::Compact { .. } => Growth::None,
+            | TxnOp::Compact { .. } => StateGrowth::None,
             TxnOp::Txn(txn) | TxnOp::Branch(txn) => txn.growth(),
         };
         self.then.iter().chain(&self.otherwise).map(growth).max().unwrap_or_default()
     }
 
     /// Whether the transaction may set or remove one of these keys.
-    pub(super) fn writes(&self, keys: &KeyRange) -> bool {
-        self.then.iter().chain(&self.otherwise).any(|step| match step {
+    pub(super) fn writes_to(&self, keys: &KeyRange) -> bool {
+        self.then.iter().chain(&self.otherwise).any(|op| match op {
             TxnOp::Put { key, .. } | TxnOp::Update { key, .. } | TxnOp::Add { key, .. } => {
                 keys.contains(key)
             }
-            TxnOp::Delete { keys: deleted } => keys.meets(deleted),
+            TxnOp::Delete { keys: deleted } => keys.overlaps(deleted),
             TxnOp::Get { .. }
             | TxnOp::List { .. }
             | TxnOp::Grant { .. }
             | TxnOp::Revoke { .. }
             | TxnOp::Compact { .. } => false,
-            TxnOp::Txn(txn) | TxnOp::Branch(txn) => txn.writes(keys),
+            TxnOp::Txn(txn) | TxnOp::Branch(txn) => txn.writes_to(keys),
         })
     }
 }
@@ -230,14 +230,14 @@ impl KeyRange {
     }
 
     /// The range of one key.
-    pub fn one(key: Vec<u8>) -> Self {
+    pub fn single(key: Vec<u8>) -> Self {
         let end = key.iter().copied().chain([0]).collect();
         Self { start: key, end: Some(end) }
     }
 
     /// The part of the range from `start` on, and before `end`.
     #[must_use]
-    pub fn within(mut self, start: Vec<u8>, end: Option<Vec<u8>>) -> Self {
+    pub fn intersect(mut self, start: Vec<u8>, end: Option<Vec<u8>>) -> Self {
         self.start = self.start.max(start);
         self.end = match (self.end, end) {
             (Some(one), Some(other)) => Some(one.min(other)),
@@ -247,17 +247,17 @@ impl KeyRange {
     }
 
     /// Checks the lengths of the bounds.
-    pub fn checked(self) -> Result<Self, Invalid> {
+    pub fn validated(self) -> Result<Self, ValidationError> {
         // The end of the range of one key is a byte longer than the key.
         let length = self.start.len().max(self.end.as_ref().map_or(0, Vec::len));
         if length > KEY_MAX_BYTES.saturating_add(1) {
-            return Err(Invalid::KeyTooLong(length));
+            return Err(ValidationError::KeyTooLong(length));
         }
         Ok(self)
     }
 
     /// The key, if the range can have only one.
-    pub fn key(&self) -> Option<&[u8]> {
+    pub fn single_key(&self) -> Option<&[u8]> {
         let (last, before) = self.end.as_ref()?.split_last()?;
         (*last == 0 && before == self.start && !before.is_empty()).then_some(before)
     }
@@ -268,13 +268,13 @@ impl KeyRange {
     }
 
     /// Whether each key of the range begins with `prefix`.
-    pub fn is_within(&self, prefix: &[u8]) -> bool {
+    pub fn is_within_prefix(&self, prefix: &[u8]) -> bool {
         let is_before = |end: Vec<u8>| self.end.as_ref().is_some_and(|own| *own <= end);
         self.start.starts_with(prefix) && Self::prefix(prefix.to_vec()).end.is_none_or(is_before)
     }
 
     /// Whether a key can be in both ranges.
-    fn meets(&self, other: &Self) -> bool {
+    fn overlaps(&self, other: &Self) -> bool {
         let is_before =
             |end: &Option<Vec<u8>>, start: &Vec<u8>| end.as_ref().is_some_and(|end| end <= start);
         !is_before(&self.end, &other.start) && !is_before(&other.end, &self.start)
@@ -291,7 +291,7 @@ impl KeyRange {
 
 impl From<&Key> for KeyRange {
     fn from(key: &Key) -> Self {
-        Self::one(key.as_bytes().to_vec())
+        Self::single(key.as_bytes().to_vec())
     }
 }
 
@@ -346,20 +346,23 @@ pub enum TxnOpResult {
     /// A transaction inside this one.
     Txn(TxnResult),
     /// Placeholder for the results of an old transaction, which were evicted.
-    Forgotten,
+    Evicted,
 }
 
 /// Why a transaction changed nothing, although it was committed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TxnError {
     /// An `Add` to a value that is not an integer.
-    #[error("the value of {:?} is not a whole number from -2^63 to 2^63-1", .0.text())]
+    #[error("the value of {:?} is not a whole number from -2^63 to 2^63-1", .0.to_string_lossy())]
     NotANumber(Key),
     /// The sum does not fit into 64 bits.
-    #[error("the sum for {:?} is not a whole number from -2^63 to 2^63-1", .0.text())]
+    #[error("the sum for {:?} is not a whole number from -2^63 to 2^63-1", .0.to_string_lossy())]
     Overflow(Key),
     /// A key can only get a lease that exists.
-    #[error("there is no lease {0}; it may have expired or been revoked. Grant a new one with POST /v1/leases")]
+    #[error(
+        "there is no lease {0}; it may have expired or been revoked. Grant a new one with POST \
+         /v1/leases"
+    )]
     NoSuchLease(LeaseId),
     /// An id belongs to one lease at a time.
     #[error("lease {0} exists already; leave out the id to get a new one")]
@@ -369,13 +372,13 @@ pub enum TxnError {
     LeaseFull(LeaseId),
     /// A client has chosen all ids of the entry.
     #[error("no id is free for a new lease; try again")]
-    NoLeaseFree,
+    NoFreeLeaseId,
     /// An `Update` changes only keys that exist.
-    #[error("there is no key {:?}, so no part of it can change; use put", .0.text())]
+    #[error("there is no key {:?}, so no part of it can change; use put", .0.to_string_lossy())]
     NoSuchKey(Key),
     /// The index is already compacted, or in the future.
     #[error("the changes before {0} are already compacted, or the index is in the future")]
-    NotCompacted(Index),
+    InvalidCompactionIndex(Index),
     /// It would hold up all other requests.
     #[error("the ranges of the transaction have more than {0} keys; use smaller ranges")]
     TooManyKeys(usize),

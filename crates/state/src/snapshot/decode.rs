@@ -8,22 +8,22 @@ use bitacora_types::{Index, Key, KeyEntry, KeyMetadata, LeaseId, Position, Term,
 
 use super::{ENTRY_FIXED, MAGIC, SnapshotError};
 use crate::State;
-use crate::changes::{Changes, KeyChange};
+use crate::changes::{ChangeHistory, KeyChange};
 use crate::command::{Format, TokenOutcome, decode_outcome, decode_token};
+use crate::dedup::{DedupTable, WriteRecord};
 use crate::kv::{StateView, with_digest};
 use crate::leases::Lease;
 use crate::tokens::Tokens;
-use crate::writes::{KnownWrite, Writes};
 
 /// At most this much memory is allocated in advance because of a length in the input (SN3).
-const TRUSTED_BYTES: u64 = 64 << 10;
+const PREALLOCATE_MAX_BYTES: u64 = 64 << 10;
 /// Number of entries in a full node of the map.
 const NODE_ENTRIES: usize = 16;
 /// Keys go from the reader to the map in groups of this size.
 const GROUP_ENTRIES: usize = 1024;
 
 /// Runs two closures to completion, either concurrently or in order.
-pub type Join = fn(&mut dyn FnMut(), &mut (dyn FnMut() + Send));
+pub type JoinFn = fn(&mut dyn FnMut(), &mut (dyn FnMut() + Send));
 
 /// Decodes and verifies a snapshot. Returns the state and the caller's `extra` bytes. Makes many
 /// small reads, so `reader` should be buffered. Of the changes, only the newest ones are kept that
@@ -42,15 +42,15 @@ pub fn decode(
 pub fn decode_with(
     reader: impl Read,
     changes_max_bytes: u64,
-    join: Join,
+    join: JoinFn,
 ) -> Result<(State, Vec<u8>), SnapshotError> {
-    let mut input = Input { reader, crc: 0, part: Vec::new() };
+    let mut input = Decoder { reader, crc: 0, buffer: Vec::new() };
     if &input.array::<8>("header")? != MAGIC {
         return Err(SnapshotError::NotASnapshot);
     }
     let format = match Format::supported(u8::from_le_bytes(input.array("format")?)) {
         Ok(format) => format,
-        Err(error) => return Err(input.unless_damaged(SnapshotError::Format(error))),
+        Err(error) => return Err(input.unsupported_or_corrupt(SnapshotError::Format(error))),
     };
     let applied = input.applied()?;
     let extra_len = input.u64("header")?;
@@ -62,30 +62,30 @@ pub fn decode_with(
     view.tokens = input.tokens(applied)?;
     view.compacted = Index::new(input.u64("compacted index")?);
     if input.array::<16>("state hash")? != view.hash().to_bytes() {
-        return Err(SnapshotError::Damaged("its entries do not match its state hash"));
+        return Err(SnapshotError::Corrupt("its entries do not match its state hash"));
     }
     view.changes = input.changes(&view, changes_max_bytes)?;
-    view.changes.limit(changes_max_bytes);
+    view.changes.set_max_bytes(changes_max_bytes);
     let found = input.crc;
     let expected = u32::from_le_bytes(input.array("checksum")?);
     if expected != found {
         return Err(SnapshotError::Checksum { expected, found });
     }
     match input.bytes(1, "end") {
-        Err(SnapshotError::Truncated(_)) => Ok((State { now: view }, extra)),
+        Err(SnapshotError::Truncated(_)) => Ok((State { current: view }, extra)),
         Ok(_) => Err(SnapshotError::TrailingBytes),
         Err(error) => Err(error),
     }
 }
 
-struct Input<R> {
+struct Decoder<R> {
     reader: R,
     crc: u32,
-    /// What [`Input::bytes`] has read.
-    part: Vec<u8>,
+    /// What [`Decoder::bytes`] has read.
+    buffer: Vec<u8>,
 }
 
-impl<R: Read> Input<R> {
+impl<R: Read> Decoder<R> {
     fn array<const N: usize>(&mut self, what: &'static str) -> Result<[u8; N], SnapshotError> {
         let mut array = [0; N];
         read_exact(&mut self.reader, &mut array, what)?;
@@ -99,28 +99,29 @@ impl<R: Read> Input<R> {
 
     /// Reads `length` bytes. The next call overwrites them.
     fn bytes(&mut self, length: u64, what: &'static str) -> Result<&[u8], SnapshotError> {
-        self.part.clear();
+        self.buffer.clear();
         let mut left = length;
         while left > 0 {
-            let next = left.min(TRUSTED_BYTES);
-            let begin = self.part.len();
-            let end = begin.saturating_add(usize::try_from(next).unwrap_or_default());
-            self.part.resize(end, 0);
-            read_exact(&mut self.reader, self.part.get_mut(begin..).unwrap_or_default(), what)?;
+            let next = left.min(PREALLOCATE_MAX_BYTES);
+            let start = self.buffer.len();
+            let end = start.saturating_add(usize::try_from(next).unwrap_or_default());
+            self.buffer.resize(end, 0);
+            read_exact(&mut self.reader, self.buffer.get_mut(start..).unwrap_or_default(), what)?;
             left = left.saturating_sub(next);
         }
-        self.crc = crc32c::crc32c_append(self.crc, &self.part);
-        Ok(&self.part)
+        self.crc = crc32c::crc32c_append(self.crc, &self.buffer);
+        Ok(&self.buffer)
     }
 
-    /// The error for a snapshot in an unsupported format. The checksum tells whether a corrupt byte only looks like that: every version ends with one.
-    fn unless_damaged(mut self, unsupported: SnapshotError) -> SnapshotError {
+    /// The error for a snapshot in an unsupported format. The checksum tells whether a corrupt byte
+    /// only looks like that: every version ends with one.
+    fn unsupported_or_corrupt(mut self, unsupported: SnapshotError) -> SnapshotError {
         let mut end = Vec::new();
         loop {
-            match self.reader.by_ref().take(TRUSTED_BYTES).read_to_end(&mut end) {
+            match self.reader.by_ref().take(PREALLOCATE_MAX_BYTES).read_to_end(&mut end) {
                 Err(error) => return SnapshotError::Read(error),
                 Ok(0) if end == self.crc.to_le_bytes() => return unsupported,
-                Ok(0) => return SnapshotError::Damaged("its version is not valid"),
+                Ok(0) => return SnapshotError::Corrupt("its version is not valid"),
                 Ok(_) => {}
             }
             let checked = end.len().saturating_sub(4);
@@ -137,14 +138,14 @@ impl<R: Read> Input<R> {
         match (flag, term.get(), index.get()) {
             (1, _, _) => Ok(Some(Position { term, index })),
             (0, 0, 0) => Ok(None),
-            _ => Err(SnapshotError::Damaged("its position in the log is not valid")),
+            _ => Err(SnapshotError::Corrupt("its position in the log is not valid")),
         }
     }
 
     fn entries(
         &mut self,
         applied: Option<Position>,
-        join: Join,
+        join: JoinFn,
     ) -> Result<StateView, SnapshotError> {
         let mut view = StateView::default();
         if let Some(applied) = applied {
@@ -173,15 +174,15 @@ impl<R: Read> Input<R> {
         for left in (0..self.u64("number of entries")?).rev() {
             let (key, entry) = self.entry()?;
             let is_valid = |entry: &KeyEntry| {
-                let KeyMetadata { create_index, modify_index, .. } = entry.numbers();
+                let KeyMetadata { create_index, modify_index, .. } = entry.metadata();
                 create_index <= modify_index
                     && applied.is_some_and(|applied| modify_index <= applied.index)
             };
             let Some(entry) = entry.filter(is_valid) else {
-                return Err(SnapshotError::Damaged("the metadata of a key is not valid"));
+                return Err(SnapshotError::Corrupt("the metadata of a key is not valid"));
             };
             if last.as_slice() >= key.as_bytes() {
-                return Err(SnapshotError::Damaged("its keys are not in ascending order"));
+                return Err(SnapshotError::Corrupt("its keys are not in ascending order"));
             }
             last.clear();
             last.extend_from_slice(key.as_bytes());
@@ -194,8 +195,8 @@ impl<R: Read> Input<R> {
         Ok(())
     }
 
-    fn writes(&mut self, applied: Option<Position>) -> Result<Writes, SnapshotError> {
-        let mut writes = Writes::default();
+    fn writes(&mut self, applied: Option<Position>) -> Result<DedupTable, SnapshotError> {
+        let mut writes = DedupTable::default();
         let mut last = None;
         for _ in 0..self.u64("writes")? {
             let position = Position {
@@ -211,16 +212,16 @@ impl<R: Read> Input<R> {
             let outcome: Box<[u8]> = self.bytes(u64::from(length), "outcome")?.into();
             let is_in_order = last < Some(position) && Some(position) <= applied;
             if !is_in_order || writes.get(&id).is_some() || decode_outcome(&outcome).is_err() {
-                return Err(SnapshotError::Damaged("a write with an id is not valid"));
+                return Err(SnapshotError::Corrupt("a write with an id is not valid"));
             }
             last = Some(position);
-            writes.insert(id, KnownWrite { position, command_hash, outcome });
+            writes.insert(id, WriteRecord { position, command_hash, outcome });
         }
         Ok(writes)
     }
 
     fn leases(&mut self, view: &mut StateView) -> Result<(), SnapshotError> {
-        let invalid = || SnapshotError::Damaged("a lease is not valid");
+        let invalid = || SnapshotError::Corrupt("a lease is not valid");
         let mut last = None;
         for _ in 0..self.u64("leases")? {
             let id = LeaseId::new(self.u64("lease")?).filter(|id| last < Some(*id));
@@ -228,14 +229,14 @@ impl<R: Read> Input<R> {
             let [flag] = self.array("lease")?;
             let is_past = view.applied().is_some_and(|applied| granted <= applied.index);
             let id = id.filter(|_| is_past && flag <= 1).ok_or_else(invalid)?;
-            view.leases.grant(id, Lease { ttl_ms, granted, is_of_key: flag == 1, keys: 0 });
+            view.leases.grant(id, Lease { ttl_ms, granted, is_implicit: flag == 1, key_count: 0 });
             last = Some(id);
         }
-        view.leases.is_whole().then_some(()).ok_or_else(invalid)
+        view.leases.is_consistent().then_some(()).ok_or_else(invalid)
     }
 
     fn tokens(&mut self, applied: Option<Position>) -> Result<Tokens, SnapshotError> {
-        let invalid = || SnapshotError::Damaged("a token is not valid");
+        let invalid = || SnapshotError::Corrupt("a token is not valid");
         let applied = applied.map(|applied| applied.index);
         let mut tokens = Tokens::default();
         let mut last = None;
@@ -246,7 +247,7 @@ impl<R: Read> Input<R> {
             let token = token.ok().filter(|token| last.as_ref() < Some(&token.name));
             let token = token.filter(|_| Some(created) <= applied).ok_or_else(invalid)?;
             last = Some(token.name.clone());
-            if tokens.create(created, token) != TokenOutcome::Done {
+            if tokens.create(created, token) != TokenOutcome::Applied {
                 return Err(invalid());
             }
         }
@@ -256,8 +257,12 @@ impl<R: Read> Input<R> {
     /// Reads the changes. A snapshot has only the key before each change. The key after the change
     /// comes from its next change, or from the state. Drops the oldest changes meanwhile, to limit
     /// the memory.
-    fn changes(&mut self, view: &StateView, max_bytes: u64) -> Result<Changes, SnapshotError> {
-        let invalid = || SnapshotError::Damaged("its changes are not valid");
+    fn changes(
+        &mut self,
+        view: &StateView,
+        max_bytes: u64,
+    ) -> Result<ChangeHistory, SnapshotError> {
+        let invalid = || SnapshotError::Corrupt("its changes are not valid");
         let mut complete_from = Index::new(self.u64("changes")?);
         let count = self.u64("changes")?;
         let (mut changes, mut bytes): (VecDeque<KeyChange>, _) = (VecDeque::new(), 0_u64);
@@ -280,7 +285,7 @@ impl<R: Read> Input<R> {
         changes.retain(|change| change.index >= complete_from);
         // The keys that changed last, in the order of their changes. To look up a million keys in
         // the state would take longer than everything else here.
-        let keys = view.iter().map(|(key, entry)| (entry.numbers().modify_index, key, entry));
+        let keys = view.iter().map(|(key, entry)| (entry.metadata().modify_index, key, entry));
         let mut newest: Vec<_> = keys.filter(|(index, ..)| *index >= complete_from).collect();
         newest.sort_by_key(|(index, ..)| *index);
         let mut later: BTreeMap<Key, KeyEntry> = BTreeMap::new();
@@ -297,7 +302,7 @@ impl<R: Read> Input<R> {
             };
             let now = || view.get(&change.key);
             if change.after.is_none()
-                && now().is_some_and(|now| now.numbers().modify_index <= change.index)
+                && now().is_some_and(|now| now.metadata().modify_index <= change.index)
             {
                 return Err(invalid());
             }
@@ -305,7 +310,7 @@ impl<R: Read> Input<R> {
                 later.insert(change.key.clone(), before.clone());
             }
         }
-        let restored = Changes::restored(complete_from, changes, view.next_index());
+        let restored = ChangeHistory::from_snapshot(complete_from, changes, view.next_index());
         restored.filter(|_| newest.is_empty()).ok_or_else(invalid)
     }
 
@@ -314,29 +319,29 @@ impl<R: Read> Input<R> {
         // Read in one piece, because computing a checksum over many small pieces takes longer than
         // everything else here.
         let mut rest: &[u8] = &self.array::<ENTRY_FIXED>("entry")?;
-        let key_len = u16::from_le_bytes(cut(&mut rest));
-        let value_len = u32::from_le_bytes(cut(&mut rest));
-        let create_index = Index::new(u64::from_le_bytes(cut(&mut rest)));
-        let modify_index = Index::new(u64::from_le_bytes(cut(&mut rest)));
-        let version = u64::from_le_bytes(cut(&mut rest));
-        let lease = u64::from_le_bytes(cut(&mut rest));
-        let [content_type_len] = cut(&mut rest);
+        let key_len = u16::from_le_bytes(take_array(&mut rest));
+        let value_len = u32::from_le_bytes(take_array(&mut rest));
+        let create_index = Index::new(u64::from_le_bytes(take_array(&mut rest)));
+        let modify_index = Index::new(u64::from_le_bytes(take_array(&mut rest)));
+        let version = u64::from_le_bytes(take_array(&mut rest));
+        let lease = u64::from_le_bytes(take_array(&mut rest));
+        let [content_type_len] = take_array(&mut rest);
         let key = self.bytes(u64::from(key_len), "key")?;
         let key = Key::new(key).map_err(|source| SnapshotError::Invalid { what: "key", source })?;
         let value_len = u64::from(value_len).saturating_add(u64::from(content_type_len));
         let value = self.bytes(value_len, "value")?;
-        let value = Value::joined(value, content_type_len.into())
+        let value = Value::from_stored_bytes(value, content_type_len.into())
             .map_err(|source| SnapshotError::Invalid { what: "value", source })?;
-        let invalid = || SnapshotError::Damaged("the lease of a key is not valid");
+        let invalid = || SnapshotError::Corrupt("the lease of a key is not valid");
         let lease = match lease {
             0 => None,
             number => Some(LeaseId::new(number).ok_or_else(invalid)?),
         };
-        let numbers = KeyMetadata { create_index, modify_index, version, lease };
+        let metadata = KeyMetadata { create_index, modify_index, version, lease };
         match version {
-            0 if numbers == KeyMetadata::default() && value == Value::default() => Ok((key, None)),
-            0 => Err(SnapshotError::Damaged("the metadata of a key is not valid")),
-            _ => Ok((key, Some(KeyEntry::new(value, numbers)))),
+            0 if metadata == KeyMetadata::default() && value == Value::default() => Ok((key, None)),
+            0 => Err(SnapshotError::Corrupt("the metadata of a key is not valid")),
+            _ => Ok((key, Some(KeyEntry::new(value, metadata)))),
         }
     }
 }
@@ -365,17 +370,17 @@ fn insert_ascending(view: &mut StateView, entries: impl Iterator<Item = (Key, Ke
 
 fn read_exact(
     reader: &mut impl Read,
-    place: &mut [u8],
+    buffer: &mut [u8],
     what: &'static str,
 ) -> Result<(), SnapshotError> {
-    reader.read_exact(place).map_err(|error| match error.kind() {
+    reader.read_exact(buffer).map_err(|error| match error.kind() {
         io::ErrorKind::UnexpectedEof => SnapshotError::Truncated(what),
         _ => SnapshotError::Read(error),
     })
 }
 
 /// Takes the next bytes. The caller has checked the length.
-fn cut<const N: usize>(from: &mut &[u8]) -> [u8; N] {
+fn take_array<const N: usize>(from: &mut &[u8]) -> [u8; N] {
     let Some((next, rest)) = from.split_first_chunk() else { return [0; N] };
     *from = rest;
     *next

@@ -1,9 +1,9 @@
 //! Traces: the operations that a request caused, the node of each one, and its duration.
 //!
 //! Requests and the functions that they call have `tracing` spans (`requests`). The span of an
-//! operation for many requests, like a batch of the log, comes from [`Traces::follow`]. The node
-//! that receives a request decides whether its trace is recorded. A request that is not recorded
-//! has no spans.
+//! operation for many requests, like a batch of the log, comes from [`Traces::child_span`]. The
+//! node that receives a request decides whether its trace is recorded. A request that is not
+//! recorded has no spans.
 //!
 //! # Invariants
 //! - R1 A span that is not recorded allocates nothing.
@@ -33,7 +33,7 @@ use opentelemetry::trace::{TraceContextExt, Tracer as _};
 use opentelemetry_sdk::trace::SdkTracer;
 
 pub use self::otlp::Exporter;
-pub use self::requests::{RequestLayer, current_trace, open};
+pub use self::requests::{RequestLayer, current_trace, request_span};
 pub use self::settings::{Sampler, Settings};
 pub use self::span::{Span, Value};
 
@@ -43,16 +43,16 @@ pub use super::context::{TRACEPARENT, TraceContext};
 use super::handles::Metrics;
 
 /// If the wall clock differs this much from its expected time, it was changed.
-const WALL_STEP: Duration = Duration::from_micros(100);
+const CLOCK_STEP_MIN: Duration = Duration::from_micros(100);
 
-/// Creates spans. Clones share the tracer. [`Traces::off`] creates none.
+/// Creates spans. Clones share the tracer. [`Traces::disabled`] creates none.
 #[derive(Clone)]
 pub struct Traces(Option<Arc<Tracer>>);
 
 struct Tracer {
     clock: Arc<dyn Clock>,
     /// Add this to the monotonic clock to get the wall clock, in nanoseconds.
-    wall_ns: AtomicU64,
+    wall_offset_ns: AtomicU64,
     random: Random,
     sampler: Sampler,
     spans: SdkTracer,
@@ -65,7 +65,7 @@ pub struct TracesError(#[from] opentelemetry_otlp::ExporterBuildError);
 
 impl Traces {
     /// Traces that record nothing.
-    pub const fn off() -> Self {
+    pub const fn disabled() -> Self {
         Self(None)
     }
 
@@ -80,22 +80,27 @@ impl Traces {
         os: &Os,
         metrics: &Metrics,
     ) -> Result<(Self, Option<Exporter>), TracesError> {
-        if !settings.is_on {
-            return Ok((Self::off(), None));
+        if !settings.is_enabled {
+            return Ok((Self::disabled(), None));
         }
         let exporter = Exporter::start(settings, node, metrics.output.clone())?;
         let (clock, random) = (os.clock.clone(), os.random.clone());
-        let traces = Self::into(exporter.tracer(), settings.sampler, clock, random);
+        let traces = Self::with_tracer(exporter.tracer(), settings.sampler, clock, random);
         Ok((traces, Some(exporter)))
     }
 
-    fn into(spans: SdkTracer, sampler: Sampler, clock: Arc<dyn Clock>, random: Random) -> Self {
-        let wall_ns = AtomicU64::new(0);
-        Self(Some(Arc::new(Tracer { clock, wall_ns, random, sampler, spans })))
+    fn with_tracer(
+        spans: SdkTracer,
+        sampler: Sampler,
+        clock: Arc<dyn Clock>,
+        random: Random,
+    ) -> Self {
+        let wall_offset_ns = AtomicU64::new(0);
+        Self(Some(Arc::new(Tracer { clock, wall_offset_ns, random, sampler, spans })))
     }
 
     /// Whether spans can be recorded at all.
-    pub const fn are_on(&self) -> bool {
+    pub const fn is_enabled(&self) -> bool {
         self.0.is_some()
     }
 
@@ -103,68 +108,70 @@ impl Traces {
     /// recorded.
     pub fn exemplar(&self, context: Option<TraceContext>) -> Option<Exemplar> {
         let (tracer, context) = self.0.as_ref().zip(context)?;
-        let unix = tracer.clock.monotonic().saturating_add(tracer.wall());
+        let unix = tracer.clock.monotonic().saturating_add(tracer.wall_offset());
         context.is_sampled.then_some(Exemplar { trace: context.trace, unix })
     }
 
     /// Whether to record a received request. `incoming` is the trace context that its sender sent.
     pub fn is_sampled(&self, incoming: Option<TraceContext>) -> bool {
         self.0.as_ref().is_some_and(|tracer| {
-            let trace = incoming.map_or_else(|| tracer.random_trace(), |it| it.trace);
+            let trace = incoming.map_or_else(|| tracer.random_trace_id(), |it| it.trace);
             tracer.sampler.is_sampled(incoming, trace)
         })
     }
 
     /// Opens a child of a remote or saved span. Returns an empty span if the trace is not recorded.
     /// The start time is on this node's monotonic clock; `None` is now.
-    pub fn follow(
+    pub fn child_span(
         &self,
         parent: Option<TraceContext>,
         name: &'static str,
         kind: Kind,
-        began: Option<Duration>,
+        started: Option<Duration>,
     ) -> Span {
         let parent = parent.filter(|parent| parent.is_sampled);
         let Some((tracer, parent)) = self.0.as_ref().zip(parent) else { return Span::none() };
-        let parent = otlp::place(parent, kind == Kind::Server);
+        let parent = otlp::to_span_context(parent, kind == Kind::Server);
         let mut span = tracer.spans.span_builder(name).with_kind(kind);
-        span.start_time = began.map(|at| tracer.time(at));
+        span.start_time = started.map(|at| tracer.to_system_time(at));
         let parent = Context::new().with_remote_span_context(parent);
         Span(Context::new().with_span(span.start_with_context(&tracer.spans, &parent)))
     }
 
     /// Ends a span at this time on this node's monotonic clock.
-    pub fn end(&self, span: &Span, at: Duration) {
+    pub fn end_span_at(&self, span: &Span, at: Duration) {
         if let Some(tracer) = &self.0 {
-            span.0.span().end_with_timestamp(tracer.time(at));
+            span.0.span().end_with_timestamp(tracer.to_system_time(at));
         }
     }
 }
 
 impl Tracer {
-    fn random_trace(&self) -> TraceId {
+    fn random_trace_id(&self) -> TraceId {
         // 0 is not a valid id. It occurs once in 2^128.
         TraceId::from(u128::from_be_bytes(self.random.next_bytes16()).max(1))
     }
 
-    fn time(&self, at: Duration) -> SystemTime {
-        SystemTime::UNIX_EPOCH + self.wall() + at
+    fn to_system_time(&self, at: Duration) -> SystemTime {
+        SystemTime::UNIX_EPOCH + self.wall_offset() + at
     }
 
     /// The difference between the wall clock and the monotonic clock. It changes only if the wall
     /// clock was changed, so that the spans of one node do not overlap because of measuring errors.
-    fn wall(&self) -> Duration {
-        let known = Duration::from_nanos(self.wall_ns.load(Ordering::Relaxed));
+    fn wall_offset(&self) -> Duration {
+        let cached = Duration::from_nanos(self.wall_offset_ns.load(Ordering::Relaxed));
         let before = self.clock.monotonic();
-        let wall = self.clock.wall_unix().saturating_sub(before);
+        let wall_offset = self.clock.wall_unix().saturating_sub(before);
         // If the thread was interrupted between the two readings, the difference means nothing.
-        let looked = self.clock.monotonic().saturating_sub(before);
-        if wall.abs_diff(known) < WALL_STEP || (looked > WALL_STEP / 2 && !known.is_zero()) {
-            return known;
+        let elapsed = self.clock.monotonic().saturating_sub(before);
+        if wall_offset.abs_diff(cached) < CLOCK_STEP_MIN
+            || (elapsed > CLOCK_STEP_MIN / 2 && !cached.is_zero())
+        {
+            return cached;
         }
-        let wall_ns = u64::try_from(wall.as_nanos()).unwrap_or(u64::MAX);
-        self.wall_ns.store(wall_ns, Ordering::Relaxed);
-        wall
+        let wall_offset_ns = u64::try_from(wall_offset.as_nanos()).unwrap_or(u64::MAX);
+        self.wall_offset_ns.store(wall_offset_ns, Ordering::Relaxed);
+        wall_offset
     }
 }
 
@@ -172,7 +179,7 @@ impl Tracer {
 mod tests {
     use opentelemetry::KeyValue;
 
-    use super::testing::collecting;
+    use super::testing::collecting_traces;
     use super::*;
 
     fn incoming(is_sampled: bool) -> TraceContext {
@@ -181,30 +188,32 @@ mod tests {
 
     #[test]
     fn a_span_is_recorded_with_its_parent_when_it_is_dropped_r3() {
-        let (traces, kept) = collecting(Sampler::default());
-        let message = traces.follow(Some(incoming(true)), "POST /replicate", Kind::Server, None);
+        let (traces, collector) = collecting_traces(Sampler::default());
+        let message =
+            traces.child_span(Some(incoming(true)), "POST /replicate", Kind::Server, None);
         let at = Duration::from_millis;
-        let batch = traces.follow(message.context(), "wal.fsync", Kind::Internal, Some(at(2)));
-        batch.set("bitacora.raft.first_index", 7);
-        traces.end(&batch, at(5));
+        let batch = traces.child_span(message.context(), "wal.fsync", Kind::Internal, Some(at(2)));
+        batch.set_attribute("bitacora.raft.first_index", 7);
+        traces.end_span_at(&batch, at(5));
         drop(message);
-        let spans = kept.take();
+        let spans = collector.take();
         let [batch, message] = &spans[..] else { panic!("{spans:?}") };
         assert_eq!((message.context.trace, message.parent), (TraceId::from(5), incoming(true)));
         assert_eq!((batch.context.trace, batch.parent), (TraceId::from(5), message.context));
         assert_eq!(batch.attributes, vec![KeyValue::new("bitacora.raft.first_index", 7)]);
-        assert_eq!((batch.began, batch.ended), (at(2), at(5)));
+        assert_eq!((batch.started, batch.ended), (at(2), at(5)));
     }
 
     #[test]
-    fn what_is_not_sampled_has_no_span_r1() {
-        let (traces, kept) = collecting(Sampler::default());
-        let message = traces.follow(Some(incoming(false)), "POST /replicate", Kind::Server, None);
+    fn an_unsampled_request_has_no_span_r1() {
+        let (traces, collector) = collecting_traces(Sampler::default());
+        let message =
+            traces.child_span(Some(incoming(false)), "POST /replicate", Kind::Server, None);
         assert_eq!(message.context(), None);
-        drop(traces.follow(message.context(), "wal.fsync", Kind::Internal, None));
+        drop(traces.child_span(message.context(), "wal.fsync", Kind::Internal, None));
         drop(message);
-        assert!(kept.take().is_empty());
+        assert!(collector.take().is_empty());
         assert!(traces.is_sampled(None) && !traces.is_sampled(Some(incoming(false))));
-        assert!(!Traces::off().is_sampled(Some(incoming(true))));
+        assert!(!Traces::disabled().is_sampled(Some(incoming(true))));
     }
 }

@@ -37,8 +37,8 @@ pub struct Exporter {
 #[derive(Debug)]
 struct Queue {
     waiting: AtomicUsize,
-    most: usize,
-    fails: AtomicBool,
+    capacity: usize,
+    is_failing: AtomicBool,
     metrics: OutputMetrics,
 }
 
@@ -53,13 +53,14 @@ impl Exporter {
         let exporter = || opentelemetry_otlp::SpanExporter::builder().with_http();
         let inner = match exporter().build() {
             Ok(exporter) => exporter,
-            Err(why) => match client_without_roots() {
+            Err(error) => match client_without_roots() {
                 Some(client) => exporter().with_http_client(client).build()?,
-                None => return Err(why.into()),
+                None => return Err(error.into()),
             },
         };
-        let (waiting, fails) = (AtomicUsize::new(0), AtomicBool::new(false));
-        let queue = Arc::new(Queue { waiting, most: settings.queue_spans, fails, metrics });
+        let (waiting, is_failing) = (AtomicUsize::new(0), AtomicBool::new(false));
+        let queue =
+            Arc::new(Queue { waiting, capacity: settings.queue_spans, is_failing, metrics });
         let config = BatchConfigBuilder::default()
             .with_max_queue_size(settings.queue_spans)
             .with_max_export_batch_size(settings.batch_spans)
@@ -87,7 +88,7 @@ impl Exporter {
     }
 
     /// Sends the waiting spans, but at most for `deadline`. Blocks.
-    pub fn close(&self, deadline: Duration) {
+    pub fn shutdown(&self, deadline: Duration) {
         if let Err(error) = self.provider.shutdown_with_timeout(deadline) {
             let left = self.queue.waiting.load(Ordering::Relaxed);
             tracing::warn!(event = "traces_lost", %error, left, "the last spans could not be sent");
@@ -95,7 +96,8 @@ impl Exporter {
     }
 }
 
-/// The HTTP client for a machine without CA certificates, such as a container that has only this binary: the library's own client does not start there. It reaches collectors without TLS.
+/// The HTTP client for a machine without CA certificates, such as a container that has only this
+/// binary: the library's own client does not start there. It reaches collectors without TLS.
 fn client_without_roots() -> Option<Client> {
     let build = || Client::builder().tls_certs_only([]).timeout(SEND_TIMEOUT).build();
     // This client must not be created on a thread that runs tasks.
@@ -115,7 +117,7 @@ impl SpanProcessor for Counted<BatchSpanProcessor> {
     fn on_start(&self, _span: &mut Span, _context: &Context) {}
 
     fn on_end(&self, span: SpanData) {
-        if self.queue.waiting.fetch_add(1, Ordering::Relaxed) >= self.queue.most {
+        if self.queue.waiting.fetch_add(1, Ordering::Relaxed) >= self.queue.capacity {
             self.queue.waiting.fetch_sub(1, Ordering::Relaxed);
             self.queue.metrics.trace_spans_dropped.increment();
             return;
@@ -139,8 +141,8 @@ impl SpanProcessor for Counted<BatchSpanProcessor> {
 /// Describes the sender: the attributes from the standard variables, and this node's name and
 /// version.
 fn resource(node: &NodeName) -> Resource {
-    let told = Resource::builder().build();
-    let service = told.get(&Key::from_static_str("service.name")).map(|name| name.to_string());
+    let from_env = Resource::builder().build();
+    let service = from_env.get(&Key::from_static_str("service.name")).map(|name| name.to_string());
     let is_named = service.is_some_and(|name| !name.starts_with("unknown_service"));
     let mut all = Resource::builder()
         .with_attribute(KeyValue::new("service.version", env!("CARGO_PKG_VERSION")))
@@ -152,17 +154,17 @@ fn resource(node: &NodeName) -> Resource {
 }
 
 /// Converts a trace context to the type of the library.
-pub(super) fn place(context: TraceContext, is_remote: bool) -> SpanContext {
+pub(super) fn to_span_context(context: TraceContext, is_remote: bool) -> SpanContext {
     let flags = TraceFlags::default().with_sampled(context.is_sampled);
     SpanContext::new(context.trace, context.span.into(), flags, is_remote, TraceState::NONE)
 }
 
 /// Converts a trace context of the library to ours.
-pub(super) fn known(place: &SpanContext) -> TraceContext {
+pub(super) fn from_span_context(context: &SpanContext) -> TraceContext {
     TraceContext {
-        trace: place.trace_id(),
-        span: u64::from_be_bytes(place.span_id().to_bytes()),
-        is_sampled: place.is_sampled(),
+        trace: context.trace_id(),
+        span: u64::from_be_bytes(context.span_id().to_bytes()),
+        is_sampled: context.is_sampled(),
     }
 }
 
@@ -172,7 +174,7 @@ impl SpanExporter for Counted<opentelemetry_otlp::SpanExporter> {
         let spans = batch.len();
         self.queue.waiting.fetch_sub(spans, Ordering::Relaxed);
         let exported = self.inner.export(batch).await;
-        self.queue.tell(spans as u64, &exported);
+        self.queue.record_export(spans as u64, &exported);
         exported
     }
 
@@ -187,8 +189,8 @@ impl SpanExporter for Counted<opentelemetry_otlp::SpanExporter> {
 
 impl Queue {
     /// Logs one line when the collector stops accepting spans, and one when it accepts them again.
-    fn tell(&self, spans: u64, exported: &OTelSdkResult) {
-        let failed_before = self.fails.swap(exported.is_err(), Ordering::Relaxed);
+    fn record_export(&self, spans: u64, exported: &OTelSdkResult) {
+        let failed_before = self.is_failing.swap(exported.is_err(), Ordering::Relaxed);
         match exported {
             Ok(()) => {
                 self.metrics.trace_spans_exported.add(spans);

@@ -21,13 +21,13 @@ use crate::context::TraceContext;
 pub type RequestLayer = Box<dyn Layer<Registry> + Send + Sync>;
 
 /// Target of the spans that may be the first of a trace on this node. All others need a parent.
-const REQUEST: &str = "bitacora::request";
+const ROOT_TARGET: &str = "bitacora::request";
 
 /// Creates the layer that sends the spans of recorded requests through `tracer`.
 pub(super) fn layer(tracer: SdkTracer) -> RequestLayer {
     let is_ours = |it: &Metadata<'_>| it.is_span() && it.target().starts_with("bitacora");
     let filter = dynamic_filter_fn(move |span, context| {
-        is_ours(span) && (span.target() == REQUEST || context.lookup_current().is_some())
+        is_ours(span) && (span.target() == ROOT_TARGET || context.lookup_current().is_some())
     });
     let filter =
         filter
@@ -46,13 +46,13 @@ pub(super) fn layer(tracer: SdkTracer) -> RequestLayer {
 }
 
 /// Opens the span of a recorded request, in the trace of `parent` or in a new one.
-pub fn open(name: &str, parent: Option<TraceContext>) -> tracing::Span {
+pub fn request_span(name: &str, parent: Option<TraceContext>) -> tracing::Span {
     // The level is `error`, so that no `log_level` can disable the span.
     let span = tracing::error_span!(
-        target: REQUEST, parent: None, "request", otel.name = name, otel.kind = "server"
+        target: ROOT_TARGET, parent: None, "request", otel.name = name, otel.kind = "server"
     );
     if let Some(parent) = parent {
-        let parent = Context::new().with_remote_span_context(otlp::place(parent, true));
+        let parent = Context::new().with_remote_span_context(otlp::to_span_context(parent, true));
         // Fails only if there is no layer, and then nothing is sent.
         let _ = span.set_parent(parent);
     }
@@ -61,7 +61,7 @@ pub fn open(name: &str, parent: Option<TraceContext>) -> tracing::Span {
 
 /// The trace of the running code; `None` if it is not recorded.
 pub fn current_trace() -> Option<TraceId> {
-    Span::now().context().map(|context| context.trace)
+    Span::current().context().map(|context| context.trace)
 }
 
 #[cfg(test)]
@@ -72,9 +72,9 @@ pub(crate) mod tests {
     use crate::traces::testing::SpanCollector;
 
     /// A layer whose spans are collected.
-    pub(crate) fn collecting() -> (RequestLayer, SpanCollector) {
-        let kept = SpanCollector::default();
-        (layer(kept.tracer()), kept)
+    pub(crate) fn collecting_layer() -> (RequestLayer, SpanCollector) {
+        let collector = SpanCollector::default();
+        (layer(collector.tracer()), collector)
     }
 
     #[tracing::instrument(skip_all)]
@@ -84,15 +84,18 @@ pub(crate) mod tests {
 
     #[test]
     fn a_function_with_the_attribute_has_a_span_where_a_recorded_request_calls_it() {
-        let (layer, kept) = collecting();
+        let (layer, collector) = collecting_layer();
         let client = TraceContext { trace: TraceId::from(5), span: 9, is_sampled: true };
         tracing::subscriber::with_default(Registry::default().with(layer), || {
             assert_eq!(work(), None);
-            assert_eq!(open("GET /v1/kv", Some(client)).in_scope(work), Some(TraceId::from(5)));
-            assert_ne!(open("GET /v1/kv", None).in_scope(work), Some(TraceId::from(5)));
+            assert_eq!(
+                request_span("GET /v1/kv", Some(client)).in_scope(work),
+                Some(TraceId::from(5))
+            );
+            assert_ne!(request_span("GET /v1/kv", None).in_scope(work), Some(TraceId::from(5)));
             assert_eq!(work(), None);
         });
-        let spans = kept.take();
+        let spans = collector.take();
         let names: Vec<_> = spans.iter().map(|span| span.name.as_str()).collect();
         assert_eq!(names, ["work", "GET /v1/kv", "work", "GET /v1/kv"]);
         assert_eq!((spans[0].parent, spans[1].parent), (spans[1].context, client));

@@ -29,7 +29,7 @@ const DELAY_MS: (usize, usize, usize) = (10, 1000, 3_600_000);
 #[derive(Debug, Clone, PartialEq)]
 pub struct Settings {
     /// Whether spans are recorded: a collector is configured and traces are not disabled.
-    pub is_on: bool,
+    pub is_enabled: bool,
     /// Decides which requests are recorded.
     pub sampler: Sampler,
     /// Maximum number of spans that wait for the exporter.
@@ -39,38 +39,38 @@ pub struct Settings {
     /// Time between two exports.
     pub delay: Duration,
     /// Messages about invalid values, for the log.
-    pub complaints: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 /// Decides which traces are recorded.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Sampler {
     /// Whether the decision of the sender is used.
-    follows_parent: bool,
+    is_parent_based: bool,
     /// The share of the other traces that is recorded, from 0 to 1.
     ratio: f64,
 }
 
 impl Default for Sampler {
     fn default() -> Self {
-        Self { follows_parent: true, ratio: 1.0 }
+        Self { is_parent_based: true, ratio: 1.0 }
     }
 }
 
 impl Settings {
     /// Reads the variables with the function `lookup`.
-    pub fn read(lookup: impl Fn(&str) -> Option<String>) -> Self {
+    pub fn from_env(lookup: impl Fn(&str) -> Option<String>) -> Self {
         let get = |name: &str| lookup(name).filter(|value| !value.trim().is_empty());
-        let mut complaints = Vec::new();
+        let mut warnings = Vec::new();
         let (name, arg) = (get("OTEL_TRACES_SAMPLER"), get("OTEL_TRACES_SAMPLER_ARG"));
-        let sampler = sampler(name.as_deref(), arg.as_deref(), &mut complaints);
-        let mut number = |name: &str, (least, default, most): (usize, usize, usize)| {
+        let sampler = sampler(name.as_deref(), arg.as_deref(), &mut warnings);
+        let mut number = |name: &str, (min, default, max): (usize, usize, usize)| {
             let Some(text) = get(name) else { return default };
             match text.trim().parse::<usize>() {
-                Ok(number) if (least..=most).contains(&number) => number,
+                Ok(number) if (min..=max).contains(&number) => number,
                 _ => {
-                    let wrong = format!("{name} must be {least} to {most}, found {text:?}");
-                    complaints.push(format!("{wrong}; using {default}"));
+                    let problem = format!("{name} must be {min} to {max}, found {text:?}");
+                    warnings.push(format!("{problem}; using {default}"));
                     default
                 }
             }
@@ -85,27 +85,28 @@ impl Settings {
             || get("OTEL_TRACES_EXPORTER").is_some_and(|it| it == "none");
         // With `always_off`, traces that other nodes record are not recorded here either.
         let is_off = name.as_deref() == Some("always_off");
-        let mut is_on = endpoint.is_some() && !is_disabled && !is_off;
-        if let Some(protocol) = protocol.filter(|protocol| is_on && protocol != PROTOCOL) {
-            complaints.push(format!(
-                "traces are off: OTEL_EXPORTER_OTLP_PROTOCOL is {protocol}, but bitacora only supports {PROTOCOL}. Set it to that, and the endpoint to the collector's HTTP \
+        let mut is_enabled = endpoint.is_some() && !is_disabled && !is_off;
+        if let Some(protocol) = protocol.filter(|protocol| is_enabled && protocol != PROTOCOL) {
+            warnings.push(format!(
+                "traces are off: OTEL_EXPORTER_OTLP_PROTOCOL is {protocol}, but bitacora only \
+                 supports {PROTOCOL}. Set it to that, and the endpoint to the collector's HTTP \
                  port (4318 by default)"
             ));
-            is_on = false;
+            is_enabled = false;
         }
         let is_url = |it: &str| it.starts_with("http://") || it.starts_with("https://");
-        if endpoint.is_some_and(|it| is_on && !is_url(&it.to_ascii_lowercase())) {
-            complaints.push(
+        if endpoint.is_some_and(|it| is_enabled && !is_url(&it.to_ascii_lowercase())) {
+            warnings.push(
                 "traces are off: the address of the collector must begin with http:// or https://"
                     .to_owned(),
             );
-            is_on = false;
+            is_enabled = false;
         }
-        Self { is_on, sampler, queue_spans, batch_spans, delay, complaints }
+        Self { is_enabled, sampler, queue_spans, batch_spans, delay, warnings }
     }
 }
 
-fn sampler(name: Option<&str>, arg: Option<&str>, complaints: &mut Vec<String>) -> Sampler {
+fn sampler(name: Option<&str>, arg: Option<&str>, warnings: &mut Vec<String>) -> Sampler {
     let name = name.unwrap_or("parentbased_always_on");
     let root = name.strip_prefix("parentbased_");
     let ratio = match root.unwrap_or(name) {
@@ -115,7 +116,7 @@ fn sampler(name: Option<&str>, arg: Option<&str>, complaints: &mut Vec<String>) 
             Ok(ratio) if (0.0..=1.0).contains(&ratio) => ratio,
             _ => {
                 let arg = arg.unwrap_or_default();
-                complaints.push(format!(
+                warnings.push(format!(
                     "OTEL_TRACES_SAMPLER_ARG must be a number from 0 to 1, found {arg:?}; every \
                      trace is recorded"
                 ));
@@ -123,7 +124,7 @@ fn sampler(name: Option<&str>, arg: Option<&str>, complaints: &mut Vec<String>) 
             }
         },
         _ => {
-            complaints.push(format!(
+            warnings.push(format!(
                 "unknown OTEL_TRACES_SAMPLER {name:?}; using parentbased_always_on. Possible \
                  values: always_on, always_off, traceidratio, and each of them with the prefix \
                  parentbased_"
@@ -131,14 +132,14 @@ fn sampler(name: Option<&str>, arg: Option<&str>, complaints: &mut Vec<String>) 
             return Sampler::default();
         }
     };
-    Sampler { follows_parent: root.is_some(), ratio }
+    Sampler { is_parent_based: root.is_some(), ratio }
 }
 
 impl Sampler {
     /// Whether to record the trace of a request that arrived with the context `incoming`.
     pub(super) fn is_sampled(self, incoming: Option<TraceContext>, trace: TraceId) -> bool {
         match incoming {
-            Some(incoming) if self.follows_parent => incoming.is_sampled,
+            Some(incoming) if self.is_parent_based => incoming.is_sampled,
             _ if self.ratio <= 0.0 => false,
             // The trace id decides, so that all nodes and programs decide the same for one trace.
             _ => {
@@ -155,7 +156,7 @@ mod tests {
     use super::*;
 
     fn read(variables: &[(&str, &str)]) -> Settings {
-        Settings::read(|name| {
+        Settings::from_env(|name| {
             let found = variables.iter().find(|(known, _)| *known == name);
             found.map(|(_, value)| (*value).to_owned())
         })
@@ -164,38 +165,36 @@ mod tests {
     const ON: (&str, &str) = ("OTEL_EXPORTER_OTLP_ENDPOINT", "http://localhost:4318");
 
     #[test]
-    fn traces_are_on_when_a_collector_is_named_and_nothing_forbids_it() {
-        assert!(!read(&[]).is_on);
-        assert!(read(&[ON]).is_on);
-        assert!(read(&[("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "http://c/v1/traces")]).is_on);
-        assert!(!read(&[("OTEL_EXPORTER_OTLP_ENDPOINT", "  ")]).is_on);
-        assert!(!read(&[ON, ("OTEL_SDK_DISABLED", "TRUE")]).is_on);
-        assert!(!read(&[ON, ("OTEL_TRACES_EXPORTER", "none")]).is_on);
-        assert!(
-            read(&[ON, ("OTEL_EXPORTER_OTLP_PROTOCOL", "http/protobuf")]).complaints.is_empty()
-        );
+    fn an_endpoint_enables_traces_unless_disabled() {
+        assert!(!read(&[]).is_enabled);
+        assert!(read(&[ON]).is_enabled);
+        assert!(read(&[("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "http://c/v1/traces")]).is_enabled);
+        assert!(!read(&[("OTEL_EXPORTER_OTLP_ENDPOINT", "  ")]).is_enabled);
+        assert!(!read(&[ON, ("OTEL_SDK_DISABLED", "TRUE")]).is_enabled);
+        assert!(!read(&[ON, ("OTEL_TRACES_EXPORTER", "none")]).is_enabled);
+        assert!(read(&[ON, ("OTEL_EXPORTER_OTLP_PROTOCOL", "http/protobuf")]).warnings.is_empty());
     }
 
     #[test]
-    fn what_cannot_be_done_is_told_and_does_not_stop_the_node() {
+    fn unsupported_settings_only_warn() {
         for variables in [
             vec![ON, ("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc")],
             vec![("OTEL_EXPORTER_OTLP_ENDPOINT", "collector:4318")],
         ] {
             let settings = read(&variables);
-            assert!(!settings.is_on);
-            assert!(settings.complaints[0].starts_with("traces are off"), "{settings:?}");
+            assert!(!settings.is_enabled);
+            assert!(settings.warnings[0].starts_with("traces are off"), "{settings:?}");
         }
         for (name, arg) in [("traceidratio", "2"), ("traceidratio", "x"), ("jaeger_remote", "1")] {
             let variables = [ON, ("OTEL_TRACES_SAMPLER", name), ("OTEL_TRACES_SAMPLER_ARG", arg)];
             let settings = read(&variables);
-            assert!(settings.is_on && settings.complaints.len() == 1, "{settings:?}");
+            assert!(settings.is_enabled && settings.warnings.len() == 1, "{settings:?}");
             assert!(settings.sampler.is_sampled(None, TraceId::from(1)));
         }
     }
 
     #[test]
-    fn what_would_harm_the_node_is_told_and_not_done() {
+    fn out_of_range_values_warn_and_use_the_default() {
         for (name, value) in [
             ("OTEL_BSP_MAX_QUEUE_SIZE", "99999999999"),
             ("OTEL_BSP_MAX_QUEUE_SIZE", "0"),
@@ -204,13 +203,13 @@ mod tests {
             ("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", "0"),
         ] {
             let settings = read(&[ON, (name, value)]);
-            assert_eq!(settings.complaints.len(), 1, "{settings:?}");
+            assert_eq!(settings.warnings.len(), 1, "{settings:?}");
             assert_eq!((settings.queue_spans, settings.batch_spans), (8192, 512));
             assert_eq!(settings.delay, Duration::from_secs(1));
         }
         let settings = read(&[ON, ("OTEL_BSP_MAX_QUEUE_SIZE", "100")]);
         assert_eq!((settings.queue_spans, settings.batch_spans), (100, 100));
-        assert!(!read(&[ON, ("OTEL_TRACES_SAMPLER", "always_off")]).is_on);
+        assert!(!read(&[ON, ("OTEL_TRACES_SAMPLER", "always_off")]).is_enabled);
     }
 
     #[test]
@@ -237,7 +236,7 @@ mod tests {
 
     #[test]
     fn a_ratio_records_about_that_share_of_traces() {
-        let sampler = Sampler { follows_parent: true, ratio: 0.01 };
+        let sampler = Sampler { is_parent_based: true, ratio: 0.01 };
         let random = bitacora_os::random::Random::from_seed(3);
         let trace = || TraceId::from_bytes(random.next_bytes16());
         let recorded = (0..100_000).filter(|_| sampler.is_sampled(None, trace())).count();

@@ -36,12 +36,12 @@ impl Span {
     }
 
     /// The span of the running code.
-    pub fn now() -> Self {
+    pub fn current() -> Self {
         Self(Context::current())
     }
 
     /// The recorded span behind a `tracing` span.
-    pub fn of(span: &tracing::Span) -> Self {
+    pub fn from_tracing(span: &tracing::Span) -> Self {
         if span.is_none() { Self::none() } else { Self(span.context()) }
     }
 
@@ -52,30 +52,30 @@ impl Span {
 
     /// The trace and the id of this span; `None` if it is not recorded.
     pub fn context(&self) -> Option<TraceContext> {
-        self.is_recorded().then(|| otlp::known(self.0.span().span_context()))
+        self.is_recorded().then(|| otlp::from_span_context(self.0.span().span_context()))
     }
 
     /// Adds an attribute.
-    pub fn set(&self, name: &'static str, value: impl Into<Value>) {
+    pub fn set_attribute(&self, name: &'static str, value: impl Into<Value>) {
         if self.is_recorded() {
             self.0.span().set_attribute(KeyValue::new(name, value.into().0));
         }
     }
 
     /// Adds an event that happened `ago` before now.
-    pub fn event(&self, name: impl Into<Cow<'static, str>>, ago: Duration) {
+    pub fn add_event(&self, name: impl Into<Cow<'static, str>>, ago: Duration) {
         let now = time::now();
         let at = now.checked_sub(ago).unwrap_or(now);
         self.0.span().add_event_with_timestamp(name, at, Vec::new());
     }
 
     /// Adds another span for which this operation is done too.
-    pub fn link(&self, other: TraceContext) {
-        self.0.span().add_link(otlp::place(other, true), Vec::new());
+    pub fn add_link(&self, other: TraceContext) {
+        self.0.span().add_link(otlp::to_span_context(other, true), Vec::new());
     }
 
     /// Marks the operation as failed.
-    pub fn fail(&self, why: impl Into<Cow<'static, str>>) {
-        self.0.span().set_status(Status::error(why));
+    pub fn set_error(&self, message: impl Into<Cow<'static, str>>) {
+        self.0.span().set_status(Status::error(message));
     }
 }

@@ -20,20 +20,20 @@ use super::{Sampler, TraceContext, Traces, otlp};
 
 /// A span that has ended.
 #[derive(Debug)]
-pub struct Finished {
+pub struct FinishedSpan {
     pub name: String,
     pub context: TraceContext,
     pub parent: TraceContext,
     pub links: Vec<TraceContext>,
     pub attributes: Vec<KeyValue>,
     /// On the monotonic clock, if the span was opened and ended with such times.
-    pub began: Duration,
+    pub started: Duration,
     pub ended: Duration,
 }
 
 /// Collects the spans that have ended.
 #[derive(Debug, Clone, Default)]
-pub struct SpanCollector(Arc<Mutex<Vec<Finished>>>);
+pub struct SpanCollector(Arc<Mutex<Vec<FinishedSpan>>>);
 
 impl SpanCollector {
     pub fn tracer(&self) -> SdkTracer {
@@ -41,7 +41,7 @@ impl SpanCollector {
         provider.build().tracer("tests")
     }
 
-    pub fn take(&self) -> Vec<Finished> {
+    pub fn take(&self) -> Vec<FinishedSpan> {
         std::mem::take(&mut lock(&self.0))
     }
 }
@@ -50,19 +50,23 @@ impl SpanProcessor for SpanCollector {
     fn on_start(&self, _span: &mut SdkSpan, _context: &Context) {}
 
     fn on_end(&self, span: SpanData) {
-        let context = otlp::known(&span.span_context);
+        let context = otlp::from_span_context(&span.span_context);
         let start = SystemTime::UNIX_EPOCH + ManualClock::default().wall_unix();
         let at = |time: SystemTime| time.duration_since(start).unwrap_or_default();
-        lock(&self.0).push(Finished {
+        lock(&self.0).push(FinishedSpan {
             name: span.name.into_owned(),
             context,
             parent: TraceContext {
                 span: u64::from_be_bytes(span.parent_span_id.to_bytes()),
                 ..context
             },
-            links: span.links.iter().map(|link| otlp::known(&link.span_context)).collect(),
+            links: span
+                .links
+                .iter()
+                .map(|link| otlp::from_span_context(&link.span_context))
+                .collect(),
             attributes: span.attributes,
-            began: at(span.start_time),
+            started: at(span.start_time),
             ended: at(span.end_time),
         });
     }
@@ -77,7 +81,7 @@ impl SpanProcessor for SpanCollector {
 }
 
 /// Traces whose spans are collected.
-pub fn collecting(sampler: Sampler) -> (Traces, SpanCollector) {
-    let (kept, clock) = (SpanCollector::default(), Arc::new(ManualClock::default()));
-    (Traces::into(kept.tracer(), sampler, clock, Random::from_seed(7)), kept)
+pub fn collecting_traces(sampler: Sampler) -> (Traces, SpanCollector) {
+    let (collector, clock) = (SpanCollector::default(), Arc::new(ManualClock::default()));
+    (Traces::with_tracer(collector.tracer(), sampler, clock, Random::from_seed(7)), collector)
 }

@@ -2,10 +2,10 @@
 
 use std::collections::HashMap;
 
-use super::Merged;
-use crate::history::{Change, Found, History, Item, Operation, Outcome, Scan};
+use super::MergedLog;
+use crate::history::{Change, History, Item, Operation, Outcome, Scan, VersionedValue};
 use crate::verdict::Coverage;
-use crate::violation::{Rule, Violation, shown};
+use crate::violation::{Rule, Violation, printable};
 
 /// A key after the entries that were applied so far, or as a node showed it.
 #[derive(Clone, Copy, Default, PartialEq)]
@@ -22,7 +22,7 @@ struct State<'a>(HashMap<&'a str, KeyState<'a>>);
 
 impl<'a> State<'a> {
     fn modified(&self, key: &str) -> Option<u64> {
-        self.0.get(key).map(|held| held.modified)
+        self.0.get(key).map(|stored| stored.modified)
     }
 
     /// Applies a change. Returns whether it changed anything.
@@ -44,23 +44,23 @@ impl<'a> State<'a> {
 
 /// What must be compared after an index was applied.
 enum Checkpoint<'a> {
-    Read(usize, &'a str, Option<&'a Found>),
+    Read(usize, &'a str, Option<&'a VersionedValue>),
     Scan(&'a Scan),
 }
 
 /// Compares every read and every scan with the result of the log.
 pub(super) fn check(
     history: &History,
-    merged: &Merged<'_>,
+    merged: &MergedLog<'_>,
     by_index: &HashMap<u64, usize>,
     coverage: &mut Coverage,
     out: &mut Vec<Violation>,
 ) {
-    let mut looks = looks(history).into_iter().peekable();
+    let mut checkpoints = checkpoints(history).into_iter().peekable();
     let mut state = State::default();
     for (index, entry) in merged {
-        while let Some((_, look)) = looks.next_if(|(at, _)| at < index) {
-            compare(&state, &look, coverage, out);
+        while let Some((_, checkpoint)) = checkpoints.next_if(|(at, _)| at < index) {
+            compare(&state, &checkpoint, coverage, out);
         }
         let Some(change) = &entry.change else { continue };
         let key = change.effects().next().map_or("", |(key, _)| key);
@@ -68,26 +68,26 @@ pub(super) fn check(
         let changed = state.apply(*index, change);
         if let Some(number) = by_index.get(index)
             && let Some(operation) = history.operations.get(*number)
-            && let Some(says) = told_wrong(operation, changed, before)
+            && let Some(message) = outcome_mismatch(operation, changed, before)
         {
-            let says = format!("{says} at index {index}");
-            out.push(Violation::new(Rule::Replay, [*number], says).of_key(key));
+            let message = format!("{message} at index {index}");
+            out.push(Violation::new(Rule::Replay, [*number], message).with_key(key));
         }
     }
     let last = merged.keys().next_back().copied().unwrap_or(0);
-    for (index, look) in looks {
+    for (index, checkpoint) in checkpoints {
         if index <= last {
-            compare(&state, &look, coverage, out);
+            compare(&state, &checkpoint, coverage, out);
             continue;
         }
-        let says = format!("data was read at index {index}, but the log ends at {last}");
-        let read = if let Checkpoint::Read(number, ..) = look { Some(number) } else { None };
-        out.push(Violation::new(Rule::Replay, read, says));
+        let message = format!("data was read at index {index}, but the log ends at {last}");
+        let read = if let Checkpoint::Read(number, ..) = checkpoint { Some(number) } else { None };
+        out.push(Violation::new(Rule::Replay, read, message));
     }
 }
 
 /// Reads and scans, ordered by their index.
-fn looks(history: &History) -> Vec<(u64, Checkpoint<'_>)> {
+fn checkpoints(history: &History) -> Vec<(u64, Checkpoint<'_>)> {
     let reads = history.operations.iter().enumerate().filter_map(|(number, operation)| {
         let (key, _) = operation.read_key()?;
         match &operation.outcome {
@@ -98,13 +98,13 @@ fn looks(history: &History) -> Vec<(u64, Checkpoint<'_>)> {
         }
     });
     let scans = history.scans.iter().map(|scan| (scan.index, Checkpoint::Scan(scan)));
-    let mut looks: Vec<_> = reads.chain(scans).collect();
-    looks.sort_by_key(|(index, _)| *index);
-    looks
+    let mut checkpoints: Vec<_> = reads.chain(scans).collect();
+    checkpoints.sort_by_key(|(index, _)| *index);
+    checkpoints
 }
 
 /// Explains how a response contradicts the replay of its entry.
-fn told_wrong(operation: &Operation, changed: bool, before: Option<u64>) -> Option<String> {
+fn outcome_mismatch(operation: &Operation, changed: bool, before: Option<u64>) -> Option<String> {
     match &operation.outcome {
         Outcome::Changed { .. } if !changed => {
             Some("the change was acknowledged, but its condition did not hold".to_owned())
@@ -118,80 +118,80 @@ fn told_wrong(operation: &Operation, changed: bool, before: Option<u64>) -> Opti
         }
         Outcome::PreconditionFailed { actual } if *actual != before => Some(format!(
             "the response says that the key's last change was {}, but the log says {}",
-            index_text(*actual),
-            index_text(before)
+            describe_index(*actual),
+            describe_index(before)
         )),
         _ => None,
     }
 }
 
-fn index_text(index: Option<u64>) -> String {
+fn describe_index(index: Option<u64>) -> String {
     index.map_or_else(|| "none (no such key)".to_owned(), |index| format!("at {index}"))
 }
 
 fn compare(
     state: &State<'_>,
-    look: &Checkpoint<'_>,
+    checkpoint: &Checkpoint<'_>,
     coverage: &mut Coverage,
     out: &mut Vec<Violation>,
 ) {
-    match look {
+    match checkpoint {
         Checkpoint::Read(number, key, found) => {
             coverage.reads += 1;
-            let held = state.0.get(key);
-            let read = found.map(|Found { value, modify_index }| KeyState {
+            let stored = state.0.get(key);
+            let read = found.map(|VersionedValue { value, modify_index }| KeyState {
                 value,
                 modified: *modify_index,
-                ..held.copied().unwrap_or_default()
+                ..stored.copied().unwrap_or_default()
             });
-            if read.as_ref() != held {
-                let (read, held) = (text(read.as_ref()), text(held));
-                let says = format!("the read shows {read}, but the log says {held}");
-                out.push(Violation::new(Rule::Replay, [*number], says).of_key(*key));
+            if read.as_ref() != stored {
+                let (read, stored) = (describe_key(read.as_ref()), describe_key(stored));
+                let message = format!("the read shows {read}, but the log says {stored}");
+                out.push(Violation::new(Rule::Replay, [*number], message).with_key(*key));
             }
         }
         Checkpoint::Scan(scan) => {
             coverage.scans += 1;
-            out.extend(scanned_wrong(state, scan));
+            out.extend(scan_mismatch(state, scan));
         }
     }
 }
 
-fn text(held: Option<&KeyState<'_>>) -> String {
-    match held {
+fn describe_key(stored: Option<&KeyState<'_>>) -> String {
+    match stored {
         None => "nothing".to_owned(),
         Some(KeyState { value, modified, version: 0, .. }) => {
-            format!("{}, changed at {modified}", shown(value))
+            format!("{}, changed at {modified}", printable(value))
         }
         Some(KeyState { value, modified, created, version }) => {
-            let value = shown(value);
+            let value = printable(value);
             format!("{value}, changed at {modified}, created at {created}, version {version}")
         }
     }
 }
 
 /// The first key of a scan that differs from the log.
-fn scanned_wrong(state: &State<'_>, scan: &Scan) -> Option<Violation> {
-    let mut there: HashMap<&str, KeyState<'_>> = HashMap::new();
+fn scan_mismatch(state: &State<'_>, scan: &Scan) -> Option<Violation> {
+    let mut scanned: HashMap<&str, KeyState<'_>> = HashMap::new();
     for Item { key, value, modify_index, create_index, version } in &scan.items {
         let log = state.0.get(key.as_str()).copied().unwrap_or_default();
-        let held = KeyState {
+        let stored = KeyState {
             value,
             modified: *modify_index,
             created: create_index.unwrap_or(log.created),
             version: version.unwrap_or(log.version),
         };
-        there.insert(key, held);
+        scanned.insert(key, stored);
     }
-    let mut keys: Vec<&str> = there.keys().chain(state.0.keys()).copied().collect();
+    let mut keys: Vec<&str> = scanned.keys().chain(state.0.keys()).copied().collect();
     keys.sort_unstable();
-    let key = keys.into_iter().find(|key| there.get(key) != state.0.get(key))?;
-    let says = format!(
+    let key = keys.into_iter().find(|key| scanned.get(key) != state.0.get(key))?;
+    let message = format!(
         "at index {} {} has {}, but the log says {}",
         scan.index,
-        shown(&scan.node),
-        text(there.get(key)),
-        text(state.0.get(key))
+        printable(&scan.node),
+        describe_key(scanned.get(key)),
+        describe_key(state.0.get(key))
     );
-    Some(Violation::new(Rule::Replay, [], says).of_key(key))
+    Some(Violation::new(Rule::Replay, [], message).with_key(key))
 }

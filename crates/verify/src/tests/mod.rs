@@ -1,18 +1,18 @@
 //! Tests the checks with histories that hold and histories that do not.
 
-mod brute;
-mod planted;
+mod anomalies;
+mod brute_force;
+mod model;
 mod random;
-mod world;
 
-use super::facts::Facts;
 use super::history::{
-    Action, Change, Condition, Consistency, Entry, Event, Found, Head, History, Item, NodeLog,
-    Operation, Outcome, ParseError, Scan, VERSION,
+    Action, Change, Condition, Consistency, Entry, Event, Head, History, Item, NodeLog, Operation,
+    Outcome, ParseError, Scan, VERSION, VersionedValue,
 };
-use super::linear::{self, Finding};
-use super::verdict::judge_within;
-use super::{Rule, Verdict, judge, order};
+use super::linearizability::{self, SearchResult};
+use super::verdict::check_with_step_limit;
+use super::write_map::WriteMap;
+use super::{Rule, Verdict, check_history, order};
 
 /// An operation from its parts. The times may have any unit.
 fn operation(client: u64, times: (u64, u64), action: Action, outcome: Outcome) -> Operation {
@@ -39,20 +39,20 @@ fn stale_get() -> Action {
     Action::Get { key: "k".into(), consistency: Consistency::Stale }
 }
 
-fn done(index: u64) -> Outcome {
+fn acked(index: u64) -> Outcome {
     Outcome::Changed { index, term: 1, existed: None }
 }
 
-fn saw(index: u64, value: &str, modify_index: u64) -> Outcome {
-    Outcome::Read { index, found: Some(Found { value: value.into(), modify_index }) }
+fn read_value(index: u64, value: &str, modify_index: u64) -> Outcome {
+    Outcome::Read { index, found: Some(VersionedValue { value: value.into(), modify_index }) }
 }
 
-fn saw_nothing(index: u64) -> Outcome {
+fn read_absent(index: u64) -> Outcome {
     Outcome::Read { index, found: None }
 }
 
 /// A history in which no operations overlap: each takes 10, with 10 between them.
-fn in_turn(steps: &[(Action, Outcome)]) -> History {
+fn sequential(steps: &[(Action, Outcome)]) -> History {
     let mut history = History::default();
     for (at, (action, outcome)) in (0_u64..).zip(steps) {
         let times = (at * 20, at * 20 + 10);
@@ -62,17 +62,17 @@ fn in_turn(steps: &[(Action, Outcome)]) -> History {
 }
 
 fn verdict(history: &History) -> Verdict {
-    judge(history)
+    check_history(history)
 }
 
 #[track_caller]
-fn holds(history: &History) {
+fn assert_holds(history: &History) {
     let verdict = verdict(history);
     assert!(verdict.holds(), "{verdict}");
 }
 
 #[track_caller]
-fn breaks(history: &History, rule: Rule) -> Verdict {
+fn assert_violates(history: &History, rule: Rule) -> Verdict {
     let verdict = verdict(history);
     let broken: Vec<Rule> = verdict.violations.iter().map(|violation| violation.rule).collect();
     assert!(broken.contains(&rule), "{rule:?} is not among {broken:?}\n{verdict}");
@@ -81,24 +81,24 @@ fn breaks(history: &History, rule: Rule) -> Verdict {
 }
 
 /// Whether the search finds an order. The other checks are not used.
-fn ordered(history: &History) -> bool {
-    let (facts, _) = Facts::gather(&history.operations);
-    let findings = linear::check(&facts, 1_000_000);
+fn is_linearizable(history: &History) -> bool {
+    let (writes, _) = WriteMap::build(&history.operations);
+    let findings = linearizability::check(&writes, 1_000_000);
     findings.iter().all(|(key, finding)| match finding {
-        Finding::Ordered => true,
-        Finding::Violated(_) => false,
-        Finding::GaveUp => panic!("gave up on {key}"),
+        SearchResult::Linearizable => true,
+        SearchResult::Violated(_) => false,
+        SearchResult::Inconclusive => panic!("gave up on {key}"),
     })
 }
 
 #[test]
-fn a_history_survives_its_text_and_what_was_cut_off_is_left_out() {
-    let mut history = in_turn(&[
-        (put_if("a", Condition::ModifiedAt(3)), done(4)),
+fn history_round_trips_and_a_truncated_line_is_ignored() {
+    let mut history = sequential(&[
+        (put_if("a", Condition::ModifiedAt(3)), acked(4)),
         (delete(), Outcome::Unknown),
-        (stale_get(), saw(5, "a", 4)),
+        (stale_get(), read_value(5, "a", 4)),
         (put_if("b", Condition::Absent), Outcome::PreconditionFailed { actual: Some(4) }),
-        (get(), saw_nothing(9)),
+        (get(), read_absent(9)),
     ]);
     history.head = Head { version: VERSION, run: "r".into(), log_from: Some(3) };
     history.operations[0].node = Some("node1".into());
@@ -120,7 +120,7 @@ fn a_history_survives_its_text_and_what_was_cut_off_is_left_out() {
 
 #[test]
 fn the_text_form_is_a_contract() {
-    let history = in_turn(&[(put_if("a", Condition::ModifiedAt(3)), done(4))]);
+    let history = sequential(&[(put_if("a", Condition::ModifiedAt(3)), acked(4))]);
     let lines: Vec<String> = history.to_lines().map(Result::unwrap).collect();
     assert_eq!(lines[0], r#"{"head":{"version":1,"run":"","log_from":null}}"#);
     let expected = concat!(
@@ -132,23 +132,26 @@ fn the_text_form_is_a_contract() {
 }
 
 #[test]
-fn a_text_that_is_no_history_is_refused_with_its_line() {
-    assert!(matches!(History::parse(""), Err(ParseError::NoHead)));
+fn parse_errors_name_the_line() {
+    assert!(matches!(History::parse(""), Err(ParseError::MissingHead)));
     let newer = "{\"head\":{\"version\":2}}\n";
     assert!(matches!(History::parse(newer), Err(ParseError::Version(2))));
     let headless = "{\"event\":{\"at_ns\":1,\"what\":\"x\"}}\n";
-    assert!(matches!(History::parse(headless), Err(ParseError::NoHead)));
-    let damaged = "{\"head\":{\"version\":1}}\n{\"operation\":{}}\n";
-    let error = History::parse(damaged).unwrap_err().to_string();
+    assert!(matches!(History::parse(headless), Err(ParseError::MissingHead)));
+    let corrupt = "{\"head\":{\"version\":1}}\n{\"operation\":{}}\n";
+    let error = History::parse(corrupt).unwrap_err().to_string();
     assert!(error.starts_with("line 2: "), "{error}");
 }
 
 #[test]
-fn a_verdict_tells_what_was_asked_and_what_contradicts_what() {
-    let mut history =
-        in_turn(&[(put("old"), done(1)), (put("new"), done(2)), (get(), saw(2, "old", 1))]);
+fn verdict_prints_counts_and_violations() {
+    let mut history = sequential(&[
+        (put("old"), acked(1)),
+        (put("new"), acked(2)),
+        (get(), read_value(2, "old", 1)),
+    ]);
     history.operations[2].node = Some("node3".into());
-    let text = breaks(&history, Rule::Linearizability).to_string();
+    let text = assert_violates(&history, Rule::Linearizability).to_string();
     for part in [
         "3 operations, 3 clients, 1 keys",
         "2 puts, 1 linearizable gets",
@@ -163,7 +166,8 @@ fn a_verdict_tells_what_was_asked_and_what_contradicts_what() {
 
 #[test]
 fn the_longest_pause_is_between_acknowledgements_and_the_ends() {
-    let mut history = in_turn(&[(put("a"), done(1)), (get(), saw(1, "a", 1)), (put("b"), done(2))]);
+    let mut history =
+        sequential(&[(put("a"), acked(1)), (get(), read_value(1, "a", 1)), (put("b"), acked(2))]);
     history.operations.push(operation(9, (55, 500), put("c"), Outcome::Unknown));
     let counts = verdict(&history).counts;
     assert_eq!((counts.lasted_ns, counts.longest_pause_ns, counts.unknown), (500, 450, 1));

@@ -2,28 +2,28 @@
 
 use proptest::prelude::*;
 
-use super::world::{Step, play};
+use super::model::{Step, generate_history};
 use super::*;
 
 fn step() -> impl Strategy<Value = Step> {
-    let who = (0..4_u8, 0..3_u8);
+    let target = (0..4_u8, 0..3_u8);
     let when = (0..40_u8, 0..120_u8, any::<u8>());
-    (who, any::<u8>(), 0..30_u8, when, any::<u8>()).prop_map(
-        |((client, key), kind, fate, (gap, lasts, point), pick)| Step {
+    (target, any::<u8>(), 0..30_u8, when, any::<u8>()).prop_map(
+        |((client, key), kind, outcome, (gap, duration, point), pick)| Step {
             client,
             key,
             kind,
-            fate,
+            outcome,
             gap,
-            lasts,
+            duration,
             point,
             pick,
         },
     )
 }
 
-fn world() -> impl Strategy<Value = History> {
-    prop::collection::vec(step(), 1..160).prop_map(|steps| play(&steps))
+fn valid_history() -> impl Strategy<Value = History> {
+    prop::collection::vec(step(), 1..160).prop_map(|steps| generate_history(&steps))
 }
 
 /// The acknowledged changes: their numbers and indexes.
@@ -36,7 +36,7 @@ fn acknowledged(history: &History) -> Vec<(usize, u64)> {
 }
 
 /// If `mutate` can put its error into the history, the verdict must not hold.
-fn rejected(history: &History, mutate: impl FnOnce(&mut History) -> Option<()>) {
+fn assert_rejected(history: &History, mutate: impl FnOnce(&mut History) -> Option<()>) {
     let mut broken = history.clone();
     if mutate(&mut broken).is_some() {
         assert!(!verdict(&broken).holds(), "{:#?}", broken.operations);
@@ -55,8 +55,8 @@ fn stale_read(history: &mut History) -> Option<()> {
     let acknowledged = acknowledged(history);
     let (read, old, old_index) = (0..operations.len()).find_map(|read| {
         let (key, consistency) = operations[read].read_key()?;
-        let answered = matches!(operations[read].outcome, Outcome::Read { .. });
-        if consistency == Consistency::Stale || !answered {
+        let has_response = matches!(operations[read].outcome, Outcome::Read { .. });
+        if consistency == Consistency::Stale || !has_response {
             return None;
         }
         let over = acknowledged.iter().filter(|(number, _)| {
@@ -72,9 +72,9 @@ fn stale_read(history: &mut History) -> Option<()> {
         })
     })?;
     let value = sets(old).unwrap().to_owned();
-    let found = Some(Found { value, modify_index: old_index });
+    let found = Some(VersionedValue { value, modify_index: old_index });
     history.operations[read].outcome = Outcome::Read { index: old_index, found };
-    assert!(!ordered(history), "the search alone must find it: {read} reads {old}");
+    assert!(!is_linearizable(history), "the search alone must find it: {read} reads {old}");
     Some(())
 }
 
@@ -84,12 +84,12 @@ fn unwritten_value(history: &mut History) -> Option<()> {
         _ => None,
     });
     reads?.value.push('x');
-    assert!(!ordered_or_stale(history));
+    assert!(!has_no_phantom(history));
     Some(())
 }
 
 /// The search does not order stale reads, so this looks for a violation of another check.
-fn ordered_or_stale(history: &History) -> bool {
+fn has_no_phantom(history: &History) -> bool {
     !verdict(history).violations.iter().any(|violation| violation.rule == Rule::Phantom)
 }
 
@@ -101,14 +101,14 @@ fn lost_write(history: &mut History) -> Option<()> {
     Some(())
 }
 
-fn entry_twice(history: &mut History) -> Option<()> {
+fn duplicate_entry(history: &mut History) -> Option<()> {
     let mut entry = history.logs[0].entries.iter().find(|entry| entry.change.is_some())?.clone();
     entry.index = history.logs[0].entries.len() as u64;
     entry.term = u64::MAX;
-    let is_nameless = matches!(entry.change, Some(Change::Delete { .. }));
+    let is_delete = matches!(entry.change, Some(Change::Delete { .. }));
     history.logs[0].entries.push(entry);
     // One more delete may belong to an operation with an unknown outcome.
-    (!is_nameless).then_some(())
+    (!is_delete).then_some(())
 }
 
 fn swapped_indexes(history: &mut History) -> Option<()> {
@@ -140,7 +140,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
     #[test]
-    fn what_a_right_store_shows_holds(history in world()) {
+    fn histories_of_a_correct_store_pass(history in valid_history()) {
         let verdict = verdict(&history);
         prop_assert!(verdict.holds(), "{}\n{:#?}", verdict, history.operations);
         prop_assert!(verdict.log.replayed);
@@ -150,19 +150,20 @@ proptest! {
     }
 
     #[test]
-    fn one_visible_lie_is_found(history in world()) {
-        rejected(&history, stale_read);
-        rejected(&history, unwritten_value);
-        rejected(&history, lost_write);
-        rejected(&history, entry_twice);
-        rejected(&history, swapped_indexes);
-        rejected(&history, denied_write);
-        rejected(&history, scan_without_a_key);
+    fn one_visible_anomaly_is_detected(history in valid_history()) {
+        assert_rejected(&history, stale_read);
+        assert_rejected(&history, unwritten_value);
+        assert_rejected(&history, lost_write);
+        assert_rejected(&history, duplicate_entry);
+        assert_rejected(&history, swapped_indexes);
+        assert_rejected(&history, denied_write);
+        assert_rejected(&history, scan_without_a_key);
     }
 }
 
-/// A history of `clients` clients on one key. `unknown` is the percentage of changes without a response.
-fn busy_key(clients: u8, operations: usize, unknown: u64, seed: u64) -> History {
+/// A history of `clients` clients on one key. `unknown` is the percentage of changes without a
+/// response.
+fn contended_key_history(clients: u8, operations: usize, unknown: u64, seed: u64) -> History {
     let mut state = seed;
     let mut draw = |below: u64| {
         state =
@@ -172,32 +173,33 @@ fn busy_key(clients: u8, operations: usize, unknown: u64, seed: u64) -> History 
     let mut steps = Vec::new();
     for _ in 0..operations {
         let is_unknown = u64::from(draw(100)) < unknown;
-        let fate = if is_unknown { draw(2) } else { 29 };
+        let outcome = if is_unknown { draw(2) } else { 29 };
         let client = draw(u64::from(clients));
-        let (kind, gap, lasts) = (draw(12), draw(50), 5 + draw(200));
+        let (kind, gap, duration) = (draw(12), draw(50), 5 + draw(200));
         let kind = if kind == 7 { 0 } else { kind };
         steps.push(Step {
             client,
             key: 0,
             kind,
-            fate,
+            outcome,
             gap,
-            lasts,
+            duration,
             point: draw(256),
             pick: draw(250),
         });
     }
-    play(&steps)
+    generate_history(&steps)
 }
 
 #[test]
 fn a_thousand_operations_of_five_clients_on_a_key_are_ordered_in_few_steps() {
     for (clients, operations, unknown) in [(5, 1_000, 2), (5, 1_000, 5), (10, 1_000, 2)] {
         for seed in 0..5 {
-            let history = busy_key(clients, operations, unknown, seed);
-            let (facts, _) = Facts::gather(&history.operations);
-            let findings = linear::check(&facts, 20_000);
-            let is_ordered = findings.values().all(|finding| *finding == Finding::Ordered);
+            let history = contended_key_history(clients, operations, unknown, seed);
+            let (writes, _) = WriteMap::build(&history.operations);
+            let findings = linearizability::check(&writes, 20_000);
+            let is_ordered =
+                findings.values().all(|finding| *finding == SearchResult::Linearizable);
             assert!(is_ordered, "{clients} clients, {unknown} % unknown, seed {seed}");
         }
     }

@@ -1,24 +1,24 @@
-//! Corruption of a log at rest: every byte flipped, every file cut to every length, and files that are
-//! missing, swapped or from another log.
+//! Corruption of a log at rest: every byte flipped, every file cut to every length, and files that
+//! are missing, swapped or from another log.
 //!
 //! Either opening fails, or the log returns exactly the right data. There is one exception, which
 //! no log can tell from a torn write. It has its own test.
 
 use std::path::Path;
 
-use bitacora_os::fake::{MemDisk, Tear};
+use bitacora_os::fake::{MemDisk, TearPolicy};
 use bitacora_types::{ClusterId, Index, RaftId};
-use bitacora_wal::{Damage, Options, Slot, Verdict, WalError, inspect};
+use bitacora_wal::{Corruption, Options, Slot, Verdict, WalError, inspect};
 use bytes::Bytes;
 
 use crate::support;
-use support::{DIR, Rig, State, ignore, options, segment_path};
+use support::{DIR, State, TestLog, ignore, options, segment_path};
 
 const SEGMENT: u64 = 16 * 1024;
 
 /// Two segments with everything that a log can contain. The writer is not closed.
-fn filled(disk: &MemDisk) -> Rig {
-    let mut rig = Rig::open(disk, &options(SEGMENT)).unwrap();
+fn filled(disk: &MemDisk) -> TestLog {
+    let mut rig = TestLog::open(disk, &options(SEGMENT)).unwrap();
     rig.handle.save(Slot::Vote, Bytes::from_static(b"vote 1"), ignore()).unwrap();
     rig.process();
     for index in 0..30_u8 {
@@ -48,7 +48,7 @@ fn closed() -> (MemDisk, State) {
     let rig = filled(&disk);
     let state = rig.state().unwrap();
     rig.writer.close().unwrap();
-    (disk.after_crash(Tear::Nothing, 0), state)
+    (disk.after_crash(TearPolicy::Nothing, 0), state)
 }
 
 fn segments(disk: &MemDisk) -> u64 {
@@ -61,13 +61,13 @@ fn segments(disk: &MemDisk) -> u64 {
 }
 
 fn reopen(disk: &MemDisk) -> Result<State, WalError> {
-    Rig::open(disk, &options(SEGMENT)).and_then(|rig| rig.state())
+    TestLog::open(disk, &options(SEGMENT)).and_then(|rig| rig.state())
 }
 
 /// A copy of the disk with one byte changed.
 fn flipped(disk: &MemDisk, id: u64, at: u64, mask: u8) -> MemDisk {
-    let copy = disk.after_crash(Tear::Everything, 0);
-    copy.flip(&segment_path(id), at, mask).unwrap();
+    let copy = disk.after_crash(TearPolicy::Everything, 0);
+    copy.flip_bits(&segment_path(id), at, mask).unwrap();
     copy
 }
 
@@ -79,11 +79,11 @@ fn any_flipped_byte_of_a_closed_log_is_refused_or_harmless() {
     for id in 1..=2 {
         for at in 0..SEGMENT {
             for mask in [1 << (at % 8), 0xFF] {
-                let damaged = flipped(&disk, id, at, mask);
-                let before = damaged.contents();
-                let report = inspect(&damaged, Path::new(DIR)).unwrap();
-                assert_eq!(damaged.contents(), before, "inspection changes nothing");
-                let opened = reopen(&damaged);
+                let corrupted = flipped(&disk, id, at, mask);
+                let before = corrupted.contents();
+                let report = inspect(&corrupted, Path::new(DIR)).unwrap();
+                assert_eq!(corrupted.contents(), before, "inspection changes nothing");
+                let opened = reopen(&corrupted);
                 let is_refused = matches!(report.verdict, Verdict::Refused(_));
                 assert_eq!(is_refused, opened.is_err(), "segment {id} byte {at}");
                 if let Ok(state) = opened {
@@ -105,7 +105,7 @@ fn any_shortened_file_is_refused() {
     let (disk, _) = closed();
     for id in 1..=2 {
         for length in 0..SEGMENT {
-            let copy = disk.after_crash(Tear::Nothing, 0);
+            let copy = disk.after_crash(TearPolicy::Nothing, 0);
             copy.truncate(&segment_path(id), length).unwrap();
             assert!(reopen(&copy).is_err(), "segment {id} cut to {length} bytes");
         }
@@ -116,7 +116,7 @@ fn any_shortened_file_is_refused() {
 /// a torn write. Recovery removes the batch, and inspection reports this. Nothing else is ever
 /// lost.
 #[test]
-fn only_rot_of_the_last_batch_before_its_marker_is_taken_for_a_torn_write() {
+fn only_corruption_of_the_last_batch_before_its_marker_is_taken_for_a_torn_write() {
     let disk = MemDisk::new();
     let mut rig = filled(&disk);
     let before = rig.state().unwrap();
@@ -128,9 +128,9 @@ fn only_rot_of_the_last_batch_before_its_marker_is_taken_for_a_torn_write() {
     rig.process();
     let after = rig.state().unwrap();
     let end = inspect(&disk, Path::new(DIR)).unwrap().segments.last().unwrap().used_bytes;
-    let unmarked = disk.after_crash(Tear::Nothing, 0);
-    rig.writer.idle();
-    let marked = disk.after_crash(Tear::Everything, 0);
+    let unmarked = disk.after_crash(TearPolicy::Nothing, 0);
+    rig.writer.on_idle();
+    let marked = disk.after_crash(TearPolicy::Everything, 0);
     let mut lost = 0;
     for at in 0..SEGMENT {
         match reopen(&flipped(&unmarked, newest, at, 0x40)) {
@@ -149,19 +149,22 @@ fn only_rot_of_the_last_batch_before_its_marker_is_taken_for_a_torn_write() {
 }
 
 #[test]
-fn damage_names_its_place() {
+fn a_corruption_error_names_its_position() {
     let (disk, _) = closed();
     let error = reopen(&flipped(&disk, 2, 4096 + 60, 1)).err().unwrap();
     let text = error.to_string();
     for part in ["segment 2", "byte 4096", "entries from index"] {
         assert!(text.contains(part), "{part:?} is not in {text:?}");
     }
-    assert!(matches!(error, WalError::Corrupt { damage: Damage::Rot { .. }, .. }));
+    assert!(matches!(
+        error,
+        WalError::Corrupt { corruption: Corruption::CorruptDurableBatch { .. }, .. }
+    ));
 }
 
-fn damage_of(result: Result<State, WalError>) -> (u64, Damage) {
+fn expect_corruption(result: Result<State, WalError>) -> (u64, Corruption) {
     match result {
-        Err(WalError::Corrupt { segment, damage, .. }) => (segment, damage),
+        Err(WalError::Corrupt { segment, corruption, .. }) => (segment, corruption),
         other => panic!("expected corruption, found {other:?}"),
     }
 }
@@ -169,7 +172,7 @@ fn damage_of(result: Result<State, WalError>) -> (u64, Damage) {
 /// Four segments, without a purge.
 fn long() -> MemDisk {
     let disk = MemDisk::new();
-    let mut rig = Rig::open(&disk, &options(8192)).unwrap();
+    let mut rig = TestLog::open(&disk, &options(8192)).unwrap();
     for index in 0..12 {
         let payload = Bytes::from(vec![1; 1100]);
         rig.handle.append(Index::new(index), vec![payload], ignore()).unwrap();
@@ -186,9 +189,12 @@ fn a_missing_segment_is_named() {
     for missing in 1..=newest {
         let disk = long();
         disk.erase(&segment_path(missing));
-        let (named, damage) = damage_of(reopen(&disk));
-        assert_eq!(named, missing, "{damage}");
-        assert!(matches!(damage, Damage::Absent | Damage::EntryAbsent), "{damage}");
+        let (named, corruption) = expect_corruption(reopen(&disk));
+        assert_eq!(named, missing, "{corruption}");
+        assert!(
+            matches!(corruption, Corruption::MissingFile | Corruption::MissingEntry),
+            "{corruption}"
+        );
     }
 }
 
@@ -199,24 +205,27 @@ fn duplicated_and_swapped_segments_are_named() {
     let (second, third) =
         (disk.bytes(&segment_path(2)).unwrap(), disk.bytes(&segment_path(3)).unwrap());
     disk.put(&segment_path(newest + 1), &second);
-    let named = damage_of(reopen(&disk));
-    assert!(named == (newest + 1, Damage::Name(2)) || named == (newest, Damage::Unsealed));
+    let named = expect_corruption(reopen(&disk));
+    assert!(
+        named == (newest + 1, Corruption::WrongSegmentNumber(2))
+            || named == (newest, Corruption::Unsealed)
+    );
     disk.erase(&segment_path(newest + 1));
     disk.put(&segment_path(2), &third);
     disk.put(&segment_path(3), &second);
-    assert_eq!(damage_of(reopen(&disk)), (2, Damage::Name(3)));
+    assert_eq!(expect_corruption(reopen(&disk)), (2, Corruption::WrongSegmentNumber(3)));
 }
 
 #[test]
 fn a_segment_of_the_same_node_from_another_history_is_named() {
     let (disk, other) = (long(), MemDisk::new());
-    let mut rig = Rig::open(&other, &Options { salt_seed: 1, ..options(8192) }).unwrap();
+    let mut rig = TestLog::open(&other, &Options { salt_seed: 1, ..options(8192) }).unwrap();
     for index in 0..12 {
         rig.handle.append(Index::new(index), vec![Bytes::from(vec![2; 1100])], ignore()).unwrap();
         rig.process();
     }
     disk.put(&segment_path(2), &other.bytes(&segment_path(2)).unwrap());
-    assert_eq!(damage_of(reopen(&disk)), (2, Damage::Chain));
+    assert_eq!(expect_corruption(reopen(&disk)), (2, Corruption::BrokenSegmentChain));
 }
 
 #[test]
@@ -227,8 +236,8 @@ fn a_foreign_log_is_refused_and_named() {
         Options { node: RaftId::new(4), ..options(8192) },
     ];
     for options in foreign {
-        let error = Rig::open(&disk, &options).err().unwrap();
-        assert!(matches!(error, WalError::Foreign { .. }), "{error}");
+        let error = TestLog::open(&disk, &options).err().unwrap();
+        assert!(matches!(error, WalError::IdentityMismatch { .. }), "{error}");
         assert!(error.to_string().contains("00000000000000000001.wal"));
     }
 }
@@ -253,24 +262,28 @@ fn a_newer_version_is_refused_as_such() {
     bytes[12..16].copy_from_slice(&crc.to_le_bytes());
     disk.put(&segment_path(1), &bytes);
     let error = reopen(&disk).err().unwrap();
-    assert!(matches!(error, WalError::Version { found: 2, known: 1, .. }), "{error}");
+    assert!(matches!(error, WalError::UnsupportedVersion { found: 2, known: 1, .. }), "{error}");
 }
 
 #[test]
 fn a_node_that_has_run_before_does_not_start_without_its_log() {
-    let must_exist = Options { presence: bitacora_wal::Presence::MustExist, ..options(8192) };
-    let error = Rig::open(&MemDisk::new(), &must_exist).err().unwrap();
+    let must_exist =
+        Options { create_policy: bitacora_wal::CreatePolicy::MustExist, ..options(8192) };
+    let error = TestLog::open(&MemDisk::new(), &must_exist).err().unwrap();
     assert!(matches!(error, WalError::Missing(_)), "{error}");
-    assert!(Rig::open(&long(), &must_exist).is_ok());
+    assert!(TestLog::open(&long(), &must_exist).is_ok());
 }
 
 #[test]
-fn an_entry_that_rots_while_the_node_runs_is_found_when_it_is_read() {
+fn an_entry_corrupted_while_the_node_runs_is_detected_on_read() {
     let disk = long();
-    let rig = Rig::open(&disk, &options(8192)).unwrap();
+    let rig = TestLog::open(&disk, &options(8192)).unwrap();
     let file =
         bitacora_os::disk::Disk::open(&disk, &segment_path(1), bitacora_os::disk::OpenMode::Write);
     file.unwrap().write_all_at(b"rot", 4096 + 100).unwrap();
     let error = rig.handle.read(Index::new(0), Index::new(1), 1000).err().unwrap();
-    assert!(matches!(error, WalError::Corrupt { segment: 1, damage: Damage::Entry, .. }));
+    assert!(matches!(
+        error,
+        WalError::Corrupt { segment: 1, corruption: Corruption::EntryChecksum, .. }
+    ));
 }

@@ -6,13 +6,13 @@
 //! This comparison finds lost and invented entries, votes that go back, and truncations or purges
 //! that are undone.
 
-use bitacora_os::fake::{MemDisk, Tear};
+use bitacora_os::fake::{MemDisk, TearPolicy};
 use bitacora_types::Index;
 use bitacora_wal::Slot;
 use bytes::Bytes;
 
 use crate::support;
-use support::{Rig, Run, State, Workload, check_allowed, ignore, run};
+use support::{RunResult, State, TestLog, Workload, check_allowed, ignore, run};
 
 /// How many workloads `cargo test` runs. The planted-bug check runs [`ALL_WORKLOADS`], optimised.
 const WORKLOADS: u64 = 6;
@@ -20,7 +20,7 @@ const ALL_WORKLOADS: u64 = 24;
 const OPS: usize = 150;
 
 #[derive(Debug, Default)]
-struct Count {
+struct Stats {
     crashes: u64,
     double_crashes: u64,
     failures: u64,
@@ -33,10 +33,10 @@ struct Count {
 fn check_image(
     image: &MemDisk,
     workload: &Workload,
-    run: &Run,
-    count: &mut Count,
+    run: &RunResult,
+    count: &mut Stats,
 ) -> Result<(), String> {
-    let open = |disk: &MemDisk| Rig::open(disk, &workload.options).map_err(|e| e.to_string());
+    let open = |disk: &MemDisk| TestLog::open(disk, &workload.options).map_err(|e| e.to_string());
     let rig = open(image)?;
     let state = rig.state().map_err(|e| e.to_string())?;
     check_allowed(&state, workload, run)?;
@@ -54,16 +54,16 @@ fn check_image(
     }
     drop(again);
     // W10: the state that recovery returned survives a power loss.
-    let after_power_loss = image.after_crash(Tear::Nothing, 0);
+    let after_power_loss = image.after_crash(TearPolicy::Nothing, 0);
     if open(&after_power_loss)?.state().map_err(|e| e.to_string())? != state {
         return Err("a power loss after recovery loses what it has shown".to_owned());
     }
-    check_it_goes_on(image, workload, state)
+    check_accepts_appends(image, workload, state)
 }
 
 /// The recovered log accepts more entries, and the remains of the crash do not come back.
-fn check_it_goes_on(disk: &MemDisk, workload: &Workload, state: State) -> Result<(), String> {
-    let mut rig = Rig::open(disk, &workload.options).map_err(|e| e.to_string())?;
+fn check_accepts_appends(disk: &MemDisk, workload: &Workload, state: State) -> Result<(), String> {
+    let mut rig = TestLog::open(disk, &workload.options).map_err(|e| e.to_string())?;
     let bounds = rig.handle.bounds();
     let next = bounds.last.or(bounds.purged).map_or(Index::new(5), Index::next);
     let mut wanted = state;
@@ -75,8 +75,8 @@ fn check_it_goes_on(disk: &MemDisk, workload: &Workload, state: State) -> Result
         rig.process();
         wanted.entries.push(payload);
         wanted.first.get_or_insert(next.get());
-        let image = disk.after_crash(Tear::Nothing, 0);
-        let rig = Rig::open(&image, &workload.options).map_err(|e| format!("resuming: {e}"))?;
+        let image = disk.after_crash(TearPolicy::Nothing, 0);
+        let rig = TestLog::open(&image, &workload.options).map_err(|e| format!("resuming: {e}"))?;
         if rig.state().map_err(|e| e.to_string())? != wanted {
             return Err(format!("after resuming for {step}: {:?}", rig.state()));
         }
@@ -85,23 +85,23 @@ fn check_it_goes_on(disk: &MemDisk, workload: &Workload, state: State) -> Result
 }
 
 /// Crashes at each disk call of the recovery itself.
-fn check_double(
+fn check_crash_during_recovery(
     image: &dyn Fn() -> MemDisk,
     workload: &Workload,
-    run: &Run,
-    count: &mut Count,
+    run: &RunResult,
+    count: &mut Stats,
 ) -> Result<(), String> {
     let whole = image();
-    Rig::open(&whole, &workload.options).map_err(|e| e.to_string())?;
+    TestLog::open(&whole, &workload.options).map_err(|e| e.to_string())?;
     for call in 0..whole.calls() {
         let disk = image();
         disk.crash_at(call);
-        if Rig::open(&disk, &workload.options).is_ok() {
+        if TestLog::open(&disk, &workload.options).is_ok() {
             return Err(format!("recovery did not notice the crash at its call {call}"));
         }
-        let tear = Tear::ALL[usize::try_from(call).unwrap() % Tear::ALL.len()];
+        let tear = TearPolicy::ALL[usize::try_from(call).unwrap() % TearPolicy::ALL.len()];
         let left = disk.after_crash(tear, call);
-        let rig = Rig::open(&left, &workload.options)
+        let rig = TestLog::open(&left, &workload.options)
             .map_err(|e| format!("after a crash at recovery's call {call}, {tear:?}: {e}"))?;
         let state = rig.state().map_err(|e| e.to_string())?;
         check_allowed(&state, workload, run).map_err(|e| format!("recovery {call}: {e}"))?;
@@ -114,18 +114,18 @@ fn check_double(
 fn check_failing_recovery(
     image: &dyn Fn() -> MemDisk,
     workload: &Workload,
-    run: &Run,
-    count: &mut Count,
+    run: &RunResult,
+    count: &mut Stats,
 ) -> Result<(), String> {
     let whole = image();
-    Rig::open(&whole, &workload.options).map_err(|e| e.to_string())?;
+    TestLog::open(&whole, &workload.options).map_err(|e| e.to_string())?;
     for call in 0..whole.calls() {
         let disk = image();
         disk.fail_at(call);
-        if Rig::open(&disk, &workload.options).is_ok() {
+        if TestLog::open(&disk, &workload.options).is_ok() {
             return Err(format!("recovery did not notice that its call {call} failed"));
         }
-        let restarted = disk.after_crash(Tear::Everything, 0);
+        let restarted = disk.after_crash(TearPolicy::Everything, 0);
         let checked = check_image(&restarted, workload, run, count);
         checked.map_err(|e| format!("after recovery's call {call} failed: {e}"))?;
         count.failures += 1;
@@ -133,46 +133,46 @@ fn check_failing_recovery(
     Ok(())
 }
 
-fn enumerate(seeds: std::ops::Range<u64>, prepare: impl Fn(&MemDisk)) -> Count {
-    let mut count = Count::default();
+fn enumerate(seeds: std::ops::Range<u64>, prepare: impl Fn(&MemDisk)) -> Stats {
+    let mut count = Stats::default();
     for seed in seeds {
         let workload = Workload::generate(seed, OPS);
         let disk = MemDisk::new();
         prepare(&disk);
         let whole = run(&disk, &workload);
         assert!(whole.is_complete, "workload {seed} does not run without a crash");
-        assert_eq!(whole.unanswered, 0, "w4 every request is completed once");
+        assert_eq!(whole.not_completed_once, 0, "w4 every request is completed once");
         for call in 0..disk.calls() {
-            let run_with = |harm: fn(&MemDisk, u64)| {
+            let run_with = |inject: fn(&MemDisk, u64)| {
                 let disk = MemDisk::new();
                 prepare(&disk);
-                harm(&disk, call);
+                inject(&disk, call);
                 let run = run(&disk, &workload);
                 assert!(!run.is_complete);
-                assert_eq!(run.unanswered, 0, "w4 every request is completed once");
+                assert_eq!(run.not_completed_once, 0, "w4 every request is completed once");
                 (disk, run)
             };
             let (failed, run) = run_with(MemDisk::fail_at);
-            let image = || failed.after_crash(Tear::Everything, 0);
+            let image = || failed.after_crash(TearPolicy::Everything, 0);
             let mut result = check_image(&image(), &workload, &run, &mut count);
             count.failures += 1;
             if result.is_ok() && call.is_multiple_of(9) {
                 result = check_failing_recovery(&image, &workload, &run, &mut count);
             }
-            if let Err(why) = result {
-                count.violations.push(format!("seed {seed} call {call} fails: {why}"));
+            if let Err(reason) = result {
+                count.violations.push(format!("seed {seed} call {call} fails: {reason}"));
             }
             let (crashed, run) = run_with(MemDisk::crash_at);
-            for (number, tear) in Tear::ALL.into_iter().enumerate() {
+            for (number, tear) in TearPolicy::ALL.into_iter().enumerate() {
                 let image_seed = seed * 1_000_003 + call * 7 + number as u64;
                 let image = || crashed.after_crash(tear, image_seed);
                 let mut result = check_image(&image(), &workload, &run, &mut count);
                 count.crashes += 1;
                 if result.is_ok() && (call + number as u64).is_multiple_of(3) {
-                    result = check_double(&image, &workload, &run, &mut count);
+                    result = check_crash_during_recovery(&image, &workload, &run, &mut count);
                 }
-                if let Err(why) = result {
-                    count.violations.push(format!("seed {seed} call {call} {tear:?}: {why}"));
+                if let Err(reason) = result {
+                    count.violations.push(format!("seed {seed} call {call} {tear:?}: {reason}"));
                 }
             }
         }
@@ -182,8 +182,8 @@ fn enumerate(seeds: std::ops::Range<u64>, prepare: impl Fn(&MemDisk)) -> Count {
 
 /// Runs one half of the workloads.
 fn check(half: u64) {
-    let of_museum = std::env::var_os("BITACORA_TEST_ALL_WORKLOADS").is_some();
-    let half_of_them = if of_museum { ALL_WORKLOADS / 2 } else { WORKLOADS / 2 };
+    let runs_all = std::env::var_os("BITACORA_TEST_ALL_WORKLOADS").is_some();
+    let half_of_them = if runs_all { ALL_WORKLOADS / 2 } else { WORKLOADS / 2 };
     let count = enumerate(half * half_of_them..(half + 1) * half_of_them, |_| ());
     println!(
         "{} crash points, {} in recovery, {} failed calls, {} torn tails, {} seals finished",
@@ -193,14 +193,14 @@ fn check(half: u64) {
     assert!(some.is_empty(), "{} violations, such as {some:#?}", count.violations.len());
     // All workloads together must cover the promised 10,000 crashes, and every kind of crash must
     // occur.
-    let are_due = |of_all: u64| of_all * half_of_them / ALL_WORKLOADS;
-    assert!(count.crashes >= are_due(10_000), "only {} crash points", count.crashes);
+    let required = |of_all: u64| of_all * half_of_them / ALL_WORKLOADS;
+    assert!(count.crashes >= required(10_000), "only {} crash points", count.crashes);
     assert!(
-        count.double_crashes >= are_due(10_000),
+        count.double_crashes >= required(10_000),
         "only {} double crashes",
         count.double_crashes
     );
-    assert!(count.torn >= are_due(1_000) && count.seals_finished >= are_due(100), "{count:?}");
+    assert!(count.torn >= required(1_000) && count.seals_finished >= required(100), "{count:?}");
 }
 
 #[test]
@@ -227,7 +227,7 @@ fn an_acknowledgement_before_the_sync_is_caught() {
 fn a_vote_that_was_acknowledged_survives_the_purge_of_its_segment() {
     let disk = MemDisk::new();
     let options = support::options(8192);
-    let mut rig = Rig::open(&disk, &options).unwrap();
+    let mut rig = TestLog::open(&disk, &options).unwrap();
     rig.handle.save(Slot::Vote, Bytes::from_static(b"term 4"), ignore()).unwrap();
     for index in 0..20 {
         let payload = Bytes::from(vec![7; 1000]);
@@ -237,9 +237,9 @@ fn a_vote_that_was_acknowledged_survives_the_purge_of_its_segment() {
     rig.handle.purge(Index::new(17), Bytes::from_static(b"17"), ignore()).unwrap();
     rig.process();
     drop(rig);
-    let image = disk.after_crash(Tear::Nothing, 0);
+    let image = disk.after_crash(TearPolicy::Nothing, 0);
     assert!(!image.contents().contains_key(&support::segment_path(1)), "it is purged");
-    let rig = Rig::open(&image, &options).unwrap();
+    let rig = TestLog::open(&image, &options).unwrap();
     assert_eq!(rig.handle.saved(Slot::Vote).unwrap(), "term 4");
     assert_eq!(rig.handle.purged(), Some((Index::new(17), Bytes::from_static(b"17"))));
     assert_eq!(rig.state().unwrap().entries.len(), 2);
@@ -251,7 +251,7 @@ fn a_vote_that_was_acknowledged_survives_the_purge_of_its_segment() {
 fn a_long_entry_that_meets_a_blank_file_leaves_a_log_that_opens_after_any_crash() {
     let options = support::options(8192);
     let fill = |disk: &MemDisk| {
-        let Ok(mut rig) = Rig::open(disk, &options) else { return };
+        let Ok(mut rig) = TestLog::open(disk, &options) else { return };
         for index in 0..8 {
             let payload = Bytes::from(vec![7; 1000]);
             if rig.handle.append(Index::new(index), vec![payload], ignore()).is_err() {
@@ -260,8 +260,8 @@ fn a_long_entry_that_meets_a_blank_file_leaves_a_log_that_opens_after_any_crash(
             rig.process();
         }
     };
-    let go_on = |disk: &MemDisk| {
-        let mut rig = Rig::open(disk, &options).ok()?;
+    let resume = |disk: &MemDisk| {
+        let mut rig = TestLog::open(disk, &options).ok()?;
         let next = rig.handle.bounds().last?.next();
         let long = Bytes::from(vec![8; 20_000]);
         rig.handle.append(next, vec![long], ignore()).ok()?;
@@ -278,18 +278,18 @@ fn a_long_entry_that_meets_a_blank_file_leaves_a_log_that_opens_after_any_crash(
         if !disk.has_crashed() {
             break;
         }
-        let between = || disk.after_crash(Tear::Everything, call);
-        if !Rig::open(&between(), &options).is_ok_and(|rig| rig.recovered.seal_finished) {
+        let between = || disk.after_crash(TearPolicy::Everything, call);
+        if !TestLog::open(&between(), &options).is_ok_and(|rig| rig.recovered.seal_finished) {
             continue;
         }
         for call in 0..1000 {
             let disk = between();
             disk.crash_at(call);
-            if go_on(&disk).is_some() {
+            if resume(&disk).is_some() {
                 break;
             }
-            for tear in Tear::ALL {
-                let opened = Rig::open(&disk.after_crash(tear, call), &options);
+            for tear in TearPolicy::ALL {
+                let opened = TestLog::open(&disk.after_crash(tear, call), &options);
                 assert!(opened.is_ok(), "call {call}, {tear:?}: {:?}", opened.err());
                 crashes += 1;
             }

@@ -6,14 +6,14 @@ use std::sync::{Arc, Mutex};
 
 use bitacora_os::clock::SystemClock;
 use bitacora_os::disk::SystemDisk;
-use bitacora_os::fake::{ManualClock, MemDisk, Tear};
+use bitacora_os::fake::{ManualClock, MemDisk, TearPolicy};
 use bitacora_types::Index;
 use bitacora_wal::thread::{Limits, spawn};
-use bitacora_wal::{Driver as _, NoObserver, Queue, Refused, Request, Slot, WalError};
+use bitacora_wal::{Driver as _, NoopObserver, Queue, Request, Slot, SubmitError, WalError};
 use bytes::Bytes;
 
 use crate::support;
-use support::{DIR, Rig, Workload, check_allowed, ignore, note, options, run, segment_path};
+use support::{DIR, TestLog, Workload, check_allowed, ignore, note, options, run, segment_path};
 
 fn entry(text: &str) -> Vec<Bytes> {
     vec![Bytes::copy_from_slice(text.as_bytes())]
@@ -24,36 +24,36 @@ fn after_one_failed_call_everyone_gets_its_cause_and_nothing_is_written_w3() {
     let mut call = 0;
     loop {
         let disk = MemDisk::new();
-        let mut rig = Rig::open(&disk, &options(8192)).unwrap();
+        let mut rig = TestLog::open(&disk, &options(8192)).unwrap();
         disk.fail_at(disk.calls() + call);
         let limit = disk.calls() + call;
-        let heard = Arc::new(Mutex::new(Vec::new()));
-        let mut asked = 0;
+        let results = Arc::new(Mutex::new(Vec::new()));
+        let mut submitted = 0;
         for index in 0..8 {
             let payload = vec![Bytes::from(vec![1; 1500])];
-            let before = rig.handle.append(Index::new(index), payload, note(&heard));
-            asked += 1;
-            let after = rig.handle.save(Slot::Vote, Bytes::from_static(b"v"), note(&heard));
-            asked += 1;
+            let before = rig.handle.append(Index::new(index), payload, note(&results));
+            submitted += 1;
+            let after = rig.handle.save(Slot::Vote, Bytes::from_static(b"v"), note(&results));
+            submitted += 1;
             assert_eq!(before.is_err(), after.is_err());
             rig.process();
         }
-        let heard = heard.lock().unwrap();
-        assert_eq!(heard.len(), asked, "w4 each is completed once");
+        let results = results.lock().unwrap();
+        assert_eq!(results.len(), submitted, "w4 each is completed once");
         if disk.calls() <= limit {
-            assert!(heard.iter().all(Result::is_ok));
+            assert!(results.iter().all(Result::is_ok));
             assert!(call > 20, "the workload is too small: {call} calls");
             return;
         }
-        let first = heard.iter().position(Result::is_err).unwrap();
-        for answer in &heard[first..] {
-            let text = answer.as_ref().unwrap_err().to_string();
+        let first = results.iter().position(Result::is_err).unwrap();
+        for response in &results[first..] {
+            let text = response.as_ref().unwrap_err().to_string();
             assert!(text.contains("os error 5"), "{text}");
         }
         assert_eq!(disk.calls(), limit + 1, "w3 nothing is written after the failure");
         let refused = rig.handle.truncate_after(None, ignore()).unwrap_err();
         assert!(matches!(refused, WalError::Poisoned { .. }));
-        rig.writer.idle();
+        rig.writer.on_idle();
         assert!(rig.writer.close().is_err());
         assert_eq!(disk.calls(), limit + 1);
         call += 1;
@@ -70,9 +70,9 @@ fn after_a_failed_call_and_a_power_loss_nothing_acknowledged_is_gone() {
             let disk = MemDisk::new();
             disk.fail_at(call);
             let run = run(&disk, &workload);
-            assert_eq!(run.unanswered, 0);
-            let left = disk.after_crash(Tear::Sectors, call);
-            let state = Rig::open(&left, &workload.options).unwrap().state().unwrap();
+            assert_eq!(run.not_completed_once, 0);
+            let left = disk.after_crash(TearPolicy::Sectors, call);
+            let state = TestLog::open(&left, &workload.options).unwrap().state().unwrap();
             check_allowed(&state, &workload, &run).unwrap();
         }
     }
@@ -83,7 +83,7 @@ fn what_a_failed_sync_has_lost_is_written_again_before_a_restart_counts_it() {
     let mut lost = 0;
     for round in 0..10 {
         let disk = MemDisk::new();
-        let mut rig = Rig::open(&disk, &options(8192)).unwrap();
+        let mut rig = TestLog::open(&disk, &options(8192)).unwrap();
         for index in 0..round {
             rig.handle.append(Index::new(index), entry("durable"), ignore()).unwrap();
             rig.process();
@@ -94,24 +94,25 @@ fn what_a_failed_sync_has_lost_is_written_again_before_a_restart_counts_it() {
         disk.fail_at(disk.calls() + 1);
         rig.process();
         assert!(rig.writer.close().is_err());
-        let on_disk = Rig::open(&disk.after_crash(Tear::Nothing, 0), &options(8192)).unwrap();
+        let on_disk =
+            TestLog::open(&disk.after_crash(TearPolicy::Nothing, 0), &options(8192)).unwrap();
         lost += u32::from(on_disk.handle.saved(Slot::Vote).is_none());
 
         // The process restarts, but the machine does not. Then the power fails.
-        let disk = disk.after_crash(Tear::Everything, 0);
-        let shown = Rig::open(&disk, &options(8192)).unwrap().state().unwrap();
+        let disk = disk.after_crash(TearPolicy::Everything, 0);
+        let shown = TestLog::open(&disk, &options(8192)).unwrap().state().unwrap();
         assert_eq!((shown.entries.len() as u64, shown.vote.is_some()), (round + 1, true));
-        let disk = disk.after_crash(Tear::Nothing, 0);
-        assert_eq!(Rig::open(&disk, &options(8192)).unwrap().state().unwrap(), shown);
+        let disk = disk.after_crash(TearPolicy::Nothing, 0);
+        assert_eq!(TestLog::open(&disk, &options(8192)).unwrap().state().unwrap(), shown);
     }
     assert!(lost > 3, "only {lost} of the failed syncs have lost anything");
 }
 
 /// Fills and purges a log. Returns how many files the log keeps for reuse.
-fn spares_after_a_purge(is_room: bool) -> (MemDisk, Rig, usize) {
+fn spares_after_a_purge(has_space: bool) -> (MemDisk, TestLog, usize) {
     let disk = MemDisk::new();
-    let mut rig = Rig::open(&disk, &options(8192)).unwrap();
-    rig.handle.allow_many_spares(is_room).unwrap();
+    let mut rig = TestLog::open(&disk, &options(8192)).unwrap();
+    rig.handle.allow_many_spares(has_space).unwrap();
     for index in 0..100 {
         let entry = vec![Bytes::from(vec![3; 500])];
         rig.handle.append(Index::new(index), entry, ignore()).unwrap();
@@ -128,7 +129,7 @@ fn spares(disk: &MemDisk) -> usize {
 }
 
 #[test]
-fn purged_files_are_kept_for_the_log_to_grow_again_unless_the_disk_is_short() {
+fn purged_files_are_kept_as_spares_unless_the_disk_is_low_on_space() {
     let (disk, rig, kept) = spares_after_a_purge(true);
     assert_eq!(kept, 8, "more are not");
     assert!(rig.handle.allow_many_spares(false).unwrap());
@@ -138,11 +139,11 @@ fn purged_files_are_kept_for_the_log_to_grow_again_unless_the_disk_is_short() {
 }
 
 #[test]
-fn bytes_of_a_file_s_former_life_never_come_back() {
+fn stale_bytes_of_a_recycled_file_are_never_recovered() {
     let disk = MemDisk::new();
-    let mut rig = Rig::open(&disk, &options(8192)).unwrap();
+    let mut rig = TestLog::open(&disk, &options(8192)).unwrap();
     let mut index = 0;
-    let mut fill = |rig: &mut Rig, count: u64| {
+    let mut fill = |rig: &mut TestLog, count: u64| {
         for _ in 0..count {
             rig.handle
                 .append(Index::new(index), vec![Bytes::from(vec![3; 500])], ignore())
@@ -166,7 +167,7 @@ fn bytes_of_a_file_s_former_life_never_come_back() {
     let bytes = disk.bytes(&newest.clone().unwrap()).unwrap();
     let stale = bytes.windows(4).filter(|window| window == b"BTCH").count();
     drop(rig);
-    let rig = Rig::open(&disk, &options(8192)).unwrap();
+    let rig = TestLog::open(&disk, &options(8192)).unwrap();
     assert_eq!(rig.recovered.torn, None, "the end is known though {stale} batches lie there");
     assert_eq!(rig.state().unwrap(), wanted);
     // A valid batch of another segment does not come back either, even at the end of this segment
@@ -178,13 +179,13 @@ fn bytes_of_a_file_s_former_life_never_come_back() {
     let at = usize::try_from(active.used_bytes).unwrap();
     bytes[at..].copy_from_slice(&other[at..]);
     disk.put(&newest.unwrap(), &bytes);
-    assert_eq!(Rig::open(&disk, &options(8192)).unwrap().state().unwrap(), wanted);
+    assert_eq!(TestLog::open(&disk, &options(8192)).unwrap().state().unwrap(), wanted);
 }
 
 #[test]
 fn a_batch_behind_a_cut_does_not_come_back_when_the_cut_bytes_are_written_again() {
     let disk = MemDisk::new();
-    let mut rig = Rig::open(&disk, &options(8192)).unwrap();
+    let mut rig = TestLog::open(&disk, &options(8192)).unwrap();
     rig.handle.append(Index::new(0), entry("kept"), ignore()).unwrap();
     rig.process();
     let used = |disk: &MemDisk| {
@@ -196,38 +197,38 @@ fn a_batch_behind_a_cut_does_not_come_back_when_the_cut_bytes_are_written_again(
     // The hint is not synced. A crash may corrupt the hint and still keep the batch after it.
     rig.handle.append(Index::new(1), entry("never acknowledged"), ignore()).unwrap();
     rig.process();
-    let image = disk.after_crash(Tear::Everything, 0);
-    image.flip(&segment_path(1), cut_at + 50, 1).unwrap();
-    let mut rig = Rig::open(&image, &options(8192)).unwrap();
+    let image = disk.after_crash(TearPolicy::Everything, 0);
+    image.flip_bits(&segment_path(1), cut_at + 50, 1).unwrap();
+    let mut rig = TestLog::open(&image, &options(8192)).unwrap();
     assert_eq!(rig.recovered.torn.unwrap().offset, cut_at);
     rig.handle.save(Slot::Committed, Bytes::from_static(b"hint"), ignore()).unwrap();
     rig.process();
     drop(rig);
-    let rig = Rig::open(&image, &options(8192)).unwrap();
+    let rig = TestLog::open(&image, &options(8192)).unwrap();
     assert_eq!(rig.handle.saved(Slot::Committed).unwrap(), "hint");
     assert_eq!(rig.handle.bounds().last, Some(Index::new(0)));
 }
 
 #[test]
-fn a_gap_and_a_giant_are_refused_before_anything_is_queued() {
+fn a_gap_and_an_oversized_entry_are_refused_before_anything_is_queued() {
     let disk = MemDisk::new();
-    let rig = Rig::open(&disk, &options(8192)).unwrap();
+    let rig = TestLog::open(&disk, &options(8192)).unwrap();
     rig.handle.append(Index::new(4), entry("any first index"), ignore()).unwrap();
-    let heard = Arc::new(Mutex::new(Vec::new()));
-    let gap = rig.handle.append(Index::new(6), entry("x"), note(&heard)).unwrap_err();
+    let results = Arc::new(Mutex::new(Vec::new()));
+    let gap = rig.handle.append(Index::new(6), entry("x"), note(&results)).unwrap_err();
     assert!(matches!(gap, WalError::Gap { expected, .. } if expected == Index::new(5)));
     let most = usize::try_from(bitacora_wal::ENTRY_MAX_BYTES).unwrap();
     let giant = vec![Bytes::from(vec![0; most + 1])];
-    let giant = rig.handle.append(Index::new(5), giant, note(&heard)).unwrap_err();
+    let giant = rig.handle.append(Index::new(5), giant, note(&results)).unwrap_err();
     assert!(matches!(giant, WalError::TooLarge { .. }));
-    assert_eq!(heard.lock().unwrap().len(), 2, "w4 refused requests are completed too");
+    assert_eq!(results.lock().unwrap().len(), 2, "w4 refused requests are completed too");
     assert_eq!(rig.handle.bounds().last, Some(Index::new(4)));
 }
 
 #[test]
 fn an_entry_that_is_longer_than_a_file_gets_one_of_its_own() {
     let disk = MemDisk::new();
-    let mut rig = Rig::open(&disk, &options(8192)).unwrap();
+    let mut rig = TestLog::open(&disk, &options(8192)).unwrap();
     // First an entry that is longer than a file, while the log is still blank. Later all lengths
     // near the size of a file.
     let lengths = [100_000, 10, 3000, 3000, 9000].into_iter().chain((2300..4200).step_by(8));
@@ -238,7 +239,7 @@ fn an_entry_that_is_longer_than_a_file_gets_one_of_its_own() {
     }
     let wanted = rig.state().unwrap();
     drop(rig);
-    let mut rig = Rig::open(&disk, &options(8192)).unwrap();
+    let mut rig = TestLog::open(&disk, &options(8192)).unwrap();
     assert_eq!(rig.state().unwrap(), wanted);
     let lengths = || disk.lengths().into_iter().map(|(_, length)| length);
     assert!(lengths().any(|length| (100_000..110_000).contains(&length)));
@@ -250,22 +251,22 @@ fn an_entry_that_is_longer_than_a_file_gets_one_of_its_own() {
 }
 
 #[test]
-fn a_request_that_a_full_queue_refuses_does_not_show_w8() {
+fn a_request_that_a_full_queue_refuses_is_not_visible_w8() {
     struct FullQueue;
     impl Queue for FullQueue {
-        fn submit(&self, request: Request) -> Result<(), Refused> {
-            Err(Refused::Full(request))
+        fn submit(&self, request: Request) -> Result<(), SubmitError> {
+            Err(SubmitError::Full(request))
         }
     }
     let (disk, clock) = (Arc::new(MemDisk::new()), Arc::new(ManualClock::default()));
     let opened =
-        bitacora_wal::open(disk, clock, Path::new(DIR), &options(8192), Arc::new(NoObserver))
+        bitacora_wal::open(disk, clock, Path::new(DIR), &options(8192), Arc::new(NoopObserver))
             .unwrap();
     let handle = opened.log.handle(Arc::new(FullQueue));
-    let heard = Arc::new(Mutex::new(Vec::new()));
-    let refused = handle.append(Index::new(0), entry("x"), note(&heard)).unwrap_err();
-    assert!(matches!(refused, WalError::Full));
-    assert!(matches!(heard.lock().unwrap()[..], [Err(WalError::Full)]));
+    let results = Arc::new(Mutex::new(Vec::new()));
+    let refused = handle.append(Index::new(0), entry("x"), note(&results)).unwrap_err();
+    assert!(matches!(refused, WalError::QueueFull));
+    assert!(matches!(results.lock().unwrap()[..], [Err(WalError::QueueFull)]));
     assert_eq!(handle.bounds(), bitacora_wal::Bounds::default());
 }
 
@@ -273,7 +274,7 @@ fn a_request_that_a_full_queue_refuses_does_not_show_w8() {
 fn entries_stay_in_memory_until_they_are_durable_and_are_then_read_from_the_file_w7() {
     let disk = MemDisk::new();
     let no_cache = bitacora_wal::Options { cache_bytes: 0, ..options(8192) };
-    let mut rig = Rig::open(&disk, &no_cache).unwrap();
+    let mut rig = TestLog::open(&disk, &no_cache).unwrap();
     rig.handle.append(Index::new(0), entry("one"), ignore()).unwrap();
     assert!(rig.handle.is_cached(Index::new(0)));
     assert_eq!(rig.handle.synced(), None);
@@ -291,10 +292,10 @@ fn entries_stay_in_memory_until_they_are_durable_and_are_then_read_from_the_file
 }
 
 #[test]
-fn a_read_that_begins_in_the_file_does_not_run_into_entries_that_were_taken_back() {
+fn a_read_that_starts_in_the_file_returns_no_truncated_entries() {
     let disk = MemDisk::new();
     let no_cache = bitacora_wal::Options { cache_bytes: 0, ..options(8192) };
-    let mut rig = Rig::open(&disk, &no_cache).unwrap();
+    let mut rig = TestLog::open(&disk, &no_cache).unwrap();
     let old = vec![Bytes::from_static(b"kept"), Bytes::from_static(b"old")];
     rig.handle.append(Index::new(0), old, ignore()).unwrap();
     rig.process();
@@ -307,7 +308,7 @@ fn a_read_that_begins_in_the_file_does_not_run_into_entries_that_were_taken_back
 #[test]
 fn a_log_that_began_late_and_was_emptied_opens_after_its_oldest_segment_is_gone() {
     let disk = MemDisk::new();
-    let mut rig = Rig::open(&disk, &options(8192)).unwrap();
+    let mut rig = TestLog::open(&disk, &options(8192)).unwrap();
     for index in 7..11 {
         let payload = vec![Bytes::from(vec![1; 1000])];
         rig.handle.append(Index::new(index), payload, ignore()).unwrap();
@@ -323,7 +324,7 @@ fn a_log_that_began_late_and_was_emptied_opens_after_its_oldest_segment_is_gone(
     assert!(disk.bytes(&segment_path(1)).is_err(), "it is purged");
     let wanted = rig.state().unwrap();
     drop(rig);
-    let rig = Rig::open(&disk, &options(8192)).unwrap();
+    let rig = TestLog::open(&disk, &options(8192)).unwrap();
     assert_eq!(rig.state().unwrap(), wanted);
 }
 
@@ -334,7 +335,7 @@ fn the_threads_write_what_four_callers_append_and_a_reopen_finds_it() {
     let open = || {
         let (disk, clock) = (Arc::new(SystemDisk), Arc::new(SystemClock::new()));
         let options = options(1 << 20);
-        bitacora_wal::open(disk, clock, &dir, &options, Arc::new(NoObserver)).unwrap()
+        bitacora_wal::open(disk, clock, &dir, &options, Arc::new(NoopObserver)).unwrap()
     };
     let (handle, thread) = spawn(open(), Limits::default()).unwrap();
     let (sender, receiver) = channel();
@@ -372,34 +373,34 @@ fn work_that_is_queued_when_the_log_is_dropped_is_finished() {
     let home = tempfile::tempdir().unwrap();
     let (disk, clock) = (Arc::new(SystemDisk), Arc::new(SystemClock::new()));
     let opened =
-        bitacora_wal::open(disk, clock, home.path(), &options(1 << 20), Arc::new(NoObserver))
+        bitacora_wal::open(disk, clock, home.path(), &options(1 << 20), Arc::new(NoopObserver))
             .unwrap();
     let (handle, thread) = spawn(opened, Limits::default()).unwrap();
-    let heard = Arc::new(Mutex::new(Vec::new()));
+    let results = Arc::new(Mutex::new(Vec::new()));
     for index in 0..50 {
-        handle.append(Index::new(index), entry("queued"), note(&heard)).unwrap();
+        handle.append(Index::new(index), entry("queued"), note(&results)).unwrap();
     }
     drop(thread);
-    assert_eq!(heard.lock().unwrap().iter().filter(|result| result.is_ok()).count(), 50);
+    assert_eq!(results.lock().unwrap().iter().filter(|result| result.is_ok()).count(), 50);
 }
 
 /// Appends entries of 2 KB until the log needs its second segment. Returns the result of each
 /// append.
 fn fill_a_segment(handle: &bitacora_wal::Handle) -> Arc<Mutex<Vec<Result<(), WalError>>>> {
-    let heard = Arc::new(Mutex::new(Vec::new()));
+    let results = Arc::new(Mutex::new(Vec::new()));
     for index in 0..8 {
-        handle.append(Index::new(index), vec![Bytes::from(vec![1; 2000])], note(&heard)).unwrap();
+        handle.append(Index::new(index), vec![Bytes::from(vec![1; 2000])], note(&results)).unwrap();
     }
-    heard
+    results
 }
 
 /// Whether the writer waits for disk space.
 #[derive(Default)]
-struct Waits(std::sync::atomic::AtomicBool);
+struct SpaceWaitObserver(std::sync::atomic::AtomicBool);
 
-impl bitacora_wal::Observer for Waits {
-    fn waits_for_room(&self, error: &WalError) {
-        assert!(error.is_full(), "{error}");
+impl bitacora_wal::Observer for SpaceWaitObserver {
+    fn waiting_for_space(&self, error: &WalError) {
+        assert!(error.is_disk_full(), "{error}");
         self.0.store(true, std::sync::atomic::Ordering::SeqCst);
     }
 }
@@ -418,10 +419,10 @@ fn wait_until(what: &str, holds: impl Fn() -> bool) {
 }
 
 /// A log on a disk with space for the first segment and half of another.
-fn open_on_a_small_disk() -> (MemDisk, Arc<Waits>, bitacora_wal::Opened) {
+fn open_on_a_small_disk() -> (MemDisk, Arc<SpaceWaitObserver>, bitacora_wal::OpenedLog) {
     let disk = MemDisk::new();
     disk.set_size(12 * 1024);
-    let observer = Arc::new(Waits::default());
+    let observer = Arc::new(SpaceWaitObserver::default());
     let (files, clock) = (Arc::new(disk.clone()), Arc::new(SystemClock::new()));
     let opened =
         bitacora_wal::open(files, clock, Path::new(DIR), &options(8192), observer.clone()).unwrap();
@@ -429,49 +430,57 @@ fn open_on_a_small_disk() -> (MemDisk, Arc<Waits>, bitacora_wal::Opened) {
 }
 
 #[test]
-fn a_log_without_room_for_its_next_segment_waits_and_goes_on_when_there_is_room() {
+fn a_log_without_space_for_its_next_segment_waits_and_resumes() {
     let (disk, observer, opened) = open_on_a_small_disk();
     let (handle, thread) = spawn(opened, Limits::default()).unwrap();
-    let heard = fill_a_segment(&handle);
+    let results = fill_a_segment(&handle);
     wait_until("it waits", || observer.0.load(std::sync::atomic::Ordering::SeqCst));
-    assert!(heard.lock().unwrap().iter().all(Result::is_ok), "nothing has failed");
-    assert!(heard.lock().unwrap().len() < 8, "and not all is durable");
-    assert_eq!(disk.used(), 8192, "no half of a segment takes the space that is left");
-    assert!(handle.room() < 2000, "{} bytes are preallocated", handle.room());
+    assert!(results.lock().unwrap().iter().all(Result::is_ok), "nothing has failed");
+    assert!(results.lock().unwrap().len() < 8, "and not all is durable");
+    assert_eq!(disk.used_bytes(), 8192, "no half of a segment takes the space that is left");
+    assert!(
+        handle.preallocated_bytes() < 2000,
+        "{} bytes are preallocated",
+        handle.preallocated_bytes()
+    );
     disk.set_size(1 << 20);
-    wait_until("it resumes", || heard.lock().unwrap().len() == 8);
-    assert!(heard.lock().unwrap().iter().all(Result::is_ok));
-    wait_until("there is a spare", || handle.room() > 8192);
-    let room = handle.room();
+    wait_until("it resumes", || results.lock().unwrap().len() == 8);
+    assert!(results.lock().unwrap().iter().all(Result::is_ok));
+    wait_until("there is a spare", || handle.preallocated_bytes() > 8192);
+    let preallocated = handle.preallocated_bytes();
     thread.close().unwrap();
-    let rig = Rig::open(&disk, &options(8192)).unwrap();
+    let rig = TestLog::open(&disk, &options(8192)).unwrap();
     assert_eq!(rig.handle.bounds().last, Some(Index::new(7)));
     // The last marker takes a few bytes.
-    assert!(rig.handle.room() > 8192 && rig.handle.room() <= room, "{}", rig.handle.room());
+    assert!(
+        rig.handle.preallocated_bytes() > 8192 && rig.handle.preallocated_bytes() <= preallocated,
+        "{}",
+        rig.handle.preallocated_bytes()
+    );
 }
 
 #[test]
-fn a_log_that_waits_for_room_ends_when_it_is_told_to_and_has_lost_nothing() {
+fn a_log_that_waits_for_space_can_be_stopped_without_loss() {
     let (disk, observer, opened) = open_on_a_small_disk();
     let (handle, thread) = spawn(opened, Limits::default()).unwrap();
-    let heard = fill_a_segment(&handle);
+    let results = fill_a_segment(&handle);
     wait_until("it waits", || observer.0.load(std::sync::atomic::Ordering::SeqCst));
-    thread.stop_waiting();
-    wait_until("all are completed", || heard.lock().unwrap().len() == 8);
-    assert!(thread.close().unwrap_err().is_full());
-    let acknowledged = heard.lock().unwrap().iter().filter(|answer| answer.is_ok()).count();
-    let rig = Rig::open(&disk, &options(8192)).unwrap();
+    thread.stop_waiting_for_space();
+    wait_until("all are completed", || results.lock().unwrap().len() == 8);
+    assert!(thread.close().unwrap_err().is_disk_full());
+    let acknowledged = results.lock().unwrap().iter().filter(|response| response.is_ok()).count();
+    let rig = TestLog::open(&disk, &options(8192)).unwrap();
     let kept = rig.handle.bounds().last.map_or(0, |last| last.next().get());
     assert!(kept >= acknowledged as u64, "{acknowledged} were acknowledged, {kept} are there");
 }
 
 #[test]
-fn a_log_driven_by_hand_does_not_wait_for_room_that_nobody_could_make() {
+fn a_manually_driven_log_does_not_wait_for_space() {
     let disk = MemDisk::new();
     disk.set_size(12 * 1024);
-    let mut rig = Rig::open(&disk, &options(8192)).unwrap();
-    let heard = fill_a_segment(&rig.handle);
+    let mut rig = TestLog::open(&disk, &options(8192)).unwrap();
+    let results = fill_a_segment(&rig.handle);
     rig.process();
-    let heard = heard.lock().unwrap();
-    assert!(heard.last().unwrap().as_ref().unwrap_err().is_full());
+    let results = results.lock().unwrap();
+    assert!(results.last().unwrap().as_ref().unwrap_err().is_disk_full());
 }

@@ -9,7 +9,7 @@ use bitacora_wal::Slot;
 use bytes::Bytes;
 
 use crate::support;
-use support::{Rig, State, ignore, options, segment_path};
+use support::{State, TestLog, ignore, options, segment_path};
 
 fn golden() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/formats/segment.bin")
@@ -18,7 +18,7 @@ fn golden() -> PathBuf {
 /// One segment with every kind of record except the seal.
 fn sample() -> (MemDisk, State) {
     let disk = MemDisk::new();
-    let mut rig = Rig::open(&disk, &options(8192)).unwrap();
+    let mut rig = TestLog::open(&disk, &options(8192)).unwrap();
     let handle = rig.handle.clone();
     let bytes = Bytes::from_static;
     handle.save(Slot::Vote, bytes(b"a vote"), ignore()).unwrap();
@@ -48,7 +48,7 @@ fn the_same_log_makes_the_same_bytes_as_in_version_1() {
 fn a_segment_of_version_1_still_opens() {
     let disk = MemDisk::new();
     disk.put(&segment_path(1), &std::fs::read(golden()).unwrap());
-    let rig = Rig::open(&disk, &options(8192)).unwrap();
+    let rig = TestLog::open(&disk, &options(8192)).unwrap();
     assert_eq!(rig.state().unwrap(), sample().1);
     assert_eq!(rig.state().unwrap().entries, ["one", "", "three again"]);
     assert_eq!(rig.recovered.torn, None);

@@ -1,5 +1,5 @@
-//! The production log on a disk in memory: power losses at every call, corruption, failing calls, and a
-//! comparison with a model.
+//! The production log on a disk in memory: power losses at every call, corruption, failing calls,
+//! and a comparison with a model.
 
 #![cfg(test)]
 #![allow(unreachable_pub, reason = "modules of one program")]

@@ -7,9 +7,9 @@ use bitacora_wal::{Options, Slot};
 use proptest::prelude::*;
 
 use crate::support;
-use support::{Model, Op, Rig, Workload, ignore};
+use support::{Model, Op, TestLog, Workload, ignore};
 
-fn submit(rig: &Rig, op: &Op) {
+fn submit(rig: &TestLog, op: &Op) {
     let handle = &rig.handle;
     match op {
         Op::Append(first, payloads) => {
@@ -28,7 +28,7 @@ fn submit(rig: &Rig, op: &Op) {
 }
 
 /// Reads from every index with every kind of limit.
-fn check_reads(rig: &Rig, model: &Model) {
+fn check_reads(rig: &TestLog, model: &Model) {
     for (index, payload) in &model.entries {
         for limit in [0, 100, 5000] {
             let read = rig.handle.read(Index::new(*index), Index::new(index + 4), limit).unwrap();
@@ -52,7 +52,7 @@ fn check_reads(rig: &Rig, model: &Model) {
 }
 
 #[test]
-fn a_truncation_that_reaches_below_the_purge_frontier_leaves_a_log_that_goes_on() {
+fn a_truncation_below_the_purge_frontier_leaves_a_usable_log() {
     let disk = MemDisk::new();
     let options = support::options(8192);
     let payloads = |count| vec![bytes::Bytes::from_static(b"entry"); count];
@@ -63,7 +63,7 @@ fn a_truncation_that_reaches_below_the_purge_frontier_leaves_a_log_that_goes_on(
         Op::Append(16, payloads(3)),
     ];
     let mut model = Model::default();
-    let mut rig = Rig::open(&disk, &Options { cache_bytes: 0, ..options.clone() }).unwrap();
+    let mut rig = TestLog::open(&disk, &Options { cache_bytes: 0, ..options.clone() }).unwrap();
     for op in &steps {
         submit(&rig, op);
         rig.process();
@@ -71,7 +71,7 @@ fn a_truncation_that_reaches_below_the_purge_frontier_leaves_a_log_that_goes_on(
         assert_eq!(rig.state().unwrap(), model.state(), "{op:?}");
     }
     rig.writer.close().unwrap();
-    assert_eq!(Rig::open(&disk, &options).unwrap().state().unwrap(), model.state());
+    assert_eq!(TestLog::open(&disk, &options).unwrap().state().unwrap(), model.state());
 }
 
 proptest! {
@@ -90,7 +90,7 @@ proptest! {
         let workload = Workload::generate(seed, length);
         let options = Options { cache_bytes, ..workload.options.clone() };
         let disk = MemDisk::new();
-        let mut rig = Rig::open(&disk, &options).unwrap();
+        let mut rig = TestLog::open(&disk, &options).unwrap();
         let mut model = Model::default();
         for op in &workload.ops {
             submit(&rig, op);
@@ -99,12 +99,12 @@ proptest! {
                 Op::Process => rig.process(),
                 Op::Idle => {
                     rig.process();
-                    rig.writer.idle();
+                    rig.writer.on_idle();
                 }
                 Op::Reopen => {
                     rig.process();
                     rig.writer.close().unwrap();
-                    rig = Rig::open(&disk, &options).unwrap();
+                    rig = TestLog::open(&disk, &options).unwrap();
                     prop_assert_eq!(rig.recovered.torn, None);
                 }
                 _ => {}
@@ -117,7 +117,7 @@ proptest! {
         let last = model.next().and_then(|next| next.checked_sub(1)).map(Index::new);
         prop_assert_eq!(rig.handle.synced(), last);
         rig.writer.close().unwrap();
-        let rig = Rig::open(&disk, &options).unwrap();
+        let rig = TestLog::open(&disk, &options).unwrap();
         prop_assert_eq!(rig.state().unwrap(), model.state());
         check_reads(&rig, &model);
     }

@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex};
 use bitacora_os::fake::{ManualClock, MemDisk};
 use bitacora_types::{ClusterId, Index, RaftId};
 use bitacora_wal::{
-    Callback, Handle, NoObserver, Options, Presence, Queue, Recovered, Refused, Request, Slot,
-    WalError, Writer,
+    Callback, CreatePolicy, Handle, NoopObserver, Options, Queue, RecoveryReport, Request, Slot,
+    SubmitError, WalError, Writer,
 };
 use bytes::Bytes;
 use rand::rngs::StdRng;
@@ -23,7 +23,7 @@ pub fn options(segment_size_bytes: u64) -> Options {
         cluster: ClusterId::from_bytes([0xC1; 16]),
         node: RaftId::new(3),
         salt_seed: 42,
-        presence: Presence::MayBeNew,
+        create_policy: CreatePolicy::CreateIfMissing,
     }
 }
 
@@ -36,25 +36,25 @@ pub fn segment_path(id: u64) -> PathBuf {
 pub struct ManualQueue(Mutex<Vec<Request>>);
 
 impl Queue for ManualQueue {
-    fn submit(&self, request: Request) -> Result<(), Refused> {
+    fn submit(&self, request: Request) -> Result<(), SubmitError> {
         self.0.lock().unwrap().push(request);
         Ok(())
     }
 }
 
 /// An open log whose writer runs only when the test calls it.
-pub struct Rig {
+pub struct TestLog {
     pub handle: Handle,
     pub writer: Writer,
-    pub recovered: Recovered,
+    pub recovered: RecoveryReport,
     queue: Arc<ManualQueue>,
 }
 
-impl Rig {
+impl TestLog {
     pub fn open(disk: &MemDisk, options: &Options) -> Result<Self, WalError> {
         let (disk, clock) = (Arc::new(disk.clone()), Arc::new(ManualClock::default()));
         let opened =
-            bitacora_wal::open(disk, clock, Path::new(DIR), options, Arc::new(NoObserver))?;
+            bitacora_wal::open(disk, clock, Path::new(DIR), options, Arc::new(NoopObserver))?;
         let queue = Arc::new(ManualQueue::default());
         let handle = opened.log.handle(queue.clone());
         Ok(Self { handle, writer: opened.writer, recovered: opened.recovered, queue })
@@ -244,7 +244,7 @@ fn next_op(random: &mut StdRng, model: &Model, start: u64, step: usize) -> Op {
 }
 
 /// The result of a run of a workload.
-pub struct Run {
+pub struct RunResult {
     /// Number of the newest state that was acknowledged as durable.
     pub acknowledged: usize,
     /// Number of the newest state that was requested.
@@ -252,32 +252,32 @@ pub struct Run {
     /// Whether the workload ran to its end.
     pub is_complete: bool,
     /// Number of requests that did not get exactly one result.
-    pub unanswered: usize,
+    pub not_completed_once: usize,
 }
 
 /// Runs a workload until it ends or the disk fails.
-pub fn run(disk: &MemDisk, workload: &Workload) -> Run {
-    let answers: Arc<Mutex<BTreeMap<usize, Vec<bool>>>> = Arc::default();
+pub fn run(disk: &MemDisk, workload: &Workload) -> RunResult {
+    let responses: Arc<Mutex<BTreeMap<usize, Vec<bool>>>> = Arc::default();
     let mut submitted = 0;
-    let mut asked = 0_usize;
+    let mut requests = 0_usize;
     let is_complete = drive(disk, workload, |op| {
         submitted = workload.after[op];
-        asked += 1;
-        let answers = answers.clone();
+        requests += 1;
+        let responses = responses.clone();
         Box::new(move |result| {
-            answers.lock().unwrap().entry(op).or_default().push(result.is_ok());
+            responses.lock().unwrap().entry(op).or_default().push(result.is_ok());
         })
     });
-    let answers = answers.lock().unwrap();
+    let responses = responses.lock().unwrap();
     let durable = |op: &usize| !matches!(workload.ops[*op], Op::Committed(_));
-    let good = answers.iter().filter(|(op, heard)| durable(op) && **heard == [true]);
+    let good = responses.iter().filter(|(op, results)| durable(op) && **results == [true]);
     let acknowledged = good.map(|(op, _)| workload.after[*op]).max().unwrap_or(0);
-    let once = answers.values().filter(|heard| heard.len() == 1).count();
-    Run { acknowledged, submitted, is_complete, unanswered: asked - once }
+    let once = responses.values().filter(|results| results.len() == 1).count();
+    RunResult { acknowledged, submitted, is_complete, not_completed_once: requests - once }
 }
 
 fn drive(disk: &MemDisk, workload: &Workload, mut done: impl FnMut(usize) -> Callback) -> bool {
-    let Ok(mut rig) = Rig::open(disk, &workload.options) else {
+    let Ok(mut rig) = TestLog::open(disk, &workload.options) else {
         return false;
     };
     for (number, op) in workload.ops.iter().enumerate() {
@@ -296,13 +296,13 @@ fn drive(disk: &MemDisk, workload: &Workload, mut done: impl FnMut(usize) -> Cal
             }
             Op::Idle => {
                 rig.process();
-                rig.writer.idle();
+                rig.writer.on_idle();
                 Ok(())
             }
             Op::Reopen => {
                 rig.process();
                 let closed = rig.writer.close();
-                let Ok(next) = closed.and_then(|()| Rig::open(disk, &workload.options)) else {
+                let Ok(next) = closed.and_then(|()| TestLog::open(disk, &workload.options)) else {
                     return false;
                 };
                 rig = next;
@@ -318,7 +318,7 @@ fn drive(disk: &MemDisk, workload: &Workload, mut done: impl FnMut(usize) -> Cal
 }
 
 /// Checks that the state after a crash is one of the allowed states.
-pub fn check_allowed(state: &State, workload: &Workload, run: &Run) -> Result<(), String> {
+pub fn check_allowed(state: &State, workload: &Workload, run: &RunResult) -> Result<(), String> {
     if workload.states[run.acknowledged..=run.submitted].contains(state) {
         return Ok(());
     }
@@ -328,9 +328,9 @@ pub fn check_allowed(state: &State, workload: &Workload, run: &Run) -> Result<()
 }
 
 /// A callback that records the result.
-pub fn note(heard: &Arc<Mutex<Vec<Result<(), WalError>>>>) -> Callback {
-    let heard = heard.clone();
-    Box::new(move |result| heard.lock().unwrap().push(result))
+pub fn note(results: &Arc<Mutex<Vec<Result<(), WalError>>>>) -> Callback {
+    let results = results.clone();
+    Box::new(move |result| results.lock().unwrap().push(result))
 }
 
 /// A callback that ignores the result.

@@ -22,19 +22,19 @@ use crate::store::{ErrorCode, StoreError, Token};
 /// If the data of a node is older than this, the node may have missed a token revocation.
 pub(crate) const DATA_MAX_AGE: Duration = Duration::from_secs(10);
 /// How often a request without a deadline checks its token.
-const LOOK: Duration = Duration::from_millis(500);
+const REVALIDATE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The permission that an endpoint requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Permission {
     /// No token is required.
-    Nothing,
+    Public,
     /// The right to read metrics.
     Metrics,
     /// A valid token. The handler, or the store, checks the keys.
-    Token,
+    Authenticated,
     /// The right to read all keys.
-    AllKeys,
+    ReadAllKeys,
     /// All rights.
     Admin,
 }
@@ -43,35 +43,36 @@ pub(crate) enum Permission {
 #[derive(Debug, Clone)]
 pub(crate) enum Access {
     /// This node requires no token.
-    Free,
+    AuthDisabled,
     /// The client has presented no token.
-    None,
+    Anonymous,
     /// The admin token, derived from this key of the cluster secret.
     Admin(KeyId),
     /// Another node, which lets this client in without a token.
     Node(KeyId),
     /// A stored token.
-    Of(TokenId, Arc<Token>),
+    Token(TokenId, Arc<Token>),
 }
 
 impl Access {
     /// The access of a request. On a node that requires tokens, an unauthenticated request may do
     /// nothing.
-    pub(crate) fn of(app: &App, extensions: &Extensions) -> Self {
-        let otherwise = || if app.guard.is_closed() { Self::None } else { Self::Free };
-        extensions.get().cloned().unwrap_or_else(otherwise)
+    pub(crate) fn from_extensions(app: &App, extensions: &Extensions) -> Self {
+        let fallback =
+            || if app.auth.requires_auth() { Self::Anonymous } else { Self::AuthDisabled };
+        extensions.get().cloned().unwrap_or_else(fallback)
     }
 
     /// Whether the client may use an endpoint.
-    pub(crate) fn check(&self, need: Permission) -> Result<(), ApiError> {
-        let missing = match (self, need) {
-            (Self::Free | Self::Admin(_) | Self::Node(_), _)
-            | (_, Permission::Nothing)
-            | (Self::Of(..), Permission::Token) => return Ok(()),
-            (Self::None, _) => return Err(token_needed("this request needs a token")),
-            (_, Permission::AllKeys) => return self.check_keys(Right::Read, &KeyRange::all()),
-            (Self::Of(_, token), _) if token.rights.admin => return Ok(()),
-            (Self::Of(_, token), Permission::Metrics) if token.rights.metrics => return Ok(()),
+    pub(crate) fn check(&self, permission: Permission) -> Result<(), ApiError> {
+        let missing = match (self, permission) {
+            (Self::AuthDisabled | Self::Admin(_) | Self::Node(_), _)
+            | (_, Permission::Public)
+            | (Self::Token(..), Permission::Authenticated) => return Ok(()),
+            (Self::Anonymous, _) => return Err(token_needed("this request needs a token")),
+            (_, Permission::ReadAllKeys) => return self.check_keys(Right::Read, &KeyRange::all()),
+            (Self::Token(_, token), _) if token.rights.admin => return Ok(()),
+            (Self::Token(_, token), Permission::Metrics) if token.rights.metrics => return Ok(()),
             (_, Permission::Metrics) => "metrics",
             (_, _) => "admin",
         };
@@ -82,10 +83,10 @@ impl Access {
     /// Whether the client has a right for these keys.
     pub(crate) fn check_keys(&self, right: Right, keys: &KeyRange) -> Result<(), ApiError> {
         match self {
-            Self::Free | Self::Admin(_) | Self::Node(_) => Ok(()),
-            Self::None => Err(token_needed("this request needs a token")),
-            Self::Of(_, token) if keys.is_allowed(right, &token.rights) => Ok(()),
-            Self::Of(..) => {
+            Self::AuthDisabled | Self::Admin(_) | Self::Node(_) => Ok(()),
+            Self::Anonymous => Err(token_needed("this request needs a token")),
+            Self::Token(_, token) if keys.is_allowed(right, &token.rights) => Ok(()),
+            Self::Token(..) => {
                 Err(StoreError::NotAllowed(Denied::Keys { right, keys: keys.clone() }).into())
             }
         }
@@ -93,52 +94,53 @@ impl Access {
 
     /// Checks that the token is still valid. Call it before sending a response that was built after
     /// the first check. A partitioned node cannot know, and fails.
-    pub(crate) fn check_again(&self, app: &App) -> Result<(), StoreError> {
+    pub(crate) fn revalidate(&self, app: &App) -> Result<(), StoreError> {
         let is_valid = match self {
-            Self::Free | Self::None => true,
-            Self::Admin(key) | Self::Node(key) => app.guard.trusts(*key),
-            Self::Of(id, _) => match app.store.staleness() {
+            Self::AuthDisabled | Self::Anonymous => true,
+            Self::Admin(key) | Self::Node(key) => app.auth.trusts(*key),
+            Self::Token(id, _) => match app.store.staleness() {
                 Some(age) if age >= DATA_MAX_AGE => return Err(StoreError::Stale { age }),
                 _ => app.store.token(*id).is_some(),
             },
         };
-        if is_valid { Ok(()) } else { Err(StoreError::NotAllowed(Denied::Ended)) }
+        if is_valid { Ok(()) } else { Err(StoreError::NotAllowed(Denied::ExpiredOrRevoked)) }
     }
 
-    /// Waits until [`Self::check_again`] fails, for a request that has no deadline.
-    pub(crate) async fn ended(&self, app: &App) -> StoreError {
+    /// Waits until [`Self::revalidate`] fails, for a request that has no deadline.
+    pub(crate) async fn wait_until_invalid(&self, app: &App) -> StoreError {
         loop {
-            tokio::time::sleep(LOOK).await;
-            if let Err(ended) = self.check_again(app) {
-                return ended;
+            tokio::time::sleep(REVALIDATE_INTERVAL).await;
+            if let Err(error) = self.revalidate(app) {
+                return error;
             }
         }
     }
 
-    /// Whether the client may renew or revoke a lease: it must have the right to write all its keys.
+    /// Whether the client may renew or revoke a lease: it must have the right to write all its
+    /// keys.
     pub(crate) fn check_lease(&self, app: &App, lease: LeaseId) -> Result<(), StoreError> {
         match self {
-            Self::Of(_, token) if !app.store.may_end(&token.rights, lease) => {
-                Err(StoreError::NotAllowed(Denied::KeysOfLease(lease)))
+            Self::Token(_, token) if !app.store.may_revoke_lease(&token.rights, lease) => {
+                Err(StoreError::NotAllowed(Denied::LeaseKeys(lease)))
             }
             _ => Ok(()),
         }
     }
 
     /// The principal to record in the log.
-    pub(crate) fn by(&self) -> Option<Principal> {
+    pub(crate) fn principal(&self) -> Option<Principal> {
         match self {
-            Self::Free | Self::None | Self::Node(_) => None,
+            Self::AuthDisabled | Self::Anonymous | Self::Node(_) => None,
             Self::Admin(_) => Some(Principal { token: TokenId::ADMIN, name: TokenName::admin() }),
-            Self::Of(id, token) => Some(Principal { token: *id, name: token.name.clone() }),
+            Self::Token(id, token) => Some(Principal { token: *id, name: token.name.clone() }),
         }
     }
 }
 
 /// The error for a request without a valid token.
-pub(crate) fn token_needed(why: &str) -> ApiError {
+pub(crate) fn token_needed(reason: &str) -> ApiError {
     let detail = format!(
-        "{why}. Send the header Authorization: Bearer TOKEN; `bitacora login` does that for the \
+        "{reason}. Send the header Authorization: Bearer TOKEN; `bitacora login` does that for the \
          command line. An administrator creates tokens with `bitacora token create`"
     );
     let scheme = axum::http::header::WWW_AUTHENTICATE;
@@ -151,7 +153,7 @@ pub(crate) struct RequestedKeys<T>(pub(crate) T);
 
 impl RequestedKeys<Key> {
     /// The key, if the client may read it.
-    pub(crate) fn for_reader(self, access: &Access) -> Result<Key, ApiError> {
+    pub(crate) fn authorize_read(self, access: &Access) -> Result<Key, ApiError> {
         access.check_keys(Right::Read, &KeyRange::from(&self.0)).map(|()| self.0)
     }
 
@@ -163,7 +165,7 @@ impl RequestedKeys<Key> {
 
 impl RequestedKeys<KeyRange> {
     /// The keys, if the client may read them.
-    pub(crate) fn for_reader(self, access: &Access) -> Result<KeyRange, ApiError> {
+    pub(crate) fn authorize_read(self, access: &Access) -> Result<KeyRange, ApiError> {
         access.check_keys(Right::Read, &self.0).map(|()| self.0)
     }
 }

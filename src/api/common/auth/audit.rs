@@ -8,28 +8,28 @@ use bitacora_os::lock;
 use tokio::time::Instant;
 
 /// Rate limit for refusal events. Otherwise an unauthenticated client could fill the disk.
-const REFUSALS_MAX: u32 = 10;
+const REFUSALS_PER_SECOND_MAX: u32 = 10;
 
 /// Counts the lines about refused requests in the current second.
 #[derive(Default)]
-pub(crate) struct Audit(Mutex<Option<(Instant, u32)>>);
+pub(crate) struct AuditLog(Mutex<Option<(Instant, u32)>>);
 
-impl Audit {
+impl AuditLog {
     /// Logs a request that was refused because of its token.
-    pub(crate) fn refused(&self, method: &Method, route: &str, why: &str) {
+    pub(crate) fn log_refusal(&self, method: &Method, route: &str, why: &str) {
         let now = Instant::now();
-        let mut counted = lock(&self.0);
-        let is_now = |(since, _): &(Instant, u32)| (now - *since).as_secs() == 0;
-        let (since, lines) = counted.filter(is_now).unwrap_or((now, 0));
-        *counted = Some((since, lines.saturating_add(1)));
-        drop(counted);
-        if lines < REFUSALS_MAX {
+        let mut window = lock(&self.0);
+        let is_current = |(since, _): &(Instant, u32)| (now - *since).as_secs() == 0;
+        let (since, lines) = window.filter(is_current).unwrap_or((now, 0));
+        *window = Some((since, lines.saturating_add(1)));
+        drop(window);
+        if lines < REFUSALS_PER_SECOND_MAX {
             tracing::warn!(event = "refused", %method, route, why, "a request was refused");
         }
     }
 }
 
 /// Logs a change requested by an administrator.
-pub(crate) fn administration(method: &Method, route: &str, token: &str) {
+pub(crate) fn log_admin_request(method: &Method, route: &str, token: &str) {
     tracing::info!(event = "administration", %method, route, token, "an administrator's request");
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use axum::http::{HeaderMap, Request, Uri, header};
 use bitacora_os::lock;
-use bitacora_security::certificates::Authority;
+use bitacora_security::certificates::CertificateAuthority;
 use bitacora_security::keyring::Keyring;
 use bitacora_security::secret::KeyId;
 use bitacora_security::token::TokenText;
@@ -20,73 +20,75 @@ use crate::api::common::forward::{self, Served};
 use crate::store::{Consistency, ErrorCode};
 
 /// How long a node that does not know a token waits for newer data.
-const KNOWN_WITHIN: Duration = Duration::from_secs(2);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between checks of the node's staleness.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// A cheap query whose response has the index of the leader's newest entry.
-const NEWEST: &str = "/v1/kv?limit=1&prefix=%00";
+const INDEX_PROBE_PATH: &str = "/v1/kv?limit=1&prefix=%00";
 
 /// Parses the token in the `Authorization` header, if there is one.
-pub(crate) fn presented(headers: &HeaderMap) -> Result<Option<TokenText>, ApiError> {
+pub(crate) fn parse_authorization(headers: &HeaderMap) -> Result<Option<TokenText>, ApiError> {
     let mut all = headers.get_all(header::AUTHORIZATION).iter();
-    let Some(shown) = all.next() else { return Ok(None) };
-    let shown = shown.to_str().ok().map(str::trim);
+    let Some(credentials) = all.next() else { return Ok(None) };
+    let credentials = credentials.to_str().ok().map(str::trim);
     // Clients of etcd send only the token.
-    let words = shown.map(|shown| shown.split_once(' ').unwrap_or(("Bearer", shown)));
+    let words = credentials
+        .map(|credentials| credentials.split_once(' ').unwrap_or(("Bearer", credentials)));
     let text = words.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("Bearer"));
     match text {
-        Some((_, text)) if all.next().is_none() => {
-            TokenText::parse(text.trim()).map(Some).map_err(|why| token_needed(&why.to_string()))
-        }
+        Some((_, text)) if all.next().is_none() => TokenText::parse(text.trim())
+            .map(Some)
+            .map_err(|reason| token_needed(&reason.to_string())),
         _ => Err(token_needed("expected one header Authorization with the scheme Bearer")),
     }
 }
 
 /// Finds the key of the cluster secret from which this admin token is derived.
-pub(crate) fn admin_key(guard: &AuthPolicy, text: &TokenText) -> Option<KeyId> {
-    let keys = guard.keyring().map(Keyring::current);
+pub(crate) fn find_admin_key(policy: &AuthPolicy, text: &TokenText) -> Option<KeyId> {
+    let keys = policy.keyring().map(Keyring::current);
     let keys = keys.as_ref().map_or(&[][..], |tls| tls.secret().keys());
-    keys.iter().find(|key| text.has_hash(&key.admin_token().hash())).map(Authority::id)
+    keys.iter().find(|key| text.has_hash(&key.admin_token().hash())).map(CertificateAuthority::id)
 }
 
 /// Finds a token. A request that needs none does not wait: it may be a health check.
-pub(crate) async fn find(
+pub(crate) async fn resolve_access(
     app: &App,
-    need: Permission,
-    shown: Result<Option<TokenText>, ApiError>,
+    permission: Permission,
+    credentials: Result<Option<TokenText>, ApiError>,
 ) -> Result<Access, ApiError> {
-    let Some(text) = shown? else { return Ok(Access::None) };
-    let (id, may_wait) = (TokenId::new(text.id()), need != Permission::Nothing);
-    let deadline = Instant::now() + if may_wait { KNOWN_WITHIN } else { Duration::ZERO };
-    let unknown = || token_needed("this token is not valid: it has expired, was revoked or never existed");
+    let Some(text) = credentials? else { return Ok(Access::Anonymous) };
+    let (id, may_wait) = (TokenId::new(text.id()), permission != Permission::Public);
+    let deadline = Instant::now() + if may_wait { CATCH_UP_TIMEOUT } else { Duration::ZERO };
+    let unknown =
+        || token_needed("this token is not valid: it has expired, was revoked or never existed");
     if id == TokenId::ADMIN {
-        return admin_key(&app.guard, &text).map(Access::Admin).ok_or_else(unknown);
+        return find_admin_key(&app.auth, &text).map(Access::Admin).ok_or_else(unknown);
     }
     if may_wait && app.store.token(id).is_none() {
-        catch_up(app, deadline).await.ok_or_else(cut_off)?;
+        catch_up(app, deadline).await.ok_or_else(partitioned_error)?;
     }
     loop {
         let age = app.store.staleness().unwrap_or(Duration::MAX);
         match app.store.token(id) {
             Some(token) if text.has_hash(&token.hash) => {
                 // Monitoring matters most when there is no leader.
-                if age < DATA_MAX_AGE || need == Permission::Metrics {
-                    return Ok(Access::Of(id, token));
+                if age < DATA_MAX_AGE || permission == Permission::Metrics {
+                    return Ok(Access::Token(id, token));
                 }
             }
             _ => return Err(unknown()),
         }
         if Instant::now() >= deadline {
-            return Err(cut_off());
+            return Err(partitioned_error());
         }
         sleep(POLL_INTERVAL).await;
     }
 }
 
-fn cut_off() -> ApiError {
-    let why = "this node is cut off, so it cannot know whether the token is still valid; ask \
+fn partitioned_error() -> ApiError {
+    let reason = "this node is cut off, so it cannot know whether the token is still valid; ask \
                another node";
-    ApiError::new(ErrorCode::NotReady, why).retry_after(Duration::from_secs(1))
+    ApiError::new(ErrorCode::NotReady, reason).retry_after(Duration::from_secs(1))
 }
 
 /// Waits until this node knows all issued tokens. It gets the index from the leader, because local
@@ -95,17 +97,17 @@ async fn catch_up(app: &App, deadline: Instant) -> Option<()> {
     // Every client can send wrong tokens. They must keep neither the leader busy nor others
     // waiting, so all requests that arrived before a query share its response.
     let arrived = Instant::now();
-    let _turn = timeout_at(deadline, app.limits.strangers.acquire()).await.ok()?;
-    if *lock(&app.limits.caught_up) > Some(arrived) {
+    let _permit = timeout_at(deadline, app.limits.token_lookups.acquire()).await.ok()?;
+    if *lock(&app.limits.tokens_synced_at) > Some(arrived) {
         return Some(());
     }
-    let (asked, (mut head, ())) = (Instant::now(), Request::new(()).into_parts());
-    head.uri = Uri::from_static(NEWEST);
+    let (queried_at, (mut head, ())) = (Instant::now(), Request::new(()).into_parts());
+    head.uri = Uri::from_static(INDEX_PROBE_PATH);
     let routed = forward::Request::new(&head, Bytes::new(), deadline, true);
     let confirm = || app.store.read_barrier(Consistency::Linearizable, deadline);
-    if let Served::Elsewhere(answer) = forward::on_leader(app, &routed, confirm).await.ok()? {
-        app.store.wait_until_applied(forward::index_of(&answer)?, deadline).await.ok()?;
+    if let Served::Forwarded(response) = forward::on_leader(app, &routed, confirm).await.ok()? {
+        app.store.wait_until_applied(forward::response_index(&response)?, deadline).await.ok()?;
     }
-    *lock(&app.limits.caught_up) = Some(asked);
+    *lock(&app.limits.tokens_synced_at) = Some(queried_at);
     Some(())
 }

@@ -3,7 +3,7 @@
 use std::io;
 
 use axum::http::Extensions;
-use bitacora_config::{Config, Insecure};
+use bitacora_config::{Config, InsecureMode};
 use bitacora_security::keyring::Keyring;
 use bitacora_security::secret::KeyId;
 use bitacora_types::NodeUrl;
@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ConnectionTrust {
     /// The request can be read in transit.
-    Open,
+    Plaintext,
     /// With TLS, or from this machine: a client, or a proxy.
     Private,
     /// From another node, which has proved that it knows this key.
@@ -22,17 +22,17 @@ pub enum ConnectionTrust {
 
 impl ConnectionTrust {
     /// How a client without TLS has connected.
-    pub(crate) fn of_plain(stream: &TcpStream) -> io::Result<Self> {
+    pub(crate) fn from_plain_stream(stream: &TcpStream) -> io::Result<Self> {
         let ends = [stream.peer_addr()?, stream.local_addr()?];
         let is_local = ends.iter().all(|end| end.ip().to_canonical().is_loopback());
-        Ok(if is_local { Self::Private } else { Self::Open })
+        Ok(if is_local { Self::Private } else { Self::Plaintext })
     }
 
     /// If this node no longer trusts the key of another node, that node counts as a client (SC2).
-    pub(crate) fn now(self, keyring: &Keyring) -> Self {
+    pub(crate) fn revalidate(self, keyring: &Keyring) -> Self {
         match self {
             Self::Node(key) if !keyring.current().trusts(key) => Self::Private,
-            via => via,
+            trust => trust,
         }
     }
 }
@@ -41,7 +41,7 @@ impl ConnectionTrust {
 #[derive(Clone)]
 pub struct AuthPolicy {
     keyring: Option<Keyring>,
-    insecure: Insecure,
+    insecure: InsecureMode,
     /// The host names of this node, as far as it knows them.
     hosts: Vec<String>,
 }
@@ -55,8 +55,8 @@ impl AuthPolicy {
 
     /// A policy without authentication or host names.
     #[cfg(test)]
-    pub(crate) fn open() -> Self {
-        Self { keyring: None, insecure: Insecure::Nobody, hosts: Vec::new() }
+    pub(crate) fn disabled() -> Self {
+        Self { keyring: None, insecure: InsecureMode::Off, hosts: Vec::new() }
     }
 
     /// The keys of this node.
@@ -70,36 +70,37 @@ impl AuthPolicy {
     }
 
     /// Whether a client needs TLS and a token.
-    pub(crate) fn is_closed(&self) -> bool {
-        self.keyring.is_some() && self.insecure == Insecure::Nobody
+    pub(crate) fn requires_auth(&self) -> bool {
+        self.keyring.is_some() && self.insecure == InsecureMode::Off
     }
 
     /// The URL at which clients reach a node.
-    pub(crate) fn for_clients(&self, node: &NodeUrl) -> String {
-        if self.is_closed() && !node.is_loopback() { node.with_tls() } else { node.to_string() }
+    pub(crate) fn client_url(&self, node: &NodeUrl) -> String {
+        if self.requires_auth() && !node.is_loopback() { node.with_tls() } else { node.to_string() }
     }
 
     /// Whether the sender of a request may act as a node.
     pub(crate) fn is_node(&self, extensions: &Extensions) -> bool {
         self.keyring.is_none()
-            || self.insecure == Insecure::All
+            || self.insecure == InsecureMode::All
             || matches!(extensions.get(), Some(ConnectionTrust::Node(_)))
     }
 
     /// Whether the request was safe from eavesdropping.
     pub(crate) fn is_private(extensions: &Extensions) -> bool {
-        extensions.get().is_some_and(|via: &ConnectionTrust| *via != ConnectionTrust::Open)
+        extensions.get().is_some_and(|trust: &ConnectionTrust| *trust != ConnectionTrust::Plaintext)
     }
 
     /// Whether this is a name of this node, or one that nobody can register in the DNS of the
     /// internet: an address, a name without a dot, or one that ends like a name of a local network.
-    pub(crate) fn knows_host(&self, host: &str) -> bool {
-        const LOCAL: [&str; 5] = ["localhost", "local", "internal", "svc", "lan"];
+    pub(crate) fn is_allowed_host(&self, host: &str) -> bool {
+        const LOCAL_SUFFIXES: [&str; 5] = ["localhost", "local", "internal", "svc", "lan"];
         let host = host.trim_end_matches('.');
         let is_address = host.starts_with('[') || host.parse::<std::net::Ipv4Addr>().is_ok();
         let last = host.rsplit_once('.').map(|(_, last)| last);
         is_address
-            || last.is_none_or(|last| LOCAL.iter().any(|end| last.eq_ignore_ascii_case(end)))
+            || last
+                .is_none_or(|last| LOCAL_SUFFIXES.iter().any(|end| last.eq_ignore_ascii_case(end)))
             || self.hosts.iter().any(|known| known.eq_ignore_ascii_case(host))
     }
 }
@@ -111,8 +112,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_that_anybody_can_register_is_not_one_of_this_node_unless_it_says_so() {
-        let guard = |advertise: &str| {
+    fn public_host_names_are_allowed_only_if_advertised() {
+        let policy = |advertise: &str| {
             let node = NodeConfig {
                 name: "n1".parse().unwrap(),
                 listen: ([127, 0, 0, 1], 5000).into(),
@@ -120,12 +121,12 @@ mod tests {
                 is_advertised: true,
                 advertise_client: None,
                 data_dir: "/data".into(),
-                founding: Bootstrap::Alone,
+                bootstrap: Bootstrap::SingleNode,
                 join_as: JoinAs::Voter,
             };
             AuthPolicy::new(&Config::new(node), None)
         };
-        let ours = guard("http://db.example.com:5000");
+        let ours = policy("http://db.example.com:5000");
         for host in [
             "localhost",
             "a.localhost",
@@ -138,13 +139,13 @@ mod tests {
             "bitacora.default.svc.cluster.local",
             "db.example.com",
         ] {
-            assert!(ours.knows_host(host), "{host}");
+            assert!(ours.is_allowed_host(host), "{host}");
         }
         for host in
             ["evil.example", "evil.example.", "127.0.0.1.nip.io", "example.com", "notlocal.x"]
         {
-            assert!(!ours.knows_host(host), "{host}");
+            assert!(!ours.is_allowed_host(host), "{host}");
         }
-        assert!(!guard("http://n1:5000").knows_host("db.example.com"));
+        assert!(!policy("http://n1:5000").is_allowed_host("db.example.com"));
     }
 }

@@ -25,7 +25,7 @@ impl KeyValue {
         let (target, key, mod_revision) =
             (CompareTarget::Mod.into(), self.key.clone(), self.mod_revision);
         let is_unchanged = Compare { target, key, mod_revision, ..Compare::default() };
-        let mut leave = when(is_unchanged, delete(&self.key));
+        let mut leave = conditional_txn(is_unchanged, delete(&self.key));
         leave.compare.extend(ahead.map(|ahead| is_queued(&ahead.key, ahead.create_revision)));
         leave
     }
@@ -42,12 +42,12 @@ impl KeyValue {
 impl LeaderKey {
     /// Changes the value of the key, if it is still queued.
     pub(crate) fn proclaim(&self, value: Vec<u8>) -> TxnRequest {
-        when(is_queued(&self.key, self.rev), put(self.key.clone(), value, self.lease))
+        conditional_txn(is_queued(&self.key, self.rev), put(self.key.clone(), value, self.lease))
     }
 
     /// Takes the key out of its queue, if it is still there.
     pub(crate) fn resign(&self) -> TxnRequest {
-        when(is_queued(&self.key, self.rev), delete(&self.key))
+        conditional_txn(is_queued(&self.key, self.rev), delete(&self.key))
     }
 }
 
@@ -58,7 +58,7 @@ fn is_queued(key: &[u8], created: i64) -> Compare {
     Compare { target, key: key.to_vec(), create_revision, ..Compare::default() }
 }
 
-fn when(condition: Compare, operation: RequestOp) -> TxnRequest {
+fn conditional_txn(condition: Compare, operation: RequestOp) -> TxnRequest {
     TxnRequest { compare: vec![condition], success: vec![operation], failure: Vec::new() }
 }
 

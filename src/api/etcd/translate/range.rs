@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use bitacora_state::command::txn::KeyRange;
 use bitacora_types::{Index, Key, KeyEntry, LeaseId};
 
-use crate::api::etcd::errors::{EtcdError, NO_KEY, UNKNOWN_OPTION};
+use crate::api::etcd::errors::{EMPTY_KEY, EtcdError, UNKNOWN_OPTION};
 use crate::api::etcd::proto::range_request::{SortOrder, SortTarget};
 use crate::api::etcd::proto::{KeyValue, RangeRequest, RangeResponse};
 
@@ -18,36 +18,36 @@ const ITEM_BYTES: usize = 160;
 /// The key is empty.
 pub(crate) fn keys(key: &[u8], end: &[u8]) -> Result<KeyRange, EtcdError> {
     if key.is_empty() {
-        return Err(NO_KEY);
+        return Err(EMPTY_KEY);
     }
     Ok(match end {
-        [] => KeyRange::one(key.to_vec()),
+        [] => KeyRange::single(key.to_vec()),
         [0] => KeyRange { start: key.to_vec(), end: None },
         end => KeyRange { start: key.to_vec(), end: Some(end.to_vec()) },
     })
 }
 
 /// A number in a message. Indexes and sizes never come near 2^63.
-pub(crate) fn signed(number: u64) -> i64 {
+pub(crate) fn to_i64(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
 /// The index of a revision in a request; `None` for 0 or less, which stands for now.
-pub(crate) fn at(revision: i64) -> Option<Index> {
+pub(crate) fn revision_index(revision: i64) -> Option<Index> {
     u64::try_from(revision).ok().filter(|revision| *revision > 0).map(Index::new)
 }
 
 /// A key with its metadata.
 pub(crate) fn key_value(key: &Key, entry: &KeyEntry, keys_only: bool) -> KeyValue {
-    let numbers = entry.numbers();
+    let metadata = entry.metadata();
     let value = if keys_only { Vec::new() } else { entry.value().as_bytes().to_vec() };
     KeyValue {
         key: key.as_bytes().to_vec(),
-        create_revision: signed(numbers.create_index.get()),
-        mod_revision: signed(numbers.modify_index.get()),
-        version: signed(numbers.version),
+        create_revision: to_i64(metadata.create_index.get()),
+        mod_revision: to_i64(metadata.modify_index.get()),
+        version: to_i64(metadata.version),
         value,
-        lease: numbers.lease.map_or(0, |lease| signed(lease.get())),
+        lease: metadata.lease.map_or(0, |lease_id| to_i64(lease_id.get())),
     }
 }
 
@@ -89,8 +89,8 @@ impl RangeRequest {
     }
 
     /// The index at which to read; `None` for the current state.
-    pub(crate) fn at(&self) -> Option<Index> {
-        at(self.revision)
+    pub(crate) fn revision_index(&self) -> Option<Index> {
+        revision_index(self.revision)
     }
 
     /// Chooses and sorts some of the keys that were found, which come in order.
@@ -118,21 +118,21 @@ impl RangeRequest {
         }
         let more = limit.is_some_and(|limit| selection.len() > limit);
         selection.truncate(limit.unwrap_or(usize::MAX));
-        Selection { items: selection, keys_only: self.keys_only, more, count: signed(count) }
+        Selection { items: selection, keys_only: self.keys_only, more, count: to_i64(count) }
     }
 
     fn matches_filters(&self, entry: &KeyEntry) -> bool {
-        let numbers = entry.numbers();
-        let is_within = |index: Index, least: i64, most: i64| {
-            let index = signed(index.get());
-            index >= least && (most == 0 || index <= most)
+        let metadata = entry.metadata();
+        let is_within = |index: Index, min: i64, max: i64| {
+            let index = to_i64(index.get());
+            index >= min && (max == 0 || index <= max)
         };
-        is_within(numbers.modify_index, self.min_mod_revision, self.max_mod_revision)
-            && is_within(numbers.create_index, self.min_create_revision, self.max_create_revision)
+        is_within(metadata.modify_index, self.min_mod_revision, self.max_mod_revision)
+            && is_within(metadata.create_index, self.min_create_revision, self.max_create_revision)
     }
 
     fn compare(&self, one: (&Key, &KeyEntry), other: (&Key, &KeyEntry)) -> Ordering {
-        let [first, second] = [one, other].map(|(_, entry)| entry.numbers());
+        let [first, second] = [one, other].map(|(_, entry)| entry.metadata());
         match self.sort_target() {
             SortTarget::Key => one.0.cmp(other.0),
             SortTarget::Version => first.version.cmp(&second.version),
@@ -144,7 +144,7 @@ impl RangeRequest {
 }
 
 /// The lease with this number; `None` for 0, which stands for none, and for a negative number.
-pub(crate) fn lease(number: i64) -> Option<LeaseId> {
+pub(crate) fn lease_id(number: i64) -> Option<LeaseId> {
     u64::try_from(number).ok().and_then(LeaseId::new)
 }
 
@@ -156,8 +156,8 @@ mod tests {
 
     fn entry(value: &str, [create, modify, version]: [u64; 3]) -> KeyEntry {
         let (create_index, modify_index) = (Index::new(create), Index::new(modify));
-        let numbers = KeyMetadata { create_index, modify_index, version, lease: None };
-        KeyEntry::new(Value::new(value).unwrap(), numbers)
+        let metadata = KeyMetadata { create_index, modify_index, version, lease: None };
+        KeyEntry::new(Value::new(value).unwrap(), metadata)
     }
 
     fn selection(request: &RangeRequest) -> (String, i64, bool) {
@@ -173,19 +173,22 @@ mod tests {
     }
 
     #[test]
-    fn a_range_is_sorted_before_it_is_cut_and_counted_as_a_whole() {
+    fn range_is_sorted_and_counted_before_limit() {
         let all = RangeRequest::default();
-        let told = |(keys, count, more): (&str, i64, bool)| (keys.to_owned(), count, more);
-        assert_eq!(selection(&all), told(("abc", 3, false)));
-        assert_eq!(selection(&RangeRequest { limit: 3, ..all.clone() }), told(("abc", 3, false)));
-        assert_eq!(selection(&RangeRequest { limit: 2, ..all.clone() }), told(("ab", 3, true)));
+        let expected = |(keys, count, more): (&str, i64, bool)| (keys.to_owned(), count, more);
+        assert_eq!(selection(&all), expected(("abc", 3, false)));
+        assert_eq!(
+            selection(&RangeRequest { limit: 3, ..all.clone() }),
+            expected(("abc", 3, false))
+        );
+        assert_eq!(selection(&RangeRequest { limit: 2, ..all.clone() }), expected(("ab", 3, true)));
         assert_eq!(
             selection(&RangeRequest { count_only: true, ..all.clone() }),
-            told(("", 3, false))
+            expected(("", 3, false))
         );
         let descending =
             RangeRequest { sort_order: SortOrder::Descend.into(), limit: 2, ..all.clone() };
-        assert_eq!(selection(&descending), told(("cb", 3, true)));
+        assert_eq!(selection(&descending), expected(("cb", 3, true)));
         for (sort_target, keys) in [
             (SortTarget::Value, "bca"),
             (SortTarget::Mod, "bca"),
@@ -194,18 +197,18 @@ mod tests {
         ] {
             assert_eq!(
                 selection(&RangeRequest { sort_target: sort_target.into(), ..all.clone() }),
-                told((keys, 3, false))
+                expected((keys, 3, false))
             );
         }
         let between = RangeRequest { min_mod_revision: 4, max_mod_revision: 8, ..all.clone() };
-        assert_eq!(selection(&between), told(("c", 3, false)));
+        assert_eq!(selection(&between), expected(("c", 3, false)));
         let old = RangeRequest { max_create_revision: 3, limit: 1, ..all };
-        assert_eq!(selection(&old), told(("a", 3, true)));
+        assert_eq!(selection(&old), expected(("a", 3, true)));
     }
 
     #[test]
-    fn the_end_of_a_range_may_stand_for_one_key_or_for_all_that_follow() {
-        assert_eq!(keys(b"", b"x"), Err(NO_KEY));
+    fn range_end_can_select_one_key_or_be_unbounded() {
+        assert_eq!(keys(b"", b"x"), Err(EMPTY_KEY));
         let has = |key: &[u8], end: &[u8], one: &[u8]| {
             keys(key, end).unwrap().contains(&Key::new(one).unwrap())
         };

@@ -7,12 +7,12 @@ use bitacora_state::command::txn::{
     Condition, Field, KeyRange, NESTING_MAX, Operand, Relation, Txn, TxnOp, TxnOpResult, TxnResult,
 };
 use bitacora_state::command::{Command, Expiry, Precondition};
-use bitacora_types::{Invalid, Key, KeyEntry, Value};
+use bitacora_types::{Key, KeyEntry, ValidationError, Value};
 
-use super::range::{self, key_value, signed};
+use super::range::{self, key_value, to_i64};
 use crate::api::etcd::errors::{
-    DUPLICATE_KEY, EtcdError, LEASE_GIVEN, NO_KEY, NO_LEASE, NO_SUCH_KEY, TOO_MANY_OPERATIONS,
-    UNKNOWN_OPTION, VALUE_GIVEN,
+    DUPLICATE_KEY, EMPTY_KEY, EtcdError, LEASE_GIVEN, LEASE_NOT_FOUND, NO_SUCH_KEY,
+    TOO_MANY_OPERATIONS, UNKNOWN_OPTION, VALUE_GIVEN,
 };
 use crate::api::etcd::proto::compare::{CompareResult, CompareTarget};
 use crate::api::etcd::proto::request_op::Request::{
@@ -30,7 +30,7 @@ use crate::api::etcd::proto::{
 /// leaves of this limit.
 const OPERATIONS_MAX: usize = 128;
 /// Maximum number of comparisons and operations, nested ones included.
-const PARTS_MAX: usize = 4096;
+const ELEMENTS_MAX: usize = 4096;
 
 /// Why a request cannot become a command.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -40,7 +40,7 @@ pub(crate) enum InvalidRequest {
     Refused(#[from] EtcdError),
     /// A key or a value is too long.
     #[error(transparent)]
-    Invalid(#[from] Invalid),
+    Invalid(#[from] ValidationError),
     /// bitacora cannot do this yet.
     #[error("{0}")]
     Unsupported(&'static str),
@@ -48,16 +48,16 @@ pub(crate) enum InvalidRequest {
 
 impl PutRequest {
     /// With `prev_kv`, the first op reads the key.
-    fn steps(&self) -> Result<Vec<TxnOp>, InvalidRequest> {
-        let put = self.step()?;
+    fn to_ops(&self) -> Result<Vec<TxnOp>, InvalidRequest> {
+        let put = self.to_op()?;
         let key = self.prev_kv.then(|| Key::new(&self.key)).transpose()?;
         Ok(key.map(|key| TxnOp::Get { key }).into_iter().chain([put]).collect())
     }
 
     /// The op that sets the key.
-    fn step(&self) -> Result<TxnOp, InvalidRequest> {
+    fn to_op(&self) -> Result<TxnOp, InvalidRequest> {
         if self.key.is_empty() {
-            return Err(NO_KEY.into());
+            return Err(EMPTY_KEY.into());
         }
         if self.ignore_value && !self.value.is_empty() {
             return Err(VALUE_GIVEN.into());
@@ -68,7 +68,7 @@ impl PutRequest {
         let (key, value) = (Key::new(&self.key)?, Value::new(&self.value)?);
         let lease = match self.lease {
             0 => None,
-            lease => Some(range::lease(lease).ok_or(NO_LEASE)?),
+            lease => Some(range::lease_id(lease).ok_or(LEASE_NOT_FOUND)?),
         };
         Ok(if self.ignore_value || self.ignore_lease {
             let value = (!self.ignore_value).then_some(value);
@@ -84,12 +84,12 @@ impl PutRequest {
     /// See [`InvalidRequest`].
     pub(crate) fn command(&self) -> Result<Command, InvalidRequest> {
         if self.prev_kv {
-            return Ok(Command::Txn(self.steps()?.into()));
+            return Ok(Command::Txn(self.to_ops()?.into()));
         }
-        Ok(match self.step()? {
+        Ok(match self.to_op()? {
             TxnOp::Put { key, value, lease } => {
-                let ends = lease.map_or(Expiry::Never, Expiry::With);
-                Command::Put { key, value, precondition: Precondition::None, ends }
+                let expiry = lease.map_or(Expiry::Never, Expiry::WithLease);
+                Command::Put { key, value, precondition: Precondition::None, expiry }
             }
             update => Command::Txn(vec![update].into()),
         })
@@ -113,17 +113,17 @@ impl DeleteRangeRequest {
     /// # Errors
     /// See [`InvalidRequest`].
     pub(crate) fn command(&self) -> Result<Command, InvalidRequest> {
-        let is_for_one = self.range_end.is_empty() && !self.key.is_empty() && !self.prev_kv;
-        if is_for_one {
+        let is_single_key = self.range_end.is_empty() && !self.key.is_empty() && !self.prev_kv;
+        if is_single_key {
             let key = Key::new(&self.key)?;
             return Ok(Command::Delete { key, precondition: Precondition::None });
         }
-        Ok(Command::Txn(self.steps()?.into()))
+        Ok(Command::Txn(self.to_ops()?.into()))
     }
 
     /// With `prev_kv`, the first op reads the keys.
-    fn steps(&self) -> Result<Vec<TxnOp>, InvalidRequest> {
-        let keys = range::keys(&self.key, &self.range_end)?.checked()?;
+    fn to_ops(&self) -> Result<Vec<TxnOp>, InvalidRequest> {
+        let keys = range::keys(&self.key, &self.range_end)?.validated()?;
         let read = self.prev_kv.then(|| TxnOp::List { keys: keys.clone(), limit: u32::MAX });
         Ok(read.into_iter().chain([TxnOp::Delete { keys }]).collect())
     }
@@ -132,15 +132,15 @@ impl DeleteRangeRequest {
     pub(crate) fn response(&self, results: &mut Iter<'_, TxnOpResult>) -> DeleteRangeResponse {
         let read = if self.prev_kv { results.next() } else { None };
         let deleted = match results.next() {
-            Some(TxnOpResult::Deleted { count }) => signed(*count),
+            Some(TxnOpResult::Deleted { count }) => to_i64(*count),
             _ => 0,
         };
-        let prev_kvs = listed(read).iter().map(|(key, entry)| key_value(key, entry, false));
+        let prev_kvs = listed_items(read).iter().map(|(key, entry)| key_value(key, entry, false));
         DeleteRangeResponse { header: None, deleted, prev_kvs: prev_kvs.collect() }
     }
 }
 
-fn listed(result: Option<&TxnOpResult>) -> &[(Key, KeyEntry)] {
+fn listed_items(result: Option<&TxnOpResult>) -> &[(Key, KeyEntry)] {
     if let Some(TxnOpResult::Listed { items, .. }) = result { items } else { &[] }
 }
 
@@ -150,48 +150,49 @@ impl TxnRequest {
     /// # Errors
     /// See [`InvalidRequest`].
     pub(crate) fn to_txn(&self) -> Result<Txn, InvalidRequest> {
-        if self.parts() > PARTS_MAX {
+        if self.element_count() > ELEMENTS_MAX {
             return Err(TOO_MANY_OPERATIONS.into());
         }
-        let txn = self.within(OPERATIONS_MAX, 0)?;
-        changes(&self.success)?;
-        changes(&self.failure)?;
+        let txn = self.translate_nested(OPERATIONS_MAX, 0)?;
+        check_duplicate_keys(&self.success)?;
+        check_duplicate_keys(&self.failure)?;
         Ok(txn)
     }
 
-    fn parts(&self) -> usize {
-        let inner = |operation: &RequestOp| operation.nested().map_or(1, Self::parts);
+    fn element_count(&self) -> usize {
+        let inner = |operation: &RequestOp| operation.nested().map_or(1, Self::element_count);
         let operations = self.success.iter().chain(&self.failure);
         operations.map(inner).sum::<usize>().saturating_add(self.compare.len()).saturating_add(1)
     }
 
-    /// A transaction that is inside `depth` others, and whose lists have at most `most` elements.
-    fn within(&self, most: usize, depth: u32) -> Result<Txn, InvalidRequest> {
+    /// A transaction that is inside `depth` others, and whose lists have at most `len_max`
+    /// elements.
+    fn translate_nested(&self, len_max: usize, depth: u32) -> Result<Txn, InvalidRequest> {
         if depth > NESTING_MAX {
             return Err(InvalidRequest::Unsupported(
                 "at most 8 transactions can be inside each other",
             ));
         }
         let longest = self.compare.len().max(self.success.len()).max(self.failure.len());
-        let left = most.checked_sub(longest).ok_or(TOO_MANY_OPERATIONS)?;
-        let steps = |operations: &[RequestOp]| -> Result<Vec<TxnOp>, InvalidRequest> {
-            let mut steps = Vec::new();
+        let remaining = len_max.checked_sub(longest).ok_or(TOO_MANY_OPERATIONS)?;
+        let ops = |operations: &[RequestOp]| -> Result<Vec<TxnOp>, InvalidRequest> {
+            let mut ops = Vec::new();
             for operation in operations {
-                steps.extend(operation.steps(left, depth)?);
+                ops.extend(operation.to_ops(remaining, depth)?);
             }
-            Ok(steps)
+            Ok(ops)
         };
         Ok(Txn {
             conditions: self.compare.iter().map(condition).collect::<Result<_, _>>()?,
-            then: steps(&self.success)?,
-            otherwise: steps(&self.failure)?,
+            then: ops(&self.success)?,
+            otherwise: ops(&self.failure)?,
             ..Txn::default()
         })
     }
 
     /// Whether the transaction has only operations that read.
-    pub(crate) fn only_reads(&self) -> bool {
-        self.success.iter().chain(&self.failure).all(RequestOp::only_reads)
+    pub(crate) fn is_read_only(&self) -> bool {
+        self.success.iter().chain(&self.failure).all(RequestOp::is_read_only)
     }
 
     /// All ranges that the transaction may read. One at a revision is not an op of the translated
@@ -208,40 +209,46 @@ impl TxnRequest {
         ranges
     }
 
-    /// The ranges at a revision in the branches that were taken. `done` is what the transaction
-    /// did, which must only read.
-    pub(crate) fn past(&self, done: &TxnResult) -> Vec<&RangeRequest> {
-        let operations = if done.succeeded { &self.success } else { &self.failure };
-        let mut results = done.results.iter();
-        operations.iter().flat_map(|one| one.past(&mut results)).collect()
+    /// The ranges at a revision in the branches that were taken. `txn_result` is what the
+    /// transaction did, which must only read.
+    pub(crate) fn historical_ranges(&self, txn_result: &TxnResult) -> Vec<&RangeRequest> {
+        let operations = if txn_result.succeeded { &self.success } else { &self.failure };
+        let mut results = txn_result.results.iter();
+        operations.iter().flat_map(|one| one.historical_ranges(&mut results)).collect()
     }
 
     /// What the transaction did. The responses inside it have the revision before the first change,
-    /// or after it. `past` has what was found at old revisions.
+    /// or after it. `historical_ranges` has what was found at old revisions.
     pub(crate) fn response(
         &self,
-        done: &TxnResult,
+        txn_result: &TxnResult,
         [mut now, after]: [i64; 2],
-        past: &mut Past,
+        historical_ranges: &mut HistoricalRanges,
     ) -> TxnResponse {
-        let operations = if done.succeeded { &self.success } else { &self.failure };
-        let mut results = done.results.iter();
+        let operations = if txn_result.succeeded { &self.success } else { &self.failure };
+        let mut results = txn_result.results.iter();
         let responses = operations.iter().map(|one| {
             let next = one.revision(&results, [now, after]);
             let before = std::mem::replace(&mut now, next);
             let header = Some(ResponseHeader { revision: now, ..ResponseHeader::default() });
-            ResponseOp { response: one.response(&mut results, header, [before, after], past) }
+            ResponseOp {
+                response: one.response(&mut results, header, [before, after], historical_ranges),
+            }
         });
-        TxnResponse { header: None, succeeded: done.succeeded, responses: responses.collect() }
+        TxnResponse {
+            header: None,
+            succeeded: txn_result.succeeded,
+            responses: responses.collect(),
+        }
     }
 }
 
 /// The ranges of a transaction that were read at an old revision, with what was there.
-pub(crate) type Past = Vec<(RangeRequest, RangeResponse)>;
+pub(crate) type HistoricalRanges = Vec<(RangeRequest, RangeResponse)>;
 
 /// Whether a transaction changed a key.
-pub(crate) fn has_changed(done: &TxnResult) -> bool {
-    done.results.iter().any(has_changed_a_key)
+pub(crate) fn has_changed(txn_result: &TxnResult) -> bool {
+    txn_result.results.iter().any(has_changed_a_key)
 }
 
 fn has_changed_a_key(result: &TxnOpResult) -> bool {
@@ -249,16 +256,16 @@ fn has_changed_a_key(result: &TxnOpResult) -> bool {
         TxnOpResult::Put { .. } | TxnOpResult::Added { .. } => true,
         TxnOpResult::Deleted { count } => *count > 0,
         TxnOpResult::Revoked { keys } => keys.is_some_and(|keys| keys > 0),
-        TxnOpResult::Txn(done) => has_changed(done),
+        TxnOpResult::Txn(txn_result) => has_changed(txn_result),
         _ => false,
     }
 }
 
 impl RequestOp {
-    fn only_reads(&self) -> bool {
+    fn is_read_only(&self) -> bool {
         match &self.request {
             Some(RequestPut(_) | RequestDeleteRange(_)) => false,
-            Some(RequestTxn(txn)) => txn.only_reads(),
+            Some(RequestTxn(txn)) => txn.is_read_only(),
             Some(RequestRange(_)) | None => true,
         }
     }
@@ -267,11 +274,11 @@ impl RequestOp {
         if let Some(RequestTxn(txn)) = &self.request { Some(txn) } else { None }
     }
 
-    fn past(&self, results: &mut Iter<'_, TxnOpResult>) -> Vec<&RangeRequest> {
+    fn historical_ranges(&self, results: &mut Iter<'_, TxnOpResult>) -> Vec<&RangeRequest> {
         match &self.request {
-            Some(RequestRange(range)) if range.at().is_some() => vec![range],
+            Some(RequestRange(range)) if range.revision_index().is_some() => vec![range],
             Some(RequestTxn(txn)) => match results.next() {
-                Some(TxnOpResult::Txn(done)) => txn.past(done),
+                Some(TxnOpResult::Txn(txn_result)) => txn.historical_ranges(txn_result),
                 _ => Vec::new(),
             },
             _ => {
@@ -281,14 +288,14 @@ impl RequestOp {
         }
     }
 
-    fn steps(&self, left: usize, depth: u32) -> Result<Vec<TxnOp>, InvalidRequest> {
+    fn to_ops(&self, remaining: usize, depth: u32) -> Result<Vec<TxnOp>, InvalidRequest> {
         match &self.request {
-            Some(RequestRange(range)) if range.at().is_some() => Ok(Vec::new()),
-            Some(RequestRange(range)) => range.step().map(|step| vec![step]),
-            Some(RequestPut(put)) => put.steps(),
-            Some(RequestDeleteRange(delete)) => delete.steps(),
+            Some(RequestRange(range)) if range.revision_index().is_some() => Ok(Vec::new()),
+            Some(RequestRange(range)) => range.to_op().map(|op| vec![op]),
+            Some(RequestPut(put)) => put.to_ops(),
+            Some(RequestDeleteRange(delete)) => delete.to_ops(),
             Some(RequestTxn(txn)) => {
-                let txn = txn.within(left, depth.saturating_add(1))?;
+                let txn = txn.translate_nested(remaining, depth.saturating_add(1))?;
                 Ok(vec![TxnOp::Branch(txn)])
             }
             None => Err(NO_SUCH_KEY.into()),
@@ -297,13 +304,13 @@ impl RequestOp {
 
     /// The revision after this operation. `results` begins with the results of this operation.
     fn revision(&self, results: &Iter<'_, TxnOpResult>, [before, after]: [i64; 2]) -> i64 {
-        let steps = match &self.request {
+        let op_count = match &self.request {
             Some(RequestPut(put)) => 1 + usize::from(put.prev_kv),
             Some(RequestDeleteRange(delete)) => 1 + usize::from(delete.prev_kv),
             Some(RequestTxn(_)) => 1,
             Some(RequestRange(_)) | None => 0,
         };
-        if results.clone().take(steps).any(has_changed_a_key) { after } else { before }
+        if results.clone().take(op_count).any(has_changed_a_key) { after } else { before }
     }
 
     fn response(
@@ -311,16 +318,16 @@ impl RequestOp {
         results: &mut Iter<'_, TxnOpResult>,
         header: Option<ResponseHeader>,
         revisions: [i64; 2],
-        past: &mut Past,
+        historical_ranges: &mut HistoricalRanges,
     ) -> Option<Response> {
         match &self.request {
-            Some(RequestRange(range)) if range.at().is_some() => {
-                let found = past.iter().position(|(asked, _)| asked == range);
-                let found = found.map(|at| past.swap_remove(at).1).unwrap_or_default();
+            Some(RequestRange(range)) if range.revision_index().is_some() => {
+                let found = historical_ranges.iter().position(|(request, _)| request == range);
+                let found = found.map(|at| historical_ranges.swap_remove(at).1).unwrap_or_default();
                 Some(ResponseRange(RangeResponse { header, ..found }))
             }
             Some(RequestRange(range)) => {
-                let found = listed(results.next()).iter().map(|(key, entry)| (key, entry));
+                let found = listed_items(results.next()).iter().map(|(key, entry)| (key, entry));
                 let found = range.select(found).response();
                 Some(ResponseRange(RangeResponse { header, ..found }))
             }
@@ -333,12 +340,14 @@ impl RequestOp {
                 Some(ResponseDeleteRange(response))
             }
             Some(RequestTxn(txn)) => {
-                let done = match results.next() {
-                    Some(TxnOpResult::Txn(done)) => txn.response(done, revisions, past),
+                let txn_result = match results.next() {
+                    Some(TxnOpResult::Txn(txn_result)) => {
+                        txn.response(txn_result, revisions, historical_ranges)
+                    }
                     _ => TxnResponse::default(),
                 };
                 let header = Some(ResponseHeader::default());
-                Some(ResponseTxn(TxnResponse { header, ..done }))
+                Some(ResponseTxn(TxnResponse { header, ..txn_result }))
             }
             None => None,
         }
@@ -347,13 +356,13 @@ impl RequestOp {
 
 impl RangeRequest {
     /// Reads the whole range, because its keys are counted.
-    fn step(&self) -> Result<TxnOp, InvalidRequest> {
-        Ok(TxnOp::List { keys: self.keys()?.checked()?, limit: u32::MAX })
+    fn to_op(&self) -> Result<TxnOp, InvalidRequest> {
+        Ok(TxnOp::List { keys: self.keys()?.validated()?, limit: u32::MAX })
     }
 }
 
 fn condition(compare: &Compare) -> Result<Condition, InvalidRequest> {
-    let keys = range::keys(&compare.key, &compare.range_end)?.checked()?;
+    let keys = range::keys(&compare.key, &compare.range_end)?.validated()?;
     let relation = match CompareResult::try_from(compare.result).map_err(|_| UNKNOWN_OPTION)? {
         CompareResult::Equal => Relation::Equal,
         CompareResult::Greater => Relation::Greater,
@@ -383,7 +392,9 @@ fn condition(compare: &Compare) -> Result<Condition, InvalidRequest> {
 
 /// The keys that operations set and delete. A key may be set once, and not be deleted too. Like
 /// etcd, this overlooks a nested transaction that deletes a key which an earlier one has set.
-fn changes(operations: &[RequestOp]) -> Result<(BTreeSet<&[u8]>, Vec<KeyRange>), EtcdError> {
+fn check_duplicate_keys(
+    operations: &[RequestOp],
+) -> Result<(BTreeSet<&[u8]>, Vec<KeyRange>), EtcdError> {
     let deleted = |operation: &RequestOp| {
         let Some(RequestDeleteRange(delete)) = &operation.request else { return None };
         range::keys(&delete.key, &delete.range_end).ok()
@@ -397,14 +408,14 @@ fn changes(operations: &[RequestOp]) -> Result<(BTreeSet<&[u8]>, Vec<KeyRange>),
         !deletes.iter().any(is_deleted)
     };
     for txn in operations.iter().filter_map(RequestOp::nested) {
-        let (then, then_deletes) = changes(&txn.success)?;
-        let (otherwise, other_deletes) = changes(&txn.failure)?;
+        let (then, then_deletes) = check_duplicate_keys(&txn.success)?;
+        let (otherwise, other_deletes) = check_duplicate_keys(&txn.failure)?;
         // Only one of its branches runs.
-        let its_puts: BTreeSet<_> = then.into_iter().chain(otherwise).collect();
-        if its_puts.iter().any(|key| puts.contains(key) || !is_free(key, &deletes)) {
+        let nested_puts: BTreeSet<_> = then.into_iter().chain(otherwise).collect();
+        if nested_puts.iter().any(|key| puts.contains(key) || !is_free(key, &deletes)) {
             return Err(DUPLICATE_KEY);
         }
-        puts.extend(its_puts);
+        puts.extend(nested_puts);
         deletes.extend(then_deletes.into_iter().chain(other_deletes));
     }
     for operation in operations {
@@ -446,8 +457,8 @@ mod tests {
             let both = request(&json!({"success": operations, "failure": operations}));
             match both.to_txn() {
                 Ok(_) => true,
-                Err(wrong) => {
-                    assert_eq!(wrong, DUPLICATE_KEY.into());
+                Err(error) => {
+                    assert_eq!(error, DUPLICATE_KEY.into());
                     false
                 }
             }
@@ -464,11 +475,11 @@ mod tests {
     }
 
     #[test]
-    fn lists_share_their_maximum_with_the_transactions_inside_them() {
-        let fits = |outer: usize, within: usize| {
+    fn nested_txns_share_the_operation_limit() {
+        let fits = |outer: usize, nested: usize| {
             let mut operations = vec![put("YQ=="); outer];
-            operations.push(inner(&[], &vec![put("YQ=="); within]));
-            request(&json!({"success": operations})).within(OPERATIONS_MAX, 0)
+            operations.push(inner(&[], &vec![put("YQ=="); nested]));
+            request(&json!({"success": operations})).translate_nested(OPERATIONS_MAX, 0)
         };
         assert!(fits(27, 100).is_ok());
         assert_eq!(fits(28, 100), Err(TOO_MANY_OPERATIONS.into()));

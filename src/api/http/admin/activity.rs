@@ -1,4 +1,5 @@
-//! `GET /v1/node/activity` and `GET /v1/cluster/activity`: what the nodes have just done. The web UI draws it.
+//! `GET /v1/node/activity` and `GET /v1/cluster/activity`: what the nodes have just done. The web
+//! UI draws it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,11 +28,11 @@ use crate::store::doctor::Report;
 use crate::store::{Ack, LogSync, Member, StoreError, VoteRecord, WriteTimeline};
 
 /// The path at which each member reports its activity.
-pub(crate) const OF_NODE: &str = "/v1/node/activity";
+pub(crate) const NODE_ACTIVITY_PATH: &str = "/v1/node/activity";
 /// How long the response is cached, so that the members are not queried for each open web UI.
-const SHARED_FOR: Duration = Duration::from_millis(250);
+const CACHE_TTL: Duration = Duration::from_millis(250);
 /// How long a client waits for the cached response.
-const PATIENCE: Duration = Duration::from_secs(3);
+const CACHE_LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What a node has done recently. `now_ms` and `at_ms` are on the node's monotonic clock.
 #[derive(Serialize, JsonSchema)]
@@ -73,25 +74,28 @@ pub(crate) struct RecentVote {
 }
 
 /// `GET /v1/node/activity`.
-pub(crate) async fn node(State(app): State<App>, headers: HeaderMap) -> Result<Response, ApiError> {
+pub(crate) async fn node_activity(
+    State(app): State<App>,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
     forward::check_addressee(&app, &headers)?;
-    Ok(receipt::json(to_json(&own(&app))))
+    Ok(receipt::json_response(to_json(&local_activity(&app))))
 }
 
-fn own(app: &App) -> Activity {
+fn local_activity(app: &App) -> Activity {
     let activity = app.store.activity();
     Activity {
         now_ms: rounded_ms(app.store.monotonic()),
-        report: doctor::own_report(app),
-        view: cluster::own_view(app),
+        report: doctor::local_report(app),
+        view: cluster::local_view(app),
         heartbeats: activity.heartbeats,
-        writes: activity.writes.iter().map(write).collect(),
-        syncs: activity.syncs.iter().map(sync).collect(),
-        votes: activity.ballots.iter().map(vote).collect(),
+        writes: activity.writes.iter().map(recent_write).collect(),
+        syncs: activity.syncs.iter().map(recent_sync).collect(),
+        votes: activity.votes.iter().map(recent_vote).collect(),
     }
 }
 
-fn write(WriteTimeline { position, phases, acks, quorum }: &WriteTimeline) -> RecentWrite {
+fn recent_write(WriteTimeline { position, phases, acks, quorum }: &WriteTimeline) -> RecentWrite {
     let after = |at: Duration| rounded_ms(at.saturating_sub(phases.proposed_at));
     let ack = |(ack, sent): &(Ack, Option<Duration>)| AckJson {
         sent_ms: sent.map(rounded_ms),
@@ -107,18 +111,18 @@ fn write(WriteTimeline { position, phases, acks, quorum }: &WriteTimeline) -> Re
     }
 }
 
-fn sync(LogSync { first, last, took }: &LogSync) -> RecentSync {
-    RecentSync { first_index: first.get(), last_index: last.get(), ms: rounded_ms(*took) }
+fn recent_sync(LogSync { first, last, elapsed }: &LogSync) -> RecentSync {
+    RecentSync { first_index: first.get(), last_index: last.get(), ms: rounded_ms(*elapsed) }
 }
 
-fn vote(ballot: &VoteRecord) -> RecentVote {
+fn recent_vote(record: &VoteRecord) -> RecentVote {
     RecentVote {
-        term: ballot.term.get(),
-        pre_vote: ballot.is_pre_vote,
-        voter: ballot.voter.clone(),
-        at_ms: rounded_ms(ballot.asked_at),
-        granted: ballot.answer.map(|(is_granted, _)| is_granted),
-        ms: ballot.answer.map(|(_, took)| rounded_ms(took)),
+        term: record.term.get(),
+        pre_vote: record.is_pre_vote,
+        voter: record.voter.clone(),
+        at_ms: rounded_ms(record.requested_at),
+        granted: record.response.map(|(is_granted, _)| is_granted),
+        ms: record.response.map(|(_, elapsed)| rounded_ms(elapsed)),
     }
 }
 
@@ -140,47 +144,52 @@ struct MemberActivity<'a> {
 }
 
 /// `GET /v1/cluster/activity`: this node queries all members. It needs no leader.
-pub(crate) async fn cluster(State(app): State<App>) -> Result<Response, ApiError> {
-    let shared = tokio::time::timeout(PATIENCE, app.limits.activity.clone().lock_owned()).await;
+pub(crate) async fn cluster_activity(State(app): State<App>) -> Result<Response, ApiError> {
+    let cache =
+        tokio::time::timeout(CACHE_LOCK_TIMEOUT, app.limits.activity_cache.clone().lock_owned())
+            .await;
     let what = "too many clients wait for the activity of the members";
-    let mut shared = shared.map_err(|_| StoreError::Overloaded { what })?;
-    if let Some((_, text)) = shared.as_ref().filter(|(made, _)| made.elapsed() < SHARED_FOR) {
-        return Ok(receipt::json(text.clone()));
+    let mut cache = cache.map_err(|_| StoreError::Overloaded { what })?;
+    if let Some((_, text)) = cache.as_ref().filter(|(cached_at, _)| cached_at.elapsed() < CACHE_TTL)
+    {
+        return Ok(receipt::json_response(text.clone()));
     }
     // In a task: if the client disconnects, the next one must not query all members again.
-    let (tasks, (tell, told)) = (app.tasks.clone(), oneshot::channel());
+    let (tasks, (sender, receiver)) = (app.tasks.clone(), oneshot::channel());
     tasks.spawn("activity", OnError::Log, async move {
         let members = app.store.status().members;
-        let nodes = join_all(members.iter().map(|member| one(&app, member))).await;
-        let text =
-            Bytes::from(serde_json::to_vec(&Activities { asked: app.me.name.as_str(), nodes })?);
-        *shared = Some((Instant::now(), text.clone()));
-        let _ = tell.send(text);
+        let nodes = join_all(members.iter().map(|member| member_activity(&app, member))).await;
+        let text = Bytes::from(serde_json::to_vec(&Activities {
+            asked: app.node_info.name.as_str(),
+            nodes,
+        })?);
+        *cache = Some((Instant::now(), text.clone()));
+        let _ = sender.send(text);
         Ok::<(), serde_json::Error>(())
     });
-    Ok(receipt::json(told.await.map_err(|_| StoreError::ShuttingDown)?))
+    Ok(receipt::json_response(receiver.await.map_err(|_| StoreError::ShuttingDown)?))
 }
 
-async fn one<'a>(app: &App, member: &'a Arc<Member>) -> MemberActivity<'a> {
-    let (activity, why_not) = match ask(app, member).await {
+async fn member_activity<'a>(app: &App, member: &'a Arc<Member>) -> MemberActivity<'a> {
+    let (activity, why_not) = match fetch_activity(app, member).await {
         Ok(activity) => (Some(activity), None),
-        Err(why) => (None, Some(why)),
+        Err(error) => (None, Some(error)),
     };
     MemberActivity {
         name: member.name.as_str(),
         raft_id: member.node.get(),
-        url: app.guard.for_clients(&member.client_url),
-        role: MemberRole::of(member),
+        url: app.auth.client_url(&member.client_url),
+        role: MemberRole::from_member(member),
         activity,
         why_not,
     }
 }
 
-async fn ask(app: &App, member: &Member) -> Result<Box<RawValue>, String> {
+async fn fetch_activity(app: &App, member: &Member) -> Result<Box<RawValue>, String> {
     if member.node == app.store.identity().node {
-        return to_raw_value(&own(app)).map_err(|why| why.to_string());
+        return to_raw_value(&local_activity(app)).map_err(|error| error.to_string());
     }
-    let request = (Method::GET, OF_NODE, Bytes::new());
-    let answer = forward::to_member(app, member, request, MEMBER_TIMEOUT).await;
-    doctor::read(&answer.map_err(|error| error.to_string())?)
+    let request = (Method::GET, NODE_ACTIVITY_PATH, Bytes::new());
+    let response = forward::send_to_member(app, member, request, MEMBER_TIMEOUT).await;
+    doctor::parse_response(&response.map_err(|error| error.to_string())?)
 }

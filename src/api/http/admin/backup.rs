@@ -27,29 +27,29 @@ use crate::api::common::error::ApiError;
 use crate::api::common::forward::{self, Served};
 use crate::api::common::names::INDEX;
 use crate::api::common::params::{self, Param, Params};
-use crate::api::common::traced::trace_of;
+use crate::api::common::request_trace::trace_context;
 use crate::store::{Consistency, ErrorCode, StoreError};
 
 /// A cheap read. Only the index of its response is needed.
-const READ_OF_NOTHING: &str = "/v1/kv?prefix=%00&limit=1&keys_only=true";
+const INDEX_PROBE_PATH: &str = "/v1/kv?prefix=%00&limit=1&keys_only=true";
 /// Pause before a retry when the leader has returned 503.
-const ASK_AGAIN: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Time to send a backup, in addition to the time for its length.
-const SENDING: Duration = Duration::from_mins(1);
+const SEND_TIMEOUT_BASE: Duration = Duration::from_mins(1);
 /// The lowest average speed at which a client may read.
-const SLOWEST_BYTES_PER_S: u64 = 64 << 10;
+const RATE_MIN_BYTES_PER_S: u64 = 64 << 10;
 /// Chunks that are buffered for the client.
-const AHEAD: usize = 2;
+const BUFFERED_CHUNKS: usize = 2;
 /// Parameters of `GET /v1/backup`.
-pub(crate) const BACKUP: &[Param] = &[params::CONSISTENCY, params::TIMEOUT];
+pub(crate) const BACKUP_PARAMS: &[Param] = &[params::CONSISTENCY, params::TIMEOUT];
 
 /// `GET /v1/backup`.
 pub(crate) async fn backup(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
     let mut params = Params::parse(&head.uri)?;
     let consistency = params.consistency()?;
     let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
-    params.finish(BACKUP)?;
-    let place = app.limits.backups.clone().try_acquire_owned().map_err(|_| {
+    params.finish(BACKUP_PARAMS)?;
+    let permit = app.limits.backups.clone().try_acquire_owned().map_err(|_| {
         let detail =
             "this node is already sending two backups; ask another node, or try again later";
         ApiError::new(ErrorCode::Overloaded, detail).retry_after(Duration::from_secs(5))
@@ -60,12 +60,12 @@ pub(crate) async fn backup(State(app): State<App>, head: Parts) -> Result<Respon
         return Ok(refused);
     }
     let backup = app.store.backup()?;
-    let (length, head) = (backup.length(), backup.head.clone());
-    let (sender, receiver) = mpsc::channel::<Bytes>(AHEAD);
-    let deadline = Instant::now() + allowed(length);
+    let (length, head) = (backup.encoded_len(), backup.header.clone());
+    let (sender, receiver) = mpsc::channel::<Bytes>(BUFFERED_CHUNKS);
+    let deadline = Instant::now() + send_timeout(length);
     // Nothing awaits the thread: its result is the body of the response.
     drop(app.tasks.spawn_blocking("backup", move || {
-        let _place = place;
+        let _permit = permit;
         let runtime = Handle::current();
         for chunk in backup.chunks() {
             let send = tokio::time::timeout_at(deadline, sender.send(chunk));
@@ -97,8 +97,8 @@ pub(crate) async fn backup(State(app): State<App>, head: Parts) -> Result<Respon
 }
 
 /// Maximum time to send a backup of `length` bytes.
-fn allowed(length: u64) -> Duration {
-    SENDING.saturating_add(Duration::from_secs(length / SLOWEST_BYTES_PER_S))
+fn send_timeout(length: u64) -> Duration {
+    SEND_TIMEOUT_BASE.saturating_add(Duration::from_secs(length / RATE_MIN_BYTES_PER_S))
 }
 
 /// Waits until this node has applied everything that was acknowledged before the call. Returns the
@@ -108,37 +108,38 @@ async fn catch_up(
     client: &Parts,
     deadline: Instant,
 ) -> Result<Option<Response>, ApiError> {
-    let head = forward::head(Method::GET, READ_OF_NOTHING, client);
-    let question = forward::Request::new(&head, Bytes::new(), deadline, true);
-    let question = forward::Request { trace: trace_of(client), ..question };
+    let head = forward::head(Method::GET, INDEX_PROBE_PATH, client);
+    let probe = forward::Request::new(&head, Bytes::new(), deadline, true);
+    let probe = forward::Request { trace: trace_context(client), ..probe };
     loop {
         let prepare = || app.store.read_barrier(Consistency::Linearizable, deadline);
-        let answer = match forward::on_leader(app, &question, prepare).await? {
-            Served::Elsewhere(answer) => answer,
-            Served::Here(()) => return Ok(None),
+        let response = match forward::on_leader(app, &probe, prepare).await? {
+            Served::Forwarded(response) => response,
+            Served::Local(()) => return Ok(None),
         };
-        if !answer.status().is_success() {
-            let may_pass = answer.status() == StatusCode::SERVICE_UNAVAILABLE;
-            if may_pass && Instant::now() + ASK_AGAIN < deadline {
-                tokio::time::sleep(ASK_AGAIN).await;
+        if !response.status().is_success() {
+            let is_transient = response.status() == StatusCode::SERVICE_UNAVAILABLE;
+            if is_transient && Instant::now() + RETRY_DELAY < deadline {
+                tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             }
-            return Ok(Some(answer));
+            return Ok(Some(response));
         }
-        let index = answer.headers().get(INDEX).and_then(|index| index.to_str().ok()?.parse().ok());
+        let index =
+            response.headers().get(INDEX).and_then(|index| index.to_str().ok()?.parse().ok());
         let Some(index) = index.map(Index::new) else {
-            let why = format!("the leader's response has no index, status {}", answer.status());
-            return Err(StoreError::ReadTimeout { why }.into());
+            let why = format!("the leader's response has no index, status {}", response.status());
+            return Err(StoreError::ReadTimeout { reason: why }.into());
         };
-        let mut applied = app.store.applied();
-        let has_it = applied.wait_for(|applied| *applied >= Some(index));
+        let mut applied = app.store.watch_applied();
+        let caught_up = applied.wait_for(|applied| *applied >= Some(index));
         // The inner error means that this node is shutting down.
-        return match tokio::time::timeout_at(deadline, has_it).await {
+        return match tokio::time::timeout_at(deadline, caught_up).await {
             Ok(Ok(_)) => Ok(None),
             Ok(Err(_)) => Err(StoreError::ShuttingDown.into()),
             Err(_) => {
                 let why = format!("this node has not applied entry {index} yet");
-                Err(StoreError::ReadTimeout { why }.into())
+                Err(StoreError::ReadTimeout { reason: why }.into())
             }
         };
     }
@@ -150,7 +151,7 @@ mod tests {
 
     #[test]
     fn a_backup_may_take_a_minute_and_a_second_more_for_each_64_kib() {
-        assert_eq!(allowed(100), Duration::from_mins(1));
-        assert_eq!(allowed(64 << 20), Duration::from_secs(1084));
+        assert_eq!(send_timeout(100), Duration::from_mins(1));
+        assert_eq!(send_timeout(64 << 20), Duration::from_secs(1084));
     }
 }

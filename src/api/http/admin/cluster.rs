@@ -16,12 +16,14 @@ use crate::api::common::error::ApiError;
 use crate::api::common::forward;
 use crate::api::common::params::{self, Param, Params};
 use crate::api::{App, FaultInjector};
-use crate::store::{ClusterHealth, Member, MemberStatus, Role, SpaceLevel, Status, Transfer};
+use crate::store::{
+    ClusterHealth, Member, MemberStatus, Role, SnapshotProgress, SpaceLevel, Status,
+};
 
 /// Default time that a follower waits for the leader's view before it responds with its own.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Parameters of `GET /v1/cluster`.
-pub(crate) const VIEW: &[Param] = &[params::timeout("500ms"), params::FORWARD];
+pub(crate) const CLUSTER_PARAMS: &[Param] = &[params::timeout("500ms"), params::FORWARD];
 
 /// The name of the server, and the paths of the API.
 #[derive(Serialize, JsonSchema)]
@@ -106,7 +108,7 @@ pub(crate) struct ClusterMember {
     match_index: Option<u64>,
     lag_entries: Option<u64>,
     last_ack_ms: Option<u64>,
-    snapshot: Option<Transfer>,
+    snapshot: Option<SnapshotProgress>,
     faults: Option<Vec<Fault>>,
 }
 
@@ -118,7 +120,7 @@ pub(crate) enum MemberRole {
 }
 
 impl MemberRole {
-    pub(super) fn of(member: &Member) -> Self {
+    pub(super) fn from_member(member: &Member) -> Self {
         if member.is_voter { Self::Voter } else { Self::Learner }
     }
 }
@@ -130,7 +132,7 @@ pub(crate) fn root(app: Option<&App>, paths: &[&'static str]) -> axum::Json<Root
         let status = app.store.status();
         RootNode {
             version: env!("CARGO_PKG_VERSION"),
-            node: app.me.name.clone(),
+            node: app.node_info.name.clone(),
             role: status.role,
             leader: leader(app, &status),
         }
@@ -152,17 +154,17 @@ fn links(paths: &[&'static str]) -> Map<String, Json> {
 }
 
 fn leader(app: &App, status: &Status) -> Option<NodeName> {
-    app.store.leader_now(status).map(|leader| leader.name.clone())
+    app.store.current_leader(status).map(|leader| leader.name.clone())
 }
 
 /// `GET /heartbeat`: the status of this node.
 pub(crate) async fn heartbeat(State(app): State<App>) -> axum::Json<Heartbeat> {
     let status = app.store.status();
-    let (applied, state_hash) = app.store.fingerprint();
+    let (applied, state_hash) = app.store.state_hash();
     let disk = app.store.disk_space();
     axum::Json(Heartbeat {
         cluster_id: Some(app.store.identity().cluster.to_string()),
-        node: app.me.name.clone(),
+        node: app.node_info.name.clone(),
         raft_id: Some(app.store.identity().node.get()),
         role: status.role,
         term: status.term.get(),
@@ -170,14 +172,14 @@ pub(crate) async fn heartbeat(State(app): State<App>) -> axum::Json<Heartbeat> {
         commit_index: status.committed.map(Index::get),
         applied_index: applied.map(Index::get),
         state_hash: Some(state_hash),
-        pid: app.me.pid,
-        uptime_ms: app.me.uptime_ms(),
-        faults: app.lab.as_ref().map(FaultInjector::document),
+        pid: app.node_info.pid,
+        uptime_ms: app.node_info.uptime_ms(),
+        faults: app.fault_injector.as_ref().map(FaultInjector::active_faults),
         version: env!("CARGO_PKG_VERSION"),
         disk: Some(DiskStatus {
             free_bytes: disk.free,
             reserve_bytes: disk.reserve,
-            short: disk.room != SpaceLevel::Enough,
+            short: disk.level != SpaceLevel::Enough,
         }),
         waiting_for: None,
     })
@@ -189,54 +191,56 @@ pub(crate) async fn cluster(State(app): State<App>, head: Parts) -> Result<Respo
     let mut params = Params::parse(&head.uri)?;
     let timeout = params.timeout(LEADER_TIMEOUT)?;
     let may_forward = params.flag("forward", true)?;
-    params.finish(VIEW)?;
+    params.finish(CLUSTER_PARAMS)?;
     let deadline = Instant::now() + timeout;
-    if let Some(view) = forward::leaders_view(&app, &head, deadline, may_forward).await {
+    if let Some(view) = forward::get_from_leader(&app, &head, deadline, may_forward).await {
         return Ok(view);
     }
-    Ok(axum::Json(own_view(&app)).into_response())
+    Ok(axum::Json(local_view(&app)).into_response())
 }
 
 /// The members as this node sees them.
-pub(super) fn own_view(app: &App) -> Cluster {
+pub(super) fn local_view(app: &App) -> Cluster {
     let status = app.store.status();
-    let seen = app.store.seen(&status, app.store.leader_lease());
+    let seen = app.store.member_statuses(&status, app.store.leader_lease());
     // Only a leader with a majority has current data. The data of another node may be old.
     let is_confirmed = seen.is_some() && app.store.readiness().is_ok();
     let takes_writes = is_confirmed && !app.store.is_state_full();
-    let shape = seen.as_ref().filter(|_| takes_writes).map(|seen| ClusterHealth::of(seen));
-    let of = |member: &Member| seen.iter().flatten().find(|seen| seen.node == member.node);
-    let members: Vec<_> = status.members.iter().map(|one| member(app, one, of(one))).collect();
+    let health =
+        seen.as_ref().filter(|_| takes_writes).map(|seen| ClusterHealth::from_members(seen));
+    let find_status = |member: &Member| seen.iter().flatten().find(|seen| seen.node == member.node);
+    let members: Vec<_> =
+        status.members.iter().map(|one| member(app, one, find_status(one))).collect();
     Cluster {
         cluster_id: app.store.identity().cluster.to_string(),
         leader: leader(app, &status),
         term: status.term.get(),
-        asked: app.me.name.clone(),
+        asked: app.node_info.name.clone(),
         view: if is_confirmed { View::Leader } else { View::Own },
-        takes_writes: shape
+        takes_writes: health
             .as_ref()
-            .map(ClusterHealth::takes_writes)
+            .map(ClusterHealth::accepts_writes)
             .or(is_confirmed.then_some(false)),
-        may_fail: shape.map(|shape| shape.may_fail()),
+        may_fail: health.map(|health| health.failure_tolerance()),
         members,
     }
 }
 
-fn member(app: &App, member: &Member, seen: Option<&MemberStatus>) -> ClusterMember {
+fn member(app: &App, member: &Member, status: Option<&MemberStatus>) -> ClusterMember {
     // A node knows only its own faults. Other members show theirs in `GET /heartbeat`.
-    let lab = app.lab.as_ref().filter(|_| member.name == app.me.name);
+    let injector = app.fault_injector.as_ref().filter(|_| member.name == app.node_info.name);
     ClusterMember {
         name: member.name.clone(),
         raft_id: member.node.get(),
         url: member.client_url.to_string(),
         peer_url: member.url.to_string(),
-        role: MemberRole::of(member),
-        reachable: seen.map(MemberStatus::answers),
-        counts: seen.map(MemberStatus::is_well),
-        match_index: seen.and_then(|seen| seen.matched).map(Index::get),
-        lag_entries: seen.and_then(MemberStatus::lacks),
-        last_ack_ms: seen.and_then(|seen| seen.silence).map(whole_ms),
-        snapshot: app.store.snapshot_to(member),
-        faults: lab.map(FaultInjector::document),
+        role: MemberRole::from_member(member),
+        reachable: status.map(MemberStatus::is_alive),
+        counts: status.map(MemberStatus::is_healthy),
+        match_index: status.and_then(|status| status.matched).map(Index::get),
+        lag_entries: status.and_then(MemberStatus::known_lag_entries),
+        last_ack_ms: status.and_then(|status| status.since_last_contact).map(whole_ms),
+        snapshot: app.store.snapshot_progress(member),
+        faults: injector.map(FaultInjector::active_faults),
     }
 }

@@ -32,12 +32,12 @@ pub(super) const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Default `timeout=` for the whole diagnosis.
 const DOCTOR_TIMEOUT: Duration = Duration::from_secs(3);
 /// Parameters of `GET /v1/cluster/doctor`.
-pub(crate) const EXAMINATION: &[Param] = &[params::timeout("3s"), params::FORWARD];
+pub(crate) const DOCTOR_PARAMS: &[Param] = &[params::timeout("3s"), params::FORWARD];
 /// The reports describe this much of the past.
-const RECENT: Duration = Duration::from_secs(10);
+const REPORT_WINDOW: Duration = Duration::from_secs(10);
 /// How long a leader waits for acknowledgements after the diagnosis has begun. With the time for
 /// the reports, a follower that forwarded the request still has some of [`DOCTOR_TIMEOUT`] left.
-const HEARD_WITHIN: Duration = Duration::from_millis(1_500);
+const ACK_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// How often the leader checks for these acknowledgements.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -77,20 +77,20 @@ fn ms(duration: Duration) -> f64 {
 }
 
 /// `GET /v1/node`: the report of this node.
-pub(crate) async fn node(State(app): State<App>) -> axum::Json<Report> {
-    axum::Json(own_report(&app))
+pub(crate) async fn node_report(State(app): State<App>) -> axum::Json<Report> {
+    axum::Json(local_report(&app))
 }
 
-pub(super) fn own_report(app: &App) -> Report {
+pub(super) fn local_report(app: &App) -> Report {
     let (status, vitals) = (app.store.status(), &app.metrics.vitals);
-    let since = app.store.monotonic().saturating_sub(RECENT);
-    let (syncs, lateness) = (vitals.syncs.pace(since), vitals.lateness.pace(since));
+    let since = app.store.monotonic().saturating_sub(REPORT_WINDOW);
+    let (syncs, lateness) = (vitals.syncs.stats_since(since), vitals.loop_lag.stats_since(since));
     let (space, timing) = (vitals.space(), app.store.timing());
     Report {
-        node: app.me.name.to_string(),
+        node: app.node_info.name.to_string(),
         cluster_id: Some(app.store.identity().cluster.to_string()),
         lost_entries: app.store.lost_entries(),
-        set_aside_bytes: vitals.set_aside_bytes.load(Ordering::Relaxed),
+        set_aside_bytes: vitals.quarantined_bytes.load(Ordering::Relaxed),
         waiting_for: None,
         raft_id: Some(app.store.identity().node.get()),
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -98,31 +98,31 @@ pub(super) fn own_report(app: &App) -> Report {
         term: status.term.get(),
         commit_index: status.committed.map(Index::get),
         applied_index: status.applied.map(Index::get),
-        pid: Some(app.me.pid),
-        uptime_ms: Some(app.me.uptime_ms()),
+        pid: Some(app.node_info.pid),
+        uptime_ms: Some(app.node_info.uptime_ms()),
         clock_unix_ms: Some(app.store.wall_unix_ms()),
         disk_size_bytes: space.map(|space| space.size),
         disk_free_bytes: space.map(|space| space.free),
-        disk_full: app.store.disk_space().room != SpaceLevel::Enough,
+        disk_full: app.store.disk_space().level != SpaceLevel::Enough,
         state_full: app.store.is_state_full(),
         snapshot: app.store.incoming_snapshot(),
-        sync_usual_ms: syncs.map(|pace| ms(pace.usual)),
-        sync_worst_ms: syncs.map(|pace| ms(pace.worst)),
-        runtime_late_p95_ms: lateness.map(|pace| ms(pace.p95)),
-        runtime_late_worst_ms: lateness.map(|pace| ms(pace.worst)),
+        sync_usual_ms: syncs.map(|stats| ms(stats.median)),
+        sync_worst_ms: syncs.map(|stats| ms(stats.max)),
+        runtime_late_p95_ms: lateness.map(|stats| ms(stats.p95)),
+        runtime_late_worst_ms: lateness.map(|stats| ms(stats.max)),
         options: Some(Options {
             body_max_bytes: app.config.limits.body_max_bytes,
             heartbeat_interval_ms: whole_ms(timing.heartbeat_interval),
             election_timeout_min_ms: whole_ms(timing.election_timeout_min),
-            of_leader: app.config.of_leader(),
+            of_leader: app.config.leader_options(),
         }),
-        faults: app.lab.as_ref().map(FaultInjector::told),
+        faults: app.fault_injector.as_ref().map(FaultInjector::describe_active),
         security: Some(security(app)),
     }
 }
 
 fn security(app: &App) -> Security {
-    let tls = app.guard.keyring().map(Keyring::current);
+    let tls = app.auth.keyring().map(Keyring::current);
     let keys = tls.as_ref().map_or(&[][..], |tls| tls.secret().keys());
     Security {
         insecure: app.config.security.insecure.as_str().to_owned(),
@@ -130,73 +130,75 @@ fn security(app: &App) -> Security {
     }
 }
 
-/// `GET /v1/cluster/doctor`: findings about all members. The leader responds, because it knows more.
-/// Without a leader, this node responds with what it can find out.
+/// `GET /v1/cluster/doctor`: findings about all members. The leader responds, because it knows
+/// more. Without a leader, this node responds with what it can find out.
 pub(crate) async fn doctor(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
     let mut params = Params::parse(&head.uri)?;
     let deadline = Instant::now() + params.timeout(DOCTOR_TIMEOUT)?;
     let may_forward = params.flag("forward", true)?;
-    params.finish(EXAMINATION)?;
+    params.finish(DOCTOR_PARAMS)?;
     // The time that is left must be enough to query the members from this node.
-    let left = deadline.saturating_duration_since(Instant::now());
-    let ask_until = deadline.checked_sub(MEMBER_TIMEOUT.min(left / 2)).unwrap_or(deadline);
-    if let Some(view) = forward::leaders_view(&app, &head, ask_until, may_forward).await {
+    let remaining = deadline.saturating_duration_since(Instant::now());
+    let forward_deadline =
+        deadline.checked_sub(MEMBER_TIMEOUT.min(remaining / 2)).unwrap_or(deadline);
+    if let Some(view) = forward::get_from_leader(&app, &head, forward_deadline, may_forward).await {
         return Ok(view);
     }
-    let left = deadline.saturating_duration_since(Instant::now());
-    Ok(axum::Json(examine(&app, left).await).into_response())
+    let remaining = deadline.saturating_duration_since(Instant::now());
+    Ok(axum::Json(diagnose_cluster(&app, remaining).await).into_response())
 }
 
-/// Queries all members. An unresponsive one takes at most three quarters of the time, so that the response
-/// still arrives.
-async fn examine(app: &App, left: Duration) -> Diagnosis {
-    let (began, patience) = (Instant::now(), left / 4 * 3);
-    let within = MEMBER_TIMEOUT.min(patience);
+/// Queries all members. An unresponsive one takes at most three quarters of the time, so that the
+/// response still arrives.
+async fn diagnose_cluster(app: &App, remaining: Duration) -> Diagnosis {
+    let (started, budget) = (Instant::now(), remaining / 4 * 3);
+    let timeout = MEMBER_TIMEOUT.min(budget);
     let members = app.store.status().members;
-    let mut patients = join_all(members.iter().map(|member| ask_member(app, member, within))).await;
+    let mut reports =
+        join_all(members.iter().map(|member| collect_report(app, member, timeout))).await;
     let cluster = app.store.identity().cluster.to_string();
-    let answering = patients.iter().filter(|one| one.said(&cluster).is_some());
-    let answering: Vec<_> = answering.map(|one| one.member.node).collect();
-    let seen = hear(app, &answering, began, HEARD_WITHIN.min(patience)).await;
-    for patient in &mut patients {
-        let of = |seen: &&MemberStatus| seen.node == patient.member.node;
-        patient.seen = seen.iter().flatten().find(of).cloned();
+    let responding = reports.iter().filter(|one| one.verified_report(&cluster).is_some());
+    let responding: Vec<_> = responding.map(|one| one.member.node).collect();
+    let seen = wait_for_acks(app, &responding, started, ACK_TIMEOUT.min(budget)).await;
+    for member_report in &mut reports {
+        let is_same_node = |seen: &&MemberStatus| seen.node == member_report.member.node;
+        member_report.leader_view = seen.iter().flatten().find(is_same_node).cloned();
     }
     // The reports took time, so the current status is judged.
     let status = app.store.status();
     let leader = status.leader().filter(|_| app.store.readiness().is_ok());
-    let found = match patients.as_slice() {
-        [] => doctor::not_founded(&app.store.waits_for()),
-        patients => doctor::diagnose(&cluster, leader.map(|leader| &leader.name), patients),
+    let found = match reports.as_slice() {
+        [] => doctor::not_bootstrapped(&app.store.waiting_reason()),
+        reports => doctor::diagnose(&cluster, leader.map(|leader| &leader.name), reports),
     };
     Diagnosis {
         status: found.status,
-        asked: app.me.name.clone(),
+        asked: app.node_info.name.clone(),
         cluster_id: cluster.clone(),
         leader: leader.map(|leader| leader.name.clone()),
         term: status.term.get(),
-        takes_writes: found.takes_writes,
-        may_fail: found.may_fail,
+        takes_writes: found.accepts_writes,
+        may_fail: found.fault_tolerance,
         findings: found.findings,
-        nodes: patients.iter().map(|one| patient_document(one, &cluster)).collect(),
+        nodes: reports.iter().map(|one| diagnosed_member(one, &cluster)).collect(),
     }
 }
 
 /// The members as this node sees them; `None` if it does not lead a majority. Waits until each of
-/// the members in `answering` has acknowledged something that was sent after `began`. A member that
-/// did so only earlier may be cut off by now.
-async fn hear(
+/// the members in `responding` has acknowledged something that was sent after `started`. A member
+/// that did so only earlier may be cut off by now.
+async fn wait_for_acks(
     app: &App,
-    answering: &[RaftId],
-    began: Instant,
-    within: Duration,
+    responding: &[RaftId],
+    started: Instant,
+    timeout: Duration,
 ) -> Option<Vec<MemberStatus>> {
-    let deadline = began + within;
-    let is_heard = |seen: &MemberStatus| seen.answers() && seen.matched.is_some();
+    let deadline = started + timeout;
+    let has_acked = |seen: &MemberStatus| seen.is_alive() && seen.matched.is_some();
     loop {
-        let seen = app.store.seen(&app.store.status(), began.elapsed())?;
-        let mut expected = seen.iter().filter(|seen| answering.contains(&seen.node));
-        if expected.all(is_heard) || Instant::now() >= deadline {
+        let seen = app.store.member_statuses(&app.store.status(), started.elapsed())?;
+        let mut expected = seen.iter().filter(|seen| responding.contains(&seen.node));
+        if expected.all(has_acked) || Instant::now() >= deadline {
             return app.store.readiness().is_ok().then_some(seen);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -204,42 +206,51 @@ async fn hear(
 }
 
 /// Fetches a member's report. This node gets its own report without the network.
-async fn ask_member(app: &App, member: &Arc<Member>, within: Duration) -> MemberReport {
-    let asked = Instant::now();
+async fn collect_report(app: &App, member: &Arc<Member>, timeout: Duration) -> MemberReport {
+    let sent_at = Instant::now();
     let report = if member.node == app.store.identity().node {
-        Ok(own_report(app))
+        Ok(local_report(app))
     } else {
-        report(app, &member.url, within).await
+        report(app, &member.url, timeout).await
     };
-    let (round_trip, ours) = (asked.elapsed(), app.store.wall_unix_ms());
+    let (round_trip, ours) = (sent_at.elapsed(), app.store.wall_unix_ms());
     let half = u64::try_from(round_trip.as_millis() / 2).unwrap_or_default();
-    let theirs = report.as_ref().ok().and_then(|said| said.clock_unix_ms);
+    let theirs = report.as_ref().ok().and_then(|received| received.clock_unix_ms);
     let ahead = |theirs: u64| theirs.saturating_add(half).checked_signed_diff(ours);
     let (member, clock_ahead_ms) = (member.clone(), theirs.and_then(ahead));
-    let is_foreign = |why: &String| {
-        [bitacora_peer::OTHER_SECRET, bitacora_peer::NO_SECRET].iter().any(|it| why.contains(it))
+    let is_foreign = |error: &String| {
+        [bitacora_peer::SECRET_MISMATCH_MESSAGE, bitacora_peer::NO_SECRET_MESSAGE]
+            .iter()
+            .any(|it| error.contains(it))
     };
     let has_other_secret = report.as_ref().is_err_and(is_foreign);
-    MemberReport { member, seen: None, report, round_trip, clock_ahead_ms, has_other_secret }
+    MemberReport {
+        member,
+        leader_view: None,
+        report,
+        round_trip,
+        clock_ahead_ms,
+        has_secret_mismatch: has_other_secret,
+    }
 }
 
-async fn report(app: &App, url: &NodeUrl, within: Duration) -> Result<Report, String> {
-    let answer = ask(app, url, "/v1/node", within).await?;
+async fn report(app: &App, url: &NodeUrl, timeout: Duration) -> Result<Report, String> {
+    let response = http_get(app, url, "/v1/node", timeout).await?;
     // 404: its version does not have this route. 503: it belongs to no cluster.
-    if answer.status == 404 || answer.status == 503 {
-        let said: Report = read(&ask(app, url, "/heartbeat", within).await?)?;
-        if answer.status == 404 || said.waiting_for.is_some() {
-            return Ok(said);
+    if response.status == 404 || response.status == 503 {
+        let received: Report = parse_response(&http_get(app, url, "/heartbeat", timeout).await?)?;
+        if response.status == 404 || received.waiting_for.is_some() {
+            return Ok(received);
         }
     }
-    read(&answer)
+    parse_response(&response)
 }
 
-async fn ask(
+async fn http_get(
     app: &App,
     url: &NodeUrl,
     path: &str,
-    within: Duration,
+    timeout: Duration,
 ) -> Result<HttpResponse, String> {
     let request = HttpRequest {
         method: Method::GET,
@@ -247,37 +258,39 @@ async fn ask(
         headers: HeaderMap::new(),
         body: Bytes::new(),
     };
-    app.proxy.send(url, request, within).await.map_err(|error| error.to_string())
+    app.proxy.send(url, request, timeout).await.map_err(|error| error.to_string())
 }
 
 /// The document in the response of a member, or why there is none.
-pub(crate) fn read<T: DeserializeOwned>(answer: &HttpResponse) -> Result<T, String> {
-    if answer.status == 200 {
-        return serde_json::from_slice(&answer.body).map_err(|why| why.to_string());
+pub(crate) fn parse_response<T: DeserializeOwned>(response: &HttpResponse) -> Result<T, String> {
+    if response.status == 200 {
+        return serde_json::from_slice(&response.body).map_err(|error| error.to_string());
     }
-    let text = String::from_utf8_lossy(&answer.body);
+    let text = String::from_utf8_lossy(&response.body);
     let problem: Json = serde_json::from_str(&text).unwrap_or_default();
     let detail = problem.get("detail").and_then(Json::as_str).unwrap_or("no reason given");
-    Err(format!("status {}: {detail}", answer.status))
+    Err(format!("status {}: {detail}", response.status))
 }
 
-fn patient_document(patient: &MemberReport, cluster: &str) -> DiagnosedMember {
-    let (member, seen) = (&patient.member, patient.seen.as_ref());
-    let is_present = patient.said(cluster).is_some();
+fn diagnosed_member(member_report: &MemberReport, cluster: &str) -> DiagnosedMember {
+    let (member, seen) = (&member_report.member, member_report.leader_view.as_ref());
+    let is_present = member_report.verified_report(cluster).is_some();
     // If another node, or a node that lost its disk, responds at this address, the leader's data is
     // not about that node.
-    let lag = seen.filter(|_| is_present || patient.report.is_err()).and_then(MemberStatus::lacks);
+    let lag = seen
+        .filter(|_| is_present || member_report.report.is_err())
+        .and_then(MemberStatus::known_lag_entries);
     DiagnosedMember {
         name: member.name.clone(),
         url: member.url.to_string(),
-        role: MemberRole::of(member),
+        role: MemberRole::from_member(member),
         answers: is_present,
-        acknowledges: seen.map(MemberStatus::answers),
+        acknowledges: seen.map(MemberStatus::is_alive),
         lag_entries: lag,
-        last_ack_ms: seen.and_then(|seen| seen.silence).map(ms),
-        round_trip_ms: ms(patient.round_trip),
-        clock_ahead_ms: patient.clock_ahead_ms,
-        report: patient.report.as_ref().ok().cloned(),
-        why_not: patient.report.as_ref().err().cloned(),
+        last_ack_ms: seen.and_then(|seen| seen.since_last_contact).map(ms),
+        round_trip_ms: ms(member_report.round_trip),
+        clock_ahead_ms: member_report.clock_ahead_ms,
+        report: member_report.report.as_ref().ok().cloned(),
+        why_not: member_report.report.as_ref().err().cloned(),
     }
 }

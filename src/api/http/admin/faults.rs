@@ -8,16 +8,16 @@ use std::time::Duration;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use bitacora_faults::{
-    Active, Direction, Effect, FaultKind, Faults, Link, MessageDirection, PanicSite,
+    ActiveFault, Direction, Effect, FaultKind, Faults, Link, MessageDirection, PanicSite,
     Peer as FaultPeer, PeerRef,
 };
 use bitacora_os::clock::Clock;
 use bitacora_os::process;
 use bitacora_peer::PeerError;
-use bitacora_peer::faulty::LinkFaults;
-use bitacora_tasks::{OnError, Stop};
+use bitacora_peer::fault_injection::LinkFaults;
+use bitacora_tasks::{OnError, StopToken};
 use bitacora_telemetry::FaultMetrics;
-use bitacora_telemetry::metrics::{Label as _, LastingFault};
+use bitacora_telemetry::metrics::{Label as _, TimedFault};
 use bitacora_types::{NodeName, parse_duration, whole_ms};
 use bytes::Bytes;
 use schemars::JsonSchema;
@@ -30,58 +30,59 @@ use crate::api::common::body;
 use crate::api::common::error::ApiError;
 use crate::api::common::fields::to_json;
 use crate::api::common::forward::{self, Served};
-use crate::api::common::names::HOP;
-use crate::api::common::params::{self, Kind, Param, Params};
+use crate::api::common::names::FORWARDED_BY;
+use crate::api::common::params::{self, Param, ParamKind, Params};
 use crate::api::{App, FaultInjector};
 use crate::store::{ErrorCode, Member, WriteOutcome};
 
 const PATH: &str = "/v1/faults";
 /// Parameters of all requests.
-pub(crate) const WHERE: &[Param] = &[
-    Param::new("node", Kind::Text("Name", None), "The member; default: this node."),
+pub(crate) const FAULT_PARAMS: &[Param] = &[
+    Param::new("node", ParamKind::Text("Name", None), "The member; default: this node."),
     params::TIMEOUT,
 ];
 /// Limits and default of a fault's duration.
-const LASTS: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_mins(10);
-const LASTS_DEFAULT: Duration = Duration::from_secs(10);
+const DURATION_RANGE: RangeInclusive<Duration> =
+    Duration::from_millis(100)..=Duration::from_mins(10);
+const DURATION_DEFAULT: Duration = Duration::from_secs(10);
 /// Limits and default of a delay.
-const DELAY: RangeInclusive<Duration> = Duration::from_millis(1)..=Duration::from_secs(10);
+const DELAY_RANGE: RangeInclusive<Duration> = Duration::from_millis(1)..=Duration::from_secs(10);
 const DELAY_DEFAULT: Duration = Duration::from_millis(200);
 /// Default percentage of messages that are lost.
 const PERCENT_DEFAULT: u8 = 30;
 /// A process that is going to pause or crash sends its response within this time.
-const ANSWER_FIRST: Duration = Duration::from_millis(100);
+const RESPONSE_GRACE: Duration = Duration::from_millis(100);
 /// How often a task checks whether its fault was ended early.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long the sender of a lost request gets no response. The sender gives up earlier.
-const LOST: Duration = Duration::from_mins(1);
+const DROPPED_REQUEST_TIMEOUT: Duration = Duration::from_mins(1);
 /// The allowed fields of a request.
-const MEMBERS: [&str; 7] = ["kind", "for", "delay", "percent", "peer", "direction", "in"];
+const FIELDS: [&str; 7] = ["kind", "for", "delay", "percent", "peer", "direction", "in"];
 
 impl FaultInjector {
     /// Creates an injector for these faults.
     pub fn new(faults: Faults, metrics: FaultMetrics, clock: Arc<dyn Clock>) -> Self {
-        Self { wire: LinkFaults::new(Some(faults.clone())), faults, metrics, clock }
+        Self { link_faults: LinkFaults::new(Some(faults.clone())), faults, metrics, clock }
     }
 
     /// The active faults, as JSON.
-    pub(crate) fn document(&self) -> Vec<Fault> {
-        self.faults.active().iter().map(document).collect()
+    pub(crate) fn active_faults(&self) -> Vec<Fault> {
+        self.faults.active().iter().map(to_fault_json).collect()
     }
 
     /// The active faults, in words.
-    pub(crate) fn told(&self) -> Vec<String> {
-        let told = |active: &Active| {
-            let (kind, left) = (active.effect.kind().as_str(), active.left.as_millis());
-            format!("{kind}, {left} ms left")
+    pub(crate) fn describe_active(&self) -> Vec<String> {
+        let describe = |active: &ActiveFault| {
+            let (kind, remaining) = (active.effect.kind().as_str(), active.remaining.as_millis());
+            format!("{kind}, {remaining} ms left")
         };
-        self.faults.active().iter().map(told).collect()
+        self.faults.active().iter().map(describe).collect()
     }
 
     /// Updates the metrics of the active faults.
-    pub(crate) fn show(&self) {
+    pub(crate) fn update_metrics(&self) {
         let active = self.faults.active();
-        for kind in LastingFault::ALL {
+        for kind in TimedFault::ALL {
             let is_on = active.iter().any(|one| one.effect.kind().as_str() == kind.as_str());
             self.metrics.active.set(*kind, u64::from(is_on));
         }
@@ -112,8 +113,8 @@ pub(crate) struct FaultList {
     active: Vec<Fault>,
 }
 
-fn lab(app: &App) -> Result<&FaultInjector, ApiError> {
-    app.lab.as_ref().ok_or_else(|| {
+fn injector(app: &App) -> Result<&FaultInjector, ApiError> {
+    app.fault_injector.as_ref().ok_or_else(|| {
         let detail = "fault injection is disabled on this node; to use it, start the node with \
                       --enable-faults or BITACORA_ENABLE_FAULTS=true, but only if its data does \
                       not matter";
@@ -126,11 +127,11 @@ async fn route(app: &App, request: Request) -> Result<Served<Bytes>, ApiError> {
     let (head, incoming) = request.into_parts();
     forward::check_addressee(app, &head.headers)?;
     let mut params = Params::parse(&head.uri)?;
-    let name = params.text("node")?.filter(|name| name != app.me.name.as_str());
+    let name = params.text("node")?.filter(|name| name != app.node_info.name.as_str());
     let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
-    params.finish(WHERE)?;
+    params.finish(FAULT_PARAMS)?;
     let body = body::read(incoming, &head, app, deadline).await?;
-    let Some(name) = name else { return Ok(Served::Here(body)) };
+    let Some(name) = name else { return Ok(Served::Local(body)) };
     let members = app.store.status().members;
     // A node that has lost its disk is a voter under its old id, and runs as a learner.
     let named = members.iter().filter(|member| member.name.as_str() == name);
@@ -138,74 +139,75 @@ async fn route(app: &App, request: Request) -> Result<Served<Bytes>, ApiError> {
         let detail = format!("there is no member called {name}; GET /v1/cluster lists them");
         return Err(ApiError::new(ErrorCode::NoSuchMember, detail));
     };
-    let left = deadline.saturating_duration_since(Instant::now());
-    let answer = forward::to_member(app, member, (head.method, PATH, body), left).await;
-    let answer = answer.map_err(|error| {
+    let remaining = deadline.saturating_duration_since(Instant::now());
+    let response = forward::send_to_member(app, member, (head.method, PATH, body), remaining).await;
+    let response = response.map_err(|error| {
         let is_unsent = matches!(error, PeerError::Unreachable(_));
         let outcome = if is_unsent { WriteOutcome::NotApplied } else { WriteOutcome::Unknown };
         let detail = format!("{name} does not respond: {error}; check that it is running");
         ApiError::new(ErrorCode::Timeout, detail).outcome(outcome)
     })?;
-    Ok(Served::Elsewhere(forward::respond(answer)))
+    Ok(Served::Forwarded(forward::relay_response(response)))
 }
 
 /// `GET /v1/faults`: the active faults.
 pub(crate) async fn list(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
-    let lab = lab(&app)?;
-    if let Served::Elsewhere(response) = route(&app, request).await? {
+    let injector = injector(&app)?;
+    if let Served::Forwarded(response) = route(&app, request).await? {
         return Ok(response);
     }
-    let (name, active) = (app.me.name.clone(), lab.document());
+    let (name, active) = (app.node_info.name.clone(), injector.active_faults());
     Ok(axum::Json(FaultList { node: name, began: None, ended: None, active }).into_response())
 }
 
 /// `DELETE /v1/faults`: ends all faults.
-pub(crate) async fn end(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
-    let lab = lab(&app)?;
-    if let Served::Elsewhere(response) = route(&app, request).await? {
+pub(crate) async fn heal(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
+    let injector = injector(&app)?;
+    if let Served::Forwarded(response) = route(&app, request).await? {
         return Ok(response);
     }
-    let ended: Vec<_> = lab.faults.end().iter().map(document).collect();
+    let ended: Vec<_> = injector.faults.clear().iter().map(to_fault_json).collect();
     tracing::warn!(event = "faults_ended", ended = %to_json(&ended), "injected faults have ended");
-    let name = app.me.name.clone();
+    let name = app.node_info.name.clone();
     Ok(axum::Json(FaultList { node: name, began: None, ended: Some(ended), active: Vec::new() })
         .into_response())
 }
 
 /// `POST /v1/faults`: starts a fault.
-pub(crate) async fn begin(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
-    let lab = lab(&app)?;
+pub(crate) async fn inject(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
+    let injector = injector(&app)?;
     let body = match route(&app, request).await? {
-        Served::Here(body) => body,
-        Served::Elsewhere(response) => return Ok(response),
+        Served::Local(body) => body,
+        Served::Forwarded(response) => return Ok(response),
     };
-    let body = body::object(&body, r#"{"kind":"disconnect","for":"10s"}"#)?;
+    let body = body::parse_json_object(&body, r#"{"kind":"disconnect","for":"10s"}"#)?;
     let members = app.store.status().members;
-    let (effect, lasts) = FaultParser { body, members: &members, me: &app.me.name }.fault()?;
-    let began = document(&Active { effect: effect.clone(), left: lasts });
+    let (effect, fault_duration) =
+        FaultParser { body, members: &members, me: &app.node_info.name }.parse()?;
+    let began = to_fault_json(&ActiveFault { effect: effect.clone(), remaining: fault_duration });
     tracing::warn!(event = "fault_begins", fault = %to_json(&began), "injecting a fault");
-    lab.metrics.start.set_unix_ms(lab.clock.wall_unix_ms());
-    play(&app, lab, effect, lasts);
-    let (name, active) = (app.me.name.clone(), lab.document());
+    injector.metrics.start.set_unix_ms(injector.clock.wall_unix_ms());
+    start_fault(&app, injector, effect, fault_duration);
+    let (name, active) = (app.node_info.name.clone(), injector.active_faults());
     Ok(axum::Json(FaultList { node: name, began: Some(began), ended: None, active })
         .into_response())
 }
 
 /// Starts a fault. A task pauses or crashes the process if the fault is one of these.
-fn play(app: &App, lab: &FaultInjector, effect: Effect, lasts: Duration) {
-    let (faults, kind, stop) = (lab.faults.clone(), effect.kind(), app.tasks.stop());
-    let until_pause = if kind == FaultKind::Pause { ANSWER_FIRST } else { Duration::ZERO };
-    let number = faults.begin(effect, lasts.saturating_add(until_pause));
+fn start_fault(app: &App, injector: &FaultInjector, effect: Effect, fault_duration: Duration) {
+    let (faults, kind, stop) = (injector.faults.clone(), effect.kind(), app.tasks.stop_token());
+    let until_pause = if kind == FaultKind::Pause { RESPONSE_GRACE } else { Duration::ZERO };
+    let number = faults.inject(effect, fault_duration.saturating_add(until_pause));
     app.tasks.spawn("fault", OnError::Log, async move {
         match kind {
             FaultKind::Crash => {
-                tokio::time::sleep(ANSWER_FIRST).await;
+                tokio::time::sleep(RESPONSE_GRACE).await;
                 process::crash();
             }
             FaultKind::Pause => {
-                tokio::time::sleep(ANSWER_FIRST).await;
+                tokio::time::sleep(RESPONSE_GRACE).await;
                 // Blocks the runtime's thread on purpose.
-                process::stand_still(faults.pause_left());
+                process::sleep_blocking(faults.pause_remaining());
             }
             FaultKind::Disconnect
             | FaultKind::SlowDisk
@@ -224,29 +226,30 @@ fn play(app: &App, lab: &FaultInjector, effect: Effect, lasts: Duration) {
 }
 
 /// Waits until a fault ends by itself, is replaced, or is ended early.
-async fn wait_for_end(faults: &Faults, number: u64, stop: &Stop) {
-    while let Some(left) = faults.left(number)
-        && stop.pause(left.min(POLL_INTERVAL)).await
+async fn wait_for_end(faults: &Faults, number: u64, stop: &StopToken) {
+    while let Some(remaining) = faults.remaining(number)
+        && stop.sleep(remaining.min(POLL_INTERVAL)).await
     {}
 }
 
 /// Serves a request. An injected fault may delay or drop one that another node has forwarded.
-pub(crate) async fn over_the_wire<F: Future<Output = Response>>(
-    lab: &FaultInjector,
+pub(crate) async fn with_link_faults<F: Future<Output = Response>>(
+    injector: &FaultInjector,
     request: Request,
-    answer: impl FnOnce(Request) -> F,
+    handler: impl FnOnce(Request) -> F,
 ) -> Response {
-    let Some(from) = request.headers().get(HOP) else { return answer(request).await };
+    let Some(from) = request.headers().get(FORWARDED_BY) else { return handler(request).await };
     let from = from.to_str().unwrap_or_default().to_owned();
     let lost = || ApiError::new(ErrorCode::NotReady, "an injected fault dropped this request");
-    let exchange = lab
-        .wire
-        .exchange(MessageDirection::In, PeerRef::Name(&from), async { answer(request).await });
-    let arrived = tokio::time::timeout(LOST, exchange).await;
+    let exchange =
+        injector
+            .link_faults
+            .exchange(MessageDirection::In, PeerRef::Name(&from), async { handler(request).await });
+    let arrived = tokio::time::timeout(DROPPED_REQUEST_TIMEOUT, exchange).await;
     arrived.unwrap_or_else(|_| lost().into_response())
 }
 
-fn document(Active { effect, left }: &Active) -> Fault {
+fn to_fault_json(ActiveFault { effect, remaining }: &ActiveFault) -> Fault {
     Fault {
         kind: effect.kind(),
         peer: effect.link().map(|link| link.peer.as_ref().map(|peer| peer.name.clone())),
@@ -254,7 +257,7 @@ fn document(Active { effect, left }: &Active) -> Fault {
         delay_ms: effect.delay().map(whole_ms),
         percent: effect.percent(),
         r#in: effect.site(),
-        left_ms: (effect.kind() != FaultKind::Crash).then(|| whole_ms(*left)),
+        left_ms: (effect.kind() != FaultKind::Crash).then(|| whole_ms(*remaining)),
     }
 }
 
@@ -267,30 +270,34 @@ pub(crate) struct FaultParser<'a> {
 
 impl FaultParser<'_> {
     /// The fault and its duration.
-    pub(crate) fn fault(&self) -> Result<(Effect, Duration), ApiError> {
+    pub(crate) fn parse(&self) -> Result<(Effect, Duration), ApiError> {
         let mut problems = Vec::new();
-        let mut told = |problem| problems.push(problem);
-        let kind =
-            self.read("kind", &mut told, |kind| one_of(kind, FaultKind::ALL, |it| it.as_str()));
-        let lasts = self.read("for", &mut told, |lasts| duration(lasts, &LASTS));
-        let delay = self.read("delay", &mut told, |delay| duration(delay, &DELAY));
-        let percent = self.read("percent", &mut told, percent);
-        let peer = self.read("peer", &mut told, |peer| self.peer(peer));
-        let direction =
-            self.read("direction", &mut told, |way| one_of(way, Direction::ALL, |it| it.as_str()));
-        let site =
-            self.read("in", &mut told, |site| one_of(site, PanicSite::ALL, |it| it.as_str()));
+        let mut report = |problem| problems.push(problem);
+        let kind = self.parse_field("kind", &mut report, |kind| {
+            one_of(kind, FaultKind::ALL, |it| it.as_str())
+        });
+        let fault_duration = self.parse_field("for", &mut report, |fault_duration| {
+            duration(fault_duration, &DURATION_RANGE)
+        });
+        let delay = self.parse_field("delay", &mut report, |delay| duration(delay, &DELAY_RANGE));
+        let percent = self.parse_field("percent", &mut report, percent);
+        let peer = self.parse_field("peer", &mut report, |peer| self.peer(peer));
+        let direction = self.parse_field("direction", &mut report, |way| {
+            one_of(way, Direction::ALL, |it| it.as_str())
+        });
+        let site = self
+            .parse_field("in", &mut report, |site| one_of(site, PanicSite::ALL, |it| it.as_str()));
         for name in self.body.keys() {
             let is_used = |kind: FaultKind| members(kind).contains(&name.as_str());
-            if !MEMBERS.contains(&name.as_str()) {
-                told(format!("{name}: unknown field; allowed are {}", MEMBERS.join(", ")));
+            if !FIELDS.contains(&name.as_str()) {
+                report(format!("{name}: unknown field; allowed are {}", FIELDS.join(", ")));
             } else if let Some(kind) = kind.filter(|kind| !is_used(*kind)) {
-                told(format!("{name}: not possible for {}", kind.as_str()));
+                report(format!("{name}: not possible for {}", kind.as_str()));
             }
         }
         let Some(kind) = kind.filter(|_| problems.is_empty()) else {
             let error = ApiError::new(ErrorCode::BadFault, problems.join("; "));
-            return Err(error.with(|it| it.problems = Some(problems)));
+            return Err(error.with_extensions(|it| it.problems = Some(problems)));
         };
         let link = Link { peer, direction: direction.unwrap_or(Direction::Both) };
         let delay = delay.unwrap_or(DELAY_DEFAULT);
@@ -303,11 +310,11 @@ impl FaultParser<'_> {
             FaultKind::Crash => Effect::Crash,
             FaultKind::Panic => Effect::Panic(site.unwrap_or(PanicSite::Request)),
         };
-        Ok((effect, lasts.unwrap_or(LASTS_DEFAULT)))
+        Ok((effect, fault_duration.unwrap_or(DURATION_DEFAULT)))
     }
 
     /// Parses a field of the request. Only `kind` is required.
-    fn read<T>(
+    fn parse_field<T>(
         &self,
         name: &str,
         problem: &mut impl FnMut(String),
@@ -387,7 +394,7 @@ mod tests {
     fn read(body: Json) -> Result<(Effect, Duration), ApiError> {
         let Json::Object(body) = body else { panic!("an object") };
         let members = [member(1), member(2), member(3)];
-        FaultParser { body, members: &members, me: &members[0].name }.fault()
+        FaultParser { body, members: &members, me: &members[0].name }.parse()
     }
 
     fn problems(body: Json) -> String {
@@ -397,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kind_alone_is_enough() {
+    fn only_kind_is_required() {
         let both = Link { peer: None, direction: Direction::Both };
         let ten = Duration::from_secs(10);
         let expected = [
@@ -415,19 +422,19 @@ mod tests {
     }
 
     #[test]
-    fn one_peer_one_way_and_a_time_are_understood() {
-        let asked = json!({ "kind": "drop", "for": "2s", "percent": 5, "peer": "node3",
+    fn parses_peer_direction_and_duration() {
+        let spec = json!({ "kind": "drop", "for": "2s", "percent": 5, "peer": "node3",
             "direction": "in" });
-        let (effect, lasts) = read(asked).unwrap();
-        assert_eq!((effect.percent(), lasts), (Some(5), Duration::from_secs(2)));
+        let (effect, fault_duration) = read(spec).unwrap();
+        assert_eq!((effect.percent(), fault_duration), (Some(5), Duration::from_secs(2)));
         let link = effect.link().unwrap();
         assert_eq!(link.peer.as_ref().unwrap().node, RaftId::new(3));
         assert_eq!(link.direction, Direction::In);
     }
 
     #[test]
-    fn every_problem_is_told_at_once() {
-        let told = problems(json!({ "kind": "dorp", "for": "11m", "delay": 5, "percent": 101,
+    fn all_problems_are_reported_together() {
+        let detail = problems(json!({ "kind": "dorp", "for": "11m", "delay": 5, "percent": 101,
             "peer": "node1", "direction": "up", "until": "noon" }));
         for part in [
             "until: unknown",
@@ -438,16 +445,16 @@ mod tests {
             "(node2, node3), found \"node1\"",
             "direction: ",
         ] {
-            assert!(told.contains(part), "{part} in {told}");
+            assert!(detail.contains(part), "{part} in {detail}");
         }
         assert!(problems(json!({})).starts_with("kind: expected one of disconnect, pause"));
         assert!(problems(json!({ "kind": "pause", "for": "99ms" })).contains("100ms to 600s"));
     }
 
     #[test]
-    fn what_means_nothing_to_a_kind_is_refused() {
-        let told = problems(json!({ "kind": "pause", "delay": "1s", "peer": "node2" }));
-        assert_eq!(told, "delay: not possible for pause; peer: not possible for pause");
+    fn fields_unused_by_the_kind_are_refused() {
+        let detail = problems(json!({ "kind": "pause", "delay": "1s", "peer": "node2" }));
+        assert_eq!(detail, "delay: not possible for pause; peer: not possible for pause");
         assert!(
             problems(json!({ "kind": "slow-disk", "percent": 5 }))
                 .contains("percent: not possible")

@@ -27,12 +27,12 @@ pub(crate) async fn readyz(State(app): State<App>, head: Parts) -> Result<&'stat
 
 /// `GET /metrics`: Prometheus text, or OpenMetrics with exemplars if the client accepts it.
 pub(crate) async fn metrics(State(app): State<App>, headers: HeaderMap) -> Response {
-    app.metrics.api.proposals_pending.set(app.store.pending() as u64);
+    app.metrics.api.proposals_pending.set(app.store.pending_writes() as u64);
     app.metrics.api.proposals_pending_bytes.set(app.store.pending_bytes() as u64);
     // Updated for each scrape, so that two scrapes show exactly the CPU time between them.
     app.metrics.machine.cpu.set(process::cpu_time());
-    if let Some(lab) = &app.lab {
-        lab.show();
+    if let Some(injector) = &app.fault_injector {
+        injector.update_metrics();
     }
     let metrics = app.metrics.clone();
     // Rendering takes milliseconds, which is too long for the runtime's thread.

@@ -16,19 +16,20 @@ use crate::api::common::auth::access::Access;
 use crate::api::common::body;
 use crate::api::common::error::ApiError;
 use crate::api::common::forward::{self, Served};
-use crate::api::common::params::{self, Kind, Param, Params};
+use crate::api::common::params::{self, Param, ParamKind, Params};
 use crate::api::common::plan::{self, PlanJson};
 use crate::store::{
-    Change, ChangeError, ErrorCode, HandOverError, InviteError, Plan, StoreError, WriteOutcome,
+    ChangeError, ChangePlan, ErrorCode, InviteError, MembershipChange, StoreError, TransferError,
+    WriteOutcome,
 };
 
 /// Default `timeout=` of a change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Parameters of all changes.
-pub(crate) const CHANGE: &[Param] = &[
+pub(crate) const CHANGE_PARAMS: &[Param] = &[
     params::timeout("10s"),
-    Param::new("dry_run", Kind::Flag(false), "Only reports what would change."),
-    Param::new("force", Kind::Flag(false), "Allows a change that stops writes."),
+    Param::new("dry_run", ParamKind::Flag(false), "Only reports what would change."),
+    Param::new("force", ParamKind::Flag(false), "Allows a change that stops writes."),
     params::FORWARD,
 ];
 
@@ -38,7 +39,7 @@ type MemberPath = (State<App>, Path<String>, Request);
 /// The query parameters of a change.
 #[derive(Debug, Clone, Copy)]
 struct ChangeParams {
-    is_dry: bool,
+    is_dry_run: bool,
     is_forced: bool,
     may_forward: bool,
     deadline: Instant,
@@ -59,16 +60,16 @@ pub(crate) struct HandOver {
 pub(crate) async fn remove(
     (State(app), Path(name), request): MemberPath,
 ) -> Result<Response, ApiError> {
-    let build = |_: &Bytes| Ok(Change::Remove { name: name.parse()? });
-    change(&app, request, build).await.map_err(ApiError::of_write)
+    let build = |_: &Bytes| Ok(MembershipChange::Remove { name: name.parse()? });
+    change(&app, request, build).await.map_err(ApiError::with_default_outcome)
 }
 
 /// `POST /v1/cluster/members/{name}/promote`.
 pub(crate) async fn promote(
     (State(app), Path(name), request): MemberPath,
 ) -> Result<Response, ApiError> {
-    let build = |_: &Bytes| Ok(Change::Promote { name: name.parse()? });
-    change(&app, request, build).await.map_err(ApiError::of_write)
+    let build = |_: &Bytes| Ok(MembershipChange::Promote { name: name.parse()? });
+    change(&app, request, build).await.map_err(ApiError::with_default_outcome)
 }
 
 #[derive(Deserialize)]
@@ -82,10 +83,10 @@ pub(crate) async fn replace(
     (State(app), Path(name), request): MemberPath,
 ) -> Result<Response, ApiError> {
     let build = |body: &Bytes| {
-        let ReplaceRequest { with } = body::object(body, r#"{"with":"node4"}"#)?;
-        Ok(Change::Replace { old: name.parse()?, new: with.parse()? })
+        let ReplaceRequest { with } = body::parse_json_object(body, r#"{"with":"node4"}"#)?;
+        Ok(MembershipChange::Replace { old: name.parse()?, new: with.parse()? })
     };
-    change(&app, request, build).await.map_err(ApiError::of_write)
+    change(&app, request, build).await.map_err(ApiError::with_default_outcome)
 }
 
 #[derive(Deserialize)]
@@ -98,27 +99,28 @@ struct AddRequest {
 
 /// `POST /v1/cluster/members` with `{"url":"http://host4:5000"}`.
 pub(crate) async fn add(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
-    perform_add(&app, request).await.map_err(ApiError::of_write)
+    perform_add(&app, request).await.map_err(ApiError::with_default_outcome)
 }
 
 async fn perform_add(app: &App, request: Request) -> Result<Response, ApiError> {
-    let (head, asked, body) = take(app, request).await?;
-    let AddRequest { url, learner } = body::object(&body, r#"{"url":"http://host4:5000"}"#)?;
+    let (head, options, body) = read_request(app, request).await?;
+    let AddRequest { url, learner } =
+        body::parse_json_object(&body, r#"{"url":"http://host4:5000"}"#)?;
     let url: NodeUrl = url.parse()?;
-    if let Served::Elsewhere(response) = route(app, &head, &body, asked).await? {
+    if let Served::Forwarded(response) = route(app, &head, &body, options).await? {
         return Ok(response);
     }
-    let visitor = app.store.cluster().visitor(&url).await?;
-    let change = Change::Add { name: visitor.name.clone(), is_learner: learner };
-    let plan = app.store.cluster().plan(&change, asked.deadline).await?;
-    if asked.is_dry {
-        return Ok(document(&plan, asked, None).into_response());
+    let joiner = app.store.cluster().identify_unjoined_node(&url).await?;
+    let change = MembershipChange::Add { name: joiner.name.clone(), is_learner: learner };
+    let plan = app.store.cluster().plan_change(&change, options.deadline).await?;
+    if options.is_dry_run {
+        return Ok(plan_response(&plan, options, None).into_response());
     }
-    if !plan.is_allowed(asked.is_forced) {
+    if !plan.is_allowed(options.is_forced) {
         return Err(ChangeError::Refused(Box::new(plan)).into());
     }
-    let index = app.store.cluster().invite(&visitor, learner, asked.deadline).await?;
-    Ok(document(&plan, asked, Some(index)).into_response())
+    let index = app.store.cluster().invite(&joiner, learner, options.deadline).await?;
+    Ok(plan_response(&plan, options, Some(index)).into_response())
 }
 
 #[derive(Deserialize, Default)]
@@ -132,22 +134,22 @@ pub(crate) async fn transfer(
     State(app): State<App>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    perform_transfer(&app, request).await.map_err(ApiError::of_write)
+    perform_transfer(&app, request).await.map_err(ApiError::with_default_outcome)
 }
 
 async fn perform_transfer(app: &App, request: Request) -> Result<Response, ApiError> {
-    let (head, asked, body) = take(app, request).await?;
+    let (head, options, body) = read_request(app, request).await?;
     let to = if body.is_empty() {
         TransferRequest::default()
     } else {
-        body::object(&body, r#"{"to":"node2"}"#)?
+        body::parse_json_object(&body, r#"{"to":"node2"}"#)?
     };
     let to: Option<NodeName> = to.to.map(|name| name.parse()).transpose()?;
-    if let Served::Elsewhere(response) = route(app, &head, &body, asked).await? {
+    if let Served::Forwarded(response) = route(app, &head, &body, options).await? {
         return Ok(response);
     }
     let status = app.store.status();
-    let from = app.me.name.clone();
+    let from = app.node_info.name.clone();
     let target = match &to {
         None => None,
         Some(to) => {
@@ -167,34 +169,34 @@ async fn perform_transfer(app: &App, request: Request) -> Result<Response, ApiEr
             Some(member.node)
         }
     };
-    if asked.is_dry {
-        let plan = app.store.plan_hand_over(target).map_err(|_| StoreError::NoLeader)?;
-        return Ok(document(&plan, asked, None).into_response());
+    if options.is_dry_run {
+        let plan = app.store.plan_leadership_transfer(target).map_err(|_| StoreError::NoLeader)?;
+        return Ok(plan_response(&plan, options, None).into_response());
     }
     if to.as_ref() == Some(&from) {
-        return Ok(handed_over(&from, &from, status.term.get()).into_response());
+        return Ok(transfer_response(&from, &from, status.term.get()).into_response());
     }
-    match app.store.hand_over(target, asked.deadline).await {
+    match app.store.transfer_leadership(target, options.deadline).await {
         Ok(next) => {
             let status = app.store.status();
             let next = status.member(next).map_or(&from, |member| &member.name);
-            Ok(handed_over(&from, next, status.term.get()).into_response())
+            Ok(transfer_response(&from, next, status.term.get()).into_response())
         }
         // Leadership has already moved to another node.
-        Err(HandOverError::NotLeader) => Err(StoreError::NoLeader.into()),
-        Err(why @ HandOverError::Late) => {
+        Err(TransferError::NotLeader) => Err(StoreError::NoLeader.into()),
+        Err(why @ TransferError::Timeout) => {
             Err(ApiError::new(ErrorCode::Timeout, why.to_string()).outcome(WriteOutcome::Unknown))
         }
         Err(
-            why @ (HandOverError::NotAVoter(_)
-            | HandOverError::NobodyFit
-            | HandOverError::UnderWay
-            | HandOverError::ElectedAgain),
+            why @ (TransferError::NotAVoter(_)
+            | TransferError::NoEligibleVoter
+            | TransferError::InProgress
+            | TransferError::Reelected),
         ) => Err(ApiError::new(ErrorCode::ChangeRefused, format!("{why}; {from} still leads"))),
     }
 }
 
-fn handed_over(from: &NodeName, to: &NodeName, term: u64) -> axum::Json<HandOver> {
+fn transfer_response(from: &NodeName, to: &NodeName, term: u64) -> axum::Json<HandOver> {
     let change = format!("{to} leads");
     axum::Json(HandOver {
         change,
@@ -209,62 +211,70 @@ fn handed_over(from: &NodeName, to: &NodeName, term: u64) -> axum::Json<HandOver
 async fn change(
     app: &App,
     request: Request,
-    build: impl FnOnce(&Bytes) -> Result<Change, ApiError>,
+    build: impl FnOnce(&Bytes) -> Result<MembershipChange, ApiError>,
 ) -> Result<Response, ApiError> {
-    let (head, asked, body) = take(app, request).await?;
+    let (head, options, body) = read_request(app, request).await?;
     let change = build(&body)?;
-    let mut may_be_done = false;
+    let mut may_be_applied = false;
     loop {
-        match route(app, &head, &body, asked).await {
-            Ok(Served::Here(())) if may_be_done => {}
-            Ok(Served::Here(())) => Access::of(app, &head.extensions).check_again(app)?,
-            Ok(Served::Elsewhere(response)) if response.status().is_success() => {
+        match route(app, &head, &body, options).await {
+            Ok(Served::Local(())) if may_be_applied => {}
+            Ok(Served::Local(())) => {
+                Access::from_extensions(app, &head.extensions).revalidate(app)?
+            }
+            Ok(Served::Forwarded(response)) if response.status().is_success() => {
                 return Ok(response);
             }
-            // This node has already proposed the change. Another node's response, such as "no leader"
-            // or "no such member", does not show whether the change was made.
-            _ if may_be_done => return Err(ChangeError::Deposed.into()),
-            Ok(Served::Elsewhere(response)) => return Ok(response),
+            // This node has already proposed the change. Another node's response, such as "no
+            // leader" or "no such member", does not show whether the change was made.
+            _ if may_be_applied => return Err(ChangeError::Deposed.into()),
+            Ok(Served::Forwarded(response)) => return Ok(response),
             Err(error) => return Err(error),
         }
-        let done = if asked.is_dry {
-            let plan = app.store.cluster().plan(&change, asked.deadline).await;
-            plan.map(|plan| document(&plan, asked, None))
+        let done = if options.is_dry_run {
+            let plan = app.store.cluster().plan_change(&change, options.deadline).await;
+            plan.map(|plan| plan_response(&plan, options, None))
         } else {
-            let changed =
-                app.store.cluster().change(&change, asked.is_forced, asked.deadline).await;
-            changed.map(|changed| document(&changed.plan, asked, Some(changed.index)))
+            let changed = app
+                .store
+                .cluster()
+                .change_membership(&change, options.is_forced, options.deadline)
+                .await;
+            changed.map(|changed| plan_response(&changed.plan, options, Some(changed.index)))
         };
-        let is_in_time = Instant::now() + forward::RETRY < asked.deadline;
+        let is_in_time = Instant::now() + forward::RETRY_DELAY < options.deadline;
         match done {
-            // This node may have transferred leadership because the change removes it. The next leader
-            // decides.
+            // This node may have transferred leadership because the change removes it. The next
+            // leader decides.
             Err(error @ (ChangeError::NotLeader | ChangeError::Deposed)) if is_in_time => {
-                may_be_done |= matches!(error, ChangeError::Deposed);
-                tokio::time::sleep(forward::RETRY).await;
+                may_be_applied |= matches!(error, ChangeError::Deposed);
+                tokio::time::sleep(forward::RETRY_DELAY).await;
             }
-            Err(_) if may_be_done => return Err(ChangeError::Deposed.into()),
+            Err(_) if may_be_applied => return Err(ChangeError::Deposed.into()),
             done => return Ok(done?.into_response()),
         }
     }
 }
 
 /// Parses the query of a change and reads its body.
-async fn take(app: &App, request: Request) -> Result<(Parts, ChangeParams, Bytes), ApiError> {
+async fn read_request(
+    app: &App,
+    request: Request,
+) -> Result<(Parts, ChangeParams, Bytes), ApiError> {
     let (head, incoming) = request.into_parts();
     let why = "not possible for a change of the members or the leader. If a response is lost, GET \
                /v1/cluster/members shows whether the change was made";
-    params::no_write_id(&head.headers, why)?;
+    params::refuse_idempotency_key(&head.headers, why)?;
     let mut params = Params::parse(&head.uri)?;
-    let asked = ChangeParams {
+    let options = ChangeParams {
         deadline: Instant::now() + params.timeout(CHANGE_TIMEOUT)?,
-        is_dry: params.flag("dry_run", false)?,
+        is_dry_run: params.flag("dry_run", false)?,
         is_forced: params.flag("force", false)?,
         may_forward: params.flag("forward", true)?,
     };
-    params.finish(CHANGE)?;
-    let body = body::read(incoming, &head, app, asked.deadline).await?;
-    Ok((head, asked, body))
+    params.finish(CHANGE_PARAMS)?;
+    let body = body::read(incoming, &head, app, options.deadline).await?;
+    Ok((head, options, body))
 }
 
 /// Forwards the request if another node leads.
@@ -272,14 +282,18 @@ async fn route(
     app: &App,
     head: &Parts,
     body: &Bytes,
-    asked: ChangeParams,
+    options: ChangeParams,
 ) -> Result<Served<()>, ApiError> {
-    let routed = forward::Request::new(head, body.clone(), asked.deadline, asked.may_forward);
+    let routed = forward::Request::new(head, body.clone(), options.deadline, options.may_forward);
     forward::route(app, &routed).await
 }
 
-fn document(plan: &Plan, asked: ChangeParams, done: Option<Index>) -> axum::Json<PlanJson> {
-    axum::Json(plan::to_json(plan, asked.is_dry, asked.is_forced, done))
+fn plan_response(
+    plan: &ChangePlan,
+    options: ChangeParams,
+    done: Option<Index>,
+) -> axum::Json<PlanJson> {
+    axum::Json(plan::to_json(plan, options.is_dry_run, options.is_forced, done))
 }
 
 impl From<ChangeError> for ApiError {
@@ -292,17 +306,17 @@ impl From<ChangeError> for ApiError {
             }
             ChangeError::NoSuchMember(_) => Self::new(ErrorCode::NoSuchMember, text),
             // Leadership may still move, but the members did not change.
-            ChangeError::CannotHandOver(HandOverError::Late) => {
+            ChangeError::TransferFailed(TransferError::Timeout) => {
                 Self::new(ErrorCode::Timeout, text).outcome(WriteOutcome::NotApplied)
             }
-            ChangeError::CannotHandOver(_) | ChangeError::OldRelease => {
+            ChangeError::TransferFailed(_) | ChangeError::OldRelease => {
                 Self::new(ErrorCode::ChangeRefused, text)
             }
             ChangeError::Refused(plan) => {
                 let may_be_forced = plan.is_allowed(true);
                 let hint = if may_be_forced { "; to do it anyway, add force=true" } else { "" };
                 Self::new(ErrorCode::ChangeRefused, format!("{text}{hint}"))
-                    .with(|it| it.plan = Some(plan::to_json(&plan, false, false, None)))
+                    .with_extensions(|it| it.plan = Some(plan::to_json(&plan, false, false, None)))
             }
             ChangeError::Unknown(_) | ChangeError::Deposed => {
                 Self::new(ErrorCode::Timeout, text).outcome(WriteOutcome::Unknown)
@@ -315,13 +329,13 @@ impl From<InviteError> for ApiError {
     fn from(error: InviteError) -> Self {
         let text = error.to_string();
         match error {
-            InviteError::Late(_) => {
+            InviteError::Timeout(_) => {
                 Self::new(ErrorCode::Timeout, text).outcome(WriteOutcome::Unknown)
             }
-            InviteError::Silent { .. }
-            | InviteError::Member(_)
-            | InviteError::Elsewhere { .. }
-            | InviteError::Hidden(_)
+            InviteError::Unreachable { .. }
+            | InviteError::AlreadyMember(_)
+            | InviteError::OtherCluster { .. }
+            | InviteError::LoopbackMember(_)
             | InviteError::Declined { .. } => Self::new(ErrorCode::ChangeRefused, text),
         }
     }

@@ -30,7 +30,7 @@ use crate::store::{Consistency, ErrorCode, Token, WriteOutcome};
 /// The default lifetime of a token.
 const TTL_DEFAULT: Duration = Duration::from_hours(90 * 24);
 /// Path prefix of the tokens.
-const TOKENS: &str = "/v1/tokens/";
+const TOKENS_PREFIX: &str = "/v1/tokens/";
 
 /// What an administrator sends.
 #[derive(Deserialize)]
@@ -57,7 +57,7 @@ enum TokenPrefix {
 }
 
 impl TokenPrefix {
-    fn read(self) -> Result<Prefix, ApiError> {
+    fn into_prefix(self) -> Result<Prefix, ApiError> {
         match self {
             Self::Text(text) => Ok(text.into_bytes().into()),
             Self::Bytes { base64 } => STANDARD.decode(&base64).map(Prefix::from).map_err(|why| {
@@ -67,7 +67,7 @@ impl TokenPrefix {
         }
     }
 
-    fn write(prefix: &Prefix) -> Self {
+    fn from_prefix(prefix: &Prefix) -> Self {
         match std::str::from_utf8(prefix) {
             Ok(text) => Self::Text(text.to_owned()),
             Err(_) => Self::Bytes { base64: STANDARD.encode(prefix) },
@@ -115,26 +115,26 @@ pub(crate) struct RevokedToken {
 pub(crate) async fn create(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
     let mut created = None;
     let build = |head: &Parts, body: Bytes, _: &mut Params| {
-        params::no_precondition(&head.headers)?;
+        params::refuse_precondition(&head.headers)?;
         let why = "not possible here: a token is shown only once. If the response is lost, revoke \
                    the token and create it again";
-        params::no_write_id(&head.headers, why)?;
+        params::refuse_idempotency_key(&head.headers, why)?;
         let (new, text) = build(&app, &body)?;
         created = Some((new.clone(), text));
         Ok(Command::Token(TokenChange::Create(new)))
     };
     let done = put::perform_write(&app, WriteKind::default(), request, build).await;
-    let done = match done.map_err(ApiError::of_write)? {
-        Served::Here(done) => done,
-        Served::Elsewhere(response) => return Ok(response),
+    let done = match done.map_err(ApiError::with_default_outcome)? {
+        Served::Local(done) => done,
+        Served::Forwarded(response) => return Ok(response),
     };
     let refused =
         |code, detail: &str| Err(ApiError::new(code, detail).outcome(WriteOutcome::NotApplied));
     match (&done.outcome, created) {
-        (Outcome::Token(TokenOutcome::Done), Some((new, text))) => {
+        (Outcome::Token(TokenOutcome::Applied), Some((new, text))) => {
             let (token, index) = (text.as_str().to_owned(), done.position.index.get());
             let details = describe(&new.name, &new.rights, new.expires_unix_ms);
-            Ok(receipt::json(to_json(&CreatedToken { details, token, index })))
+            Ok(receipt::json_response(to_json(&CreatedToken { details, token, index })))
         }
         (Outcome::Token(TokenOutcome::TooMany), _) => refused(
             ErrorCode::ChangeRefused,
@@ -150,9 +150,9 @@ pub(crate) async fn create(State(app): State<App>, request: Request) -> Result<R
 fn build(app: &App, body: &Bytes) -> Result<(NewToken, TokenText), ApiError> {
     let example = "{\"name\":\"ci\",\"write\":[\"app/\"]}";
     let CreateTokenRequest { name, read, write, metrics, admin, ttl } =
-        body::object(body, example)?;
+        body::parse_json_object(body, example)?;
     let prefixes = |written: Vec<TokenPrefix>| -> Result<Vec<Prefix>, ApiError> {
-        written.into_iter().map(TokenPrefix::read).collect()
+        written.into_iter().map(TokenPrefix::into_prefix).collect()
     };
     let rights = Rights { read: prefixes(read)?, write: prefixes(write)?, metrics, admin };
     if rights == Rights::default() {
@@ -162,7 +162,7 @@ fn build(app: &App, body: &Bytes) -> Result<(NewToken, TokenText), ApiError> {
     let ttl = ttl.map(|ttl| parse_duration(&ttl)).transpose()?;
     let ttl_ms = params::check_ttl(ttl.unwrap_or(TTL_DEFAULT))?;
     // A moment after an election, the leader does not know the other clocks yet.
-    let agreed_ms = Some(app.store.agreed_wall_unix_ms()).filter(|agreed_ms| *agreed_ms > 0);
+    let agreed_ms = Some(app.store.quorum_wall_unix_ms()).filter(|agreed_ms| *agreed_ms > 0);
     let now_ms = agreed_ms.unwrap_or_else(|| app.store.wall_unix_ms());
     let id = app.store.new_lease_id().get();
     let text = TokenText::generate(id)
@@ -171,14 +171,15 @@ fn build(app: &App, body: &Bytes) -> Result<(NewToken, TokenText), ApiError> {
         id: TokenId::new(id),
         name: name.parse()?,
         hash: text.hash(),
-        rights: rights.checked()?,
+        rights: rights.validated()?,
         expires_unix_ms: now_ms.saturating_add(ttl_ms),
     };
     Ok((new, text))
 }
 
 fn describe(name: &TokenName, rights: &Rights, expires_unix_ms: u64) -> TokenJson {
-    let prefixes = |prefixes: &[Prefix]| Some(prefixes.iter().map(TokenPrefix::write).collect());
+    let prefixes =
+        |prefixes: &[Prefix]| Some(prefixes.iter().map(TokenPrefix::from_prefix).collect());
     TokenJson {
         name: Some(name.clone()),
         read: prefixes(&rights.read),
@@ -190,7 +191,7 @@ fn describe(name: &TokenName, rights: &Rights, expires_unix_ms: u64) -> TokenJso
     }
 }
 
-fn show(token: &Token) -> TokenJson {
+fn to_token_json(token: &Token) -> TokenJson {
     TokenJson {
         created_index: Some(token.created.get()),
         ..describe(&token.name, &token.rights, token.expires_unix_ms)
@@ -201,43 +202,43 @@ fn show(token: &Token) -> TokenJson {
 pub(crate) async fn list(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
     let find = |()| {
         let tokens = app.store.tokens();
-        Ok(Tokens { tokens: tokens.iter().map(|token| show(token)).collect() })
+        Ok(Tokens { tokens: tokens.iter().map(|token| to_token_json(token)).collect() })
     };
-    leases::lead(&app, &head, leases::ONE, |_| Ok(()), find).await
+    leases::serve_on_leader(&app, &head, leases::LEADER_READ_PARAMS, |_| Ok(()), find).await
 }
 
 /// `GET /v1/token`.
-pub(crate) async fn own(State(app): State<App>, head: Parts) -> Response {
+pub(crate) async fn current_token(State(app): State<App>, head: Parts) -> Response {
     let admin = TokenJson { admin: true, ..TokenJson::default() };
-    let document = match Access::of(&app, &head.extensions) {
-        Access::Of(_, token) => show(&token),
+    let document = match Access::from_extensions(&app, &head.extensions) {
+        Access::Token(_, token) => to_token_json(&token),
         Access::Admin(_) => TokenJson { name: Some(TokenName::admin()), ..admin },
-        Access::Free | Access::None | Access::Node(_) => admin,
+        Access::AuthDisabled | Access::Anonymous | Access::Node(_) => admin,
     };
-    receipt::json(to_json(&document))
+    receipt::json_response(to_json(&document))
 }
 
 /// `DELETE /v1/tokens/{name}`.
 pub(crate) async fn revoke(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
-    let name: TokenName = params::rest(&head.uri, TOKENS).parse()?;
-    let why = "not possible here: if the response is lost, GET /v1/tokens shows whether the token is \
-               still there";
-    params::no_write_id(&head.headers, why)?;
+    let name: TokenName = params::path_suffix(&head.uri, TOKENS_PREFIX).parse()?;
+    let why = "not possible here: if the response is lost, GET /v1/tokens shows whether the token \
+               is still there";
+    params::refuse_idempotency_key(&head.headers, why)?;
     let mut params = Params::parse(&head.uri)?;
     let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
     let may_forward = params.flag("forward", true)?;
-    params.finish(leases::ONE)?;
+    params.finish(leases::LEADER_READ_PARAMS)?;
     let routed = forward::Request::new(&head, Bytes::new(), deadline, may_forward);
-    let by = Access::of(&app, &head.extensions).by();
+    let principal = Access::from_extensions(&app, &head.extensions).principal();
     let revoke = async || {
         app.store.read_barrier(Consistency::Linearizable, deadline).await?;
-        app.store.revoke_token(&name, by.clone(), deadline).await
+        app.store.revoke_token(&name, principal.clone(), deadline).await
     };
-    match forward::on_leader(&app, &routed, revoke).await.map_err(ApiError::of_write)? {
-        Served::Elsewhere(response) => Ok(response),
-        Served::Here(index) => {
+    match forward::on_leader(&app, &routed, revoke).await.map_err(ApiError::with_default_outcome)? {
+        Served::Forwarded(response) => Ok(response),
+        Served::Local(index) => {
             let document = RevokedToken { name: name.clone(), index: index.get() };
-            Ok(receipt::json(to_json(&document)))
+            Ok(receipt::json_response(to_json(&document)))
         }
     }
 }

@@ -12,7 +12,7 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
-use super::parse::{self, plain};
+use super::parse::{self, json_to_text};
 use super::put::{WriteKind, respond_to_write};
 use crate::api::App;
 use crate::api::common::error::ApiError;
@@ -22,8 +22,8 @@ use crate::store::ErrorCode;
 /// `POST /v1/batch`: applies all operations or none, as one log entry.
 pub(crate) async fn batch(State(app): State<App>, request: Request) -> Response {
     let build = |head: &Parts, body: Bytes, _: &mut Params| {
-        params::no_precondition(&head.headers)?;
-        operations(&body).map(Command::batch)
+        params::refuse_precondition(&head.headers)?;
+        parse_operations(&body).map(Command::batch)
     };
     respond_to_write(app, WriteKind::default(), request, build).await
 }
@@ -44,9 +44,9 @@ struct OperationJson<'a> {
     value_base64: Option<Cow<'a, str>>,
     #[serde(borrow)]
     content_type: Option<Cow<'a, str>>,
-    #[serde(borrow, default, deserialize_with = "also_null")]
+    #[serde(borrow, default, deserialize_with = "deserialize_keeping_null")]
     if_match: Option<&'a RawValue>,
-    #[serde(borrow, default, deserialize_with = "also_null")]
+    #[serde(borrow, default, deserialize_with = "deserialize_keeping_null")]
     if_none_match: Option<&'a RawValue>,
     // Accepted and ignored, so that a client can send back the lines of `GET /v1/kv`.
     #[serde(rename = "create_index")]
@@ -58,7 +58,9 @@ struct OperationJson<'a> {
 }
 
 /// Keeps `null` apart from a missing condition: `null` is an error.
-fn also_null<'de, D: Deserializer<'de>>(input: D) -> Result<Option<&'de RawValue>, D::Error> {
+fn deserialize_keeping_null<'de, D: Deserializer<'de>>(
+    input: D,
+) -> Result<Option<&'de RawValue>, D::Error> {
     <&RawValue>::deserialize(input).map(Some)
 }
 
@@ -70,33 +72,33 @@ enum Op {
     Delete,
 }
 
-fn bad(detail: impl Into<String>) -> ApiError {
+fn bad_json(detail: impl Into<String>) -> ApiError {
     ApiError::new(ErrorCode::BadJson, detail)
 }
 
 fn not_an_operation(error: &serde_json::Error) -> ApiError {
-    bad(format!(
+    bad_json(format!(
         "not an operation: {error}; send an operation like {{\"key\":\"a\",\"value\":\"1\"}} or \
          {{\"op\":\"delete\",\"key\":\"a\"}}"
     ))
 }
 
 /// Parses one operation.
-pub(crate) fn operation(line: &[u8]) -> Result<Operation, ApiError> {
+pub(crate) fn parse_operation(line: &[u8]) -> Result<Operation, ApiError> {
     let document = serde_json::from_slice(line).map_err(|error| not_an_operation(&error))?;
-    checked(document)
+    validate(document)
 }
 
-fn checked(document: OperationJson<'_>) -> Result<Operation, ApiError> {
+fn validate(document: OperationJson<'_>) -> Result<Operation, ApiError> {
     let precondition = precondition(document.if_match, document.if_none_match)?;
     let key = parse::key(document.key, document.key_base64)?;
-    let key = key.ok_or_else(|| bad("an operation needs a \"key\""))?;
+    let key = key.ok_or_else(|| bad_json("an operation needs a \"key\""))?;
     let OperationJson { op, value, value_base64, content_type, .. } = document;
     let value = match (op, value, &value_base64, &content_type) {
         (Op::Delete, None, None, None) => None,
         (Op::Delete, ..) => {
             let detail = "a delete has no \"value\", \"value_base64\" or \"content_type\"";
-            return Err(bad(detail));
+            return Err(bad_json(detail));
         }
         (Op::Put, value, ..) => Some(parse::value(value, value_base64, content_type.as_deref())?),
     };
@@ -111,42 +113,45 @@ fn precondition(
     match (if_match, if_none_match.map(RawValue::get)) {
         (None, None) => Ok(Precondition::None),
         (None, Some("\"*\"")) => Ok(Precondition::Absent),
-        (None, Some(other)) => Err(bad(format!("if_none_match can only be \"*\", found {other}"))),
+        (None, Some(other)) => {
+            Err(bad_json(format!("if_none_match can only be \"*\", found {other}")))
+        }
         (Some(tag), None) => {
-            let condition = plain(tag).ok().and_then(|text| params::if_match(&text));
+            let condition = json_to_text(tag).ok().and_then(|text| params::parse_if_match(&text));
             condition.ok_or_else(|| {
-                bad(format!(
+                bad_json(format!(
                     "if_match must be \"*\" or the index of the key's last change, found {tag}"
                 ))
             })
         }
-        (Some(_), Some(_)) => Err(bad("use if_match or if_none_match, not both")),
+        (Some(_), Some(_)) => Err(bad_json("use if_match or if_none_match, not both")),
     }
 }
 
 /// Parses a JSON array of operations, or one operation per line.
-fn operations(body: &Bytes) -> Result<Vec<Operation>, ApiError> {
+fn parse_operations(body: &Bytes) -> Result<Vec<Operation>, ApiError> {
     let is_array = body.trim_ascii_start().first() == Some(&b'[');
-    let operations: Vec<Operation> = if is_array {
+    let ops: Vec<Operation> = if is_array {
         let documents: Vec<OperationJson<'_>> =
             serde_json::from_slice(body).map_err(|error| not_an_operation(&error))?;
-        documents.into_iter().map(checked).collect::<Result<_, _>>()?
+        documents.into_iter().map(validate).collect::<Result<_, _>>()?
     } else {
         let lines = body.split(|byte| *byte == b'\n').zip(1_u64..);
         let lines = lines.filter(|(line, _)| !line.trim_ascii().is_empty());
-        let in_line =
-            |(line, number)| operation(line).map_err(|error| error.at(&format!("line {number}")));
+        let in_line = |(line, number)| {
+            parse_operation(line).map_err(|error| error.with_location(&format!("line {number}")))
+        };
         lines.map(in_line).collect::<Result<_, _>>()?
     };
-    if operations.is_empty() {
-        return Err(bad("the body contains no operation; send at least one"));
+    if ops.is_empty() {
+        return Err(bad_json("the body contains no operation; send at least one"));
     }
-    parse::check_count(operations.len(), "a batch", "operations")?;
+    parse::check_count(ops.len(), "a batch", "operations")?;
     let mut keys = BTreeSet::new();
-    match operations.iter().find(|operation| !keys.insert(&operation.key)) {
-        None => Ok(operations),
-        Some(again) => {
-            let key = again.key.text();
+    match ops.iter().find(|op| !keys.insert(&op.key)) {
+        None => Ok(ops),
+        Some(duplicate) => {
+            let key = duplicate.key.to_string_lossy();
             let detail =
                 format!("the key {key:?} appears twice; a batch can change each key only once");
             Err(ApiError::new(ErrorCode::BadKey, detail))
@@ -161,8 +166,8 @@ mod tests {
     use super::*;
 
     fn read(body: &'static str) -> Result<Vec<Operation>, (ErrorCode, String)> {
-        let operations = operations(&Bytes::from_static(body.as_bytes()));
-        operations.map_err(|error| (error.code(), error.detail().to_owned()))
+        let ops = parse_operations(&Bytes::from_static(body.as_bytes()));
+        ops.map_err(|error| (error.code(), error.detail().to_owned()))
     }
 
     fn put(key: &str, value: &'static [u8], precondition: Precondition) -> Operation {
@@ -171,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn an_array_and_lines_say_the_same() {
+    fn array_and_ndjson_are_equivalent() {
         let expected = vec![
             put("a", b"1", Precondition::None),
             put("b", b"{\"x\":2}", Precondition::Absent),
@@ -197,19 +202,19 @@ mod tests {
     }
 
     #[test]
-    fn what_a_list_of_keys_says_can_be_sent_back() {
+    fn listed_items_are_valid_operations() {
         let line =
             r#"{"key":"a","value":"\u0031\n","create_index":3,"modify_index":5,"version":2}"#;
         assert_eq!(read(line), Ok(vec![put("a", b"1\n", Precondition::None)]));
         let found = read(r#"{"key_base64":"/w==","value":"1","content_type":"text/plain"}"#);
-        let value = Value::typed("1", "text/plain").unwrap();
+        let value = Value::with_content_type("1", "text/plain").unwrap();
         let key = Key::new(b"\xff").unwrap();
         let put = Operation { key, value: Some(value), precondition: Precondition::None };
         assert_eq!(found, Ok(vec![put]));
     }
 
     #[test]
-    fn what_is_wrong_is_named_with_its_line() {
+    fn errors_name_the_line() {
         let cases = [
             ("", ErrorCode::BadJson, "no operation"),
             ("[]", ErrorCode::BadJson, "no operation"),
@@ -227,10 +232,10 @@ mod tests {
             (r#"{"key":"","value":1}"#, ErrorCode::BadKey, "line 1"),
             (r#"[{"key":"a","value":1},{"op":"delete","key":"a"}]"#, ErrorCode::BadKey, "twice"),
         ];
-        for (body, code, says) in cases {
+        for (body, code, expected) in cases {
             let (found, detail) = read(body).unwrap_err();
             assert_eq!(found, code, "{body}");
-            assert!(detail.contains(says), "{body}: {detail}");
+            assert!(detail.contains(expected), "{body}: {detail}");
         }
     }
 }

@@ -23,40 +23,40 @@ use crate::api::common::auth::access::Access;
 use crate::api::common::error::ApiError;
 use crate::api::common::fields::{self, Item, item, to_json};
 use crate::api::common::forward::{self, Served};
-use crate::api::common::names::{HOP, KEYS};
+use crate::api::common::names::{FORWARDED_BY, KV_PREFIX};
 use crate::api::common::on_drop::OnDrop;
 use crate::api::common::params::{
-    self, CONSISTENCY, FORWARD, Kind, Param, Params, TIMEOUT, TIMEOUT_MAX,
+    self, CONSISTENCY, FORWARD, Param, ParamKind, Params, TIMEOUT, TIMEOUT_MAX,
 };
-use crate::api::common::read::{self, count_read, freshness_headers};
-use crate::api::common::traced::trace_of;
+use crate::api::common::read::{self, record_read, set_freshness_headers};
+use crate::api::common::request_trace::trace_context;
 use crate::api::common::{feed, receipt};
-use crate::store::{Consistency, ErrorCode, ListPage, Read, StoreError};
+use crate::store::{Consistency, ErrorCode, ListPage, ReadOutput, StoreError};
 
 pub(crate) const MAX_STALENESS: Param = Param::new(
     "max_staleness",
-    Kind::Text("Duration", None),
+    ParamKind::Text("Duration", None),
     "With `consistency=stale`: if the state may be older, the read becomes linearizable.",
 );
 pub(super) const MIN_INDEX: Param = Param::new(
     "min_index",
-    Kind::Number(0, u64::MAX, None),
+    ParamKind::Number(0, u64::MAX, None),
     "The read waits until this index is applied.",
 );
 const AT: Param = Param::new(
     "at",
-    Kind::Number(0, u64::MAX, None),
+    ParamKind::Number(0, u64::MAX, None),
     "Reads the state after this index, not the current one.",
 );
 /// Parameters of `GET /v1/kv/{key}`.
-pub(crate) const READ: &[Param] = &[
+pub(crate) const GET_PARAMS: &[Param] = &[
     CONSISTENCY,
     MAX_STALENESS,
     MIN_INDEX,
     AT,
     Param::new(
         "wait",
-        Kind::Text("Timeout", None),
+        ParamKind::Text("Timeout", None),
         "Waits until the key differs from the version in `If-None-Match`; without this header, \
          until the key exists.",
     ),
@@ -64,20 +64,20 @@ pub(crate) const READ: &[Param] = &[
     FORWARD,
 ];
 /// Header of `GET /v1/kv/{key}` and `GET /v1/kv`.
-pub(crate) const KNOWN: &[Param] = &[Param::new(
+pub(crate) const CONDITIONAL_HEADERS: &[Param] = &[Param::new(
     "If-None-Match",
-    Kind::Text("Text", None),
+    ParamKind::Text("Text", None),
     "The `ETag` of the version that the client has. If it is the current one, the status is 304.",
 )];
 /// Parameters of `GET /v1/kv`.
-pub(crate) const LIST: &[Param] = &[
+pub(crate) const LIST_PARAMS: &[Param] = &[
     params::KEY,
     params::PREFIX,
     params::START,
     params::END,
-    Param::new("cursor", Kind::Text("Text", None), "The `next_cursor` of the previous page."),
+    Param::new("cursor", ParamKind::Text("Text", None), "The `next_cursor` of the previous page."),
     params::LIMIT,
-    Param::new("keys_only", Kind::Flag(false), "Leaves the values out."),
+    Param::new("keys_only", ParamKind::Flag(false), "Leaves the values out."),
     CONSISTENCY,
     MAX_STALENESS,
     MIN_INDEX,
@@ -89,7 +89,7 @@ pub(crate) const LIST: &[Param] = &[
 const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
 
 /// A page with more bytes of values than this is encoded on another thread.
-const ENCODE_HERE_MAX_BYTES: usize = 64 << 10;
+const INLINE_MAX_BYTES: usize = 64 << 10;
 
 /// How fresh the response must be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -109,7 +109,7 @@ pub(crate) struct ReadOptions {
 
 impl ReadOptions {
     /// Takes the parameters that all reads have. The handler takes its own ones afterwards.
-    pub(crate) fn of(app: &App, head: &Parts) -> Result<(Params, Self), ApiError> {
+    pub(crate) fn parse(app: &App, head: &Parts) -> Result<(Params, Self), ApiError> {
         let mut params = Params::parse(&head.uri)?;
         let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
         let consistency = params.consistency()?;
@@ -148,41 +148,41 @@ pub(crate) async fn get(State(app): State<App>, head: Parts) -> Response {
 
 async fn value(app: &App, head: &Parts) -> Result<Response, ApiError> {
     let started = Instant::now();
-    let access = Access::of(app, &head.extensions);
-    let key = params::key(&head.uri, KEYS)?.for_reader(&access)?;
-    let waited = wait(app, head, &key).await?;
+    let access = Access::from_extensions(app, &head.extensions);
+    let key = params::path_key(&head.uri, KV_PREFIX)?.authorize_read(&access)?;
+    let waited = long_poll(app, head, &key).await?;
     let started = started + waited;
-    let (mut params, wanted) = ReadOptions::of(app, head)?;
+    let (mut params, options) = ReadOptions::parse(app, head)?;
     // `long_poll` has read this parameter.
     params.duration("wait")?;
-    params.finish(READ)?;
-    let wanted = match prepare(app, head, wanted).await? {
-        Served::Here(wanted) => wanted,
-        Served::Elsewhere(response) => return Ok(response),
+    params.finish(GET_PARAMS)?;
+    let options = match prepare(app, head, options).await? {
+        Served::Local(options) => options,
+        Served::Forwarded(response) => return Ok(response),
     };
-    let read = match wanted.at {
-        None => app.store.get(&key, wanted.consistency),
+    let read = match options.at {
+        None => app.store.get(&key, options.consistency),
         Some(at) => {
-            let page = page_at(app, KeyRange::from(&key), 1, at, wanted.deadline).await?;
-            let read = Read { value: None, index: Some(at), staleness: None };
-            Read { value: page.items.into_iter().next().map(|(_, entry)| entry), ..read }
+            let page = page_at(app, KeyRange::from(&key), 1, at, options.deadline).await?;
+            let read = ReadOutput { value: None, index: Some(at), staleness: None };
+            ReadOutput { value: page.items.into_iter().next().map(|(_, entry)| entry), ..read }
         }
     };
     let Some(entry) = &read.value else {
-        count_read(app, wanted.consistency, ReadResult::NotFound, trace_of(head), started);
+        record_read(app, options.consistency, ReadResult::NotFound, trace_context(head), started);
         let mut missing = ApiError::from(StoreError::KeyNotFound).into_response();
-        freshness_headers(missing.headers_mut(), &read, wanted.consistency);
+        set_freshness_headers(missing.headers_mut(), &read, options.consistency);
         return Ok(missing);
     };
-    count_read(app, wanted.consistency, ReadResult::Ok, trace_of(head), started);
-    let index = entry.numbers().modify_index;
-    let mut response = if params::has_etag(&head.headers, index) {
+    record_read(app, options.consistency, ReadResult::Ok, trace_context(head), started);
+    let index = entry.metadata().modify_index;
+    let mut response = if params::matches_etag(&head.headers, index) {
         StatusCode::NOT_MODIFIED.into_response()
     } else {
-        receipt::ok(entry.value().to_bytes(), content_type(entry.value()))
+        receipt::ok_response(entry.value().to_bytes(), content_type(entry.value()))
     };
-    receipt::etag(response.headers_mut(), index.get());
-    freshness_headers(response.headers_mut(), &read, wanted.consistency);
+    receipt::set_etag(response.headers_mut(), index.get());
+    set_freshness_headers(response.headers_mut(), &read, options.consistency);
     Ok(response)
 }
 
@@ -197,21 +197,24 @@ fn content_type(value: &Value) -> HeaderValue {
 /// Waits until this node sees another version of the key than the one that `If-None-Match` names;
 /// without this header, until the key exists. At most for `wait=`. Returns how long that took. Then
 /// the key is read as always, so the response is as fresh as the client asks for.
-async fn wait(app: &App, head: &Parts, key: &Key) -> Result<Duration, ApiError> {
-    let wait = Params::parse(&head.uri)?.duration("wait")?.unwrap_or_default();
+async fn long_poll(app: &App, head: &Parts, key: &Key) -> Result<Duration, ApiError> {
+    let max_wait = Params::parse(&head.uri)?.duration("wait")?.unwrap_or_default();
     // The node that has forwarded the request has waited.
-    if wait.is_zero() || head.headers.contains_key(HOP) {
+    if max_wait.is_zero() || head.headers.contains_key(FORWARDED_BY) {
         return Ok(Duration::ZERO);
     }
-    if wait > TIMEOUT_MAX {
-        return Err(params::bad("wait", "must be at most 60s; repeat the request to wait longer"));
+    if max_wait > TIMEOUT_MAX {
+        return Err(params::bad_parameter(
+            "wait",
+            "must be at most 60s; repeat the request to wait longer",
+        ));
     }
-    let (_place, began) = (feed::acquire_permit(app)?, Instant::now());
-    let known = params::etag(&head.headers);
-    let (mut applied, stop) = (app.store.applied(), app.tasks.stop());
+    let (_permit, started) = (feed::acquire_permit(app)?, Instant::now());
+    let known = params::if_none_match_index(&head.headers);
+    let (mut applied, stop) = (app.store.watch_applied(), app.tasks.stop_token());
     let is_new = |applied: Option<Index>| {
         let read = app.store.get(key, Consistency::Linearizable).value;
-        let read = read.map(|entry| entry.numbers().modify_index);
+        let read = read.map(|entry| entry.metadata().modify_index);
         match known {
             // This node may not have the version yet that the client has read at another node.
             Some(known) => applied >= Some(known) && read != Some(known),
@@ -220,17 +223,17 @@ async fn wait(app: &App, head: &Parts, key: &Key) -> Result<Duration, ApiError> 
     };
     // All branches are cancel-safe.
     tokio::select! {
-        _ = timeout(wait, until_new(&mut applied, is_new)) => {}
+        _ = timeout(max_wait, wait_until_changed(&mut applied, is_new)) => {}
         () = stop.requested() => {}
         // The read that follows reports that there is no leader.
-        () = feed::is_cut_off(app) => {}
+        () = feed::wait_until_stale(app) => {}
     }
-    Ok(began.elapsed())
+    Ok(started.elapsed())
 }
 
 /// Waits until `is_new` accepts the last applied index. Unlike `wait_for`, this does not block the
 /// thread that applies entries while `is_new` runs.
-async fn until_new(
+async fn wait_until_changed(
     applied: &mut watch::Receiver<Option<Index>>,
     is_new: impl Fn(Option<Index>) -> bool,
 ) {
@@ -245,44 +248,45 @@ async fn until_new(
 /// `GET /v1/kv`.
 pub(crate) async fn list(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
     let started = Instant::now();
-    let (mut params, wanted) = ReadOptions::of(&app, &head)?;
+    let (mut params, options) = ReadOptions::parse(&app, &head)?;
     let cursor = params.bytes("cursor").unwrap_or_default();
-    let keys = params.keys()?.for_reader(&Access::of(&app, &head.extensions))?;
-    let keys = keys.within(parse::first_key(cursor)?, None);
+    let keys = params.keys()?.authorize_read(&Access::from_extensions(&app, &head.extensions))?;
+    let keys = keys.intersect(parse::decode_cursor(cursor)?, None);
     let (limit, keys_only) = (params.limit()?, params.flag("keys_only", false)?);
-    params.finish(LIST)?;
-    let ReadOptions { consistency, at, deadline, .. } = match prepare(&app, &head, wanted).await? {
-        Served::Here(wanted) => wanted,
-        Served::Elsewhere(response) => return Ok(response),
+    params.finish(LIST_PARAMS)?;
+    let ReadOptions { consistency, at, deadline, .. } = match prepare(&app, &head, options).await? {
+        Served::Local(options) => options,
+        Served::Forwarded(response) => return Ok(response),
     };
     let read = match at {
         None => app.store.list(&keys, limit, consistency),
         Some(at) => {
             let value = page_at(&app, keys, limit, at, deadline).await?;
-            Read { value, index: Some(at), staleness: None }
+            ReadOutput { value, index: Some(at), staleness: None }
         }
     };
-    count_read(&app, consistency, ReadResult::Ok, trace_of(&head), started);
+    record_read(&app, consistency, ReadResult::Ok, trace_context(&head), started);
     let read = Arc::new(read);
     let revision = read.value.revision;
-    let is_known = revision.is_some_and(|revision| params::has_etag(&head.headers, revision));
-    let mut response = if is_known {
+    let is_unmodified =
+        revision.is_some_and(|revision| params::matches_etag(&head.headers, revision));
+    let mut response = if is_unmodified {
         StatusCode::NOT_MODIFIED.into_response()
     } else {
-        encoded(&app, read.clone(), &head.headers, keys_only).await?
+        list_response(&app, read.clone(), &head.headers, keys_only).await?
     };
     // Weak, because the response also has the last applied index.
     let tag = revision.and_then(|revision| HeaderValue::try_from(format!("W/\"{revision}\"")).ok());
     response.headers_mut().extend(tag.map(|tag| (header::ETAG, tag)));
     // One URL has two forms, and caches must not mix them.
     response.headers_mut().insert(header::VARY, HeaderValue::from_static("accept"));
-    freshness_headers(response.headers_mut(), &read, consistency);
+    set_freshness_headers(response.headers_mut(), &read, consistency);
     Ok(response)
 }
 
-async fn encoded(
+async fn list_response(
     app: &App,
-    read: Arc<Read<ListPage>>,
+    read: Arc<ReadOutput<ListPage>>,
     headers: &HeaderMap,
     keys_only: bool,
 ) -> Result<Response, ApiError> {
@@ -290,10 +294,12 @@ async fn encoded(
     let lengths = read.value.items.iter().map(|(_, entry)| entry.value().as_bytes().len());
     let bytes: usize = lengths.sum();
     let next = read.value.next.as_ref().map(fields::cursor);
-    let encode = move || if ndjson { lines(&read, keys_only) } else { document(&read, keys_only) };
-    let text = if bytes > ENCODE_HERE_MAX_BYTES {
-        let elsewhere = app.tasks.spawn_blocking("list-encode", encode).await;
-        elsewhere.map_err(|failure| ApiError::new(ErrorCode::Internal, failure.to_string()))?
+    let encode = move || {
+        if ndjson { encode_ndjson(&read, keys_only) } else { encode_json(&read, keys_only) }
+    };
+    let text = if bytes > INLINE_MAX_BYTES {
+        let result = app.tasks.spawn_blocking("list-encode", encode).await;
+        result.map_err(|failure| ApiError::new(ErrorCode::Internal, failure.to_string()))?
     } else {
         encode()
     };
@@ -308,7 +314,7 @@ async fn encoded(
     Ok(response)
 }
 
-fn document(read: &Read<ListPage>, keys_only: bool) -> String {
+fn encode_json(read: &ReadOutput<ListPage>, keys_only: bool) -> String {
     let items = read.value.items.iter().map(|(key, entry)| item(key, entry, keys_only));
     to_json(&Page {
         items: items.collect(),
@@ -318,77 +324,78 @@ fn document(read: &Read<ListPage>, keys_only: bool) -> String {
     })
 }
 
-fn lines(read: &Read<ListPage>, keys_only: bool) -> String {
-    let mut lines = String::new();
+fn encode_ndjson(read: &ReadOutput<ListPage>, keys_only: bool) -> String {
+    let mut text = String::new();
     for (key, entry) in &read.value.items {
-        lines.push_str(&to_json(&item(key, entry, keys_only)));
-        lines.push('\n');
+        text.push_str(&to_json(&item(key, entry, keys_only)));
+        text.push('\n');
     }
-    lines
+    text
 }
 
 /// Waits until this node may serve a read, or forwards it.
 pub(crate) async fn prepare(
     app: &App,
     head: &Parts,
-    wanted: ReadOptions,
+    options: ReadOptions,
 ) -> Result<Served<ReadOptions>, ApiError> {
     let abandoned = OnDrop::new(|| {
-        app.metrics.api.reads.increment(read::metric_label(wanted.consistency), ReadResult::Error);
+        app.metrics.api.reads.increment(read::metric_label(options.consistency), ReadResult::Error);
     });
-    let routed = forward::Request::new(head, Bytes::new(), wanted.deadline, wanted.may_forward);
-    // Also for `HEAD`: axum drops the body of the response.
+    let routed = forward::Request::new(head, Bytes::new(), options.deadline, options.may_forward);
+    // Also for `MAGIC`: axum drops the body of the response.
     let routed = forward::Request { method: &Method::GET, ..routed };
-    let prepared = bring(app, &routed, wanted).await;
+    let prepared = ensure_fresh(app, &routed, options).await;
     // The token may have become invalid before this node was up to date.
-    let check = |_: &Served<ReadOptions>| Access::of(app, &head.extensions).check_again(app);
+    let check =
+        |_: &Served<ReadOptions>| Access::from_extensions(app, &head.extensions).revalidate(app);
     let prepared = prepared.and_then(|prepared| Ok(check(&prepared).map(|()| prepared)?));
     abandoned.disarm();
     if prepared.is_err() {
-        app.metrics.api.reads.increment(read::metric_label(wanted.consistency), ReadResult::Error);
+        app.metrics.api.reads.increment(read::metric_label(options.consistency), ReadResult::Error);
     }
     prepared
 }
 
 /// Serves the read locally if the state is fresh enough, otherwise on the leader.
-async fn bring(
+async fn ensure_fresh(
     app: &App,
     request: &forward::Request<'_>,
-    wanted: ReadOptions,
+    options: ReadOptions,
 ) -> Result<Served<ReadOptions>, ApiError> {
-    if let Some(at) = wanted.at {
-        let needed = at.max(wanted.min_index.unwrap_or_default());
+    if let Some(at) = options.at {
+        let needed = at.max(options.min_index.unwrap_or_default());
         app.store.wait_until_applied(needed, request.deadline).await?;
-        return Ok(Served::Here(wanted));
+        return Ok(Served::Local(options));
     }
-    let mut consistency = wanted.consistency;
+    let mut consistency = options.consistency;
     if consistency == Consistency::Stale {
-        let is_fresh = || app.store.is_fresh(wanted.max_staleness);
+        let is_fresh = || app.store.is_fresh(options.max_staleness);
         // A forwarded read needs the leader's state, not that of any fresh node.
-        if is_fresh() && !request.headers.contains_key(HOP) {
-            wait_for_index(app, wanted, request.deadline).await?;
+        if is_fresh() && !request.headers.contains_key(FORWARDED_BY) {
+            wait_for_index(app, options, request.deadline).await?;
             if is_fresh() {
-                return Ok(Served::Here(wanted));
+                return Ok(Served::Local(options));
             }
         }
         consistency = Consistency::Linearizable;
     }
     let prepare = || app.store.read_barrier(consistency, request.deadline);
     match forward::on_leader(app, request, prepare).await? {
-        Served::Elsewhere(response) => Ok(Served::Elsewhere(response)),
-        Served::Here(()) => {
-            wait_for_index(app, wanted, request.deadline).await?;
-            Ok(Served::Here(ReadOptions { consistency, ..wanted }))
+        Served::Forwarded(response) => Ok(Served::Forwarded(response)),
+        Served::Local(()) => {
+            wait_for_index(app, options, request.deadline).await?;
+            Ok(Served::Local(ReadOptions { consistency, ..options }))
         }
     }
 }
 
 async fn wait_for_index(
     app: &App,
-    wanted: ReadOptions,
+    options: ReadOptions,
     deadline: Instant,
 ) -> Result<(), StoreError> {
-    match wanted.min_index {
+    match options.min_index {
         Some(index) => app.store.wait_until_applied(index, deadline).await,
         None => Ok(()),
     }
@@ -402,5 +409,5 @@ pub(super) async fn page_at(
     at: Index,
     deadline: Instant,
 ) -> Result<ListPage, StoreError> {
-    read::blocking(app, deadline, move |store| store.list_at(&keys, limit, at)).await?
+    read::run_blocking(app, deadline, move |store| store.list_at(&keys, limit, at)).await?
 }

@@ -14,15 +14,19 @@ use crate::api::common::auth::access::Access;
 use crate::api::common::error::ApiError;
 use crate::api::common::fields::to_json;
 use crate::api::common::forward::Served;
-use crate::api::common::names::HISTORY;
-use crate::api::common::params::{self, Kind, Param};
+use crate::api::common::names::HISTORY_PREFIX;
+use crate::api::common::params::{self, Param, ParamKind};
 use crate::api::common::{read, receipt};
 use crate::store::{KeyChange, Store};
 
 /// Parameters of `GET /v1/history/{key}`.
-pub(crate) const CHANGES: &[Param] = &[
+pub(crate) const HISTORY_PARAMS: &[Param] = &[
     params::LIMIT,
-    Param::new("before", Kind::Number(0, u64::MAX, None), "The `next_before` of the previous page."),
+    Param::new(
+        "before",
+        ParamKind::Number(0, u64::MAX, None),
+        "The `next_before` of the previous page.",
+    ),
     params::CONSISTENCY,
     get::MAX_STALENESS,
     get::MIN_INDEX,
@@ -49,16 +53,17 @@ pub(crate) struct HistoryEntry {
 
 /// `GET /v1/history/{key}`: the newest changes first.
 pub(crate) async fn history(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
-    let key = params::key(&head.uri, HISTORY)?.for_reader(&Access::of(&app, &head.extensions))?;
-    let (mut params, wanted) = get::ReadOptions::of(&app, &head)?;
+    let key = params::path_key(&head.uri, HISTORY_PREFIX)?
+        .authorize_read(&Access::from_extensions(&app, &head.extensions))?;
+    let (mut params, options) = get::ReadOptions::parse(&app, &head)?;
     let limit = params.limit()?;
     let before = params.number("before", 0, u64::MAX)?.map(Index::new);
-    params.finish(CHANGES)?;
-    if let Served::Elsewhere(response) = get::prepare(&app, &head, wanted).await? {
+    params.finish(HISTORY_PARAMS)?;
+    if let Served::Forwarded(response) = get::prepare(&app, &head, options).await? {
         return Ok(response);
     }
-    if wanted.at.is_some() {
-        return Err(params::bad("at", "not possible for a history; use before="));
+    if options.at.is_some() {
+        return Err(params::bad_parameter("at", "not possible for a history; use before="));
     }
     let read = move |store: &Store| {
         let history = store.history(&key, before, limit);
@@ -68,7 +73,7 @@ pub(crate) async fn history(State(app): State<App>, head: Parts) -> Result<Respo
             complete_from: history.complete_from.get(),
         })
     };
-    Ok(receipt::json(read::blocking(&app, wanted.deadline, read).await?))
+    Ok(receipt::json_response(read::run_blocking(&app, options.deadline, read).await?))
 }
 
 fn entry(change: &KeyChange) -> HistoryEntry {

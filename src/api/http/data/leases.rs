@@ -18,22 +18,26 @@ use crate::api::common::auth::access::Access;
 use crate::api::common::error::ApiError;
 use crate::api::common::fields::{KeyFields, to_json};
 use crate::api::common::forward::{self, Served};
-use crate::api::common::names::LEASES;
-use crate::api::common::params::{self, Kind, Param, Params};
+use crate::api::common::names::LEASES_PREFIX;
+use crate::api::common::params::{self, Param, ParamKind, Params};
 use crate::api::common::{body, read, receipt};
 use crate::store::{LeaseReport, StoreError};
 
 /// How many keys of each lease are shown.
-const KEYS_SHOWN: usize = 1000;
+const LISTED_KEYS_MAX: usize = 1000;
 /// Parameters of `GET /v1/leases`.
-pub(crate) const LIST: &[Param] = &[
-    Param::new("cursor", Kind::Text("LeaseId", None), "The `next_cursor` of the previous page."),
+pub(crate) const LIST_PARAMS: &[Param] = &[
+    Param::new(
+        "cursor",
+        ParamKind::Text("LeaseId", None),
+        "The `next_cursor` of the previous page.",
+    ),
     params::LIMIT,
     params::TIMEOUT,
     params::FORWARD,
 ];
 /// Parameters of requests that only the leader can serve.
-pub(crate) const ONE: &[Param] = &[params::TIMEOUT, params::FORWARD];
+pub(crate) const LEADER_READ_PARAMS: &[Param] = &[params::TIMEOUT, params::FORWARD];
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -63,8 +67,8 @@ pub(crate) struct Leases {
 /// `POST /v1/leases`.
 pub(crate) async fn grant(State(app): State<App>, request: Request) -> Response {
     let build = |head: &Parts, body: Bytes, _: &mut Params| {
-        params::no_precondition(&head.headers)?;
-        let GrantRequest { ttl, lease } = body::object(&body, "{\"ttl\":\"10s\"}")?;
+        params::refuse_precondition(&head.headers)?;
+        let GrantRequest { ttl, lease } = body::parse_json_object(&body, "{\"ttl\":\"10s\"}")?;
         let ttl_ms = params::check_ttl(parse_duration(&ttl)?)?;
         let lease = lease.map(|lease| lease.parse()).transpose()?;
         Ok(Command::Txn(vec![TxnOp::Grant { lease, ttl_ms }].into()))
@@ -75,8 +79,8 @@ pub(crate) async fn grant(State(app): State<App>, request: Request) -> Response 
 /// `DELETE /v1/leases/{id}`.
 pub(crate) async fn revoke(State(app): State<App>, request: Request) -> Response {
     let build = |head: &Parts, _: Bytes, _: &mut Params| {
-        params::no_precondition(&head.headers)?;
-        Ok(Command::Txn(vec![TxnOp::Revoke { lease: id_of(head)?, granted: None }].into()))
+        params::refuse_precondition(&head.headers)?;
+        Ok(Command::Txn(vec![TxnOp::Revoke { lease: parse_lease_id(head)?, granted: None }].into()))
     };
     write(&app, request, build).await
 }
@@ -87,103 +91,103 @@ async fn write(
     request: Request,
     build: impl FnOnce(&Parts, Bytes, &mut Params) -> Result<Command, ApiError>,
 ) -> Response {
-    let id = params::rest(request.uri(), LEASES).parse().ok();
+    let id = params::path_suffix(request.uri(), LEASES_PREFIX).parse().ok();
     let done = match put::perform_write(app, WriteKind::default(), request, build).await {
-        Ok(Served::Here(receipt)) => receipt,
-        Ok(Served::Elsewhere(response)) => return response,
-        Err(error) => return error.of_write().into_response(),
+        Ok(Served::Local(receipt)) => receipt,
+        Ok(Served::Forwarded(response)) => return response,
+        Err(error) => return error.with_default_outcome().into_response(),
     };
     let result = if let Outcome::Txn(txn) = &done.outcome { txn.results.first() } else { None };
-    let gone = match (result, id) {
+    let missing = match (result, id) {
         // The first response was lost, and the lease may have expired since then.
         (Some(TxnOpResult::Granted { lease }), _)
-            if done.is_repeated
+            if done.is_duplicate
                 && matches!(app.store.keep_alive(*lease), Err(StoreError::NoSuchLease(_))) =>
         {
             *lease
         }
         (Some(TxnOpResult::Granted { lease }), _) => {
-            return receipt::with_lease(&done, &lease.to_string());
+            return receipt::response_with_lease(&done, &lease.to_string());
         }
         (Some(TxnOpResult::Revoked { keys: None }), Some(id)) => id,
         _ => return receipt::response(&done, false),
     };
-    ApiError::from(StoreError::NoSuchLease(gone)).of_write().into_response()
+    ApiError::from(StoreError::NoSuchLease(missing)).with_default_outcome().into_response()
 }
 
-fn id_of(head: &Parts) -> Result<LeaseId, ApiError> {
-    let id = params::rest(&head.uri, LEASES);
+fn parse_lease_id(head: &Parts) -> Result<LeaseId, ApiError> {
+    let id = params::path_suffix(&head.uri, LEASES_PREFIX);
     Ok(id.strip_suffix("/keepalive").unwrap_or(&id).parse()?)
 }
 
 /// `POST /v1/leases/{id}/keepalive`.
 pub(crate) async fn keep_alive(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
-    let id = id_of(&head)?;
-    let access = Access::of(&app, &head.extensions);
+    let id = parse_lease_id(&head)?;
+    let access = Access::from_extensions(&app, &head.extensions);
     let keep_alive = |()| {
         access.check_lease(&app, id)?;
-        app.store.keep_alive(id).map(|it| report(&it))
+        app.store.keep_alive(id).map(|it| to_lease_json(&it))
     };
-    lead(&app, &head, ONE, |_| Ok(()), keep_alive).await
+    serve_on_leader(&app, &head, LEADER_READ_PARAMS, |_| Ok(()), keep_alive).await
 }
 
 /// `GET /v1/leases/{id}`.
-pub(crate) async fn show(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
-    let id = id_of(&head)?;
+pub(crate) async fn get(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
+    let id = parse_lease_id(&head)?;
     let find = |()| {
-        let found = app.store.leases(Some(id), 1, KEYS_SHOWN)?.into_iter().next();
+        let found = app.store.leases(Some(id), 1, LISTED_KEYS_MAX)?.into_iter().next();
         found
             .filter(|found| found.id == id)
-            .map(|it| report(&it))
+            .map(|it| to_lease_json(&it))
             .ok_or(StoreError::NoSuchLease(id))
     };
-    lead(&app, &head, ONE, |_| Ok(()), find).await
+    serve_on_leader(&app, &head, LEADER_READ_PARAMS, |_| Ok(()), find).await
 }
 
 /// `GET /v1/leases`.
 pub(crate) async fn list(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
-    let take = |params: &mut Params| {
+    let parse_params = |params: &mut Params| {
         let cursor = params.text("cursor")?.map(|id| id.parse::<LeaseId>()).transpose()?;
         Ok((cursor, params.limit()?))
     };
     let find = |(cursor, limit): (Option<LeaseId>, usize)| {
         let mut found = app.store.leases(cursor, limit.saturating_add(1), 0)?;
         let next = if found.len() > limit { found.pop().map(|it| it.id.to_string()) } else { None };
-        let leases: Vec<_> = found.iter().map(report).collect();
+        let leases: Vec<_> = found.iter().map(to_lease_json).collect();
         Ok(Leases { leases, next_cursor: next })
     };
-    lead(&app, &head, LIST, take, find).await
+    serve_on_leader(&app, &head, LIST_PARAMS, parse_params, find).await
 }
 
 /// Serves a request on the leader, after a majority has confirmed that it still leads.
-pub(crate) async fn lead<T: Clone, R: Serialize>(
+pub(crate) async fn serve_on_leader<T: Clone, R: Serialize>(
     app: &App,
     head: &Parts,
     known: &[Param],
-    take: impl FnOnce(&mut Params) -> Result<T, ApiError>,
+    parse_params: impl FnOnce(&mut Params) -> Result<T, ApiError>,
     find: impl Fn(T) -> Result<R, StoreError>,
 ) -> Result<Response, ApiError> {
     let mut params = Params::parse(&head.uri)?;
     let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
     let may_forward = params.flag("forward", true)?;
-    let taken = take(&mut params)?;
+    let parsed = parse_params(&mut params)?;
     params.finish(known)?;
     let routed = forward::Request::new(head, Bytes::new(), deadline, may_forward);
     // A keep-alive may come twice.
-    let routed = forward::Request { is_repeatable: true, ..routed };
-    let access = Access::of(app, &head.extensions);
-    match read::on_leader(app, &routed, &access, || find(taken.clone())).await? {
-        Served::Elsewhere(response) => Ok(response),
-        Served::Here(found) => Ok(receipt::json(to_json(&found))),
+    let routed = forward::Request { is_idempotent: true, ..routed };
+    let access = Access::from_extensions(app, &head.extensions);
+    match read::on_leader(app, &routed, &access, || find(parsed.clone())).await? {
+        Served::Forwarded(response) => Ok(response),
+        Served::Local(found) => Ok(receipt::json_response(to_json(&found))),
     }
 }
 
-fn report(lease: &LeaseReport) -> Lease {
+fn to_lease_json(lease: &LeaseReport) -> Lease {
     let keys = (!lease.keys.is_empty()).then(|| lease.keys.iter().map(KeyFields::from).collect());
     Lease {
         lease: lease.id.to_string(),
         ttl_ms: whole_ms(lease.ttl),
-        left_ms: whole_ms(lease.left),
+        left_ms: whole_ms(lease.remaining),
         keys_count: lease.keys_len,
         keys,
     }

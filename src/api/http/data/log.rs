@@ -18,23 +18,31 @@ use crate::api::common::auth::access::Access;
 use crate::api::common::error::ApiError;
 use crate::api::common::feed::{self, Chunks, Feed, Framing};
 use crate::api::common::fields::to_json;
-use crate::api::common::params::{self, Kind, Param, Params};
+use crate::api::common::params::{self, Param, ParamKind, Params};
 use crate::api::common::read;
 use crate::store::{EntryKind, LogEntry, LogPage, Store, StoreError};
 
 /// Entries in one page of a stream.
-const FOLLOW_PAGE: usize = 256;
+const FOLLOW_PAGE_LEN: usize = 256;
 /// A page with `prefix=` ends after this many bytes, or after reading this many entries.
-const TEXT_BYTES: usize = 256 << 10;
-const READ_MAX: usize = 50_000;
+const PAGE_MAX_BYTES: usize = 256 << 10;
+const SCANNED_ENTRIES_MAX: usize = 50_000;
 /// Header of a page: the index at which the next page begins.
 const NEXT_INDEX: &str = "bitacora-next-index";
 /// Parameters of `GET /v1/log`.
-pub(crate) const LOG: &[Param] = &[
-    Param::new("from", Kind::Number(0, u64::MAX, None), "The first index; default: the oldest."),
+pub(crate) const LOG_PARAMS: &[Param] = &[
+    Param::new(
+        "from",
+        ParamKind::Number(0, u64::MAX, None),
+        "The first index; default: the oldest.",
+    ),
     params::LIMIT,
-    Param::new("follow", Kind::Flag(false), "Whether new entries follow; `limit` is ignored."),
-    Param::new("prefix", Kind::Text("Text", None), "Only writes of keys that begin with this."),
+    Param::new("follow", ParamKind::Flag(false), "Whether new entries follow; `limit` is ignored."),
+    Param::new(
+        "prefix",
+        ParamKind::Text("Text", None),
+        "Only writes of keys that begin with this.",
+    ),
     feed::MAX_STALENESS,
 ];
 
@@ -46,27 +54,27 @@ pub(crate) async fn log(State(app): State<App>, request: Request) -> Result<Resp
     let follow = params.flag("follow", false)?;
     let keys = params.bytes("prefix").map(KeyRange::prefix);
     let max_staleness = feed::max_staleness(&mut params)?;
-    params.finish(LOG)?;
-    let access = Access::of(&app, request.extensions());
-    let framing = Framing::of(request.headers());
+    params.finish(LOG_PARAMS)?;
+    let access = Access::from_extensions(&app, request.extensions());
+    let framing = Framing::from_accept(request.headers());
     let from = feed::resume_after(request.headers())?.or(from);
-    let place = if follow { Some(feed::acquire_permit(&app)?) } else { None };
+    let permit = if follow { Some(feed::acquire_permit(&app)?) } else { None };
     let staleness = app.store.staleness();
     let name = format!("log {keys:?} {framing:?}");
     let entries = LogFeed { store: app.store.clone(), name, keys, framing };
-    let (first, next) = entries.page(from, if follow { FOLLOW_PAGE } else { limit }).await?;
-    let mut response = match place {
+    let (first, next) = entries.page(from, if follow { FOLLOW_PAGE_LEN } else { limit }).await?;
+    let mut response = match permit {
         None => {
-            let mut page = feed::with_headers(first.into(), framing.media());
+            let mut page = feed::with_headers(first.into(), framing.content_type());
             page.headers_mut().insert(NEXT_INDEX, next.get().into());
             page
         }
-        Some(place) => {
+        Some(permit) => {
             let limits = (max_staleness, access);
-            feed::respond(&app, place, entries, (feed::one(first), next), limits)
+            feed::respond(&app, permit, entries, (feed::single_chunk(first), next), limits)
         }
     };
-    read::staleness_header(response.headers_mut(), staleness);
+    read::set_staleness_header(response.headers_mut(), staleness);
     Ok(response)
 }
 
@@ -86,12 +94,12 @@ impl LogFeed {
         limit: usize,
     ) -> Result<(String, Index), StoreError> {
         let Some(keys) = &self.keys else {
-            let LogPage { entries, next } = self.store.log(from, limit as u64).await?;
-            return Ok((frame(&entries, self.framing), next));
+            let LogPage { entries, next } = self.store.read_log(from, limit as u64).await?;
+            return Ok((encode_entries(&entries, self.framing), next));
         };
-        let (mut text, mut left, mut read) = (String::new(), limit, 0);
+        let (mut text, mut remaining, mut read) = (String::new(), limit, 0);
         loop {
-            let page = match (self.store.log(from, FOLLOW_PAGE as u64).await, from) {
+            let page = match (self.store.read_log(from, FOLLOW_PAGE_LEN as u64).await, from) {
                 // The log was trimmed while it was read.
                 (Err(StoreError::LogTrimmed { .. }), Some(next)) if read > 0 => {
                     return Ok((text, next));
@@ -100,15 +108,15 @@ impl LogFeed {
             };
             let LogPage { mut entries, mut next } = page;
             read += entries.len();
-            let is_end = entries.is_empty() || read >= READ_MAX;
-            entries.retain(|entry| writes(entry, keys));
-            if let Some(beyond) = entries.get(left) {
+            let is_end = entries.is_empty() || read >= SCANNED_ENTRIES_MAX;
+            entries.retain(|entry| writes_to(entry, keys));
+            if let Some(beyond) = entries.get(remaining) {
                 next = beyond.position.index;
-                entries.truncate(left);
+                entries.truncate(remaining);
             }
-            left = left.saturating_sub(entries.len());
-            text.push_str(&frame(&entries, self.framing));
-            if is_end || left == 0 || text.len() >= TEXT_BYTES {
+            remaining = remaining.saturating_sub(entries.len());
+            text.push_str(&encode_entries(&entries, self.framing));
+            if is_end || remaining == 0 || text.len() >= PAGE_MAX_BYTES {
                 return Ok((text, next));
             }
             from = Some(next);
@@ -118,33 +126,33 @@ impl LogFeed {
     }
 }
 
-fn writes(entry: &LogEntry, keys: &KeyRange) -> bool {
+fn writes_to(entry: &LogEntry, keys: &KeyRange) -> bool {
     match &entry.kind {
-        EntryKind::Proposal(proposal) => proposal.command.writes(keys),
+        EntryKind::Proposal(proposal) => proposal.command.writes_to(keys),
         EntryKind::Leader | EntryKind::Membership { .. } => false,
     }
 }
 
 impl Feed for LogFeed {
-    fn media(&self) -> HeaderValue {
-        self.framing.media()
+    fn content_type(&self) -> HeaderValue {
+        self.framing.content_type()
     }
 
     fn error_frame(&self, error: StoreError) -> Frame<Bytes> {
         self.framing.error_frame(error)
     }
 
-    fn name(&self) -> Option<&str> {
+    fn cache_key(&self) -> Option<&str> {
         Some(&self.name)
     }
 
     async fn read(&mut self, next: Index) -> Result<(Chunks, Index), StoreError> {
-        let (text, next) = self.page(Some(next), FOLLOW_PAGE).await?;
-        Ok((feed::one(text), next))
+        let (text, next) = self.page(Some(next), FOLLOW_PAGE_LEN).await?;
+        Ok((feed::single_chunk(text), next))
     }
 
     fn bookmark(&self, upto: Option<Index>, age: Option<Duration>) -> Option<Bytes> {
-        let age = age.filter(|_| self.framing == Framing::Events)?.as_millis();
+        let age = age.filter(|_| self.framing == Framing::ServerSentEvents)?.as_millis();
         // With `prefix=`, the last entry that was sent may be old. A client that connects again
         // must not ask for what is no longer in the log.
         let id = upto.filter(|_| self.keys.is_some()).map(|upto| format!("id: {upto}\n"));
@@ -152,14 +160,14 @@ impl Feed for LogFeed {
     }
 }
 
-fn frame(entries: &[LogEntry], framing: Framing) -> String {
+fn encode_entries(entries: &[LogEntry], framing: Framing) -> String {
     let mut text = String::new();
     for entry in entries {
         let document = to_json(&LogEntryJson::from(entry));
         // Writing to a String cannot fail.
         let _ = match framing {
             Framing::Ndjson => writeln!(text, "{document}"),
-            Framing::Events => {
+            Framing::ServerSentEvents => {
                 writeln!(text, "id: {}\ndata: {document}\n", entry.position.index)
             }
         };
@@ -169,7 +177,9 @@ fn frame(entries: &[LogEntry], framing: Framing) -> String {
 
 #[cfg(test)]
 mod tests {
-    use bitacora_state::command::{Command, EndReason, NewToken, Principal, Proposal, TokenChange};
+    use bitacora_state::command::{
+        Command, NewToken, Principal, Proposal, TokenChange, TokenRemovalReason,
+    };
     use bitacora_types::{Position, Rights, Term, TokenId, TokenName};
     use serde_json::{Value as Json, json};
 
@@ -180,7 +190,7 @@ mod tests {
         let line = |change| {
             let by = Some(Principal { token: TokenId::ADMIN, name: TokenName::admin() });
             let (origin, command) = ("node1".parse().unwrap(), Command::Token(change));
-            let proposal = Proposal { wall_unix_ms: 1, origin, by, command };
+            let proposal = Proposal { wall_unix_ms: 1, origin, principal: by, command };
             let position = Position { term: Term::new(1), index: Index::new(2) };
             json!(LogEntryJson::from(&LogEntry { position, kind: EntryKind::Proposal(proposal) }))
         };
@@ -198,6 +208,9 @@ mod tests {
         let created = json!({"create": "ci", "id": "00000000000000ab"});
         assert_eq!(line(TokenChange::Create(new)), head(created));
         let ended = json!({"end": "00000000000000ab", "why": "revoked"});
-        assert_eq!(line(TokenChange::End { id, why: EndReason::Revoked }), head(ended));
+        assert_eq!(
+            line(TokenChange::Remove { id, reason: TokenRemovalReason::Revoked }),
+            head(ended)
+        );
     }
 }

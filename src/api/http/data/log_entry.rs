@@ -5,7 +5,7 @@ use bitacora_state::command::txn::{
     Condition, Field, KeyRange, Operand, Relation, Txn, TxnKind, TxnOp,
 };
 use bitacora_state::command::{
-    Command, EndReason, Expiry, NewToken, Operation, Precondition, TokenChange,
+    Command, Expiry, NewToken, Operation, Precondition, TokenChange, TokenRemovalReason,
 };
 use bitacora_types::{Key, LeaseId, NodeName, TokenName, Value};
 use schemars::JsonSchema;
@@ -39,7 +39,7 @@ pub(crate) struct LogEntryJson {
     create: Option<TokenName>,
     id: Option<String>,
     end: Option<String>,
-    why: Option<EndReason>,
+    why: Option<TokenRemovalReason>,
     idempotency_key: Option<String>,
 }
 
@@ -146,8 +146,8 @@ impl From<&LogEntry> for LogEntryJson {
             EntryKind::Proposal(proposal) => Self {
                 time_ms: Some(proposal.wall_unix_ms),
                 node: Some(proposal.origin.clone()),
-                token: proposal.by.as_ref().map(|by| by.name.clone()),
-                token_id: proposal.by.as_ref().map(|by| by.token.to_string()),
+                token: proposal.principal.as_ref().map(|by| by.name.clone()),
+                token_id: proposal.principal.as_ref().map(|by| by.token.to_string()),
                 ..Self::from(&proposal.command)
             },
         };
@@ -160,11 +160,11 @@ impl From<&Command> for LogEntryJson {
         use LogEntryKind as Kind;
         let new = |kind| Self { kind, ..Self::default() };
         match command {
-            Command::Put { key, value, precondition, ends } => {
+            Command::Put { key, value, precondition, expiry: ends } => {
                 let mut change = LoggedChange::new(key, Some(value), *precondition);
                 match ends {
                     Expiry::Never => {}
-                    Expiry::With(lease) => change.lease = Some(lease.to_string()),
+                    Expiry::WithLease(lease) => change.lease = Some(lease.to_string()),
                     Expiry::After { ttl_ms } => change.ttl_ms = Some(*ttl_ms),
                 }
                 Self { change, ..new(Kind::Put) }
@@ -177,7 +177,7 @@ impl From<&Command> for LogEntryJson {
                 TxnKind::Write => Self { pairs: Some(changes(txn)), ..new(Kind::Write) },
                 TxnKind::Batch => Self { operations: Some(changes(txn)), ..new(Kind::Batch) },
             },
-            Command::Once { id, command } => {
+            Command::Idempotent { id, command } => {
                 Self { idempotency_key: Some(id.to_string()), ..Self::from(&**command) }
             }
             Command::Cancel { id } => {
@@ -189,7 +189,7 @@ impl From<&Command> for LogEntryJson {
             Command::Token(TokenChange::Create(NewToken { id, name, .. })) => {
                 Self { create: Some(name.clone()), id: Some(id.to_string()), ..new(Kind::Token) }
             }
-            Command::Token(TokenChange::End { id, why }) => {
+            Command::Token(TokenChange::Remove { id, reason: why }) => {
                 Self { end: Some(id.to_string()), why: Some(*why), ..new(Kind::Token) }
             }
         }
@@ -243,11 +243,11 @@ impl From<&Condition> for LoggedCondition {
 }
 
 impl From<&TxnOp> for LoggedOperation {
-    fn from(step: &TxnOp) -> Self {
+    fn from(txn_op: &TxnOp) -> Self {
         let new = |op| Self { op, ..Self::default() };
         let on = |op, keys: &KeyRange| Self { keys: keys.into(), ..new(op) };
         let id = |lease: LeaseId| lease.to_string();
-        match step {
+        match txn_op {
             TxnOp::Put { key, value, lease } => {
                 Self { value: Some(value.into()), lease: lease.map(id), ..on("put", &key.into()) }
             }
@@ -274,7 +274,7 @@ impl From<&TxnOp> for LoggedOperation {
 impl From<&KeyRange> for RangeFields {
     fn from(keys: &KeyRange) -> Self {
         let mut json = Self::default();
-        if let Some(key) = keys.key() {
+        if let Some(key) = keys.single_key() {
             json.key = KeyFields::new(key);
         } else if *keys == KeyRange::prefix(keys.start.clone()) {
             (json.prefix, json.prefix_base64) = text_or_base64(&keys.start);

@@ -48,7 +48,7 @@ pub(super) fn bytes(
         (None, None) => Ok(None),
         (Some(text), None) => Ok(Some(text.into_owned().into_bytes())),
         (None, Some(text)) => decode(name, &text).map(Some),
-        (Some(_), Some(_)) => Err(bad(format!("use either \"{name}\" or \"{name}_base64\""))),
+        (Some(_), Some(_)) => Err(bad_json(format!("use either \"{name}\" or \"{name}_base64\""))),
     }
 }
 
@@ -60,34 +60,34 @@ pub(super) fn value(
 ) -> Result<Value, ApiError> {
     let bytes = match (text, base64) {
         (Some(text), None) => {
-            let text = plain(text).map_err(|error| bad(format!("value: {error}")))?;
+            let text = json_to_text(text).map_err(|error| bad_json(format!("value: {error}")))?;
             text.into_owned().into_bytes()
         }
         (None, Some(text)) => decode("value", &text)?,
-        _ => return Err(bad("give either \"value\" or \"value_base64\", and not null")),
+        _ => return Err(bad_json("give either \"value\" or \"value_base64\", and not null")),
     };
-    Ok(Value::typed(bytes, content_type.unwrap_or_default())?)
+    Ok(Value::with_content_type(bytes, content_type.unwrap_or_default())?)
 }
 
 /// The first key of the page at this cursor.
-pub(super) fn first_key(cursor: Vec<u8>) -> Result<Vec<u8>, ApiError> {
+pub(super) fn decode_cursor(cursor: Vec<u8>) -> Result<Vec<u8>, ApiError> {
     match cursor.strip_prefix(BASE64_CURSOR.as_bytes()) {
         None => Ok(cursor),
-        Some(text) => BASE64.decode(text).map_err(|error| params::bad("cursor", error)),
+        Some(text) => BASE64.decode(text).map_err(|error| params::bad_parameter("cursor", error)),
     }
 }
 
 /// Decodes the field `name_base64`.
 fn decode(name: &str, text: &str) -> Result<Vec<u8>, ApiError> {
-    BASE64.decode(text).map_err(|error| bad(format!("{name}_base64: {error}")))
+    BASE64.decode(text).map_err(|error| bad_json(format!("{name}_base64: {error}")))
 }
 
-fn bad(detail: impl Into<String>) -> ApiError {
+fn bad_json(detail: impl Into<String>) -> ApiError {
     ApiError::new(ErrorCode::BadJson, detail)
 }
 
 /// The text of a JSON string; any other value as compact JSON.
-pub(super) fn plain(json: &RawValue) -> serde_json::Result<Cow<'_, str>> {
+pub(super) fn json_to_text(json: &RawValue) -> serde_json::Result<Cow<'_, str>> {
     let quoted = json.get().strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
     match quoted {
         Some(text) if !text.contains('\\') => Ok(Cow::Borrowed(text)),
@@ -119,11 +119,11 @@ mod tests {
     use crate::api::common::fields::cursor;
 
     #[test]
-    fn a_cursor_leads_to_its_key_whatever_the_key_is() {
+    fn cursor_round_trips_for_any_key() {
         for key in [&b"a"[..], b"\xff\x01", b"base64:", b"base64:/w==", "ñ".as_bytes()] {
             let cursor = cursor(&Key::new(key).unwrap());
-            assert_eq!(first_key(cursor.into_bytes()).unwrap(), key);
+            assert_eq!(decode_cursor(cursor.into_bytes()).unwrap(), key);
         }
-        assert!(first_key(b"base64:?".to_vec()).is_err());
+        assert!(decode_cursor(b"base64:?".to_vec()).is_err());
     }
 }

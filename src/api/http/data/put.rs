@@ -9,7 +9,7 @@ use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
 use bitacora_state::command::Command;
 use bitacora_telemetry::metrics::WriteOp;
-use bitacora_types::{Invalid, Key, Value};
+use bitacora_types::{Key, ValidationError, Value};
 use bytes::Bytes;
 use serde::de::MapAccess;
 use serde::{Deserialize, Deserializer};
@@ -17,23 +17,23 @@ use serde_json::Value as Json;
 use serde_json::value::RawValue;
 use tokio::time::Instant;
 
-use super::parse::{self, plain};
+use super::parse::{self, json_to_text};
 use crate::api::App;
 use crate::api::common::auth::access::Access;
 use crate::api::common::error::ApiError;
 use crate::api::common::forward::{self, Served};
-use crate::api::common::names::{HOP, KEYS};
+use crate::api::common::names::{FORWARDED_BY, KV_PREFIX};
 use crate::api::common::params::{self, Param, Params};
-use crate::api::common::traced::trace_of;
-use crate::api::common::write::{ServedWrite, counter, submit};
+use crate::api::common::request_trace::trace_context;
+use crate::api::common::write::{ServedWrite, start_timer, submit};
 use crate::api::common::{body, receipt};
 use crate::store::{Acks, ErrorCode};
 
 /// `POST /write`: each field of a JSON object becomes a key, all in one log entry.
 pub(crate) fn write(State(app): State<App>, request: Request) -> impl Future<Output = Response> {
     let build = |head: &Parts, body: Bytes, _: &mut Params| {
-        params::no_precondition(&head.headers)?;
-        pairs(&body).map(Command::write)
+        params::refuse_precondition(&head.headers)?;
+        parse_pairs(&body).map(Command::write)
     };
     respond_to_write(app, WriteKind::default(), request, build)
 }
@@ -41,16 +41,16 @@ pub(crate) fn write(State(app): State<App>, request: Request) -> impl Future<Out
 /// `PUT /v1/kv/{key}`.
 pub(crate) fn put(State(app): State<App>, request: Request) -> impl Future<Output = Response> {
     let build = |head: &Parts, body: Bytes, params: &mut Params| {
-        let key = params::key(&head.uri, KEYS)?.for_command();
+        let key = params::path_key(&head.uri, KV_PREFIX)?.for_command();
         let precondition = params::precondition(&head.headers)?;
-        let (ends, content_type) = (params.ends()?, content_type(&head.headers)?);
+        let (expiry, content_type) = (params.expiry()?, content_type(&head.headers)?);
         if body.is_empty() && !has_body(&head.headers) {
             let detail = "the request has no body, so it has no value; to set an empty value, send \
                           Content-Length: 0, as curl --data '' does";
             return Err(ApiError::new(ErrorCode::BadRequest, detail));
         }
-        let value = Value::typed(body, content_type)?;
-        Ok(Command::Put { key, value, precondition, ends })
+        let value = Value::with_content_type(body, content_type)?;
+        Ok(Command::Put { key, value, precondition, expiry })
     };
     let kind = WriteKind { op: WriteOp::Put, query: params::PUT, ..WriteKind::default() };
     respond_to_write(app, kind, request, build)
@@ -59,7 +59,7 @@ pub(crate) fn put(State(app): State<App>, request: Request) -> impl Future<Outpu
 /// The media type of the value. `curl --data` calls every body a form, so this type is ignored.
 pub(crate) fn content_type(headers: &HeaderMap) -> Result<&str, ApiError> {
     let Some(content_type) = headers.get(header::CONTENT_TYPE) else { return Ok("") };
-    let content_type = content_type.to_str().map_err(|_| Invalid::ContentType)?;
+    let content_type = content_type.to_str().map_err(|_| ValidationError::ContentType)?;
     let form = "application/x-www-form-urlencoded";
     Ok(if content_type.eq_ignore_ascii_case(form) { "" } else { content_type })
 }
@@ -67,7 +67,7 @@ pub(crate) fn content_type(headers: &HeaderMap) -> Result<&str, ApiError> {
 /// Whether the client has sent a body, even an empty one. For a forwarded request, the first node
 /// has checked this.
 fn has_body(headers: &HeaderMap) -> bool {
-    [header::CONTENT_LENGTH, header::TRANSFER_ENCODING, HOP]
+    [header::CONTENT_LENGTH, header::TRANSFER_ENCODING, FORWARDED_BY]
         .iter()
         .any(|it| headers.contains_key(it))
 }
@@ -75,7 +75,7 @@ fn has_body(headers: &HeaderMap) -> bool {
 /// `DELETE /v1/kv/{key}`.
 pub(crate) fn delete(State(app): State<App>, request: Request) -> impl Future<Output = Response> {
     let build = |head: &Parts, _: Bytes, _: &mut Params| {
-        let key = params::key(&head.uri, KEYS)?.for_command();
+        let key = params::path_key(&head.uri, KV_PREFIX)?.for_command();
         let precondition = params::precondition(&head.headers)?;
         Ok(Command::Delete { key, precondition })
     };
@@ -91,9 +91,9 @@ pub(super) async fn respond_to_write(
 ) -> Response {
     let minimal = params::prefers_minimal(request.headers());
     match perform_write(&app, kind, request, build).await {
-        Ok(Served::Here(receipt)) => receipt::response(&receipt, minimal),
-        Ok(Served::Elsewhere(response)) => response,
-        Err(error) => error.of_write().into_response(),
+        Ok(Served::Local(receipt)) => receipt::response(&receipt, minimal),
+        Ok(Served::Forwarded(response)) => response,
+        Err(error) => error.with_default_outcome().into_response(),
     }
 }
 
@@ -124,7 +124,7 @@ pub(crate) async fn perform_write(
     build: impl FnOnce(&Parts, Bytes, &mut Params) -> Result<Command, ApiError>,
 ) -> ServedWrite {
     let (head, body) = request.into_parts();
-    let count = counter(app, kind.op, trace_of(&head));
+    let count = start_timer(app, kind.op, trace_context(&head));
     count(write_inner(app, &kind, &head, body, build).await)
 }
 
@@ -144,18 +144,18 @@ async fn write_inner(
     let command = build(head, body.clone(), &mut params)?;
     params.finish(kind.query)?;
     let routed = forward::Request::new(head, body, deadline, may_forward);
-    submit(app, &routed, &Access::of(app, &head.extensions), &command, acks).await
+    submit(app, &routed, &Access::from_extensions(app, &head.extensions), &command, acks).await
 }
 
 /// Parses the fields of a JSON object: a string becomes its text, any other value compact JSON.
-pub(crate) fn pairs(body: &Bytes) -> Result<Vec<(Key, Value)>, ApiError> {
+pub(crate) fn parse_pairs(body: &Bytes) -> Result<Vec<(Key, Value)>, ApiError> {
     let not_json = |error: serde_json::Error| {
         let detail =
             format!("the body is not JSON ({error}); send an object like {{\"key\":\"value\"}}");
         ApiError::new(ErrorCode::BadJson, detail)
     };
-    let members = match serde_json::from_slice(body) {
-        Ok(Object(members)) => members,
+    let fields = match serde_json::from_slice(body) {
+        Ok(Object(fields)) => fields,
         Err(error) if error.is_data() => {
             let detail = "the body is JSON, but not an object; send an object like \
                           {\"key\":\"value\"}, in which each field becomes a key";
@@ -163,19 +163,19 @@ pub(crate) fn pairs(body: &Bytes) -> Result<Vec<(Key, Value)>, ApiError> {
         }
         Err(error) => return Err(not_json(error)),
     };
-    if members.is_empty() {
+    if fields.is_empty() {
         let detail =
             "the JSON object is empty, so there is nothing to write; send at least one field";
         return Err(ApiError::new(ErrorCode::NotAnObject, detail));
     }
-    parse::check_count(members.len(), "an object", "fields")?;
+    parse::check_count(fields.len(), "an object", "fields")?;
     let pair = |(name, value): (String, &RawValue)| {
         // Checks numbers and nesting, which a raw value does not.
         serde_json::from_str::<Json>(value.get()).map_err(not_json)?;
-        let text = plain(value).map_err(not_json)?;
+        let text = json_to_text(value).map_err(not_json)?;
         Ok((Key::new(name)?, Value::new(text.as_bytes())?))
     };
-    members.into_iter().map(pair).collect()
+    fields.into_iter().map(pair).collect()
 }
 
 /// A JSON object: its fields in their order, with their values as the client wrote them. If a name
@@ -194,17 +194,17 @@ impl<'a> Deserialize<'a> for Object<'a> {
             }
 
             fn visit_map<A: MapAccess<'a>>(self, mut map: A) -> Result<Object<'a>, A::Error> {
-                let mut members: Vec<(String, &'a RawValue)> = Vec::new();
-                let mut places: BTreeMap<String, usize> = BTreeMap::new();
+                let mut fields: Vec<(String, &'a RawValue)> = Vec::new();
+                let mut positions: BTreeMap<String, usize> = BTreeMap::new();
                 while let Some((name, value)) = map.next_entry::<String, &'a RawValue>()? {
-                    let next = members.len();
-                    let place = *places.entry(name.clone()).or_insert(next);
-                    match members.get_mut(place) {
-                        Some(member) => member.1 = value,
-                        None => members.push((name, value)),
+                    let next = fields.len();
+                    let position = *positions.entry(name.clone()).or_insert(next);
+                    match fields.get_mut(position) {
+                        Some(field) => field.1 = value,
+                        None => fields.push((name, value)),
                     }
                 }
-                Ok(Object(members))
+                Ok(Object(fields))
             }
         }
 
@@ -217,42 +217,45 @@ mod tests {
     use super::*;
 
     fn texts(body: &'static str) -> Vec<(String, String)> {
-        let pairs = pairs(&Bytes::from_static(body.as_bytes())).unwrap();
+        let parsed = parse_pairs(&Bytes::from_static(body.as_bytes())).unwrap();
         let text = |v: &Value| String::from_utf8(v.as_bytes().to_vec()).unwrap();
-        pairs.iter().map(|(key, value)| (key.text().into_owned(), text(value))).collect()
+        parsed
+            .iter()
+            .map(|(key, value)| (key.to_string_lossy().into_owned(), text(value)))
+            .collect()
     }
 
     #[test]
-    fn members_become_pairs_strings_as_text_and_the_rest_as_compact_json() {
-        let pairs = texts(r#"{"clave":"valor","n": 1, "list": [1, {"a": null}]}"#);
+    fn strings_become_text_and_other_values_compact_json() {
+        let parsed = texts(r#"{"clave":"valor","n": 1, "list": [1, {"a": null}]}"#);
         let expected = [("clave", "valor"), ("n", "1"), ("list", r#"[1,{"a":null}]"#)];
-        assert_eq!(pairs, expected.map(|(k, v)| (k.to_owned(), v.to_owned())));
+        assert_eq!(parsed, expected.map(|(k, v)| (k.to_owned(), v.to_owned())));
     }
 
     #[test]
     fn numbers_keep_their_digits_and_strings_their_spaces() {
-        let pairs = texts(r#"{"n":12345678901234567890123,"d": 1.10,"l":[ "a \" b" , 1e15 ]}"#);
-        let values: Vec<_> = pairs.iter().map(|(_, value)| value.as_str()).collect();
+        let parsed = texts(r#"{"n":12345678901234567890123,"d": 1.10,"l":[ "a \" b" , 1e15 ]}"#);
+        let values: Vec<_> = parsed.iter().map(|(_, value)| value.as_str()).collect();
         assert_eq!(values, ["12345678901234567890123", "1.10", r#"["a \" b",1e15]"#]);
     }
 
     #[test]
-    fn of_equal_names_the_last_one_stays() {
-        let pairs = texts(r#"{"a":"1","b":"2","a":"3"}"#);
-        assert_eq!(pairs, [("a".into(), "3".into()), ("b".to_owned(), "2".to_owned())]);
+    fn last_duplicate_field_wins() {
+        let parsed = texts(r#"{"a":"1","b":"2","a":"3"}"#);
+        assert_eq!(parsed, [("a".into(), "3".into()), ("b".to_owned(), "2".to_owned())]);
     }
 
     #[test]
     fn a_name_that_the_json_library_reserves_is_a_key_like_any_other() {
         let name = "$serde_json::private::RawValue";
-        let pairs = texts(r#"{"$serde_json::private::RawValue":"{\"a\":1}","b":"2"}"#);
+        let parsed = texts(r#"{"$serde_json::private::RawValue":"{\"a\":1}","b":"2"}"#);
         let expected = [(name, r#"{"a":1}"#), ("b", "2")];
-        assert_eq!(pairs, expected.map(|(k, v)| (k.to_owned(), v.to_owned())));
+        assert_eq!(parsed, expected.map(|(k, v)| (k.to_owned(), v.to_owned())));
     }
 
     #[test]
-    fn what_is_not_an_object_of_valid_keys_is_refused_with_its_code() {
-        let code = |body: &str| pairs(&Bytes::from(body.to_owned())).unwrap_err().code();
+    fn invalid_bodies_get_their_error_codes() {
+        let code = |body: &str| parse_pairs(&Bytes::from(body.to_owned())).unwrap_err().code();
         assert_eq!(code("clave=valor"), ErrorCode::BadJson);
         assert_eq!(code(r#"{"a":1e999}"#), ErrorCode::BadJson);
         assert_eq!(code(r#"{"a":1} x"#), ErrorCode::BadJson);

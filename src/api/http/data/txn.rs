@@ -21,20 +21,20 @@ use super::parse;
 use super::put::{self, WriteKind};
 use crate::api::App;
 use crate::api::common::error::ApiError;
-use crate::api::common::names::KEYS;
-use crate::api::common::params::{self, Kind, Param, Params};
+use crate::api::common::names::KV_PREFIX;
+use crate::api::common::params::{self, Param, ParamKind, Params};
 use crate::store::ErrorCode;
 
 /// Maximum conditions and operations in a transaction, nested ones included.
-const PARTS_MAX: usize = 4096;
+const ELEMENTS_MAX: usize = 4096;
 /// Default and maximum of `limit`.
 const LIMIT_MAX: u32 = 1000;
 
 /// Parameters of `POST /v1/kv/{key}`.
-pub(crate) const ADD: &[Param] = &[
+pub(crate) const ADD_PARAMS: &[Param] = &[
     Param {
         is_required: true,
-        ..Param::new("op", Kind::Text("Add", None), "What to do with the number in the body.")
+        ..Param::new("op", ParamKind::Text("Add", None), "What to do with the number in the body.")
     },
     params::ACKS,
     params::TIMEOUT,
@@ -47,7 +47,7 @@ const EXAMPLE: &str =
 /// `POST /v1/txn`.
 pub(crate) async fn txn(State(app): State<App>, request: Request) -> Response {
     let build = |head: &Parts, body: Bytes, _: &mut Params| {
-        params::no_precondition(&head.headers)?;
+        params::refuse_precondition(&head.headers)?;
         parse(&body).map(Command::Txn)
     };
     put::respond_to_write(app, WriteKind::default(), request, build).await
@@ -61,8 +61,8 @@ pub(crate) async fn add(State(app): State<App>, request: Request) -> Response {
                           key, use PUT";
             return Err(ApiError::new(ErrorCode::BadParameter, detail));
         }
-        params::no_precondition(&head.headers)?;
-        let key = params::key(&head.uri, KEYS)?.for_command();
+        params::refuse_precondition(&head.headers)?;
+        let key = params::path_key(&head.uri, KV_PREFIX)?.for_command();
         let amount = match std::str::from_utf8(body.trim_ascii()) {
             Ok("") => Some(1),
             text => text.ok().and_then(|text| text.parse().ok()),
@@ -73,7 +73,7 @@ pub(crate) async fn add(State(app): State<App>, request: Request) -> Response {
         };
         Ok(Command::Txn(vec![TxnOp::Add { key, amount }].into()))
     };
-    let kind = WriteKind { query: ADD, ..WriteKind::default() };
+    let kind = WriteKind { query: ADD_PARAMS, ..WriteKind::default() };
     put::respond_to_write(app, kind, request, build).await
 }
 
@@ -90,7 +90,7 @@ struct TxnJson<'a> {
 }
 
 /// The keys of a condition or an operation: one key, or a range.
-struct Keys {
+struct KeySelector {
     key: Option<Key>,
     prefix: Option<Vec<u8>>,
     start: Option<Vec<u8>>,
@@ -99,7 +99,7 @@ struct Keys {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct ConditionDocument<'a> {
+struct ConditionJson<'a> {
     #[serde(borrow)]
     key: Option<Cow<'a, str>>,
     #[serde(borrow)]
@@ -134,7 +134,7 @@ struct ConditionDocument<'a> {
 /// An operation. Each kind takes some of the fields.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct StepDocument<'a> {
+struct OpJson<'a> {
     #[serde(default)]
     op: Op,
     #[serde(borrow)]
@@ -196,27 +196,29 @@ enum Op {
     Compact,
 }
 
-fn bad(detail: impl Into<String>) -> ApiError {
+fn bad_json(detail: impl Into<String>) -> ApiError {
     ApiError::new(ErrorCode::BadJson, detail)
 }
 
 /// Parses a transaction.
 pub(crate) fn parse(body: &[u8]) -> Result<Txn, ApiError> {
-    let mut parts_left = PARTS_MAX;
-    let txn = parse_within(body, 0, &mut parts_left)?;
-    if parts_left == PARTS_MAX {
-        return Err(bad("the transaction has no operation; add one to \"then\" or \"else\""));
+    let mut elements_left = ELEMENTS_MAX;
+    let txn = parse_nested(body, 0, &mut elements_left)?;
+    if elements_left == ELEMENTS_MAX {
+        return Err(bad_json("the transaction has no operation; add one to \"then\" or \"else\""));
     }
     Ok(txn)
 }
 
 /// Parses a transaction that is inside `depth` others.
-fn parse_within(json: &[u8], depth: u32, parts_left: &mut usize) -> Result<Txn, ApiError> {
+fn parse_nested(json: &[u8], depth: u32, elements_left: &mut usize) -> Result<Txn, ApiError> {
     if depth > NESTING_MAX {
-        return Err(bad(format!("at most {NESTING_MAX} transactions can be inside each other")));
+        return Err(bad_json(format!(
+            "at most {NESTING_MAX} transactions can be inside each other"
+        )));
     }
     let not_a_txn = |why: &dyn std::fmt::Display| {
-        bad(format!("not a transaction: {why}; send one like {EXAMPLE}"))
+        bad_json(format!("not a transaction: {why}; send one like {EXAMPLE}"))
     };
     if json.trim_ascii_start().first() != Some(&b'{') {
         return Err(not_a_txn(&"it is not a JSON object"));
@@ -224,63 +226,67 @@ fn parse_within(json: &[u8], depth: u32, parts_left: &mut usize) -> Result<Txn, 
     let TxnJson { conditions, then, otherwise } =
         serde_json::from_slice(json).map_err(|error| not_a_txn(&error))?;
     let parts = [conditions.len(), then.len(), otherwise.len()].into_iter().sum();
-    let Some(left) = parts_left.checked_sub(parts) else {
+    let Some(left) = elements_left.checked_sub(parts) else {
         let detail =
-            format!("a transaction can have at most {PARTS_MAX} conditions and operations");
+            format!("a transaction can have at most {ELEMENTS_MAX} conditions and operations");
         return Err(ApiError::new(ErrorCode::BodyTooLarge, detail));
     };
-    *parts_left = left;
-    let conditions = each("if", &conditions, condition)?;
-    let mut step = |document| step(document, depth, parts_left);
-    let (then, otherwise) = (each("then", &then, &mut step)?, each("else", &otherwise, step)?);
+    *elements_left = left;
+    let conditions = parse_each("if", &conditions, parse_condition)?;
+    let mut parse_op = |document| parse_op(document, depth, elements_left);
+    let (then, otherwise) =
+        (parse_each("then", &then, &mut parse_op)?, parse_each("else", &otherwise, parse_op)?);
     Ok(Txn { conditions, then, otherwise, ..Txn::default() })
 }
 
 /// Parses the elements of a list. An error says which element is wrong.
-fn each<'a, D: Deserialize<'a>, T>(
+fn parse_each<'a, D: Deserialize<'a>, T>(
     list: &str,
     elements: &[&'a RawValue],
     mut check: impl FnMut(D) -> Result<T, ApiError>,
 ) -> Result<Vec<T>, ApiError> {
     let parse = |(at, element): (usize, &&'a RawValue)| {
-        let document = serde_json::from_str(element.get()).map_err(|error| bad(error.to_string()));
-        document.and_then(&mut check).map_err(|error| error.at(&format!("{list}[{at}]")))
+        let document =
+            serde_json::from_str(element.get()).map_err(|error| bad_json(error.to_string()));
+        document.and_then(&mut check).map_err(|error| error.with_location(&format!("{list}[{at}]")))
     };
     elements.iter().enumerate().map(parse).collect()
 }
 
-impl Keys {
+impl KeySelector {
     fn range(self) -> Result<KeyRange, ApiError> {
         match self {
-            Keys { key: Some(key), prefix: None, start: None, end: None } => {
+            KeySelector { key: Some(key), prefix: None, start: None, end: None } => {
                 Ok(KeyRange::from(&key))
             }
-            Keys { key: None, prefix: Some(prefix), start: None, end: None } => {
-                Ok(KeyRange::prefix(prefix).checked()?)
+            KeySelector { key: None, prefix: Some(prefix), start: None, end: None } => {
+                Ok(KeyRange::prefix(prefix).validated()?)
             }
-            Keys { key: None, prefix: None, start, end } if start.is_some() || end.is_some() => {
-                Ok(KeyRange { start: start.unwrap_or_default(), end }.checked()?)
+            KeySelector { key: None, prefix: None, start, end }
+                if start.is_some() || end.is_some() =>
+            {
+                Ok(KeyRange { start: start.unwrap_or_default(), end }.validated()?)
             }
-            _ => Err(bad("give key, or prefix, or start and end")),
+            _ => Err(bad_json("give key, or prefix, or start and end")),
         }
     }
 }
 
-fn condition(document: ConditionDocument<'_>) -> Result<Condition, ApiError> {
-    let keys = Keys {
+fn parse_condition(document: ConditionJson<'_>) -> Result<Condition, ApiError> {
+    let keys = KeySelector {
         key: parse::key(document.key, document.key_base64)?,
         prefix: parse::bytes("prefix", document.prefix, document.prefix_base64)?,
         start: parse::bytes("start", document.start, document.start_base64)?,
         end: parse::bytes("end", document.end, document.end_base64)?,
     }
     .range()?;
-    let ConditionDocument { op, exists, value_base64, .. } = document;
+    let ConditionJson { op, exists, value_base64, .. } = document;
     let relation = match op.as_deref() {
         None => Relation::Equal,
         Some(op) => *Relation::ALL
             .iter()
             .find(|one| one.as_str() == op)
-            .ok_or_else(|| bad(format!("op must be =, !=, < or >, found {op:?}")))?,
+            .ok_or_else(|| bad_json(format!("op must be =, !=, < or >, found {op:?}")))?,
     };
     // No lease is written as 0.
     let lease = match document.lease.as_deref() {
@@ -308,7 +314,7 @@ fn condition(document: ConditionDocument<'_>) -> Result<Condition, ApiError> {
         }
         (None, false, Some(operand), None) => (relation, operand),
         _ => {
-            return Err(bad(
+            return Err(bad_json(
                 "a condition has one of exists, value, value_base64, number, version, \
                  create_index, modify_index and lease; all but exists can have an op",
             ));
@@ -318,7 +324,7 @@ fn condition(document: ConditionDocument<'_>) -> Result<Condition, ApiError> {
 }
 
 /// Refuses fields that the kind of the operation does not have.
-fn check_members(document: &StepDocument<'_>) -> Result<(), ApiError> {
+fn check_fields(document: &OpJson<'_>) -> Result<(), ApiError> {
     let with_keys = [Op::Put, Op::Update, Op::Add, Op::Delete, Op::Get, Op::List];
     let given = [
         ("key", document.key.is_some(), &with_keys[..]),
@@ -342,70 +348,81 @@ fn check_members(document: &StepDocument<'_>) -> Result<(), ApiError> {
     ];
     match given.iter().find(|(_, is_given, ops)| *is_given && !ops.contains(&document.op)) {
         None => Ok(()),
-        Some((name, ..)) => Err(bad(format!("this op has no {name:?}; remove it, or correct op"))),
+        Some((name, ..)) => {
+            Err(bad_json(format!("this op has no {name:?}; remove it, or correct op")))
+        }
     }
 }
 
-fn step(document: StepDocument<'_>, depth: u32, parts_left: &mut usize) -> Result<TxnOp, ApiError> {
-    check_members(&document)?;
+fn parse_op(
+    document: OpJson<'_>,
+    depth: u32,
+    elements_left: &mut usize,
+) -> Result<TxnOp, ApiError> {
+    check_fields(&document)?;
     let op = document.op;
     // `update` takes a key out of its lease with 0.
     let has_lease = document.lease.is_some();
     let lease = document.lease.filter(|lease| op != Op::Update || lease != "0");
     let lease = lease.map(|lease| lease.parse::<LeaseId>()).transpose()?;
-    let keys = Keys {
+    let keys = KeySelector {
         key: parse::key(document.key, document.key_base64)?,
         prefix: parse::bytes("prefix", document.prefix, document.prefix_base64)?,
         start: parse::bytes("start", document.start, document.start_base64)?,
         end: parse::bytes("end", document.end, document.end_base64)?,
     };
-    let of_key = |key: Option<Key>| key.ok_or_else(|| bad("this op needs a \"key\""));
+    let require_key = |key: Option<Key>| key.ok_or_else(|| bad_json("this op needs a \"key\""));
     Ok(match op {
         Op::Put => {
-            let StepDocument { value, value_base64, content_type, .. } = document;
+            let OpJson { value, value_base64, content_type, .. } = document;
             let value = parse::value(value, value_base64, content_type.as_deref())?;
-            TxnOp::Put { key: of_key(keys.key)?, value, lease }
+            TxnOp::Put { key: require_key(keys.key)?, value, lease }
         }
         Op::Update => {
-            let StepDocument { value, value_base64, content_type, .. } = document;
+            let OpJson { value, value_base64, content_type, .. } = document;
             let has_value = value.is_some() || value_base64.is_some();
             if content_type.is_some() && !has_value {
-                return Err(bad("a content type needs its value"));
+                return Err(bad_json("a content type needs its value"));
             }
             let value = || parse::value(value, value_base64, content_type.as_deref());
             let value = if has_value { Some(value()?) } else { None };
-            TxnOp::Update { key: of_key(keys.key)?, value, lease: has_lease.then_some(lease) }
+            TxnOp::Update { key: require_key(keys.key)?, value, lease: has_lease.then_some(lease) }
         }
         Op::Compact => {
-            let before = document.index.ok_or_else(|| bad("this op needs an \"index\""))?;
+            let before = document.index.ok_or_else(|| bad_json("this op needs an \"index\""))?;
             TxnOp::Compact { before: Index::new(before) }
         }
-        Op::Add => TxnOp::Add { key: of_key(keys.key)?, amount: document.amount.unwrap_or(1) },
-        Op::Get => TxnOp::Get { key: of_key(keys.key)? },
+        Op::Add => TxnOp::Add { key: require_key(keys.key)?, amount: document.amount.unwrap_or(1) },
+        Op::Get => TxnOp::Get { key: require_key(keys.key)? },
         Op::Delete => TxnOp::Delete { keys: keys.range()? },
         Op::List => {
             let limit = document.limit.unwrap_or(LIMIT_MAX);
             if !(1..=LIMIT_MAX).contains(&limit) {
-                return Err(bad(format!("limit must be from 1 to {LIMIT_MAX}, found {limit}")));
+                return Err(bad_json(format!(
+                    "limit must be from 1 to {LIMIT_MAX}, found {limit}"
+                )));
             }
             let cursor = document.cursor.unwrap_or_default().into_owned().into_bytes();
-            let keys = keys.range()?.within(parse::first_key(cursor)?, None);
-            TxnOp::List { keys: keys.checked()?, limit }
+            let keys = keys.range()?.intersect(parse::decode_cursor(cursor)?, None);
+            TxnOp::List { keys: keys.validated()?, limit }
         }
         Op::Grant => {
-            let ttl = document.ttl.ok_or_else(|| bad("this op needs a \"ttl\" like \"10s\""))?;
+            let ttl =
+                document.ttl.ok_or_else(|| bad_json("this op needs a \"ttl\" like \"10s\""))?;
             TxnOp::Grant { lease, ttl_ms: params::check_ttl(parse_duration(&ttl)?)? }
         }
         Op::Revoke => {
-            let lease = lease.ok_or_else(|| bad("this op needs a \"lease\""))?;
+            let lease = lease.ok_or_else(|| bad_json("this op needs a \"lease\""))?;
             TxnOp::Revoke { lease, granted: None }
         }
         Op::Txn => match document.txn {
             Some(txn) => {
                 let json = txn.get().as_bytes();
-                TxnOp::Txn(parse_within(json, depth.saturating_add(1), parts_left)?)
+                TxnOp::Txn(parse_nested(json, depth.saturating_add(1), elements_left)?)
             }
-            None => return Err(bad("this op needs a \"txn\" with then, and perhaps if and else")),
+            None => {
+                return Err(bad_json("this op needs a \"txn\" with then, and perhaps if and else"));
+            }
         },
     })
 }

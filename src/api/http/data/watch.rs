@@ -22,26 +22,30 @@ use crate::api::common::auth::access::Access;
 use crate::api::common::error::ApiError;
 use crate::api::common::feed::{self, Chunks, Feed, Framing};
 use crate::api::common::fields::{EntryFields, Item, KeyFields, item, to_json};
-use crate::api::common::params::{self, Kind, Param, Params};
+use crate::api::common::params::{self, Param, ParamKind, Params};
 use crate::api::common::read;
 use crate::store::{KeyChange, ListPage, StoreError};
 
 /// Keys in one line of the current state.
 const STATE_LINE_KEYS: usize = 1000;
 /// A client must read the current state within this time, because the node keeps it in memory.
-const STATE_WITHIN: Duration = Duration::from_mins(10);
+const INITIAL_STATE_TIMEOUT: Duration = Duration::from_mins(10);
 /// A chunk ends after this many bytes.
 const CHUNK_BYTES: usize = 64 << 10;
 
 /// Parameters of `GET /v1/watch`.
-pub(crate) const WATCH: &[Param] = &[
+pub(crate) const WATCH_PARAMS: &[Param] = &[
     params::KEY,
     params::PREFIX,
     params::START,
     params::END,
-    Param::new("from", Kind::Number(0, u64::MAX, None), "The first index; default: the next one."),
-    Param::new("state", Kind::Flag(false), "Sends the current keys first; not with `from`."),
-    Param::new("prev", Kind::Flag(false), "Adds what the key was before each change."),
+    Param::new(
+        "from",
+        ParamKind::Number(0, u64::MAX, None),
+        "The first index; default: the next one.",
+    ),
+    Param::new("state", ParamKind::Flag(false), "Sends the current keys first; not with `from`."),
+    Param::new("prev", ParamKind::Flag(false), "Adds what the key was before each change."),
     feed::MAX_STALENESS,
 ];
 
@@ -91,38 +95,38 @@ impl Change {
 /// `GET /v1/watch`.
 pub(crate) async fn watch(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
     let mut params = Params::parse(request.uri())?;
-    let access = Access::of(&app, request.extensions());
-    let keys = params.keys()?.for_reader(&access)?;
+    let access = Access::from_extensions(&app, request.extensions());
+    let keys = params.keys()?.authorize_read(&access)?;
     let from = params.number("from", 0, u64::MAX)?.map(Index::new);
     let with_state = params.flag("state", false)?;
     let with_prev = params.flag("prev", false)?;
     let max_staleness = feed::max_staleness(&mut params)?;
-    params.finish(WATCH)?;
+    params.finish(WATCH_PARAMS)?;
     if with_state && from.is_some() {
-        return Err(params::bad("state", "gives the current keys, so it needs no from="));
+        return Err(params::bad_parameter("state", "gives the current keys, so it needs no from="));
     }
     // A browser reconnects with the same URL, and sends its last event id.
     let from = feed::resume_after(request.headers())?.or(from);
-    let framing = Framing::of(request.headers());
-    let (place, staleness) = (feed::acquire_permit(&app)?, app.store.staleness());
+    let framing = Framing::from_accept(request.headers());
+    let (permit, staleness) = (feed::acquire_permit(&app)?, app.store.staleness());
     let name = format!("{keys:?} {with_prev} {framing:?}");
     let (next, state) = match from {
         Some(from) => (from, None),
         None if with_state => {
             let (next, pages) = app.store.pages(keys.clone(), STATE_LINE_KEYS);
-            let beginning: InitialState = (Box::new(pages), Instant::now() + STATE_WITHIN);
-            (next, Some(beginning))
+            let initial: InitialState = (Box::new(pages), Instant::now() + INITIAL_STATE_TIMEOUT);
+            (next, Some(initial))
         }
         None => (app.store.next_index(), None),
     };
-    let mut feed = Watch { app: app.clone(), name, keys, with_prev, framing, state };
-    let first = if from.is_some() { feed.read(next).await? } else { (feed::none(), next) };
-    let mut response = feed::respond(&app, place, feed, first, (max_staleness, access));
-    read::staleness_header(response.headers_mut(), staleness);
+    let mut feed = WatchFeed { app: app.clone(), name, keys, with_prev, framing, state };
+    let first = if from.is_some() { feed.read(next).await? } else { (feed::no_chunks(), next) };
+    let mut response = feed::respond(&app, permit, feed, first, (max_staleness, access));
+    read::set_staleness_header(response.headers_mut(), staleness);
     Ok(response)
 }
 
-struct Watch {
+struct WatchFeed {
     app: App,
     name: String,
     keys: KeyRange,
@@ -135,20 +139,20 @@ struct Watch {
 /// Pages, and when the client must have read them.
 type InitialState = (Box<dyn Iterator<Item = ListPage> + Send + Sync>, Instant);
 
-impl Feed for Watch {
-    fn media(&self) -> HeaderValue {
-        self.framing.media()
+impl Feed for WatchFeed {
+    fn content_type(&self) -> HeaderValue {
+        self.framing.content_type()
     }
 
     fn error_frame(&self, error: StoreError) -> Frame<Bytes> {
         self.framing.error_frame(error)
     }
 
-    fn name(&self) -> Option<&str> {
+    fn cache_key(&self) -> Option<&str> {
         self.state.is_none().then_some(&self.name)
     }
 
-    fn is_due(&self, next: Index, applied: Option<Index>) -> bool {
+    fn has_pending(&self, next: Index, applied: Option<Index>) -> bool {
         self.state.is_some() || applied >= Some(next)
     }
 
@@ -156,15 +160,15 @@ impl Feed for Watch {
         if let Some((pages, deadline)) = &mut self.state {
             if Instant::now() > *deadline {
                 let why = "the client reads the current keys too slowly".to_owned();
-                return Err(StoreError::ReadTimeout { why });
+                return Err(StoreError::ReadTimeout { reason: why });
             }
             let Some(page) = pages.next() else {
                 self.state = None;
-                return Ok((feed::none(), next));
+                return Ok((feed::no_chunks(), next));
             };
             let items = page.items.iter().map(|(key, entry)| item(key, entry, false));
             let state = WatchLine::State { state: items.collect() };
-            return Ok((feed::one(self.framing.event("state", None, &state)), next));
+            return Ok((feed::single_chunk(self.framing.event("state", None, &state)), next));
         }
         let (mut changes, next) = self.app.store.changes(next, &self.keys)?;
         changes.sort_by(|one, other| (one.index, &one.key).cmp(&(other.index, &other.key)));
@@ -195,13 +199,13 @@ struct Lines {
 }
 
 impl Lines {
-    fn put(&mut self, text: &mut String, change: &KeyChange) {
+    fn write_change(&mut self, text: &mut String, change: &KeyChange) {
         let index = change.index;
         // Writing to a String cannot fail.
         if self.is_open {
             text.push(',');
         } else {
-            if self.framing == Framing::Events {
+            if self.framing == Framing::ServerSentEvents {
                 let _ = write!(text, "id: {index}\ndata: ");
             }
             let time = change.wall_unix_ms;
@@ -212,7 +216,7 @@ impl Lines {
         if !self.is_open {
             text.push_str(match self.framing {
                 Framing::Ndjson => "]}\n",
-                Framing::Events => "]}\n\n",
+                Framing::ServerSentEvents => "]}\n\n",
             });
         }
     }
@@ -226,7 +230,7 @@ impl Iterator for Lines {
         while text.len() < CHUNK_BYTES
             && let Some(change) = self.changes.next()
         {
-            self.put(&mut text, &change);
+            self.write_change(&mut text, &change);
         }
         (!text.is_empty()).then(|| text.into())
     }

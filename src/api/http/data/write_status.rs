@@ -19,13 +19,13 @@ use crate::api::common::auth::access::{Access, Permission};
 use crate::api::common::error::{ApiError, InlineError};
 use crate::api::common::fields::to_json;
 use crate::api::common::forward::Served;
-use crate::api::common::names::WRITES;
+use crate::api::common::names::WRITES_PREFIX;
 use crate::api::common::params::{self, Param, Params};
 use crate::api::common::receipt::{self, AckJson, Effect};
-use crate::store::{ErrorCode, Role, rejection};
+use crate::store::{ErrorCode, Role, rejection_error};
 
 /// Parameters of `GET /v1/writes/{id}`.
-pub(crate) const FIND: &[Param] =
+pub(crate) const STATUS_PARAMS: &[Param] =
     &[params::CONSISTENCY, get::MAX_STALENESS, get::MIN_INDEX, params::TIMEOUT, params::FORWARD];
 
 /// The state of a write that has an `Idempotency-Key`.
@@ -61,29 +61,29 @@ pub(crate) struct Durability {
 }
 
 /// `GET /v1/writes/{id}`.
-pub(crate) async fn find(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
-    let id: WriteId = params::rest(&head.uri, WRITES).parse()?;
-    let access = Access::of(&app, &head.extensions);
-    let (params, wanted) = get::ReadOptions::of(&app, &head)?;
-    params.finish(FIND)?;
-    if let Served::Elsewhere(response) = get::prepare(&app, &head, wanted).await? {
+pub(crate) async fn get_status(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
+    let id: WriteId = params::path_suffix(&head.uri, WRITES_PREFIX).parse()?;
+    let access = Access::from_extensions(&app, &head.extensions);
+    let (params, options) = get::ReadOptions::parse(&app, &head)?;
+    params.finish(STATUS_PARAMS)?;
+    if let Served::Forwarded(response) = get::prepare(&app, &head, options).await? {
         return Ok(response);
     }
-    if wanted.at.is_some() {
-        return Err(params::bad("at", "not possible for a write"));
+    if options.at.is_some() {
+        return Err(params::bad_parameter("at", "not possible for a write"));
     }
     if let Some((position, outcome)) = app.store.find_write(&id) {
         return Ok(respond(&app, &access, position, outcome));
     }
-    let is_under_way = app.store.is_under_way(&id).await;
+    let is_pending = app.store.is_write_in_flight(&id).await;
     match app.store.find_write(&id) {
         // The write was applied while this node looked for it in the log.
         Some((position, outcome)) => Ok(respond(&app, &access, position, outcome)),
-        None if is_under_way => Ok(receipt::json(to_json(&WriteStatus::default()))),
+        None if is_pending => Ok(receipt::json_response(to_json(&WriteStatus::default()))),
         None => {
             let detail = format!(
-                "no write with this Idempotency-Key was applied; it may still reach the leader. POST \
-                 {WRITES}{id}/cancel makes sure that it never happens"
+                "no write with this Idempotency-Key was applied; it may still reach the leader. \
+                 POST {WRITES_PREFIX}{id}/cancel makes sure that it never happens"
             );
             Err(ApiError::new(ErrorCode::WriteNotFound, detail))
         }
@@ -93,30 +93,30 @@ pub(crate) async fn find(State(app): State<App>, head: Parts) -> Result<Response
 /// `POST /v1/writes/{id}/cancel`.
 pub(crate) async fn cancel(State(app): State<App>, request: Request) -> Response {
     let build = |head: &Parts, _: Bytes, _: &mut Params| {
-        params::no_precondition(&head.headers)?;
-        let id = params::rest(&head.uri, WRITES);
+        params::refuse_precondition(&head.headers)?;
+        let id = params::path_suffix(&head.uri, WRITES_PREFIX);
         Ok(Command::Cancel { id: id.strip_suffix("/cancel").unwrap_or_default().parse()? })
     };
-    let access = Access::of(&app, request.extensions());
+    let access = Access::from_extensions(&app, request.extensions());
     match put::perform_write(&app, WriteKind::default(), request, build).await {
-        Ok(Served::Here(receipt)) => respond(&app, &access, receipt.position, receipt.outcome),
-        Ok(Served::Elsewhere(response)) => response,
-        Err(error) => error.of_write().into_response(),
+        Ok(Served::Local(receipt)) => respond(&app, &access, receipt.position, receipt.outcome),
+        Ok(Served::Forwarded(response)) => response,
+        Err(error) => error.with_default_outcome().into_response(),
     }
 }
 
 fn respond(app: &App, access: &Access, position: Position, mut outcome: Outcome) -> Response {
     // Another client may have sent the write, and the results of a transaction have values.
-    if let (Outcome::Txn(done), Err(_)) = (&mut outcome, access.check(Permission::AllKeys)) {
-        done.results = vec![TxnOpResult::Forgotten];
+    if let (Outcome::Txn(done), Err(_)) = (&mut outcome, access.check(Permission::ReadAllKeys)) {
+        done.results = vec![TxnOpResult::Evicted];
     }
-    let (state, acks, error) = match rejection(&outcome, true) {
+    let (state, acks, error) = match rejection_error(&outcome, true) {
         _ if outcome == Outcome::Cancelled => (WriteState::Cancelled, None, None),
         None => (WriteState::Applied, acks(app, position.index), None),
-        Some(error) => (WriteState::Rejected, None, Some(ApiError::from(error).inline())),
+        Some(error) => (WriteState::Rejected, None, Some(ApiError::from(error).into_inline())),
     };
     let (index, term) = (Some(position.index.get()), Some(position.term.get()));
-    receipt::json(to_json(&WriteStatus {
+    receipt::json_response(to_json(&WriteStatus {
         effect: Effect::from(&outcome),
         acks,
         error,
@@ -138,5 +138,5 @@ fn acks(app: &App, index: Index) -> Option<Durability> {
         let is_durable = app.store.is_durable_on(member, index, status.term);
         AckJson::new(member, status.leader == Some(member.node), is_durable)
     });
-    Some(Durability { acks: acks.collect(), quorum: status.quorum, voters: status.voters() })
+    Some(Durability { acks: acks.collect(), quorum: status.quorum, voters: status.voter_count() })
 }

@@ -1,9 +1,9 @@
 //! How a node with an empty disk joins an existing cluster.
-//! The node generates an id that no node has had before, and asks a member to admit it under this id.
-//! It writes its identity only after the admission is committed. It then receives the log as a
-//! learner, and requests promotion when it has caught up (`reconcile`). Every step is idempotent: the id
-//! belongs to one disk, so a repeated request admits the node only once. If the disk is lost in the
-//! middle, the node comes back under another id and replaces the member of the same name.
+//! The node generates an id that no node has had before, and asks a member to admit it under this
+//! id. It writes its identity only after the admission is committed. It then receives the log as a
+//! learner, and requests promotion when it has caught up (`reconcile`). Every step is idempotent:
+//! the id belongs to one disk, so a repeated request admits the node only once. If the disk is lost
+//! in the middle, the node comes back under another id and replaces the member of the same name.
 //!
 //! # Invariants
 //! - JO1 An id belongs to one disk for ever, so an empty disk never votes under an old id.
@@ -13,9 +13,9 @@ use bitacora_peer::{PeerError, Refusal, RefusalReason};
 use bitacora_types::{ClusterId, Index, NodeUrl};
 use futures_util::future::join_all;
 
-use super::new_cluster::{BootstrapError, Bootstrapper, Invitation, RETRY};
-use crate::control::{ControlRequest, ControlResponse, ask};
-use crate::identity::{Identity, InitialMember, Joined};
+use super::new_cluster::{BootstrapError, Bootstrapper, Invitation, RETRY_DELAY};
+use crate::control::{ControlRequest, ControlResponse, send_control_request};
+use crate::identity::{Identity, InitialMember, JoinInfo};
 
 impl Bootstrapper {
     /// Waits for an existing cluster at one of these addresses, or for an invitation.
@@ -24,7 +24,7 @@ impl Bootstrapper {
         urls: &[NodeUrl],
     ) -> Result<Option<Identity>, BootstrapError> {
         let names: Vec<_> = urls.iter().map(NodeUrl::as_str).collect();
-        self.say(&match names.as_slice() {
+        self.report_progress(&match names.as_slice() {
             [] => "waiting for an invitation: run bitacora cluster add with the URL of this node"
                 .to_owned(),
             _ => format!("waiting for a cluster at {}", names.join(", ")),
@@ -46,33 +46,32 @@ impl Bootstrapper {
                 }
             }
             let (mut reasons, mut own) = (Vec::new(), Vec::new());
-            for (url, answer) in urls.iter().zip(self.hello(urls).await) {
-                match answer {
-                    Ok(answer) if self.is_me(&answer) => own.push(url.clone()),
-                    Ok(ControlResponse { begun: true, cluster_id: Some(cluster), .. }) => {
-                        match self.back_to.filter(|mine| mine.to_string() != cluster) {
-                            None => return self.join(&cluster, urls).await,
-                            Some(mine) => {
-                                reasons.push(format!(
-                                    "{url} belongs to cluster {cluster}, not to {mine}"
-                                ));
-                            }
+            for (url, response) in urls.iter().zip(self.probe_all(urls).await) {
+                match response {
+                    Ok(response) if self.is_me(&response) => own.push(url.clone()),
+                    Ok(ControlResponse {
+                        is_initialized: true, cluster_id: Some(cluster), ..
+                    }) => match self.previous_cluster.filter(|mine| mine.to_string() != cluster) {
+                        None => return self.join(&cluster, urls).await,
+                        Some(mine) => {
+                            reasons
+                                .push(format!("{url} belongs to cluster {cluster}, not to {mine}"));
                         }
-                    }
-                    Ok(answer) => reasons.push(format!("{} is waiting too", answer.node)),
+                    },
+                    Ok(response) => reasons.push(format!("{} is waiting too", response.node)),
                     Err(error) => reasons.push(format!("{url}: {error}")),
                 }
             }
             if !own.is_empty() && own.len() == urls.len() {
-                return Err(self.itself(&own));
+                return Err(self.self_reference_error(&own));
             }
             if !reasons.is_empty() {
-                self.say(&format!(
+                self.report_progress(&format!(
                     "waiting for a cluster: {}; start one of its members, or correct join",
                     reasons.join("; ")
                 ));
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
@@ -91,76 +90,80 @@ impl Bootstrapper {
         urls: &[NodeUrl],
         join_as: JoinAs,
     ) -> Result<Option<Identity>, BootstrapError> {
-        let node = self.drawn;
+        let node = self.join_id;
         tracing::info!(
             event = "joining",
             cluster_id = cluster,
             raft_id = node.get(),
             "this disk is empty and the cluster exists: joining it under a new id"
         );
-        let question = ControlRequest::Admit {
+        let request = ControlRequest::Admit {
             cluster_id: cluster.to_owned(),
             raft_id: node.get(),
             node: self.config.name.to_string(),
             url: self.config.advertise.to_string(),
         };
-        let mut others = self.others_at(urls).await;
+        let mut others = self.probe_peer_urls(urls).await;
         loop {
-            let (mut reasons, mut is_heard) = (Vec::new(), false);
+            let (mut reasons, mut any_responded) = (Vec::new(), false);
             for url in &others {
-                let answer = self.ask_leader(url, &question).await;
-                let admitted = match &answer {
-                    Ok(answer) => answer.joined_at.map(|at| (Index::new(at), answer)),
+                let response = self.send_to_leader(url, &request).await;
+                let admitted = match &response {
+                    Ok(response) => response.joined_at.map(|at| (Index::new(at), response)),
                     Err(_) => None,
                 };
-                if let Some((at, answer)) = admitted {
-                    let identity = self.joined_identity(cluster, answer, at, join_as)?;
-                    self.keep(&identity)?;
+                if let Some((at, response)) = admitted {
+                    let identity = self.joined_identity(cluster, response, at, join_as)?;
+                    self.persist_identity(&identity)?;
                     return Ok(Some(identity));
                 }
-                is_heard |= answer.is_ok();
-                reasons.push(why(&answer));
+                any_responded |= response.is_ok();
+                reasons.push(retry_reason(&response));
             }
-            if !is_heard {
-                let answers = self.hello(urls).await;
-                if is_gone(cluster, &answers) {
+            if !any_responded {
+                let responses = self.probe_all(urls).await;
+                if is_cluster_gone(cluster, &responses) {
                     return Ok(None);
                 }
-                others = self.others_among(urls, &answers);
+                others = self.select_peer_urls(urls, &responses);
             }
             // One line for each round, because each member may have another reason.
             reasons.sort_unstable();
             reasons.dedup();
-            self.say(&format!("joining cluster {cluster}: {}", reasons.join("; ")));
-            tokio::time::sleep(RETRY).await;
+            self.report_progress(&format!("joining cluster {cluster}: {}", reasons.join("; ")));
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
     /// Whether this node has asked itself.
-    fn is_me(&self, answer: &ControlResponse) -> bool {
-        answer.instance == Some(self.me.instance.get())
+    fn is_me(&self, response: &ControlResponse) -> bool {
+        response.instance == Some(self.me.instance.get())
     }
 
     /// Asks all nodes at the same time who they are, so that a silent one does not delay the
     /// others.
-    async fn hello(&self, urls: &[NodeUrl]) -> Vec<Result<ControlResponse, PeerError>> {
-        join_all(urls.iter().map(|url| ask(&*self.transport, url, &ControlRequest::Hello))).await
+    async fn probe_all(&self, urls: &[NodeUrl]) -> Vec<Result<ControlResponse, PeerError>> {
+        join_all(
+            urls.iter()
+                .map(|url| send_control_request(&*self.transport, url, &ControlRequest::Hello)),
+        )
+        .await
     }
 
     /// Those of `urls` at which another node responds. If there are none: those without a response.
-    pub(crate) async fn others_at(&self, urls: &[NodeUrl]) -> Vec<NodeUrl> {
-        self.others_among(urls, &self.hello(urls).await)
+    pub(crate) async fn probe_peer_urls(&self, urls: &[NodeUrl]) -> Vec<NodeUrl> {
+        self.select_peer_urls(urls, &self.probe_all(urls).await)
     }
 
-    fn others_among(
+    fn select_peer_urls(
         &self,
         urls: &[NodeUrl],
-        answers: &[Result<ControlResponse, PeerError>],
+        responses: &[Result<ControlResponse, PeerError>],
     ) -> Vec<NodeUrl> {
         let (mut there, mut silent) = (Vec::new(), Vec::new());
-        for (url, answer) in urls.iter().zip(answers) {
-            match answer {
-                Ok(answer) if self.is_me(answer) => {}
+        for (url, response) in urls.iter().zip(responses) {
+            match response {
+                Ok(response) if self.is_me(response) => {}
                 Ok(_) => there.push(url.clone()),
                 Err(_) => silent.push(url.clone()),
             }
@@ -169,51 +172,51 @@ impl Bootstrapper {
     }
 
     /// Asks a member, and then the leader if the member has named it.
-    pub(crate) async fn ask_leader(
+    pub(crate) async fn send_to_leader(
         &self,
         url: &NodeUrl,
-        question: &ControlRequest,
+        request: &ControlRequest,
     ) -> Result<ControlResponse, PeerError> {
-        let answer = ask(&*self.transport, url, question).await?;
-        match answer.leader.as_ref().and_then(|leader| leader.parse::<NodeUrl>().ok()) {
-            Some(leader) => ask(&*self.transport, &leader, question).await,
-            None => Ok(answer),
+        let response = send_control_request(&*self.transport, url, request).await?;
+        match response.leader.as_ref().and_then(|leader| leader.parse::<NodeUrl>().ok()) {
+            Some(leader) => send_control_request(&*self.transport, &leader, request).await,
+            None => Ok(response),
         }
     }
 
     fn joined_identity(
         &self,
         cluster: &str,
-        answer: &ControlResponse,
+        response: &ControlResponse,
         at: Index,
         join_as: JoinAs,
     ) -> Result<Identity, BootstrapError> {
-        let not_ours = |_| BootstrapError::BadAnswer { cluster: cluster.to_owned() };
-        let members = answer.members.iter().cloned().map(InitialMember::try_from);
+        let invalid = |_| BootstrapError::InvalidResponse { cluster: cluster.to_owned() };
+        let members = response.members.iter().cloned().map(InitialMember::try_from);
         Ok(Identity {
-            cluster: cluster.parse::<ClusterId>().map_err(not_ours)?,
+            cluster: cluster.parse::<ClusterId>().map_err(invalid)?,
             name: self.config.name.clone(),
-            node: self.drawn,
-            founder: false,
+            node: self.join_id,
+            is_bootstrap_node: false,
             has_log: false,
-            joined: Some(Joined { at, join_as }),
-            members: members.collect::<Result<_, _>>().map_err(not_ours)?,
+            joined: Some(JoinInfo { at, join_as }),
+            members: members.collect::<Result<_, _>>().map_err(invalid)?,
         })
     }
 
     /// Takes a leader's invitation.
-    pub(crate) fn invited(
+    pub(crate) fn accept_invitation(
         &self,
         cluster: String,
         urls: &[String],
         is_learner: bool,
     ) -> Result<(), Refusal> {
-        if !matches!(&self.config.founding, Bootstrap::Join(urls) if urls.is_empty()) {
-            let why = "this node does not wait for an invitation; start it with --join wait";
-            return Err(Refusal::new(RefusalReason::WrongCluster, why));
+        if !matches!(&self.config.bootstrap, Bootstrap::Join(urls) if urls.is_empty()) {
+            let reason = "this node does not wait for an invitation; start it with --join wait";
+            return Err(Refusal::new(RefusalReason::WrongCluster, reason));
         }
         let urls: Result<Vec<NodeUrl>, _> = urls.iter().map(|url| url.parse()).collect();
-        let urls = urls.map_err(|why| Refusal::new(RefusalReason::Malformed, why))?;
+        let urls = urls.map_err(|reason| Refusal::new(RefusalReason::Malformed, reason))?;
         let join_as = if is_learner { JoinAs::Learner } else { self.config.join_as };
         self.invitation.send_replace(Some(Invitation { cluster, urls, join_as }));
         Ok(())
@@ -221,14 +224,16 @@ impl Bootstrapper {
 }
 
 /// Whether all nodes have responded, and none of them belongs to the cluster any more.
-fn is_gone(cluster: &str, answers: &[Result<ControlResponse, PeerError>]) -> bool {
-    let has_left = |answer: &ControlResponse| answer.cluster_id.as_deref() != Some(cluster);
-    answers.iter().all(|answer| answer.as_ref().is_ok_and(has_left))
+fn is_cluster_gone(cluster: &str, responses: &[Result<ControlResponse, PeerError>]) -> bool {
+    let has_left = |response: &ControlResponse| response.cluster_id.as_deref() != Some(cluster);
+    responses.iter().all(|response| response.as_ref().is_ok_and(has_left))
 }
 
-pub(crate) fn why(answer: &Result<ControlResponse, PeerError>) -> String {
-    match answer {
-        Ok(answer) => answer.wait.clone().unwrap_or_else(|| "it has no leader now".to_owned()),
+pub(crate) fn retry_reason(response: &Result<ControlResponse, PeerError>) -> String {
+    match response {
+        Ok(response) => {
+            response.retry_reason.clone().unwrap_or_else(|| "it has no leader now".to_owned())
+        }
         Err(error) => error.to_string(),
     }
 }

@@ -1,17 +1,19 @@
 //! Bootstraps a new cluster: once, with all its initial members present.
-//! The bootstrap node asks every other member who it is, generates the cluster's id, writes its own identity,
-//! and gives every member an identity (`startup`). Consensus starts only after all of them have
-//! it on disk. So a node with an empty disk either takes part in a bootstrap or joins under a new id
-//! (`join`). It can never vote under an old id. If a bootstrap is interrupted, the bootstrap node
-//! completes it at its next start. Every step is idempotent.
+//! The bootstrap node asks every other member who it is, generates the cluster's id, writes its own
+//! identity, and gives every member an identity (`startup`). Consensus starts only after all of
+//! them have it on disk. So a node with an empty disk either takes part in a bootstrap or joins
+//! under a new id (`join`). It can never vote under an old id. If a bootstrap is interrupted, the
+//! bootstrap node completes it at its next start. Every step is idempotent.
 //!
 //! Nothing is written before all nodes agree: they have the same peers, and each of them finds the
-//! bootstrap node at the expected address. Until then, every node reports what is missing (`discovery`).
+//! bootstrap node at the expected address. Until then, every node reports what is missing
+//! (`discovery`).
 //!
 //! # Invariants
 //! - FO1 A node does not vote before its identity is durable.
 //! - FO2 A node with an identity never accepts another one.
-//! - FO3 A node with an empty disk never bootstraps a cluster with a node that already belongs to one.
+//! - FO3 A node with an empty disk never bootstraps a cluster with a node that already belongs to
+//!   one.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -19,25 +21,25 @@ use std::time::Duration;
 use bitacora_config::{Bootstrap, JoinAs, NodeConfig};
 use bitacora_os::{Os, lock};
 use bitacora_peer::{BoxFuture, Handler, Message, Refusal, RefusalReason, Transport};
-use bitacora_types::{ClusterId, Instance, NodeName, NodeUrl, RaftId};
+use bitacora_types::{ClusterId, InstanceId, NodeName, NodeUrl, RaftId};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::sync::watch;
 
-use super::discovery::{ExpectedPeer, LocalNode, ReadyPeer, Round};
-use crate::control::{self, BootstrapMode, ControlRequest, ControlResponse, ask};
-use crate::identity::{self, Identity, IdentityError, InitialMember, MemberRecord, draw_id};
+use super::discovery::{DiscoveryRound, ExpectedPeer, LocalNode, ReadyPeer};
+use crate::control::{self, BootstrapMode, ControlRequest, ControlResponse, send_control_request};
+use crate::identity::{self, Identity, IdentityError, InitialMember, MemberRecord, random_raft_id};
 
 /// Pause before absent members are asked again.
-pub(super) const RETRY: Duration = Duration::from_millis(100);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Why this node cannot get into a cluster. Waiting does not help.
 #[derive(Debug, thiserror::Error)]
 pub enum BootstrapError {
     /// A bootstrap was interrupted, and the bootstrap node has lost its disk.
     #[error(
-        "{url} belongs to cluster {cluster}, whose bootstrap was interrupted and whose bootstrap node has \
-         lost its disk. No data was written yet: stop {url}, remove its data directory, and start \
-         it again"
+        "{url} belongs to cluster {cluster}, whose bootstrap was interrupted and whose bootstrap \
+         node has lost its disk. No data was written yet: stop {url}, remove its data directory, \
+         and start it again"
     )]
     Orphaned {
         /// The node that belongs to it.
@@ -50,13 +52,13 @@ pub enum BootstrapError {
         "the response of cluster {cluster} cannot be decoded; check that all its nodes run this \
          version"
     )]
-    BadAnswer {
+    InvalidResponse {
         /// The cluster.
         cluster: String,
     },
     /// All addresses that this node was given lead to itself.
     #[error("{url} is this node itself; set {option} to the URL of another node")]
-    Itself {
+    SelfReference {
         /// One of these addresses.
         url: NodeUrl,
         /// The option that has it.
@@ -64,7 +66,7 @@ pub enum BootstrapError {
     },
     /// Two members have the same name.
     #[error("two initial members are named {0}; give each node its own name")]
-    SameName(NodeName),
+    DuplicateName(NodeName),
     /// The identity cannot be written.
     #[error(transparent)]
     Identity(#[from] IdentityError),
@@ -89,22 +91,23 @@ pub struct Bootstrapper {
     progress: watch::Sender<String>,
     joined: watch::Sender<Option<Identity>>,
     pub(crate) invitation: watch::Sender<Option<Invitation>>,
-    /// The id of this disk if it joins a cluster. Generated once, so that a repeated request has the
-    /// same id.
-    pub(super) drawn: RaftId,
+    /// The id of this disk if it joins a cluster. Generated once, so that a repeated request has
+    /// the same id.
+    pub(super) join_id: RaftId,
     pub(crate) me: LocalNode,
     /// The process that responded at the bootstrap node's address.
-    sought: Mutex<Option<u64>>,
+    bootstrap_instance: Mutex<Option<u64>>,
     /// The cluster that this node was a member of before its data was quarantined.
-    pub(super) back_to: Option<ClusterId>,
+    pub(super) previous_cluster: Option<ClusterId>,
     /// Held while an identity is written, so that two bootstraps cannot both write one.
-    writing: Mutex<()>,
+    write_lock: Mutex<()>,
 }
 
-/// Waits for the identity that a bootstrap node gives to this node. A function of its own, so that the
-/// guard from `wait_for` is dropped here.
-async fn given(joined: &mut watch::Receiver<Option<Identity>>) -> Identity {
-    match joined.wait_for(Option::is_some).await.map(|given| given.clone()) {
+/// Waits for the identity that a bootstrap node gives to this node. A function of its own, so that
+/// the guard from `wait_for` is dropped here.
+async fn assigned_identity(joined: &mut watch::Receiver<Option<Identity>>) -> Identity {
+    match joined.wait_for(Option::is_some).await.map(|assigned_identity| assigned_identity.clone())
+    {
         Ok(Some(identity)) => identity,
         // The caller owns the sender, so this cannot happen. Waiting would do no harm.
         Ok(None) | Err(_) => std::future::pending().await,
@@ -112,18 +115,18 @@ async fn given(joined: &mut watch::Receiver<Option<Identity>>) -> Identity {
 }
 
 impl Bootstrapper {
-    /// For a node whose data directory has no identity. If `previous_cluster` is set, the node joins no
-    /// other cluster.
+    /// For a node whose data directory has no identity. If `previous_cluster` is set, the node
+    /// joins no other cluster.
     pub fn new(
         config: NodeConfig,
-        back_to: Option<ClusterId>,
+        previous_cluster: Option<ClusterId>,
         os: Os,
         transport: Arc<dyn Transport>,
-        instance: Instance,
+        instance: InstanceId,
     ) -> Arc<Self> {
-        let aim = BootstrapMode::from(&config.founding);
+        let mode = BootstrapMode::from(&config.bootstrap);
         let (name, url) = (config.name.clone(), config.advertise.clone());
-        let founds = match &aim {
+        let is_bootstrap_node = match &mode {
             // The names are sorted.
             BootstrapMode::Peers(names) => {
                 names.first().is_some_and(|first| first == name.as_str())
@@ -132,17 +135,17 @@ impl Bootstrapper {
             BootstrapMode::Follow(_) | BootstrapMode::Join => false,
         };
         Arc::new(Self {
-            drawn: draw_id(&os.random),
-            me: LocalNode { name, url, instance, aim, founds },
-            sought: Mutex::default(),
-            back_to,
+            join_id: random_raft_id(&os.random),
+            me: LocalNode { name, url, instance, mode, is_bootstrap_node },
+            bootstrap_instance: Mutex::default(),
+            previous_cluster,
             config,
             os,
             transport,
             progress: watch::Sender::new("starting".to_owned()),
             joined: watch::Sender::new(None),
             invitation: watch::Sender::new(None),
-            writing: Mutex::new(()),
+            write_lock: Mutex::new(()),
         })
     }
 
@@ -151,75 +154,79 @@ impl Bootstrapper {
         self.progress.subscribe()
     }
 
-    /// Waits until this node has an identity: from its own bootstrap, from a bootstrap node, or from
-    /// joining.
+    /// Waits until this node has an identity: from its own bootstrap, from a bootstrap node, or
+    /// from joining.
     ///
     /// # Errors
     /// Returns an error if waiting cannot help: see [`BootstrapError`].
-    pub async fn identity(&self) -> Result<Identity, BootstrapError> {
+    pub async fn acquire_identity(&self) -> Result<Identity, BootstrapError> {
         let mut joined = self.joined.subscribe();
         // All branches are cancel-safe: what `find_cluster` has done is on disk or can be repeated,
         // and `wait_for` has no side effects.
         tokio::select! {
             found = self.find_cluster() => found,
-            given = given(&mut joined) => Ok(given),
+            assigned = assigned_identity(&mut joined) => Ok(assigned),
         }
     }
 
     async fn find_cluster(&self) -> Result<Identity, BootstrapError> {
         loop {
-            if let Some(identity) = self.found_or_join().await? {
+            if let Some(identity) = self.bootstrap_or_join().await? {
                 return Ok(identity);
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
     /// `None` if the cluster that this node was joining is gone.
-    async fn found_or_join(&self) -> Result<Option<Identity>, BootstrapError> {
+    async fn bootstrap_or_join(&self) -> Result<Option<Identity>, BootstrapError> {
         let me = (self.config.name.clone(), self.config.advertise.clone());
-        let members = match &self.config.founding {
-            Bootstrap::Alone => vec![me],
-            Bootstrap::Static { members, ask } => {
+        let members = match &self.config.bootstrap {
+            Bootstrap::SingleNode => vec![me],
+            Bootstrap::Static { members, join_urls: ask } => {
                 let others = members.iter().filter(|member| member.name != self.config.name);
                 let others: Vec<_> = others.map(ExpectedPeer::from).collect();
-                if !self.me.founds {
-                    return self.wait_for_founder(&others, ask).await;
+                if !self.me.is_bootstrap_node {
+                    return self.wait_for_bootstrap(&others, ask).await;
                 }
-                if let DiscoveryResult::Begun(cluster) = self.gather(&others, ask).await? {
-                    return self.join(&cluster, &all_of(&others, ask)).await;
+                if let DiscoveryResult::ExistingCluster(cluster) =
+                    self.discover_peers(&others, ask).await?
+                {
+                    return self.join(&cluster, &all_peer_urls(&others, ask)).await;
                 }
                 let mut members: Vec<_> =
                     members.iter().map(|one| (one.name.clone(), one.url.clone())).collect();
                 members.sort();
                 members
             }
-            Bootstrap::Leader(urls) => {
+            Bootstrap::LegacyLeader(urls) => {
                 let mut members = vec![me];
                 let others: Vec<_> = urls.iter().map(ExpectedPeer::from).collect();
-                let free = match self.gather(&others, &[]).await? {
-                    DiscoveryResult::Begun(cluster) => return self.join(&cluster, urls).await,
-                    DiscoveryResult::Free(free) => free,
+                let free = match self.discover_peers(&others, &[]).await? {
+                    DiscoveryResult::ExistingCluster(cluster) => {
+                        return self.join(&cluster, urls).await;
+                    }
+                    DiscoveryResult::AllReady(free) => free,
                 };
                 for ReadyPeer { name, url, .. } in free {
                     if members.iter().any(|(other, _)| *other == name) {
-                        return Err(BootstrapError::SameName(name));
+                        return Err(BootstrapError::DuplicateName(name));
                     }
                     members.push((name, url));
                 }
                 members
             }
-            Bootstrap::Follower(url) => {
-                return self.wait_for_founder(&[ExpectedPeer::from(url)], &[]).await;
+            Bootstrap::LegacyFollower(url) => {
+                return self.wait_for_bootstrap(&[ExpectedPeer::from(url)], &[]).await;
             }
             Bootstrap::Join(urls) => return self.wait_to_join(urls).await,
         };
-        let identity = self.draw(members);
-        self.keep(&identity)?;
+        let identity = self.generate_identity(members);
+        self.persist_identity(&identity)?;
         Ok(Some(identity))
     }
 
-    fn draw(&self, members: Vec<(NodeName, NodeUrl)>) -> Identity {
+    fn generate_identity(&self, members: Vec<(NodeName, NodeUrl)>) -> Identity {
         let members = (1..).zip(members).map(|(id, (name, url))| InitialMember {
             node: RaftId::new(id),
             name,
@@ -231,216 +238,230 @@ impl Bootstrapper {
             cluster: ClusterId::from_bytes(self.os.random.next_bytes16()),
             name: self.config.name.clone(),
             node: mine.map_or(RaftId::new(1), |member| member.node),
-            founder: true,
+            is_bootstrap_node: true,
             has_log: false,
             joined: None,
             members,
         }
     }
 
-    pub(super) fn keep(&self, identity: &Identity) -> Result<(), IdentityError> {
-        let _writing = lock(&self.writing);
+    pub(super) fn persist_identity(&self, identity: &Identity) -> Result<(), IdentityError> {
+        let _writing = lock(&self.write_lock);
         if identity::load(&*self.os.disk, &self.config.data_dir)?.is_some() {
-            return Err(IdentityError::Taken);
+            return Err(IdentityError::AlreadyExists);
         }
         identity::save(&*self.os.disk, &self.config.data_dir, identity)
     }
 
-    /// Waits for the bootstrap node. If the cluster is initialized without this node's disk, joins it.
-    async fn wait_for_founder(
+    /// Waits for the bootstrap node. If the cluster is initialized without this node's disk, joins
+    /// it.
+    async fn wait_for_bootstrap(
         &self,
         others: &[ExpectedPeer],
-        ask_too: &[NodeUrl],
+        optional_peers: &[NodeUrl],
     ) -> Result<Option<Identity>, BootstrapError> {
         let names: Vec<_> = others.iter().map(|other| other.url.as_str()).collect();
         let waiting = format!("waiting for the bootstrap of a cluster with {}", names.join(", "));
         loop {
-            let round = self.ask_round(others, ask_too).await;
-            match round.cluster() {
-                // The bootstrap node may have initialized the cluster right after it gave this node its
-                // identity.
+            let round = self.run_discovery_round(others, optional_peers).await;
+            match round.existing_cluster() {
+                // The bootstrap node may have initialized the cluster right after it gave this node
+                // its identity.
                 Ok(Some(cluster)) if self.joined.borrow().is_none() => {
-                    return self.join(&cluster, &all_of(others, ask_too)).await;
+                    return self.join(&cluster, &all_peer_urls(others, optional_peers)).await;
                 }
-                Ok(_) if round.own.len() == others.len() => return Err(self.itself(&round.own)),
-                Ok(_) => self.say(&match round.lacks(&self.me.aim) {
-                    Some(lacks) => format!("{waiting}: {lacks}"),
+                Ok(_) if round.own_urls.len() == others.len() => {
+                    return Err(self.self_reference_error(&round.own_urls));
+                }
+                Ok(_) => self.report_progress(&match round.blockers(&self.me.mode) {
+                    Some(blockers) => format!("{waiting}: {blockers}"),
                     None => waiting.clone(),
                 }),
-                Err(conflict) => self.say(&conflict),
+                Err(conflict) => self.report_progress(&conflict),
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
     /// The error for a node that was given only its own addresses.
-    pub(crate) fn itself(&self, own: &[NodeUrl]) -> BootstrapError {
+    pub(crate) fn self_reference_error(&self, own: &[NodeUrl]) -> BootstrapError {
         let url = own.first().unwrap_or(&self.config.advertise).clone();
-        BootstrapError::Itself { url, option: self.me.aim.option() }
+        BootstrapError::SelfReference { url, option: self.me.mode.option_name() }
     }
 
     /// Where this node expects its bootstrap node.
-    fn founder_url(&self) -> Option<&NodeUrl> {
-        match &self.config.founding {
+    fn bootstrap_node_url(&self) -> Option<&NodeUrl> {
+        match &self.config.bootstrap {
             Bootstrap::Static { members, .. } => {
                 members.iter().min_by_key(|member| &member.name).map(|first| &first.url)
             }
-            Bootstrap::Follower(url) => Some(url),
-            Bootstrap::Alone | Bootstrap::Leader(_) | Bootstrap::Join(_) => None,
+            Bootstrap::LegacyFollower(url) => Some(url),
+            Bootstrap::SingleNode | Bootstrap::LegacyLeader(_) | Bootstrap::Join(_) => None,
         }
     }
 
     /// Asks all nodes at the same time, so that a silent one does not delay the others.
-    async fn ask_round(&self, others: &[ExpectedPeer], ask_too: &[NodeUrl]) -> Round {
-        let hello = |url| ask(&*self.transport, url, &ControlRequest::Hello);
-        let (others_say, more_say) = tokio::join!(
+    async fn run_discovery_round(
+        &self,
+        others: &[ExpectedPeer],
+        optional_peers: &[NodeUrl],
+    ) -> DiscoveryRound {
+        let hello = |url| send_control_request(&*self.transport, url, &ControlRequest::Hello);
+        let (responses, optional_responses) = tokio::join!(
             join_all(others.iter().map(|other| hello(&other.url))),
-            join_all(ask_too.iter().map(hello)),
+            join_all(optional_peers.iter().map(hello)),
         );
-        let mut round = Round::default();
-        for (other, answer) in others.iter().zip(others_say) {
-            if self.founder_url() == Some(&other.url) {
-                let founder = answer.as_ref().ok().and_then(|answer| answer.instance);
-                *lock(&self.sought) = founder;
+        let mut round = DiscoveryRound::default();
+        for (other, response) in others.iter().zip(responses) {
+            if self.bootstrap_node_url() == Some(&other.url) {
+                let bootstrap_node = response.as_ref().ok().and_then(|response| response.instance);
+                *lock(&self.bootstrap_instance) = bootstrap_node;
             }
-            round.note(&self.me, other, answer);
+            round.record_response(&self.me, other, response);
         }
-        for (url, answer) in ask_too.iter().zip(more_say) {
-            round.note_begun(url, answer, others, &self.me);
+        for (url, response) in optional_peers.iter().zip(optional_responses) {
+            round.record_optional_peer(url, response, others, &self.me);
         }
         round
     }
 
-    /// Asks the other nodes until every one of `others` has responded and belongs to no cluster. The
-    /// nodes at `optional_peers` need not respond. But if one of them belongs to an existing cluster, no
-    /// new one may be bootstrapped.
-    async fn gather(
+    /// Asks the other nodes until every one of `others` has responded and belongs to no cluster.
+    /// The nodes at `optional_peers` need not respond. But if one of them belongs to an existing
+    /// cluster, no new one may be bootstrapped.
+    async fn discover_peers(
         &self,
         others: &[ExpectedPeer],
-        ask_too: &[NodeUrl],
+        optional_peers: &[NodeUrl],
     ) -> Result<DiscoveryResult, BootstrapError> {
         loop {
-            let round = self.ask_round(others, ask_too).await;
-            match round.cluster() {
-                Ok(Some(cluster)) => return Ok(DiscoveryResult::Begun(cluster)),
+            let round = self.run_discovery_round(others, optional_peers).await;
+            match round.existing_cluster() {
+                Ok(Some(cluster)) => return Ok(DiscoveryResult::ExistingCluster(cluster)),
                 Ok(None) => {}
                 // Nothing was written yet, so it is safe to wait until an operator has corrected
                 // this.
                 Err(conflict) => {
-                    self.say(&conflict);
-                    tokio::time::sleep(RETRY).await;
+                    self.report_progress(&conflict);
+                    tokio::time::sleep(RETRY_DELAY).await;
                     continue;
                 }
             }
-            let Some(lacks) = round.lacks(&self.me.aim) else {
+            let Some(blockers) = round.blockers(&self.me.mode) else {
                 // Only after all nodes have responded is it known that none of them belongs to an
                 // existing cluster.
                 return match round.orphan {
                     Some((url, cluster)) => Err(BootstrapError::Orphaned { url, cluster }),
-                    None => Ok(DiscoveryResult::Free(round.free)),
+                    None => Ok(DiscoveryResult::AllReady(round.ready)),
                 };
             };
-            self.say(&format!("a new cluster starts when all its members are present: {lacks}"));
-            tokio::time::sleep(RETRY).await;
+            self.report_progress(&format!(
+                "a new cluster starts when all its members are present: {blockers}"
+            ));
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
     /// Reports what this node does or waits for.
-    pub fn say(&self, what: &str) {
-        let news = self.progress.send_if_modified(|said| {
-            let news = said != what;
+    pub fn report_progress(&self, what: &str) {
+        let is_changed = self.progress.send_if_modified(|said| {
+            let is_changed = said != what;
             what.clone_into(said);
-            news
+            is_changed
         });
-        if news {
+        if is_changed {
             tracing::info!(event = "waiting", "{what}");
         }
     }
 
-    async fn take(&self, question: &Bytes) -> Result<ControlResponse, Refusal> {
-        let question = control::parse(question)?;
-        let answer = ControlResponse {
+    async fn handle_request(&self, request: &Bytes) -> Result<ControlResponse, Refusal> {
+        let request = control::decode_request(request)?;
+        let response = ControlResponse {
             instance: Some(self.me.instance.get()),
-            aim: Some(self.me.aim.clone()),
-            founder: *lock(&self.sought),
-            ..ControlResponse::of(&self.config.name, None, false)
+            bootstrap_mode: Some(self.me.mode.clone()),
+            bootstrap_node: *lock(&self.bootstrap_instance),
+            ..ControlResponse::new(&self.config.name, None, false)
         };
-        let (cluster_id, members, you) = match question {
-            ControlRequest::Hello => return Ok(answer),
-            ControlRequest::Join { cluster_id, members, you, .. } => (cluster_id, members, you),
+        let (cluster_id, members, you) = match request {
+            ControlRequest::Hello => return Ok(response),
+            ControlRequest::Join { cluster_id, members, assigned_id: you, .. } => {
+                (cluster_id, members, you)
+            }
             ControlRequest::Invite { cluster_id, urls, learner } => {
-                self.invited(cluster_id, &urls, learner)?;
-                return Ok(answer);
+                self.accept_invitation(cluster_id, &urls, learner)?;
+                return Ok(response);
             }
             ControlRequest::Admit { .. }
             | ControlRequest::Promote { .. }
-            | ControlRequest::HandOver { .. }
-            | ControlRequest::Standing { .. }
-            | ControlRequest::Room { .. }
+            | ControlRequest::TransferLeadership { .. }
+            | ControlRequest::CheckMembership { .. }
+            | ControlRequest::DiskSpace { .. }
             | ControlRequest::Acknowledged { .. }
-            | ControlRequest::GoOnWithout { .. } => {
+            | ControlRequest::CheckRejoin { .. } => {
                 let why = "this node belongs to no cluster yet";
                 return Err(Refusal::new(RefusalReason::NotReady, why));
             }
         };
         if let Some(identity) = &*self.joined.borrow() {
-            return rejoin(identity, &cluster_id);
+            return handle_repeated_join(identity, &cluster_id);
         }
-        let identity = self.accept(&cluster_id, members, you).await?;
-        self.keep(&identity).map_err(|e| Refusal::new(RefusalReason::NotReady, e))?;
+        let identity = self.validate_offered_identity(&cluster_id, members, you).await?;
+        self.persist_identity(&identity).map_err(|e| Refusal::new(RefusalReason::NotReady, e))?;
         self.joined.send_replace(Some(identity));
-        Ok(ControlResponse { cluster_id: Some(cluster_id), ..answer })
+        Ok(ControlResponse { cluster_id: Some(cluster_id), ..response })
     }
 
     /// Checks the identity that a bootstrap node offers against this node's options.
-    async fn accept(
+    async fn validate_offered_identity(
         &self,
         cluster: &str,
         members: Vec<MemberRecord>,
         you: u64,
     ) -> Result<Identity, Refusal> {
         let malformed = |why: &dyn std::fmt::Display| Refusal::new(RefusalReason::Malformed, why);
-        let not_ours = |why: String| Refusal::new(RefusalReason::WrongCluster, why);
+        let wrong_cluster = |why: String| Refusal::new(RefusalReason::WrongCluster, why);
         let members = members.into_iter().map(InitialMember::try_from);
         let members: Vec<_> = members.collect::<Result<_, _>>().map_err(|e| malformed(&e))?;
         let node = RaftId::new(you);
         let me = members.iter().find(|member| member.node == node);
         if me.is_none_or(|me| me.name != self.config.name) {
-            return Err(not_ours(format!(
+            return Err(wrong_cluster(format!(
                 "this node is {}, but the identity is for another node",
                 self.config.name
             )));
         }
-        let Some(founder) = self.founder_url().filter(|_| !self.me.founds) else {
-            return Err(not_ours("this node does not wait for a bootstrap node".to_owned()));
+        let Some(bootstrap_node) = self.bootstrap_node_url().filter(|_| !self.me.is_bootstrap_node)
+        else {
+            return Err(wrong_cluster("this node does not wait for a bootstrap node".to_owned()));
         };
-        if let BootstrapMode::Peers(expected) = &self.me.aim {
+        if let BootstrapMode::Peers(expected) = &self.me.mode {
             let mut offered: Vec<_> = members.iter().map(|one| one.name.to_string()).collect();
             offered.sort();
             if *expected != offered {
-                let why = "this node has another list of peers than the bootstrap node; give every node \
-                           the same list";
-                return Err(not_ours(why.to_owned()));
+                let why = "this node has another list of peers than the bootstrap node; give every \
+                           node the same list";
+                return Err(wrong_cluster(why.to_owned()));
             }
         }
-        // The bootstrap node's address may be written in several ways. What counts is that its cluster
-        // responds at the address that this node knows.
-        let answer = ask(&*self.transport, founder, &ControlRequest::Hello).await;
-        let answer = answer.map_err(|error| {
-            let why = format!("this node expects its bootstrap node at {founder}: {error}");
+        // The bootstrap node's address may be written in several ways. What counts is that its
+        // cluster responds at the address that this node knows.
+        let response =
+            send_control_request(&*self.transport, bootstrap_node, &ControlRequest::Hello).await;
+        let response = response.map_err(|error| {
+            let why = format!("this node expects its bootstrap node at {bootstrap_node}: {error}");
             Refusal::new(RefusalReason::NotReady, why)
         })?;
-        if answer.cluster_id.as_deref() != Some(cluster) {
-            let there = answer.cluster_id.as_deref().unwrap_or("none");
-            return Err(not_ours(format!(
-                "this node expects its bootstrap node at {founder}, but the cluster there is {there}"
+        if response.cluster_id.as_deref() != Some(cluster) {
+            let there = response.cluster_id.as_deref().unwrap_or("none");
+            return Err(wrong_cluster(format!(
+                "this node expects its bootstrap node at {bootstrap_node}, but the cluster there \
+                 is {there}"
             )));
         }
         Ok(Identity {
             cluster: cluster.parse().map_err(|e| malformed(&e))?,
             name: self.config.name.clone(),
             node,
-            founder: false,
+            is_bootstrap_node: false,
             has_log: false,
             joined: None,
             members,
@@ -449,16 +470,16 @@ impl Bootstrapper {
 }
 
 /// The addresses of all nodes that may admit this one.
-fn all_of(others: &[ExpectedPeer], ask_too: &[NodeUrl]) -> Vec<NodeUrl> {
-    others.iter().map(|other| &other.url).chain(ask_too).cloned().collect()
+fn all_peer_urls(others: &[ExpectedPeer], optional_peers: &[NodeUrl]) -> Vec<NodeUrl> {
+    others.iter().map(|other| &other.url).chain(optional_peers).cloned().collect()
 }
 
 /// What is known after all nodes were asked.
 enum DiscoveryResult {
     /// Some of them belong to an existing cluster; its id.
-    Begun(String),
+    ExistingCluster(String),
     /// None of them belongs to a cluster.
-    Free(Vec<ReadyPeer>),
+    AllReady(Vec<ReadyPeer>),
 }
 
 /// Handles the messages of other nodes while this node has no identity.
@@ -470,20 +491,23 @@ impl Handler for BootstrapHandler {
         Box::pin(std::future::ready(Err(refusal)))
     }
 
-    fn found(&self, body: Bytes) -> BoxFuture<Result<Bytes, Refusal>> {
+    fn handle_control(&self, body: Bytes) -> BoxFuture<Result<Bytes, Refusal>> {
         let this = self.0.clone();
-        Box::pin(async move { control::encode(&this.take(&body).await?) })
+        Box::pin(async move { control::encode_response(&this.handle_request(&body).await?) })
     }
 }
 
 /// The response of a node that already has an identity to the bootstrap node.
-pub(crate) fn rejoin(identity: &Identity, offered: &str) -> Result<ControlResponse, Refusal> {
+pub(crate) fn handle_repeated_join(
+    identity: &Identity,
+    offered: &str,
+) -> Result<ControlResponse, Refusal> {
     let cluster = identity.cluster.to_string();
     if cluster != offered {
         let why = format!("this node belongs to cluster {cluster} already");
         return Err(Refusal::new(RefusalReason::WrongCluster, why));
     }
-    Ok(ControlResponse::of(&identity.name, Some(cluster), false))
+    Ok(ControlResponse::new(&identity.name, Some(cluster), false))
 }
 
 #[cfg(test)]
@@ -496,20 +520,20 @@ mod tests {
     use bitacora_peer::PeerError;
 
     use super::*;
-    use crate::members::bootstrap::startup::hand_out;
+    use crate::members::bootstrap::startup::distribute_identities;
 
     /// Nodes by their ports. The host in an address does not matter, because a machine has many
     /// names.
     #[derive(Clone, Default)]
-    struct Town(Arc<Mutex<BTreeMap<u16, Arc<dyn Handler>>>>);
+    struct FakeNetwork(Arc<Mutex<BTreeMap<u16, Arc<dyn Handler>>>>);
 
-    impl Town {
-        fn settle(&self, port: u16, node: impl Handler) {
+    impl FakeNetwork {
+        fn register(&self, port: u16, node: impl Handler) {
             self.0.lock().unwrap().insert(port, Arc::new(node));
         }
 
         /// A node with an empty disk.
-        fn empty(&self, node: u16, founding: Bootstrap) -> Arc<Bootstrapper> {
+        fn add_empty_node(&self, node: u16, bootstrap: Bootstrap) -> Arc<Bootstrapper> {
             let config = NodeConfig {
                 name: name(node),
                 listen: format!("127.0.0.1:{}", 5000 + node).parse().unwrap(),
@@ -517,27 +541,28 @@ mod tests {
                 is_advertised: false,
                 advertise_client: None,
                 data_dir: "data".into(),
-                founding,
+                bootstrap,
                 join_as: JoinAs::Voter,
             };
             let random = Random::from_seed(u64::from(node));
-            let instance = Instance::new(random.next_u64());
+            let instance = InstanceId::new(random.next_u64());
             let os = Os { disk: Arc::new(MemDisk::new()), random, ..Os::system() };
-            let founder = Bootstrapper::new(config, None, os, Arc::new(self.clone()), instance);
-            self.settle(5000 + node, BootstrapHandler(founder.clone()));
-            founder
+            let bootstrap_node =
+                Bootstrapper::new(config, None, os, Arc::new(self.clone()), instance);
+            self.register(5000 + node, BootstrapHandler(bootstrap_node.clone()));
+            bootstrap_node
         }
 
         /// Starts one node for each mode, waits for their identities, and completes the
         /// bootstrap as a node does after it has opened its log.
-        async fn found(&self, ways: Vec<Bootstrap>) -> Vec<Identity> {
+        async fn bootstrap(&self, modes: Vec<Bootstrap>) -> Vec<Identity> {
             let nodes: Vec<_> =
-                (1..).zip(ways).map(|(at, way)| (at, self.empty(at, way))).collect();
+                (1..).zip(modes).map(|(at, mode)| (at, self.add_empty_node(at, mode))).collect();
             let start = |(at, node): (u16, Arc<Bootstrapper>)| async move {
-                let identity = node.identity().await.unwrap();
-                self.settle(5000 + at, Founded(identity.clone(), node.me.instance));
-                if identity.founder {
-                    hand_out(&identity, self, |_| {}).await;
+                let identity = node.acquire_identity().await.unwrap();
+                self.register(5000 + at, UninitializedNode(identity.clone(), node.me.instance));
+                if identity.is_bootstrap_node {
+                    distribute_identities(&identity, self, |_| {}).await;
                 }
                 identity
             };
@@ -546,7 +571,7 @@ mod tests {
         }
     }
 
-    impl Transport for Town {
+    impl Transport for FakeNetwork {
         fn call(
             &self,
             to: &NodeUrl,
@@ -557,40 +582,42 @@ mod tests {
             let node = self.0.lock().unwrap().get(&port).cloned();
             Box::pin(async move {
                 let nobody = || PeerError::Unreachable("nobody".to_owned());
-                let answer = node.ok_or_else(nobody)?.found(message.body).await;
+                let response = node.ok_or_else(nobody)?.handle_control(message.body).await;
                 let (status, code) = (421, "refused".to_owned());
-                answer.map_err(|no| PeerError::Refused { status, code, detail: no.detail })
+                response.map_err(|no| PeerError::Refused { status, code, detail: no.detail })
             })
         }
 
-        fn is_refused(&self, _: &NodeUrl, _: Duration) -> BoxFuture<bool> {
+        fn refuses_connections(&self, _: &NodeUrl, _: Duration) -> BoxFuture<bool> {
             Box::pin(std::future::ready(false))
         }
     }
 
     /// A node with an identity whose cluster is not initialized.
-    struct Founded(Identity, Instance);
+    struct UninitializedNode(Identity, InstanceId);
 
     async fn send(node: &Arc<Bootstrapper>, body: Bytes) -> Result<Bytes, Refusal> {
-        BootstrapHandler(node.clone()).found(body).await
+        BootstrapHandler(node.clone()).handle_control(body).await
     }
 
-    impl Handler for Founded {
+    impl Handler for UninitializedNode {
         fn handle(&self, _: RaftId, _: Message) -> BoxFuture<Result<Bytes, Refusal>> {
             unimplemented()
         }
 
-        fn found(&self, body: Bytes) -> BoxFuture<Result<Bytes, Refusal>> {
+        fn handle_control(&self, body: Bytes) -> BoxFuture<Result<Bytes, Refusal>> {
             let Self(identity, instance) = self;
-            let question = control::parse(&body).unwrap();
-            let answer = if let ControlRequest::Join { cluster_id, .. } = question {
-                rejoin(identity, &cluster_id)
+            let request = control::decode_request(&body).unwrap();
+            let response = if let ControlRequest::Join { cluster_id, .. } = request {
+                handle_repeated_join(identity, &cluster_id)
             } else {
                 let cluster = Some(identity.cluster.to_string());
-                let known = ControlResponse::of(&identity.name, cluster, false);
+                let known = ControlResponse::new(&identity.name, cluster, false);
                 Ok(ControlResponse { instance: Some(instance.get()), ..known })
             };
-            Box::pin(std::future::ready(answer.and_then(|answer| control::encode(&answer))))
+            Box::pin(std::future::ready(
+                response.and_then(|response| control::encode_response(&response)),
+            ))
         }
     }
 
@@ -621,10 +648,10 @@ mod tests {
 
     fn peers(spelling: &str) -> Bootstrap {
         let members = (1..=3).map(|n| Peer { name: name(n), url: spelt(spelling, n) }).collect();
-        Bootstrap::Static { members, ask: Vec::new() }
+        Bootstrap::Static { members, join_urls: Vec::new() }
     }
 
-    fn one_cluster(all: &[Identity], how: &str) {
+    fn assert_one_cluster(all: &[Identity], how: &str) {
         let place = |one: &Identity| (one.cluster, one.node.get(), one.members.len());
         let cluster = all[0].cluster;
         let places: Vec<_> = all.iter().map(place).collect();
@@ -632,36 +659,36 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn nodes_found_a_cluster_however_they_write_each_others_addresses() {
+    async fn bootstrap_is_independent_of_address_spelling() {
         for here in SPELLINGS {
             for there in SPELLINGS {
                 let how = format!("{here} and {there}");
-                let leader = Bootstrap::Leader(vec![spelt(here, 2), spelt(there, 3)]);
-                let follower = |spelling| Bootstrap::Follower(spelt(spelling, 1));
-                let seed = vec![leader, follower(there), follower(here)];
-                one_cluster(&Town::default().found(seed).await, &how);
+                let leader = Bootstrap::LegacyLeader(vec![spelt(here, 2), spelt(there, 3)]);
+                let follower = |spelling| Bootstrap::LegacyFollower(spelt(spelling, 1));
+                let legacy = vec![leader, follower(there), follower(here)];
+                assert_one_cluster(&FakeNetwork::default().bootstrap(legacy).await, &how);
                 let lists = vec![peers(here), peers(there), peers(SPELLINGS[0])];
-                one_cluster(&Town::default().found(lists).await, &how);
+                assert_one_cluster(&FakeNetwork::default().bootstrap(lists).await, &how);
             }
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_that_was_given_only_its_own_address_says_so_and_ends() {
+    async fn node_with_only_its_own_address_fails() {
         for spelling in SPELLINGS {
             let own = spelt(spelling, 2);
-            for way in
-                [Bootstrap::Follower(own.clone()), Bootstrap::Join(vec![own.clone(), url(2)])]
+            for mode in
+                [Bootstrap::LegacyFollower(own.clone()), Bootstrap::Join(vec![own.clone(), url(2)])]
             {
-                let node = Town::default().empty(2, way);
-                let refused = node.identity().await.unwrap_err().to_string();
+                let node = FakeNetwork::default().add_empty_node(2, mode);
+                let refused = node.acquire_identity().await.unwrap_err().to_string();
                 assert!(refused.contains(&format!("{own} is this node itself")), "{refused}");
             }
             // If there are other addresses too, its own address does no harm.
             let all = vec![spelt(spelling, 1), url(2), url(3)];
-            let follower = Bootstrap::Follower(url(1));
-            let seed = vec![Bootstrap::Leader(all), follower.clone(), follower];
-            one_cluster(&Town::default().found(seed).await, spelling);
+            let follower = Bootstrap::LegacyFollower(url(1));
+            let legacy = vec![Bootstrap::LegacyLeader(all), follower.clone(), follower];
+            assert_one_cluster(&FakeNetwork::default().bootstrap(legacy).await, spelling);
         }
     }
 
@@ -669,11 +696,11 @@ mod tests {
     async fn nothing_is_written_before_all_nodes_agree_and_each_one_says_what_to_change() {
         let two = |names: [u16; 2]| {
             let members = names.map(|n| Peer { name: name(n), url: url(n) }).to_vec();
-            Bootstrap::Static { members, ask: Vec::new() }
+            Bootstrap::Static { members, join_urls: Vec::new() }
         };
-        let lead = |node| Bootstrap::Leader(vec![url(node)]);
-        let wrong = Bootstrap::Follower(url(9));
-        for (ways, first, second) in [
+        let lead = |node| Bootstrap::LegacyLeader(vec![url(node)]);
+        let wrong = Bootstrap::LegacyFollower(url(9));
+        for (modes, first, second) in [
             ([peers("http://localhost:"), two([1, 2])], "the same peers", "the same peers"),
             (
                 [two([1, 2]), Bootstrap::Join(vec![url(1)])],
@@ -683,9 +710,12 @@ mod tests {
             ([lead(2), lead(1)], "with ES_LIDER=0", "with ES_LIDER=0"),
             ([lead(2), wrong], "its URL_LIDER, http://localhost:5009", "or correct URL_LIDER"),
         ] {
-            let town = Town::default();
-            let (one, two) = (town.empty(1, ways[0].clone()), town.empty(2, ways[1].clone()));
-            let ended = async { tokio::join!(one.identity(), two.identity()) };
+            let network = FakeNetwork::default();
+            let (one, two) = (
+                network.add_empty_node(1, modes[0].clone()),
+                network.add_empty_node(2, modes[1].clone()),
+            );
+            let ended = async { tokio::join!(one.acquire_identity(), two.acquire_identity()) };
             assert!(tokio::time::timeout(Duration::from_secs(3), ended).await.is_err());
             for (node, said) in [(&one, first), (&two, second)] {
                 let says = node.progress().borrow().clone();
@@ -703,31 +733,32 @@ mod tests {
             learner: false,
         });
         let invitation = Bytes::from(invitation.unwrap());
-        for (founding, takes_it) in [
+        for (bootstrap, takes_it) in [
             (Bootstrap::Join(Vec::new()), true),
             (Bootstrap::Join(vec![url(3)]), false),
-            (Bootstrap::Alone, false),
+            (Bootstrap::SingleNode, false),
         ] {
-            let node = Town::default().empty(2, founding);
+            let node = FakeNetwork::default().add_empty_node(2, bootstrap);
             assert_eq!(send(&node, invitation.clone()).await.is_ok(), takes_it);
         }
     }
 
-    /// A node that waits for its bootstrap node. The bootstrap node has generated the cluster with this id.
+    /// A node that waits for its bootstrap node. The bootstrap node has generated the cluster with
+    /// this id.
     fn waiting(cluster: u8) -> Arc<Bootstrapper> {
-        let town = Town::default();
+        let network = FakeNetwork::default();
         let members = [1, 2].map(|n| Peer { name: name(n), url: url(n) }).to_vec();
-        let node = town.empty(2, Bootstrap::Static { members, ask: Vec::new() });
+        let node = network.add_empty_node(2, Bootstrap::Static { members, join_urls: Vec::new() });
         let identity = Identity {
             cluster: ClusterId::from_bytes([cluster; 16]),
             name: name(1),
             node: RaftId::new(1),
-            founder: true,
+            is_bootstrap_node: true,
             has_log: false,
             joined: None,
             members: Vec::new(),
         };
-        town.settle(5001, Founded(identity, Instance::new(1)));
+        network.register(5001, UninitializedNode(identity, InstanceId::new(1)));
         node
     }
 
@@ -738,13 +769,13 @@ mod tests {
             name: name.to_owned(),
             url: url(id).to_string(),
         };
-        let question = ControlRequest::Join {
+        let request = ControlRequest::Join {
             cluster_id: cluster.to_string(),
-            founder: url(1).to_string(),
+            bootstrap_node: url(1).to_string(),
             members: vec![member(1, names[0]), member(2, names[1])],
-            you,
+            assigned_id: you,
         };
-        serde_json::to_vec(&question).unwrap().into()
+        serde_json::to_vec(&request).unwrap().into()
     }
 
     const NAMES: [&str; 2] = ["node1", "node2"];
@@ -754,10 +785,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_accepts_the_identity_from_its_founder_and_keeps_it_fo1_fo2() {
+    async fn identity_from_the_bootstrap_node_is_persisted_fo1_fo2() {
         let node = waiting(7);
-        let stranger = send(&node, join(8, NAMES, 2)).await.unwrap_err();
-        assert!(stranger.detail.contains("expects its bootstrap node at"), "{}", stranger.detail);
+        let foreign = send(&node, join(8, NAMES, 2)).await.unwrap_err();
+        assert!(foreign.detail.contains("expects its bootstrap node at"), "{}", foreign.detail);
         send(&node, join(7, NAMES, 2)).await.unwrap();
         let kept = on_disk(&node).unwrap();
         assert_eq!((kept.cluster, kept.node), (ClusterId::from_bytes([7; 16]), RaftId::new(2)));
@@ -768,7 +799,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_identity_on_disk_is_not_replaced_by_a_founder_that_does_not_know_of_it_fo2() {
+    async fn persisted_identity_is_never_replaced_fo2() {
         let node = waiting(7);
         send(&node, join(7, NAMES, 2)).await.unwrap();
         let kept = on_disk(&node);
@@ -779,7 +810,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_founder_with_another_list_or_an_identity_for_another_node_is_refused() {
+    async fn offer_with_other_peers_or_for_another_node_is_refused() {
         let node = waiting(7);
         for (names, you) in [(["other", "node2"], 2), (NAMES, 1)] {
             let refused = send(&node, join(7, names, you)).await.unwrap_err();

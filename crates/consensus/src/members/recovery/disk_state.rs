@@ -9,38 +9,38 @@ use bitacora_types::{Index, RaftId};
 use crate::identity::Identity;
 
 /// Prefix of the status that a member with corrupt data reports while it waits to rejoin.
-pub const DATA_DAMAGED: &str = "the data of this node is corrupt";
+pub const DATA_CORRUPT_MESSAGE: &str = "the data of this node is corrupt";
 
 /// One set of voters, or two while the membership changes.
-pub(super) type Voters = Vec<BTreeSet<RaftId>>;
+pub(super) type VoterSets = Vec<BTreeSet<RaftId>>;
 
 /// What a node knows about its own disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum OwnDisk {
+pub(crate) enum DiskIntegrity {
     /// The node has just started. These members have told it what it had acknowledged, and which
     /// voters they know.
-    Unconfirmed(BTreeMap<RaftId, Voters>),
+    Unconfirmed(BTreeMap<RaftId, VoterSets>),
     /// The disk has all that the node acknowledged, as far as any member knows.
-    Whole,
+    Intact,
     /// The disk has lost entries.
     Lost(LostEntries),
 }
 
-impl OwnDisk {
+impl DiskIntegrity {
     /// A new log cannot have lost anything.
     pub(crate) fn at_start(identity: &Identity) -> Self {
-        if identity.has_log { Self::Unconfirmed(BTreeMap::new()) } else { Self::Whole }
+        if identity.has_log { Self::Unconfirmed(BTreeMap::new()) } else { Self::Intact }
     }
 
     /// Whether the node may handle an RPC now. Until its disk is confirmed it grants no votes, and
     /// accepts entries only from a leader that has sent its durability report.
-    pub(super) fn may_answer(&self, from: RaftId, rpc: Rpc) -> bool {
+    pub(super) fn allows_rpc(&self, from: RaftId, rpc: Rpc) -> bool {
         match self {
-            Self::Whole => true,
+            Self::Intact => true,
             Self::Lost(_) => false,
-            Self::Unconfirmed(heard) => {
+            Self::Unconfirmed(reports) => {
                 matches!(rpc, Rpc::Replicate | Rpc::Heartbeat | Rpc::Snapshot)
-                    && heard.contains_key(&from)
+                    && reports.contains_key(&from)
             }
         }
     }

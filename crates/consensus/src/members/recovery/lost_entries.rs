@@ -1,10 +1,11 @@
 //! Finds out whether this node's disk has lost entries, and brings the node back if it has.
 //!
-//! A disk loses entries when an older copy of it is restored, or when the end of the log is corrupt: the log cannot distinguish such corruption from a torn write. The node would then
-//! vote as if it had never had the lost entries, and committed entries might be lost. The other
-//! members know what this node had acknowledged, so a node that starts asks them:
-//! - Until enough members have responded, it votes for no node, and takes entries only from a leader
-//!   that has responded. Enough means: with this node they are a majority.
+//! A disk loses entries when an older copy of it is restored, or when the end of the log is
+//! corrupt: the log cannot distinguish such corruption from a torn write. The node would then vote
+//! as if it had never had the lost entries, and committed entries might be lost. The other members
+//! know what this node had acknowledged, so a node that starts asks them:
+//! - Until enough members have responded, it votes for no node, and takes entries only from a
+//!   leader that has responded. Enough means: with this node they are a majority.
 //! - If its disk lacks what it had acknowledged, it no longer takes part. It asks whether the
 //!   cluster works without it, and joins again (`rejoin`).
 //!
@@ -24,9 +25,10 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::disk_state::{LostEntries, OwnDisk, Voters};
+use super::disk_state::{DiskIntegrity, LostEntries, VoterSets};
 use crate::control::{
-    Acknowledgement, ControlRequest, ControlResponse, DurabilityReport, Elected, ask,
+    Acknowledgement, ControlRequest, ControlResponse, DurabilityReport, TermLeader,
+    send_control_request,
 };
 use crate::members::Cluster;
 use crate::members::addresses::RemovalReason;
@@ -35,54 +37,59 @@ use crate::raft::error::StartError;
 use crate::status::Role;
 
 /// Interval between a leader's durability reports.
-const TELL_EVERY: Duration = Duration::from_millis(500);
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// The initial backoff between rounds, the initial timeout of a round, and the maximum of both.
 /// They double with each round.
-const FIRST: Duration = Duration::from_millis(20);
-const SILENCE: Duration = Duration::from_millis(250);
-const LONGEST: Duration = Duration::from_secs(1);
+const BACKOFF_MIN: Duration = Duration::from_millis(20);
+const ROUND_TIMEOUT_MIN: Duration = Duration::from_millis(250);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// How long an RPC waits for this node's disk to be confirmed.
-const HOLD: Duration = Duration::from_millis(500);
+const RPC_HOLD_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Cluster {
     /// What this node's disk has lost, if anything.
     pub fn lost_entries(&self) -> Option<LostEntries> {
-        match &*self.inner.own_disk.borrow() {
-            OwnDisk::Lost(lost) => Some(*lost),
-            OwnDisk::Unconfirmed(_) | OwnDisk::Whole => None,
+        match &*self.inner.disk_integrity.borrow() {
+            DiskIntegrity::Lost(lost) => Some(*lost),
+            DiskIntegrity::Unconfirmed(_) | DiskIntegrity::Intact => None,
         }
     }
 
     /// Waits until the disk's integrity is known, or `deadline`. True if nothing is lost.
-    pub(crate) async fn turns_out_whole(&self, deadline: Instant) -> bool {
-        let mut disk = self.inner.own_disk.subscribe();
-        let is_known = |disk: &OwnDisk| !matches!(disk, OwnDisk::Unconfirmed(_));
+    pub(crate) async fn wait_until_disk_confirmed(&self, deadline: Instant) -> bool {
+        let mut disk = self.inner.disk_integrity.subscribe();
+        let is_known = |disk: &DiskIntegrity| !matches!(disk, DiskIntegrity::Unconfirmed(_));
         let known = timeout_at(deadline, disk.wait_for(is_known)).await;
-        matches!(known, Ok(Ok(disk)) if *disk == OwnDisk::Whole)
+        matches!(known, Ok(Ok(disk)) if *disk == DiskIntegrity::Intact)
     }
 
     /// Waits until this node may respond to a message. Refuses the message if it may not.
-    pub(crate) async fn may_answer(&self, from: RaftId, rpc: Rpc) -> Result<(), Refusal> {
-        if self.inner.may_vote_alone.load(Ordering::Relaxed) {
-            if self.inner.raft.votes_alone().await {
+    pub(crate) async fn wait_until_rpc_allowed(
+        &self,
+        from: RaftId,
+        rpc: Rpc,
+    ) -> Result<(), Refusal> {
+        if self.inner.may_be_single_voter.load(Ordering::Relaxed) {
+            if self.inner.raft.is_single_voter().await {
                 // This node elects itself. But the sender shows that other members have joined, so
                 // this node's disk is an older copy. Until the sender tells this node what it had
                 // acknowledged, this node must not mix its entries with those of others.
                 let why = "this node knows no other voter";
                 return Err(Refusal::new(RefusalReason::NotReady, why));
             }
-            self.inner.may_vote_alone.store(false, Ordering::Relaxed);
+            self.inner.may_be_single_voter.store(false, Ordering::Relaxed);
         }
-        if self.inner.own_disk.borrow().may_answer(from, rpc) {
+        if self.inner.disk_integrity.borrow().allows_rpc(from, rpc) {
             return Ok(());
         }
-        let mut disk = self.inner.own_disk.subscribe();
-        let is_decided =
-            |disk: &OwnDisk| disk.may_answer(from, rpc) || matches!(disk, OwnDisk::Lost(_));
-        let why = match timeout(HOLD, disk.wait_for(is_decided)).await {
+        let mut disk = self.inner.disk_integrity.subscribe();
+        let is_decided = |disk: &DiskIntegrity| {
+            disk.allows_rpc(from, rpc) || matches!(disk, DiskIntegrity::Lost(_))
+        };
+        let why = match timeout(RPC_HOLD_TIMEOUT, disk.wait_for(is_decided)).await {
             Ok(Ok(disk)) => match &*disk {
-                OwnDisk::Lost(lost) => lost.to_string(),
-                OwnDisk::Unconfirmed(_) | OwnDisk::Whole => return Ok(()),
+                DiskIntegrity::Lost(lost) => lost.to_string(),
+                DiskIntegrity::Unconfirmed(_) | DiskIntegrity::Intact => return Ok(()),
             },
             _ => "this node has just started and does not know yet what it had acknowledged".into(),
         };
@@ -90,26 +97,30 @@ impl Cluster {
     }
 
     /// Spawns the task that exchanges durability reports with the other members.
-    pub(crate) fn watch_own_disk(&self) {
+    pub(crate) fn spawn_integrity_checker(&self) {
         let context = self.inner.raft.context();
-        let (this, stop) = (self.clone(), context.tasks.stop());
-        let mut disk = self.inner.own_disk.subscribe();
+        let (this, stop) = (self.clone(), context.tasks.stop_token());
+        let mut disk = self.inner.disk_integrity.subscribe();
         context.metrics.wal.lost_entries.set(0);
         let watch = async move {
-            let (mut pause, mut silence) = (FIRST, SILENCE);
+            let (mut pause, mut round_timeout) = (BACKOFF_MIN, ROUND_TIMEOUT_MIN);
             while !stop.is_requested() {
-                let began = Instant::now();
+                let started = Instant::now();
                 // Cancel-safe: every step of a round is idempotent.
                 tokio::select! {
-                    () = this.look_at_own_disk(silence) => {}
+                    () = this.check_disk_integrity(round_timeout) => {}
                     () = stop.requested() => {}
                 }
-                let is_whole = *disk.borrow_and_update() == OwnDisk::Whole;
-                let wait =
-                    if is_whole { TELL_EVERY.saturating_sub(began.elapsed()) } else { pause };
-                (pause, silence) = ((pause * 2).min(LONGEST), (silence * 2).min(LONGEST));
-                if is_whole {
-                    silence = SILENCE;
+                let is_intact = *disk.borrow_and_update() == DiskIntegrity::Intact;
+                let wait = if is_intact {
+                    REPORT_INTERVAL.saturating_sub(started.elapsed())
+                } else {
+                    pause
+                };
+                (pause, round_timeout) =
+                    ((pause * 2).min(BACKOFF_MAX), (round_timeout * 2).min(BACKOFF_MAX));
+                if is_intact {
+                    round_timeout = ROUND_TIMEOUT_MIN;
                 }
                 // Cancel-safe. A change means that another member has just started: ask it now.
                 tokio::select! {
@@ -123,50 +134,52 @@ impl Cluster {
         context.tasks.spawn("own-disk", OnError::StopNode, watch);
     }
 
-    async fn look_at_own_disk(&self, silence: Duration) {
-        let (disk, raft) = (self.inner.own_disk.borrow().clone(), &self.inner.raft);
+    async fn check_disk_integrity(&self, round_timeout: Duration) {
+        let (disk, raft) = (self.inner.disk_integrity.borrow().clone(), &self.inner.raft);
         let status = raft.status();
         // Without a leader that tells it, a member would not learn that its disk is an old copy.
-        let is_told = status.role != Role::Leader && raft.leader_now(&status).is_some();
+        let has_leader = status.role != Role::Leader && raft.active_leader(&status).is_some();
         match disk {
-            OwnDisk::Whole if is_told => {}
-            OwnDisk::Whole => self.exchange(silence).await,
-            OwnDisk::Unconfirmed(_) => {
-                self.exchange(silence).await;
-                self.confirm().await;
+            DiskIntegrity::Intact if has_leader => {}
+            DiskIntegrity::Intact => self.exchange_reports(round_timeout).await,
+            DiskIntegrity::Unconfirmed(_) => {
+                self.exchange_reports(round_timeout).await;
+                self.confirm_disk_if_quorum().await;
             }
-            OwnDisk::Lost(lost) => self.ask_to_return(lost).await,
+            DiskIntegrity::Lost(lost) => self.request_rejoin(lost).await,
         }
     }
 
     /// Tells the other members what this node knows about all disks, and learns what they know.
     /// Waits at most `round_timeout` for the responses.
-    async fn exchange(&self, silence: Duration) {
-        let (cluster_id, known) = (self.inner.identity.cluster.to_string(), self.told());
-        let question = &ControlRequest::Acknowledged { cluster_id, known };
-        let ask =
-            async |url: NodeUrl| ask(&*self.inner.raft.context().transport, &url, question).await;
-        let mut answers: FuturesUnordered<_> = self.others().into_iter().map(ask).collect();
-        let deadline = Instant::now() + silence;
-        while let Ok(Some(answer)) = timeout_at(deadline, answers.next()).await {
-            if let Ok(ControlResponse { known: Some(known), .. }) = answer {
-                self.hear(&known).await;
+    async fn exchange_reports(&self, round_timeout: Duration) {
+        let (cluster_id, known) =
+            (self.inner.identity.cluster.to_string(), self.durability_report());
+        let request = &ControlRequest::Acknowledged { cluster_id, durability: known };
+        let ask = async |url: NodeUrl| {
+            send_control_request(&*self.inner.raft.context().transport, &url, request).await
+        };
+        let mut responses: FuturesUnordered<_> = self.peer_urls().into_iter().map(ask).collect();
+        let deadline = Instant::now() + round_timeout;
+        while let Ok(Some(response)) = timeout_at(deadline, responses.next()).await {
+            if let Ok(ControlResponse { durability: Some(known), .. }) = response {
+                self.handle_durability_report(&known).await;
             }
         }
     }
 
-    fn has_heard(&self, node: RaftId, voters: Voters) {
-        self.inner.own_disk.send_if_modified(|disk| match disk {
-            OwnDisk::Unconfirmed(heard) => heard.insert(node, voters).is_none(),
-            OwnDisk::Whole | OwnDisk::Lost(_) => false,
+    fn record_reporter(&self, node: RaftId, voters: VoterSets) {
+        self.inner.disk_integrity.send_if_modified(|disk| match disk {
+            DiskIntegrity::Unconfirmed(reports) => reports.insert(node, voters).is_none(),
+            DiskIntegrity::Intact | DiskIntegrity::Lost(_) => false,
         });
     }
 
     /// What this node knows about all disks.
-    pub(crate) fn told(&self) -> DurabilityReport {
+    pub(crate) fn durability_report(&self) -> DurabilityReport {
         let raft = &self.inner.raft;
         let ids = |voters: BTreeSet<RaftId>| voters.into_iter().map(RaftId::get).collect();
-        let elected = |(term, node): (bitacora_types::Term, RaftId)| Elected {
+        let elected = |(term, node): (bitacora_types::Term, RaftId)| TermLeader {
             term: term.get(),
             raft_id: node.get(),
         };
@@ -177,66 +190,66 @@ impl Cluster {
         };
         DurabilityReport {
             raft_id: self.inner.identity.node.get(),
-            url: self.inner.home.url().to_string(),
+            url: self.inner.advertised.url().to_string(),
             voters: raft.voter_sets().into_iter().map(ids).collect(),
-            leader: raft.elected().map(elected),
+            leader: raft.last_known_leader().map(elected),
             acknowledged: raft.followers().acknowledged().into_iter().map(acknowledged).collect(),
         }
     }
 
     /// Records what another member knows, and checks this node's disk against it.
-    pub(crate) async fn hear(&self, told: &DurabilityReport) {
+    pub(crate) async fn handle_durability_report(&self, report: &DurabilityReport) {
         let (raft, me) = (&self.inner.raft, self.inner.identity.node);
         let committed = raft.committed();
-        let acknowledged = told.acknowledged.iter().filter_map(|it| {
+        let acknowledged = report.acknowledged.iter().filter_map(|it| {
             let upto = checked_position(it.term, it.index)?;
             Some((RaftId::new(it.raft_id), upto))
         });
         let (mine, others): (Vec<_>, Vec<_>) = acknowledged.partition(|(node, _)| *node == me);
         // This node passes on only what it knows to be committed.
         let known = |(node, upto): (RaftId, Position)| Some((node, upto.min(committed?)));
-        raft.followers().learn(others.into_iter().filter_map(known));
+        raft.followers().merge_acknowledged(others.into_iter().filter_map(known));
         for (_, upto) in mine {
-            if raft.lacks(upto).await {
-                return self.has_lost(upto, told);
+            if raft.is_entry_missing(upto).await {
+                return self.mark_entries_lost(upto, report);
             }
         }
         // A disk that lost entries may have lost votes too. This node votes again for the leader
         // that was elected then, and so for no other node in that term.
-        if let Some(leader) = told.leader
+        if let Some(leader) = report.leader
             && let Some(newest) = checked_position(leader.term, 0)
-            && matches!(&*self.inner.own_disk.borrow(), OwnDisk::Unconfirmed(_))
+            && matches!(&*self.inner.disk_integrity.borrow(), DiskIntegrity::Unconfirmed(_))
         {
-            raft.vote_again(newest.term, RaftId::new(leader.raft_id)).await;
+            raft.restore_vote(newest.term, RaftId::new(leader.raft_id)).await;
         }
         let ids = |voters: &BTreeSet<u64>| voters.iter().map(|id| RaftId::new(*id)).collect();
         // A learner may still be reading entries from before it joined.
-        let is_outdated = told.voters.iter().all(|voters| !voters.contains(&told.raft_id));
-        let voters = told.voters.iter().filter(|_| !is_outdated).map(ids).collect();
-        self.has_heard(RaftId::new(told.raft_id), voters);
+        let is_outdated = report.voters.iter().all(|voters| !voters.contains(&report.raft_id));
+        let voters = report.voters.iter().filter(|_| !is_outdated).map(ids).collect();
+        self.record_reporter(RaftId::new(report.raft_id), voters);
     }
 
-    /// Lets this node vote if enough members have responded: with this node they must be a majority,
-    /// and during a change a majority of both sets of voters. The voters in this node's log may be
-    /// outdated, so a majority of the voters that another member knows is enough too.
-    async fn confirm(&self) {
-        let Some(mut sets) = self.inner.raft.voters_now().await else { return };
+    /// Lets this node vote if enough members have responded: with this node they must be a
+    /// majority, and during a change a majority of both sets of voters. The voters in this node's
+    /// log may be outdated, so a majority of the voters that another member knows is enough too.
+    async fn confirm_disk_if_quorum(&self) {
+        let Some(mut sets) = self.inner.raft.query_voter_sets().await else { return };
         if sets.is_empty() {
             // The log contains no membership yet.
             let members = self.inner.identity.members.iter().map(|member| member.node);
             sets.push(members.collect());
         }
         let me = self.inner.identity.node;
-        self.inner.own_disk.send_if_modified(|disk| {
-            let OwnDisk::Unconfirmed(heard) = disk else { return false };
-            let is_heard = |id: &&RaftId| **id == me || heard.contains_key(id);
+        self.inner.disk_integrity.send_if_modified(|disk| {
+            let DiskIntegrity::Unconfirmed(reports) = disk else { return false };
+            let has_reported = |id: &&RaftId| **id == me || reports.contains_key(id);
             let is_majority = |voters: &BTreeSet<RaftId>| {
-                voters.iter().filter(is_heard).count() > voters.len() / 2
+                voters.iter().filter(has_reported).count() > voters.len() / 2
             };
-            let known = std::iter::once(&sets).chain(heard.values().filter(|it| !it.is_empty()));
+            let known = std::iter::once(&sets).chain(reports.values().filter(|it| !it.is_empty()));
             let is_enough = known.into_iter().any(|sets| sets.iter().all(is_majority));
             if is_enough {
-                *disk = OwnDisk::Whole;
+                *disk = DiskIntegrity::Intact;
                 // Under the lock: if a loss is found at the same time, the loss wins.
                 self.inner.raft.allow_elections(true);
             }
@@ -244,36 +257,36 @@ impl Cluster {
         });
     }
 
-    fn has_lost(&self, upto: Position, told: &DurabilityReport) {
+    fn mark_entries_lost(&self, upto: Position, report: &DurabilityReport) {
         let raft = &self.inner.raft;
-        raft.followers().learn([(self.inner.identity.node, upto)]);
+        raft.followers().merge_acknowledged([(self.inner.identity.node, upto)]);
         // An old copy may be from a time when this node was the only member: then it knows no other
         // address.
-        if self.others().is_empty()
-            && let Ok(url) = told.url.parse()
+        if self.peer_urls().is_empty()
+            && let Ok(url) = report.url.parse()
         {
-            raft.addresses().see(RaftId::new(told.raft_id), &url);
+            raft.addresses().record_observed(RaftId::new(report.raft_id), &url);
         }
         let lost = LostEntries {
             acknowledged: upto.index,
             last: raft.wal().bounds().last.or(raft.view().applied().map(|at| at.index)),
         };
-        let is_news = self.inner.own_disk.send_if_modified(|disk| {
-            let is_news = !matches!(disk, OwnDisk::Lost(_));
-            if is_news {
-                *disk = OwnDisk::Lost(lost);
+        let is_new = self.inner.disk_integrity.send_if_modified(|disk| {
+            let is_new = !matches!(disk, DiskIntegrity::Lost(_));
+            if is_new {
+                *disk = DiskIntegrity::Lost(lost);
                 raft.allow_elections(false);
             }
-            is_news
+            is_new
         });
-        if !is_news {
+        if !is_new {
             return;
         }
         let status = raft.status();
         if matches!(status.role, Role::Leader | Role::Candidate) && status.members.len() > 1 {
             // Members that lost the same entries elected it. It must send nothing more. After a
             // restart it takes part only as far as this module allows.
-            self.inner.dismissed.send_replace(Some(RemovalReason::Elected));
+            self.inner.removal.send_replace(Some(RemovalReason::ElectedWithLostEntries));
         }
         raft.context().metrics.wal.lost_entries.set(lost.count());
         tracing::error!(

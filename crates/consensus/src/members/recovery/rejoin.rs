@@ -15,112 +15,126 @@ use bitacora_types::{NodeUrl, Position, RaftId};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 
-use super::disk_state::{DATA_DAMAGED, LostEntries};
-use crate::control::{ControlRequest, ControlResponse, MembershipStatus, ask};
+use super::disk_state::{DATA_CORRUPT_MESSAGE, LostEntries};
+use crate::control::{ControlRequest, ControlResponse, MembershipStatus, send_control_request};
 use crate::identity::{Identity, MemberRecord};
 use crate::members::Cluster;
-use crate::members::addresses::{RejoinPlan, RemovalReason, others_of};
-use crate::members::bootstrap::join::why;
+use crate::members::addresses::{RejoinPlan, RemovalReason, configured_peer_urls};
+use crate::members::bootstrap::join::retry_reason;
 use crate::members::bootstrap::new_cluster::Bootstrapper;
 use crate::raft::checked_position;
 use crate::status::Role;
 
 /// The first and the longest pause between two rounds of requests. The pause doubles each time.
-const FIRST: Duration = Duration::from_millis(100);
-const LONGEST: Duration = Duration::from_secs(2);
+const BACKOFF_MIN: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 impl Bootstrapper {
     /// For a member that cannot start because its data is corrupt. Waits until the cluster works
-    /// without it, and returns whether it rejoins or was removed. `None` if it knows no other member.
-    pub async fn way_back(&self, identity: &Identity, damage: &str) -> Option<RemovalReason> {
+    /// without it, and returns whether it rejoins or was removed. `None` if it knows no other
+    /// member.
+    pub async fn wait_for_rejoin(
+        &self,
+        identity: &Identity,
+        corruption: &str,
+    ) -> Option<RemovalReason> {
         let met = identity.members.iter().filter(|member| member.node != identity.node);
-        let urls = met.map(|member| member.url.clone()).chain(others_of(&self.config));
+        let urls = met.map(|member| member.url.clone()).chain(configured_peer_urls(&self.config));
         let urls: Vec<_> = urls.collect::<BTreeSet<_>>().into_iter().collect();
         if urls.is_empty() {
             return None;
         }
-        tracing::error!(event = "damaged", "{damage}");
+        tracing::error!(event = "damaged", "{corruption}");
         // Nobody can tell from a corrupt log what the member had acknowledged.
-        let question = go_on_without(identity, None);
-        let mut pause = FIRST;
+        let request = rejoin_request(identity, None);
+        let mut pause = BACKOFF_MIN;
         loop {
             let mut reasons = Vec::new();
-            for url in self.others_at(&urls).await {
-                let answer = self.ask_leader(&url, &question).await;
-                let reason = match &answer {
+            for url in self.probe_peer_urls(&urls).await {
+                let response = self.send_to_leader(&url, &request).await;
+                let reason = match &response {
                     Ok(ControlResponse {
-                        wait: None,
-                        standing: Some(standing),
-                        known,
+                        retry_reason: None,
+                        membership: Some(standing),
+                        durability: known,
                         members,
                         ..
                     }) => {
-                        let is_back = is_replaced(identity, members, &self.config.advertise);
-                        if *standing == MembershipStatus::Removed && !is_back {
+                        let has_rejoined = is_replaced(identity, members, &self.config.advertise);
+                        if *standing == MembershipStatus::Removed && !has_rejoined {
                             let cluster = format!("{} (as {url} says)", identity.cluster);
                             return Some(RemovalReason::Removed { cluster });
                         }
                         let id = identity.node.get();
                         let voters = known.iter().flat_map(|known| &known.voters);
-                        let votes = voters.into_iter().any(|voters| voters.contains(&id));
-                        return Some(anew(identity, damage.to_owned(), members, votes));
+                        let is_voter = voters.into_iter().any(|voters| voters.contains(&id));
+                        return Some(plan_rejoin(
+                            identity,
+                            corruption.to_owned(),
+                            members,
+                            is_voter,
+                        ));
                     }
-                    Ok(ControlResponse { begun: false, .. }) => {
+                    Ok(ControlResponse { is_initialized: false, .. }) => {
                         "it has no entry of the cluster. If the cluster has never begun, move the \
                          data directory of this node away"
                             .to_owned()
                     }
-                    answer => why(answer),
+                    response => retry_reason(response),
                 };
                 reasons.push(format!("{url}: {reason}"));
             }
-            self.say(&format!(
-                "{DATA_DAMAGED}. It joins again by itself with an empty disk when the cluster \
-                 works without it: {}",
+            self.report_progress(&format!(
+                "{DATA_CORRUPT_MESSAGE}. It joins again by itself with an empty disk when the \
+                 cluster works without it: {}",
                 reasons.join("; ")
             ));
             tokio::time::sleep(pause).await;
-            pause = pause.saturating_mul(2).min(LONGEST);
+            pause = pause.saturating_mul(2).min(BACKOFF_MAX);
         }
     }
 }
 
 impl Cluster {
     /// Asks whether the cluster works without this node and has the lost entries.
-    pub(super) async fn ask_to_return(&self, lost: LostEntries) {
+    pub(super) async fn request_rejoin(&self, lost: LostEntries) {
         let (raft, identity) = (&self.inner.raft, &self.inner.identity);
         let Some(upto) = raft.followers().acknowledged_by(identity.node) else { return };
-        let question = &go_on_without(identity, Some(upto));
-        let others = self.others();
-        let mut answers: FuturesUnordered<_> = others
+        let request = &rejoin_request(identity, Some(upto));
+        let others = self.peer_urls();
+        let mut responses: FuturesUnordered<_> = others
             .iter()
-            .map(|url| async move { ask(&*raft.context().transport, url, question).await })
+            .map(|url| async move {
+                send_control_request(&*raft.context().transport, url, request).await
+            })
             .collect();
-        while let Some(answer) = answers.next().await {
-            let Ok(ControlResponse { wait: None, standing, members, .. }) = answer else {
+        while let Some(response) = responses.next().await {
+            let Ok(ControlResponse { retry_reason: None, membership: standing, members, .. }) =
+                response
+            else {
                 continue;
             };
             // A node that was removed learns this from `address_change`.
             if standing != Some(MembershipStatus::Removed) {
-                let anew = self.anew(lost.to_string(), &members);
-                self.inner.dismissed.send_replace(Some(anew));
+                let reason = self.plan_rejoin(lost.to_string(), &members);
+                self.inner.removal.send_replace(Some(reason));
                 return;
             }
         }
     }
 
     /// How this node joins again through `members`.
-    pub(crate) fn anew(&self, why: String, members: &[MemberRecord]) -> RemovalReason {
+    pub(crate) fn plan_rejoin(&self, why: String, members: &[MemberRecord]) -> RemovalReason {
         let (status, identity) = (self.inner.raft.status(), &self.inner.identity);
-        let votes = status.member(identity.node).is_some_and(|me| me.is_voter);
-        anew(identity, why, members, votes)
+        let is_voter = status.member(identity.node).is_some_and(|me| me.is_voter);
+        plan_rejoin(identity, why, members, is_voter)
     }
 
-    /// On the leader: whether a majority without `requester` follows this leader and has all committed
-    /// entries, among them the one at `(term, index)`, which `requester` has lost.
-    pub(crate) async fn goes_on_without(
+    /// On the leader: whether a majority without `requester` follows this leader and has all
+    /// committed entries, among them the one at `(term, index)`, which `requester` has lost.
+    pub(crate) async fn check_quorum_without(
         &self,
-        asker: RaftId,
+        requester: RaftId,
         term: u64,
         index: u64,
     ) -> Result<(), String> {
@@ -128,22 +142,25 @@ impl Cluster {
         if raft.status().role != Role::Leader {
             return Err("this node does not lead".to_owned());
         }
-        let answers = raft.last_answer(asker).is_some_and(|silence| silence < raft.lease());
-        if asker == me || answers {
-            return Err("a process with the id of this node responded to the leader a moment ago. If \
+        let is_responsive =
+            raft.since_last_contact(requester).is_some_and(|silence| silence < raft.leader_lease());
+        if requester == me || is_responsive {
+            return Err(
+                "a process with the id of this node responded to the leader a moment ago. If \
                         this lasts, the data is a copy: stop one of the two processes"
-                .to_owned());
+                    .to_owned(),
+            );
         }
         raft.read_barrier().await.map_err(|error| error.to_string())?;
         match checked_position(term, index) {
-            Some(upto) if !raft.lacks(upto).await => {}
+            Some(upto) if !raft.is_entry_missing(upto).await => {}
             _ => return Err("the leader does not have that entry".to_owned()),
         }
         let committed = raft.committed().map(|at| at.index);
         let matched = raft.matched();
         let has = |node: &&RaftId| **node == me || matched.get(node).copied() >= committed;
         let is_kept = |voters: &BTreeSet<RaftId>| {
-            voters.iter().filter(|node| **node != asker).filter(has).count() > voters.len() / 2
+            voters.iter().filter(|node| **node != requester).filter(has).count() > voters.len() / 2
         };
         let is_kept = raft.voter_sets().iter().all(is_kept);
         is_kept.then_some(()).ok_or_else(|| {
@@ -154,8 +171,8 @@ impl Cluster {
 
 /// Does the cluster work without this member? `upto`: the last entry that the member had
 /// acknowledged, if that is known.
-fn go_on_without(identity: &Identity, upto: Option<Position>) -> ControlRequest {
-    ControlRequest::GoOnWithout {
+fn rejoin_request(identity: &Identity, upto: Option<Position>) -> ControlRequest {
+    ControlRequest::CheckRejoin {
         cluster_id: identity.cluster.to_string(),
         raft_id: identity.node.get(),
         term: upto.map_or(0, |upto| upto.term.get()),
@@ -164,20 +181,25 @@ fn go_on_without(identity: &Identity, upto: Option<Position>) -> ControlRequest 
 }
 
 /// How a member joins again through `members`, and why: its data is quarantined.
-fn anew(identity: &Identity, why: String, members: &[MemberRecord], votes: bool) -> RemovalReason {
+fn plan_rejoin(
+    identity: &Identity,
+    why: String,
+    members: &[MemberRecord],
+    is_voter: bool,
+) -> RemovalReason {
     let others = members.iter().filter(|member| member.raft_id != identity.node.get());
     let urls = others.filter_map(|member| member.url.parse::<NodeUrl>().ok()).collect();
     let wanted = identity.joined.map_or(JoinAs::Voter, |joined| joined.join_as);
-    RemovalReason::Anew(RejoinPlan {
-        why,
+    RemovalReason::Rejoin(RejoinPlan {
+        reason: why,
         urls,
-        join_as: if votes { JoinAs::Voter } else { wanted },
+        join_as: if is_voter { JoinAs::Voter } else { wanted },
     })
 }
 
 /// Whether a member with this node's name has this node's address. Then the node had joined again,
 /// and an older copy of its data was restored after that.
 pub(crate) fn is_replaced(identity: &Identity, members: &[MemberRecord], at: &NodeUrl) -> bool {
-    let is_it = |member: &MemberRecord| member.name == identity.name.as_str();
-    members.iter().any(|member| is_it(member) && member.url == at.as_str())
+    let has_same_name = |member: &MemberRecord| member.name == identity.name.as_str();
+    members.iter().any(|member| has_same_name(member) && member.url == at.as_str())
 }

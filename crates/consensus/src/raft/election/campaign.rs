@@ -17,19 +17,19 @@ pub(crate) struct RaftStopped;
 
 impl Raft {
     /// Starts an election, optionally with a pre-vote first, which does not raise the term.
-    pub(crate) async fn elect(&self, ask_first: bool) -> Result<(), RaftStopped> {
-        self.inner.openraft.trigger().elect(ask_first).await.map_err(|_| RaftStopped)
+    pub(crate) async fn campaign(&self, pre_vote: bool) -> Result<(), RaftStopped> {
+        self.inner.openraft.trigger().elect(pre_vote).await.map_err(|_| RaftStopped)
     }
 
     /// Sets whether this node may campaign.
     pub(crate) fn allow_elections(&self, is_allowed: bool) {
-        self.inner.leader.may_stand.store(is_allowed, Ordering::Relaxed);
+        self.inner.leader.can_campaign.store(is_allowed, Ordering::Relaxed);
         self.inner.openraft.runtime_config().elect(is_allowed);
     }
 
     /// Whether this node may campaign.
-    pub(crate) fn may_stand(&self) -> bool {
-        self.inner.leader.may_stand.load(Ordering::Relaxed)
+    pub(crate) fn can_campaign(&self) -> bool {
+        self.inner.leader.can_campaign.load(Ordering::Relaxed)
     }
 
     /// Asks `to` to campaign, and all others to vote for it although this leader is
@@ -43,7 +43,7 @@ impl Raft {
     ///
     /// openraft does this when a leader transfers its leadership: its message tells all nodes but
     /// the successor to forget their vote. Here the node sends itself that message.
-    pub(crate) async fn take_back_vote(&self, term: Term, leader: RaftId) -> bool {
+    pub(crate) async fn expire_leader_lease(&self, term: Term, leader: RaftId) -> bool {
         let vote = self.metrics().vote;
         let is_given = vote.committed
             && vote.leader_id.term == term.get()
@@ -54,20 +54,20 @@ impl Raft {
         let free = TransferLeaderRequest::<TypeConfig>::new(vote, leader.get(), None);
         let is_free = matches!(self.inner.openraft.handle_transfer_leader(free).await, Ok(Ok(())));
         if is_free {
-            self.inner.leader.taken_back.set(Some((vote, self.now())));
+            self.inner.leader.expired_lease.set(Some((vote, self.now())));
         }
         is_free
     }
 
     /// The term in which this node requests votes. A pre-vote does not count: it changes no vote.
-    pub(crate) fn stands_in(&self) -> Option<Term> {
+    pub(crate) fn candidate_term(&self) -> Option<Term> {
         let vote = self.metrics().vote;
         let is_mine = vote.leader_id.voted_for == self.inner.context.me.node.get();
         (is_mine && !vote.committed).then(|| Term::new(vote.leader_id.term))
     }
 
     /// The newest leader that this node has followed or been, with its term.
-    pub(crate) fn elected(&self) -> Option<(Term, RaftId)> {
+    pub(crate) fn last_known_leader(&self) -> Option<(Term, RaftId)> {
         let vote = self.metrics().vote;
         let leader = (Term::new(vote.leader_id.term), RaftId::new(vote.leader_id.voted_for));
         vote.committed.then_some(leader)
@@ -75,7 +75,7 @@ impl Raft {
 
     /// Votes again for a leader that was elected in a term newer than this node knows, so that it
     /// can vote for no other node in that term.
-    pub(crate) async fn vote_again(&self, term: Term, leader: RaftId) {
+    pub(crate) async fn restore_vote(&self, term: Term, leader: RaftId) {
         let known = self.metrics().vote.leader_id.term;
         if term.get() <= known {
             return;
@@ -89,21 +89,21 @@ impl Raft {
 
     /// The term in which this node led when it stopped, if it led then. openraft does not remember
     /// after a restart that this node was elected, but the log does.
-    pub(crate) fn led_at_the_end(&self) -> Option<Term> {
+    pub(crate) fn term_led_before_restart(&self) -> Option<Term> {
         let last = codec::decode_vote(self.wal().saved(Slot::Vote)?).ok()?;
         let is_mine = last.leader_id.voted_for == self.inner.context.me.node.get();
         (last.committed && is_mine).then(|| Term::new(last.leader_id.term))
     }
 
     /// This node's term, from openraft itself: the status may be older while the disk is busy.
-    pub(crate) async fn term_now(&self) -> Option<Term> {
+    pub(crate) async fn query_term(&self) -> Option<Term> {
         let term = |state: &openraft::RaftState<TypeConfig>| state.vote_ref().leader_id.term;
         self.inner.openraft.with_raft_state(term).await.ok().map(Term::new)
     }
 
     /// The voters of the newest membership in this node's log, from openraft itself: the status is
     /// empty until openraft's first report.
-    pub(crate) async fn voters_now(&self) -> Option<Vec<BTreeSet<RaftId>>> {
+    pub(crate) async fn query_voter_sets(&self) -> Option<Vec<BTreeSet<RaftId>>> {
         let sets = |state: &openraft::RaftState<TypeConfig>| {
             let sets = state.membership_state.effective().membership().get_joint_config().iter();
             sets.map(|voters| voters.iter().map(|id| RaftId::new(*id)).collect()).collect()
@@ -112,24 +112,27 @@ impl Raft {
     }
 
     /// Whether this node is the only voter in its log.
-    pub(crate) async fn votes_alone(&self) -> bool {
+    pub(crate) async fn is_single_voter(&self) -> bool {
         let me = self.inner.context.me.node;
-        let sets = self.voters_now().await.unwrap_or_default();
+        let sets = self.query_voter_sets().await.unwrap_or_default();
         !sets.is_empty() && sets.iter().flatten().all(|voter| *voter == me)
     }
 
     /// Whether this node's cluster is initialized.
-    pub(crate) async fn has_begun(&self) -> Result<bool, String> {
+    pub(crate) async fn is_initialized(&self) -> Result<bool, String> {
         self.inner.openraft.is_initialized().await.map_err(|error| error.to_string())
     }
 
     /// Initializes the cluster with these voters.
-    pub(crate) async fn begin(&self, members: BTreeMap<u64, MemberNode>) -> Result<(), String> {
+    pub(crate) async fn initialize(
+        &self,
+        members: BTreeMap<u64, MemberNode>,
+    ) -> Result<(), String> {
         self.inner.openraft.initialize(members).await.map_err(|error| error.to_string())
     }
 }
 
 /// A message that asks whether `candidate` would be elected. It changes nothing on any node.
-pub(crate) fn would_elect(candidate: RaftId) -> bytes::Bytes {
+pub(crate) fn encode_pre_vote_probe(candidate: RaftId) -> bytes::Bytes {
     messages::encode_vote_request(&VoteRequest::new(Vote::new(1, candidate.get()), None))
 }

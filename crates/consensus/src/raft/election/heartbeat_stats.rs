@@ -15,7 +15,7 @@ pub(crate) struct HeartbeatStats(Mutex<ReceivedHeartbeats>);
 #[derive(Debug, Clone, Copy, Default)]
 struct ReceivedHeartbeats {
     /// When the last message of a leader came, of any kind.
-    sign: Option<Duration>,
+    last_contact: Option<Duration>,
     /// When the last heartbeat came.
     heartbeat: Option<Duration>,
     /// Since when heartbeats are due.
@@ -32,28 +32,43 @@ impl HeartbeatStats {
     }
 
     /// Records entries from a leader.
-    pub(crate) fn sign(&self, now: Duration) {
-        self.lock().sign = Some(now);
+    pub(crate) fn record_contact(&self, now: Duration) {
+        self.lock().last_contact = Some(now);
     }
 
     /// Records a heartbeat. Returns the time since the previous one, and how many missed heartbeats
     /// were not counted before.
-    pub(crate) fn heartbeat(&self, now: Duration, interval: Duration) -> (Option<Duration>, u64) {
-        let mut heard = self.lock();
-        let (before, missed) = (heard.heartbeat, heard.newly_missed(now, interval));
-        let (now, count) = (Some(now), heard.count.saturating_add(1));
-        *heard = ReceivedHeartbeats { sign: now, heartbeat: now, due_from: now, missed: 0, count };
+    pub(crate) fn record_heartbeat(
+        &self,
+        now: Duration,
+        interval: Duration,
+    ) -> (Option<Duration>, u64) {
+        let mut received = self.lock();
+        let (before, missed) = (received.heartbeat, received.take_newly_missed(now, interval));
+        let (now, count) = (Some(now), received.count.saturating_add(1));
+        *received = ReceivedHeartbeats {
+            last_contact: now,
+            heartbeat: now,
+            due_from: now,
+            missed: 0,
+            count,
+        };
         (now.zip(before).map(|(now, before)| now.saturating_sub(before)), missed)
     }
 
     /// Records that this node leads at `now`: heartbeats are due again when it no longer leads.
-    /// `last_contact` is when a majority last responded to this node. That counts as the last message of a
-    /// leader.
-    pub(crate) fn leads(&self, now: Duration, sign: Option<Duration>) {
-        let mut heard = self.lock();
-        let sign = heard.sign.max(sign);
-        *heard =
-            ReceivedHeartbeats { sign, heartbeat: None, due_from: Some(now), missed: 0, ..*heard };
+    /// `last_contact` is when a majority last responded to this node. That counts as the last
+    /// message of a leader.
+    pub(crate) fn record_leading(&self, now: Duration, last_contact: Option<Duration>) {
+        let mut received = self.lock();
+        let last_contact = received.last_contact.max(last_contact);
+        *received = ReceivedHeartbeats {
+            last_contact,
+            heartbeat: None,
+            due_from: Some(now),
+            missed: 0,
+            ..*received
+        };
     }
 
     /// Number of heartbeats that this node has received.
@@ -62,19 +77,19 @@ impl HeartbeatStats {
     }
 
     /// When this node last heard a leader, or was itself a leader with a majority.
-    pub(crate) fn last_sign(&self) -> Option<Duration> {
-        self.lock().sign
+    pub(crate) fn last_contact(&self) -> Option<Duration> {
+        self.lock().last_contact
     }
 
     /// Number of missed heartbeats that were not counted before. A heartbeat is missed when the
     /// next one is due, so that a small delay does not count.
-    pub(crate) fn newly_missed(&self, now: Duration, interval: Duration) -> u64 {
-        self.lock().newly_missed(now, interval)
+    pub(crate) fn take_newly_missed(&self, now: Duration, interval: Duration) -> u64 {
+        self.lock().take_newly_missed(now, interval)
     }
 }
 
 impl ReceivedHeartbeats {
-    fn newly_missed(&mut self, now: Duration, interval: Duration) -> u64 {
+    fn take_newly_missed(&mut self, now: Duration, interval: Duration) -> u64 {
         let Some(due_from) = self.due_from else { return 0 };
         let silence = now.saturating_sub(due_from).as_nanos();
         let elapsed = silence.checked_div(interval.as_nanos()).unwrap_or_default();
@@ -117,33 +132,37 @@ mod tests {
 
     #[test]
     fn each_missed_heartbeat_is_counted_once() {
-        let pulse = HeartbeatStats::default();
-        assert_eq!(pulse.newly_missed(ms(900), INTERVAL), 0, "there never was a leader");
-        assert_eq!(pulse.heartbeat(ms(1000), INTERVAL), (None, 0));
-        assert_eq!(pulse.newly_missed(ms(1099), INTERVAL), 0, "it may still be on its way");
-        assert_eq!(pulse.newly_missed(ms(1100), INTERVAL), 1);
-        assert_eq!(pulse.newly_missed(ms(1149), INTERVAL), 0);
-        assert_eq!(pulse.newly_missed(ms(1260), INTERVAL), 3);
-        assert_eq!(pulse.heartbeat(ms(1270), INTERVAL), (Some(ms(270)), 0));
-        assert_eq!(pulse.newly_missed(ms(1280), INTERVAL), 0);
-        let late = pulse.heartbeat(ms(1390), INTERVAL);
+        let stats = HeartbeatStats::default();
+        assert_eq!(stats.take_newly_missed(ms(900), INTERVAL), 0, "there never was a leader");
+        assert_eq!(stats.record_heartbeat(ms(1000), INTERVAL), (None, 0));
+        assert_eq!(stats.take_newly_missed(ms(1099), INTERVAL), 0, "it may still be on its way");
+        assert_eq!(stats.take_newly_missed(ms(1100), INTERVAL), 1);
+        assert_eq!(stats.take_newly_missed(ms(1149), INTERVAL), 0);
+        assert_eq!(stats.take_newly_missed(ms(1260), INTERVAL), 3);
+        assert_eq!(stats.record_heartbeat(ms(1270), INTERVAL), (Some(ms(270)), 0));
+        assert_eq!(stats.take_newly_missed(ms(1280), INTERVAL), 0);
+        let late = stats.record_heartbeat(ms(1390), INTERVAL);
         assert_eq!(late, (Some(ms(120)), 1), "not counted before");
     }
 
     #[test]
     fn a_leader_misses_no_heartbeat_and_a_deposed_leader_counts_from_its_end() {
-        let pulse = HeartbeatStats::default();
-        pulse.heartbeat(ms(0), INTERVAL);
-        pulse.leads(ms(5000), Some(ms(4990)));
-        assert_eq!(pulse.last_sign(), Some(ms(4990)));
-        pulse.leads(ms(5000), None);
-        assert_eq!(pulse.last_sign(), Some(ms(4990)), "cut off since then");
-        assert_eq!(pulse.newly_missed(ms(5050), INTERVAL), 0);
-        assert_eq!(pulse.newly_missed(ms(5150), INTERVAL), 2);
-        assert_eq!(pulse.heartbeat(ms(5160), INTERVAL), (None, 0), "its time as leader is no gap");
-        assert_eq!(pulse.last_sign(), Some(ms(5160)));
-        pulse.sign(ms(5170));
-        assert_eq!(pulse.last_sign(), Some(ms(5170)));
+        let stats = HeartbeatStats::default();
+        stats.record_heartbeat(ms(0), INTERVAL);
+        stats.record_leading(ms(5000), Some(ms(4990)));
+        assert_eq!(stats.last_contact(), Some(ms(4990)));
+        stats.record_leading(ms(5000), None);
+        assert_eq!(stats.last_contact(), Some(ms(4990)), "cut off since then");
+        assert_eq!(stats.take_newly_missed(ms(5050), INTERVAL), 0);
+        assert_eq!(stats.take_newly_missed(ms(5150), INTERVAL), 2);
+        assert_eq!(
+            stats.record_heartbeat(ms(5160), INTERVAL),
+            (None, 0),
+            "its time as leader is no gap"
+        );
+        assert_eq!(stats.last_contact(), Some(ms(5160)));
+        stats.record_contact(ms(5170));
+        assert_eq!(stats.last_contact(), Some(ms(5170)));
     }
 
     #[test]

@@ -2,4 +2,4 @@
 
 pub(crate) mod campaign;
 pub(crate) mod heartbeat_stats;
-pub(crate) mod leader;
+pub(crate) mod leader_contact;

@@ -10,7 +10,7 @@ use crate::raft::types::{ChangeMembers, StoredMembership};
 
 /// Why a membership change has not completed.
 #[derive(Debug)]
-pub(crate) enum NotChanged {
+pub(crate) enum ChangeMembersError {
     /// An earlier change is in the log and not committed yet. Nothing was proposed.
     InProgress,
     /// This node no longer leads. The first of two steps may have been taken.
@@ -27,29 +27,32 @@ impl Raft {
         change: ChangeMembers,
         from: &StoredMembership,
         deadline: Instant,
-    ) -> Result<Index, NotChanged> {
-        let of_these = Precondition::LastMembershipLogId { last_membership_log_id: *from.log_id() };
+    ) -> Result<Index, ChangeMembersError> {
+        let precondition =
+            Precondition::LastMembershipLogId { last_membership_log_id: *from.log_id() };
         // A change that is dropped at the deadline may leave a joint membership. The leader
         // finishes it later.
-        let changing = self.inner.openraft.change_membership_if(change, false, [of_these]);
+        let changing = self.inner.openraft.change_membership_if(change, false, [precondition]);
         let error = match tokio::time::timeout_at(deadline, changing).await {
             Ok(Ok(done)) => return Ok(Index::new(done.log_id.index)),
             Ok(Err(error)) => error,
             Err(_) => {
-                return Err(NotChanged::Unknown("no majority responded in time".to_owned()));
+                return Err(ChangeMembersError::Unknown(
+                    "no majority responded in time".to_owned(),
+                ));
             }
         };
         Err(match error.api_error() {
-            Some(ClientWriteError::ForwardToLeader(_)) => NotChanged::Deposed,
+            Some(ClientWriteError::ForwardToLeader(_)) => ChangeMembersError::Deposed,
             Some(ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_))) => {
-                NotChanged::InProgress
+                ChangeMembersError::InProgress
             }
             // This error comes from the first step: the second step expects the membership that the
             // first one made.
             Some(ClientWriteError::PreconditionFailed(
                 PreconditionFailed::LastMembershipLogIdMismatch { expected, .. },
-            )) if expected == from.log_id() => NotChanged::InProgress,
-            _ => NotChanged::Unknown(error.to_string()),
+            )) if expected == from.log_id() => ChangeMembersError::InProgress,
+            _ => ChangeMembersError::Unknown(error.to_string()),
         })
     }
 }

@@ -1,5 +1,5 @@
 //! openraft's membership: the members, their addresses, and changes.
 
-pub(crate) mod addresses;
+pub(crate) mod address_book;
 pub(crate) mod change;
 pub(crate) mod view;

@@ -7,7 +7,7 @@ use bitacora_os::lock;
 use bitacora_types::{Index, RaftId, Term};
 use openraft::{Instant, RaftMetrics, ServerState};
 
-use super::addresses::Addresses;
+use super::address_book::AddressBook;
 use crate::raft::types::{LogId, MemberNode, StoredMembership, TypeConfig};
 use crate::status::{Member, Members, Role, Status};
 
@@ -17,9 +17,9 @@ fn quorum(membership: &StoredMembership) -> usize {
 }
 
 /// The newest membership, committed or not, and the one before it.
-pub(crate) struct Memberships {
+pub(crate) struct MembershipCache {
     known: Mutex<VecDeque<QuorumSet>>,
-    pub(crate) addresses: Arc<Addresses>,
+    pub(crate) addresses: Arc<AddressBook>,
 }
 
 /// The members of one membership, and how many voters are a majority.
@@ -31,7 +31,7 @@ pub(crate) struct QuorumSet {
 }
 
 impl QuorumSet {
-    fn of(membership: &Arc<StoredMembership>, addresses: &Addresses) -> Self {
+    fn new(membership: &Arc<StoredMembership>, addresses: &AddressBook) -> Self {
         let (members, quorum) = (members(membership, addresses), quorum(membership));
         Self { membership: membership.clone(), members, quorum }
     }
@@ -45,22 +45,22 @@ impl QuorumSet {
     }
 }
 
-impl Memberships {
-    pub(crate) const fn new(addresses: Arc<Addresses>) -> Self {
+impl MembershipCache {
+    pub(crate) const fn new(addresses: Arc<AddressBook>) -> Self {
         Self { known: Mutex::new(VecDeque::new()), addresses }
     }
 
     /// Updates the members after their addresses have changed.
     pub(crate) fn refresh(&self) {
         let mut known = lock(&self.known);
-        for deciders in known.iter_mut() {
-            deciders.members = members(&deciders.membership, &self.addresses);
+        for set in known.iter_mut() {
+            set.members = members(&set.membership, &self.addresses);
         }
     }
 
     /// The members of `membership`. Cached, because every request reads a status.
     pub(crate) fn members(&self, membership: &Arc<StoredMembership>) -> Members {
-        self.now(membership).members
+        self.quorum_set(membership).members
     }
 
     /// The status of this node.
@@ -89,13 +89,13 @@ impl Memberships {
         }
     }
 
-    fn now(&self, membership: &Arc<StoredMembership>) -> QuorumSet {
+    fn quorum_set(&self, membership: &Arc<StoredMembership>) -> QuorumSet {
         let mut known = lock(&self.known);
         match known.back() {
             Some(newest) if Arc::ptr_eq(&newest.membership, membership) => newest.clone(),
             _ => {
-                self.addresses.record(membership);
-                let newest = QuorumSet::of(membership, &self.addresses);
+                self.addresses.update_from_membership(membership);
+                let newest = QuorumSet::new(membership, &self.addresses);
                 known.push_back(newest.clone());
                 if known.len() > 2 {
                     known.pop_front();
@@ -109,12 +109,12 @@ impl Memberships {
     /// a majority has the entry only there. A membership change takes effect when it is
     /// proposed, which may be between the commit of an entry and its receipt. `has` says whether a
     /// member has the entry.
-    pub(crate) fn that_committed(
+    pub(crate) fn committing_quorum(
         &self,
         membership: &Arc<StoredMembership>,
         has: impl Fn(RaftId) -> bool,
     ) -> QuorumSet {
-        let newest = self.now(membership);
+        let newest = self.quorum_set(membership);
         if newest.has_majority(&has) {
             return newest;
         }
@@ -124,10 +124,10 @@ impl Memberships {
     }
 }
 
-fn members(membership: &StoredMembership, addresses: &Addresses) -> Members {
+fn members(membership: &StoredMembership, addresses: &AddressBook) -> Members {
     let voters: Vec<u64> = membership.voter_ids().collect();
     let member = |(id, node): (&u64, &MemberNode)| {
-        let url = addresses.of(RaftId::new(*id)).unwrap_or_else(|| node.url.clone());
+        let url = addresses.resolve(RaftId::new(*id)).unwrap_or_else(|| node.url.clone());
         Arc::new(Member {
             node: RaftId::new(*id),
             name: node.name.clone(),
@@ -164,9 +164,9 @@ mod tests {
 
     #[test]
     fn a_receipt_names_the_voters_that_committed_the_entry() {
-        let memberships = Memberships::new(Arc::default());
+        let memberships = MembershipCache::new(Arc::default());
         let voters = |now: &Arc<StoredMembership>, have: &[u64]| {
-            let by = memberships.that_committed(now, |id| have.contains(&id.get()));
+            let by = memberships.committing_quorum(now, |id| have.contains(&id.get()));
             (by.members.len(), by.quorum)
         };
         let three = membership(&[&[1, 2, 3]]);

@@ -1,13 +1,14 @@
 //! Delays a commit notification so that it can be piggybacked on the next entries.
 //!
-//! A follower learns what is committed from the next message with entries, or from a notification: a
-//! message without entries. openraft sends a notification as soon as something is committed. At that
-//! moment the clients do not know of the commit yet, and their next writes would carry the same commit index. Without this module, each commit would cost a round trip to every follower, and the next
-//! writes would wait for it.
+//! A follower learns what is committed from the next message with entries, or from a notification:
+//! a message without entries. openraft sends a notification as soon as something is committed. At
+//! that moment the clients do not know of the commit yet, and their next writes would carry the
+//! same commit index. Without this module, each commit would cost a round trip to every follower,
+//! and the next writes would wait for it.
 //!
 //! # Invariants
-//! - NO1 A follower learns of a commit at most [`MOMENT`] later than without this module, as far as
-//!   the runtime's clock can measure it.
+//! - NO1 A follower learns of a commit at most [`COALESCE_DELAY`] later than without this module,
+//!   as far as the runtime's clock can measure it.
 //! - NO2 Only a message without entries is dropped, and only if the next message says everything
 //!   that it said.
 
@@ -19,21 +20,23 @@ use openraft::raft::AppendEntriesRequest;
 
 use crate::raft::types::TypeConfig;
 
-/// How long a notification waits for the next message: the shortest time that the runtime's clock can
-/// measure.
-const MOMENT: Duration = Duration::from_millis(1);
+/// How long a notification waits for the next message: the shortest time that the runtime's clock
+/// can measure.
+const COALESCE_DELAY: Duration = Duration::from_millis(1);
 
 type Request = AppendEntriesRequest<TypeConfig>;
 
-/// The same messages, without the notifications that the next message replaces. The first message is
-/// always sent: it finds out whether the follower can be reached, and openraft waits for its response
-/// before it sends the next one.
-pub(super) fn in_company<S>(messages: S) -> impl Stream<Item = Request> + Send + Unpin + 'static
+/// The same messages, without the notifications that the next message replaces. The first message
+/// is always sent: it finds out whether the follower can be reached, and openraft waits for its
+/// response before it sends the next one.
+pub(super) fn coalesce_commit_notifications<S>(
+    messages: S,
+) -> impl Stream<Item = Request> + Send + Unpin + 'static
 where
     S: Stream<Item = Request> + Send + Unpin + 'static,
 {
-    let begin = (messages.fuse(), None, true);
-    Box::pin(stream::unfold(begin, |(mut messages, waiting, is_first)| async move {
+    let initial = (messages.fuse(), None, true);
+    Box::pin(stream::unfold(initial, |(mut messages, waiting, is_first)| async move {
         let mut message = match waiting {
             Some(message) => message,
             None => messages.next().await?,
@@ -41,13 +44,13 @@ where
         if is_first || !message.entries.is_empty() {
             return Some((message, (messages, None, false)));
         }
-        let mut moment = pin!(tokio::time::sleep(MOMENT));
+        let mut delay = pin!(tokio::time::sleep(COALESCE_DELAY));
         loop {
             // Both branches are cancel-safe: a message that has not come yet stays in the stream.
             let next = tokio::select! {
                 biased;
                 next = messages.next() => next,
-                () = moment.as_mut() => None,
+                () = delay.as_mut() => None,
             };
             match next {
                 Some(next) if next.prev_log_id == message.prev_log_id => message = next,
@@ -85,25 +88,25 @@ mod tests {
 
     /// The messages that are sent, as `prev+entries committed after milliseconds`.
     async fn sent(messages: impl Stream<Item = Request> + Send + Unpin + 'static) -> Vec<String> {
-        let began = Instant::now();
-        let told = in_company(messages).map(|sent| {
+        let started = Instant::now();
+        let lines = coalesce_commit_notifications(messages).map(|sent| {
             let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
             let (prev, committed) = (index(sent.prev_log_id), index(sent.leader_commit));
-            let after = began.elapsed().as_millis();
+            let after = started.elapsed().as_millis();
             format!("{prev}+{} {committed} after {after}", sent.entries.len())
         });
-        told.collect().await
+        lines.collect().await
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_notice_goes_with_entries_that_come_within_a_moment_no2() {
+    async fn notification_is_piggybacked_on_the_next_entries_no2() {
         let messages = [message(4, 5, 4), message(5, 5, 5), message(5, 7, 5), message(7, 7, 7)];
         let sent = sent(stream::iter(messages)).await;
         assert_eq!(sent, ["4+1 4 after 0", "5+2 5 after 0", "7+0 7 after 0"]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_notice_without_entries_after_it_goes_after_a_moment_no1() {
+    async fn lone_notification_is_sent_after_the_delay_no1() {
         let (to, mut from) = mpsc::unbounded_channel();
         let messages = stream::poll_fn(move |context| from.poll_recv(context));
         let feed = async move {
@@ -117,7 +120,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_notice_is_not_dropped_for_a_message_about_another_position_no2() {
+    async fn notification_is_not_dropped_for_another_position_no2() {
         let sent = sent(stream::iter([message(8, 9, 5), message(9, 9, 5), message(3, 4, 5)])).await;
         assert_eq!(sent, ["8+1 5 after 0", "9+0 5 after 0", "3+1 5 after 0"]);
     }

@@ -3,8 +3,8 @@
 //! openraft has one option for the interval of heartbeats and for the timeout of their responses.
 //! Here that option is only the timeout, and this task triggers a heartbeat every
 //! `heartbeat_interval_ms`. The next heartbeat to a follower is sent only after the previous one
-//! was acknowledged or timed out. So on a slow network there are fewer heartbeats, and they do not pile
-//! up.
+//! was acknowledged or timed out. So on a slow network there are fewer heartbeats, and they do not
+//! pile up.
 
 use bitacora_tasks::OnError;
 use openraft::ServerState;
@@ -18,9 +18,9 @@ use crate::raft::types::TypeConfig;
 
 impl Raft {
     /// Starts to send heartbeats whenever this node leads.
-    pub(crate) fn keep_beating(&self) {
+    pub(crate) fn spawn_heartbeat_task(&self) {
         let this = self.clone();
-        let stop = self.inner.context.tasks.stop();
+        let stop = self.inner.context.tasks.stop_token();
         let beat = async move {
             let mut due = interval(this.inner.context.timing.heartbeat_interval);
             due.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -12,13 +12,13 @@ use bytes::Bytes;
 use openraft::EntryPayload;
 use openraft::raft::{AppendEntriesResponse, VoteResponse};
 
-use super::messages::{self, Append};
+use super::messages::{self, AppendMessage};
 use crate::raft::node::Raft;
 use crate::raft::types::{Entry, TypeConfig, Vote};
 use crate::transcript::Event;
 
 /// How long the response to a heartbeat waits for the disk. An idle disk is faster.
-const DISK_PATIENCE: Duration = Duration::from_millis(5);
+const HEARTBEAT_DISK_TIMEOUT: Duration = Duration::from_millis(5);
 
 pub(crate) fn malformed(why: impl std::fmt::Display) -> Refusal {
     Refusal::new(RefusalReason::Malformed, why)
@@ -30,38 +30,38 @@ pub(crate) fn stopped(why: impl std::fmt::Display) -> Refusal {
 
 /// The role in which a node sends a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Sender {
+pub(crate) enum SenderRole {
     Leader,
     Candidate,
 }
 
 /// Refuses a vote in the name of another node. openraft would accept it.
-pub(crate) fn check_sender(from: RaftId, vote: &Vote, role: Sender) -> Result<(), Refusal> {
+pub(crate) fn check_sender(from: RaftId, vote: &Vote, role: SenderRole) -> Result<(), Refusal> {
     if vote.leader_id.voted_for != from.get() {
         return Err(malformed(format_args!(
             "node {from} has sent a vote in the name of another node"
         )));
     }
-    if vote.committed != (role == Sender::Leader) {
+    if vote.committed != (role == SenderRole::Leader) {
         return Err(malformed(format_args!("a {role:?} does not send such a vote")));
     }
     Ok(())
 }
 
 impl Raft {
-    /// Handles a message with entries. `check_space` gets the entries and the length of the message,
-    /// and refuses them if this node's disk has too little space.
-    pub(crate) async fn entries(
+    /// Handles a message with entries. `check_space` gets the entries and the length of the
+    /// message, and refuses them if this node's disk has too little space.
+    pub(crate) async fn handle_append_entries(
         &self,
         from: RaftId,
         body: Bytes,
         trace: Option<TraceContext>,
-        has_room: impl Fn(&[Entry], u64) -> Result<(), Refusal>,
+        check_space: impl Fn(&[Entry], u64) -> Result<(), Refusal>,
     ) -> Result<Bytes, Refusal> {
         let context = &self.inner.context;
         let (spans, metrics) = (&context.spans, &context.metrics.follower);
         let received = self.now();
-        let span = spans.received(trace);
+        let span = spans.receive_span(trace);
         let bytes = body.len() as u64;
         let append = messages::decode_append(body).map_err(malformed);
         let last = append.as_ref().ok().and_then(|append| append.request.entries.last());
@@ -69,54 +69,58 @@ impl Raft {
         if let Some((last, context)) = last.zip(span.context()) {
             spans.mark(last, context, received);
         }
-        let answer = match append {
-            Ok(append) => match has_room(&append.request.entries, bytes) {
+        let response = match append {
+            Ok(append) => match check_space(&append.request.entries, bytes) {
                 Ok(()) => self.append(from, append).await,
                 Err(refusal) => Err(refusal),
             },
             Err(refusal) => Err(refusal),
         };
-        let result = match &answer {
+        let result = match &response {
             Ok(AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_)) => {
-                self.inner.leader.pulse.sign(received);
+                self.inner.leader.heartbeats.record_contact(received);
                 AppendResult::Success
             }
             Ok(AppendEntriesResponse::Conflict) => AppendResult::Conflict,
             Ok(AppendEntriesResponse::HigherVote(_)) => AppendResult::HigherVote,
             Err(_) => AppendResult::Error,
         };
-        span.set("bitacora.replication.result", result.as_str());
+        span.set_attribute("bitacora.replication.result", result.as_str());
         if let (Some((last, context)), true) =
             (last.zip(span.context()), result != AppendResult::Success)
         {
             spans.unmark(last, context);
         }
         // A message without entries only tells the commit index, and does not use the disk.
-        if last.is_some() || answer.is_err() {
+        if last.is_some() || response.is_err() {
             metrics.append_requests.increment(result);
             metrics.append_duration.observe(self.now().saturating_sub(received));
         }
-        Ok(messages::encode_append_response(&answer?))
+        Ok(messages::encode_append_response(&response?))
     }
 
     /// Handles a heartbeat.
-    pub(crate) async fn heartbeat(&self, from: RaftId, body: Bytes) -> Result<Bytes, Refusal> {
+    pub(crate) async fn handle_heartbeat(
+        &self,
+        from: RaftId,
+        body: Bytes,
+    ) -> Result<Bytes, Refusal> {
         let context = &self.inner.context;
         let (received, metrics) = (self.now(), &context.metrics.follower);
         let append = messages::decode_append(body).map_err(malformed)?;
-        let answer = self.heard(from, append).await?;
+        let response = self.append_heartbeat(from, append).await?;
         // A heartbeat of a deposed leader does not count.
-        if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
+        if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
             metrics.heartbeats.increment();
             metrics.last_heartbeat.set_unix_ms(context.os.clock.wall_unix_ms());
             let interval = context.timing.heartbeat_interval;
-            let (gap, missed) = self.inner.leader.pulse.heartbeat(received, interval);
+            let (gap, missed) = self.inner.leader.heartbeats.record_heartbeat(received, interval);
             metrics.heartbeat_misses.add(missed);
             if let Some(gap) = gap {
                 metrics.heartbeat_gap.observe(gap);
             }
         }
-        Ok(messages::encode_append_response(&answer))
+        Ok(messages::encode_append_response(&response))
     }
 
     /// Handles a heartbeat even if this node's disk is busy with earlier entries.
@@ -124,19 +128,19 @@ impl Raft {
     /// slow disk would look dead. But the response to a message without entries only says that this
     /// node followed that leader when the message came. It acknowledges no entry. If openraft
     /// refuses the message, this node refuses it at once too.
-    async fn heard(
+    async fn append_heartbeat(
         &self,
         from: RaftId,
-        append: Append,
+        append: AppendMessage,
     ) -> Result<AppendEntriesResponse<TypeConfig>, Refusal> {
         let (vote, is_empty) = (append.request.vote, append.request.entries.is_empty());
-        let news = self.news(&append);
-        let mut answer = pin!(self.append(from, append));
+        let commit_report = self.commit_report(&append);
+        let mut response = pin!(self.append(from, append));
         // Cancel-safe: `response` is polled again below.
         tokio::select! {
             biased;
-            answer = answer.as_mut() => return answer,
-            () = tokio::time::sleep(DISK_PATIENCE) => {}
+            response = response.as_mut() => return response,
+            () = tokio::time::sleep(HEARTBEAT_DISK_TIMEOUT) => {}
         }
         // Query twice: if openraft refuses the message, it does so before it handles the second
         // query.
@@ -146,30 +150,30 @@ impl Raft {
             // Cancel-safe, as above.
             tokio::select! {
                 biased;
-                answer = answer.as_mut() => return answer,
+                response = response.as_mut() => return response,
                 follows = follows => if !(follows.map_err(stopped)? && is_empty) {
-                    return answer.await;
+                    return response.await;
                 },
             }
         }
-        self.tell(news);
+        self.update_freshness(commit_report);
         Ok(AppendEntriesResponse::Success)
     }
 
     async fn append(
         &self,
         from: RaftId,
-        append: Append,
+        append: AppendMessage,
     ) -> Result<AppendEntriesResponse<TypeConfig>, Refusal> {
-        check_sender(from, &append.request.vote, Sender::Leader)?;
-        let news = self.news(&append);
+        check_sender(from, &append.request.vote, SenderRole::Leader)?;
+        let commit_report = self.commit_report(&append);
         let entries = self.entries_to_log(&append.request.entries);
-        let answer = self.inner.openraft.append_entries(append.request).await.map_err(stopped)?;
-        if answer.is_success() {
-            self.tell(news);
+        let response = self.inner.openraft.append_entries(append.request).await.map_err(stopped)?;
+        if response.is_success() {
+            self.update_freshness(commit_report);
             self.log_replicated(from, &entries);
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// Without those that this node has applied: a new leader may send them again.
@@ -199,54 +203,66 @@ impl Raft {
     }
 
     /// What is committed according to a leader's message, and when that was true.
-    fn news(&self, append: &Append) -> Option<(Option<Index>, Duration)> {
+    fn commit_report(&self, append: &AppendMessage) -> Option<(Option<Index>, Duration)> {
         let received = self.now();
         let committed = append.request.leader_commit.map(|id| Index::new(id.index));
         append.quorum_age.map(|age| (committed, received.saturating_sub(age)))
     }
 
-    fn tell(&self, news: Option<(Option<Index>, Duration)>) {
-        if let Some((committed, as_of)) = news {
+    fn update_freshness(&self, commit_report: Option<(Option<Index>, Duration)>) {
+        if let Some((committed, as_of)) = commit_report {
             self.inner.leader.freshness.report(committed, self.status().applied, as_of);
         }
     }
 
     /// The vote that this node respects although openraft does not: this node took its leader for
     /// dead, and has heard from it again.
-    fn stands_by(&self) -> Option<Vote> {
+    fn reinstated_vote(&self) -> Option<Vote> {
         let vote = self.metrics().vote;
-        let (sign, leader) = (self.last_sign()?, &self.inner.leader);
-        leader.taken_back.was_wrong(&vote, sign, self.now(), self.lease()).then_some(vote)
+        let (last_contact, leader) = (self.last_leader_contact()?, &self.inner.leader);
+        leader
+            .expired_lease
+            .is_reinstated(&vote, last_contact, self.now(), self.leader_lease())
+            .then_some(vote)
     }
 
     /// Handles a vote or pre-vote request.
-    pub(crate) async fn vote(&self, from: RaftId, rpc: Rpc, body: Bytes) -> Result<Bytes, Refusal> {
+    pub(crate) async fn handle_vote(
+        &self,
+        from: RaftId,
+        rpc: Rpc,
+        body: Bytes,
+    ) -> Result<Bytes, Refusal> {
         let request = messages::decode_vote_request(body).map_err(malformed)?;
-        check_sender(from, &request.vote, Sender::Candidate)?;
+        check_sender(from, &request.vote, SenderRole::Candidate)?;
         let (term, is_pre_vote) = (Term::new(request.vote.leader_id.term), rpc == Rpc::PreVote);
         let kind = if is_pre_vote { VoteKind::PreVote } else { VoteKind::Vote };
-        let answer = match (self.stands_by(), kind) {
+        let response = match (self.reinstated_vote(), kind) {
             (Some(vote), _) => Ok(VoteResponse { vote, vote_granted: false, last_log_id: None }),
             (None, VoteKind::PreVote) => self.inner.openraft.pre_vote(request).await,
             (None, VoteKind::Vote) => self.inner.openraft.vote(request).await,
         };
-        let answer = answer.map_err(stopped)?;
-        let result = if answer.vote_granted { VoteResult::Granted } else { VoteResult::Rejected };
+        let response = response.map_err(stopped)?;
+        let result = if response.vote_granted { VoteResult::Granted } else { VoteResult::Rejected };
         self.inner.context.metrics.raft.votes.increment(kind, result);
         if let Some(candidate) = self.status().member(from) {
-            let (peer, is_granted) = (candidate.into(), answer.vote_granted);
+            let (peer, is_granted) = (candidate.into(), response.vote_granted);
             let event = Event::VoteCast { peer, term, is_pre_vote, is_granted };
             self.inner.context.transcript.log(&event);
         }
-        Ok(messages::encode_vote_response(&answer))
+        Ok(messages::encode_vote_response(&response))
     }
 
     /// Campaigns because the leader asks for it.
-    pub(crate) async fn take_over(&self, from: RaftId, body: Bytes) -> Result<Bytes, Refusal> {
+    pub(crate) async fn handle_transfer_leader(
+        &self,
+        from: RaftId,
+        body: Bytes,
+    ) -> Result<Bytes, Refusal> {
         let request = messages::decode_transfer(body).map_err(malformed)?;
-        check_sender(from, request.from_leader(), Sender::Leader)?;
+        check_sender(from, request.from_leader(), SenderRole::Leader)?;
         // The leader asks to be replaced, so this node may vote for another node at once.
-        self.inner.leader.taken_back.set(None);
+        self.inner.leader.expired_lease.set(None);
         match self.inner.openraft.handle_transfer_leader(request).await.map_err(stopped)? {
             Ok(()) => Ok(Bytes::new()),
             Err(refused) => Err(Refusal::new(RefusalReason::NotReady, refused)),

@@ -12,8 +12,8 @@ use openraft::raft::{
 
 use crate::raft::codec::{
     CodecError, Result, check_version, decode_entry, decode_snapshot_meta, encode_snapshot_meta,
-    finish, flag, get_optional_log_id, get_vote, length_of, put_entry, put_optional_log_id,
-    put_vote, take, versioned,
+    estimated_entry_len, finish, get_flag, get_optional_log_id, get_vote, put_entry,
+    put_optional_log_id, put_vote, take, versioned_buffer,
 };
 use crate::raft::types::{Entry, LogId, SnapshotMeta, TypeConfig, Vote};
 
@@ -25,9 +25,9 @@ pub(crate) fn encode_append(
     request: &AppendEntriesRequest<TypeConfig>,
     quorum_age: Option<Duration>,
 ) -> Bytes {
-    let size = |entry: &Entry| length_of(entry).saturating_add(size_of::<u32>());
+    let size = |entry: &Entry| estimated_entry_len(entry).saturating_add(size_of::<u32>());
     let entries: usize = request.entries.iter().map(size).sum();
-    let mut out = versioned(entries.saturating_add(64));
+    let mut out = versioned_buffer(entries.saturating_add(64));
     put_vote(&mut out, &request.vote);
     put_optional_log_id(&mut out, request.prev_log_id);
     put_optional_log_id(&mut out, request.leader_commit);
@@ -35,26 +35,26 @@ pub(crate) fn encode_append(
     out.put_u32_le(age_ms.unwrap_or(NO_QUORUM_YET));
     out.put_u32_le(u32::try_from(request.entries.len()).unwrap_or(u32::MAX));
     for entry in &request.entries {
-        let place = out.len();
+        let length_at = out.len();
         out.put_u32_le(0);
-        let begin = out.len();
+        let start = out.len();
         put_entry(&mut out, entry);
-        let length = u32::try_from(out.len().saturating_sub(begin)).unwrap_or(u32::MAX);
-        if let Some(place) = out.get_mut(place..begin) {
-            place.copy_from_slice(&length.to_le_bytes());
+        let length = u32::try_from(out.len().saturating_sub(start)).unwrap_or(u32::MAX);
+        if let Some(length_at) = out.get_mut(length_at..start) {
+            length_at.copy_from_slice(&length.to_le_bytes());
         }
     }
     out.freeze()
 }
 
 /// Entries or a heartbeat, as a follower receives it.
-pub(crate) struct Append {
+pub(crate) struct AppendMessage {
     pub(crate) request: AppendEntriesRequest<TypeConfig>,
     /// Time since a majority responded to the leader, if one has responded in its term.
     pub(crate) quorum_age: Option<Duration>,
 }
 
-pub(crate) fn decode_append(mut bytes: Bytes) -> Result<Append> {
+pub(crate) fn decode_append(mut bytes: Bytes) -> Result<AppendMessage> {
     check_version(&mut bytes)?;
     let vote = get_vote(&mut bytes)?;
     let prev_log_id = get_optional_log_id(&mut bytes)?;
@@ -71,7 +71,7 @@ pub(crate) fn decode_append(mut bytes: Bytes) -> Result<Append> {
     }
     check_consecutive(prev_log_id, &entries)?;
     let request = AppendEntriesRequest { vote, prev_log_id, entries, leader_commit };
-    finish(&bytes, Append { request, quorum_age })
+    finish(&bytes, AppendMessage { request, quorum_age })
 }
 
 /// openraft relies on consecutive entries. A faulty node must not crash this one.
@@ -80,7 +80,7 @@ fn check_consecutive(previous: Option<LogId>, entries: &[Entry]) -> Result<()> {
     for entry in entries {
         if entry.log_id.index != expected {
             let what = "an entry's index, which must follow the previous one,";
-            return Err(CodecError::Unknown { what, found: entry.log_id.index });
+            return Err(CodecError::InvalidValue { what, found: entry.log_id.index });
         }
         expected = expected.saturating_add(1);
     }
@@ -93,7 +93,7 @@ const APPEND_CONFLICT: u8 = 2;
 const APPEND_HIGHER_VOTE: u8 = 3;
 
 pub(crate) fn encode_append_response(response: &AppendEntriesResponse<TypeConfig>) -> Bytes {
-    let mut out = versioned(32);
+    let mut out = versioned_buffer(32);
     match response {
         AppendEntriesResponse::Success => out.put_u8(APPEND_SUCCESS),
         AppendEntriesResponse::PartialSuccess(upto) => {
@@ -120,14 +120,14 @@ pub(crate) fn decode_append_response(
         APPEND_HIGHER_VOTE => AppendEntriesResponse::HigherVote(get_vote(&mut bytes)?),
         found => {
             let found = u64::from(found);
-            return Err(CodecError::Unknown { what: "an append's response", found });
+            return Err(CodecError::InvalidValue { what: "an append's response", found });
         }
     };
     finish(&bytes, response)
 }
 
 pub(crate) fn encode_vote_request(request: &VoteRequest<TypeConfig>) -> Bytes {
-    let mut out = versioned(48);
+    let mut out = versioned_buffer(48);
     put_vote(&mut out, &request.vote);
     put_optional_log_id(&mut out, request.last_log_id);
     out.put_u8(u8::from(request.leadership_transfer));
@@ -138,12 +138,12 @@ pub(crate) fn decode_vote_request(mut bytes: Bytes) -> Result<VoteRequest<TypeCo
     check_version(&mut bytes)?;
     let vote = get_vote(&mut bytes)?;
     let last_log_id = get_optional_log_id(&mut bytes)?;
-    let leadership_transfer = flag(&mut bytes, "a vote request's transfer flag")?;
+    let leadership_transfer = get_flag(&mut bytes, "a vote request's transfer flag")?;
     finish(&bytes, VoteRequest { vote, last_log_id, leadership_transfer })
 }
 
 pub(crate) fn encode_vote_response(response: &VoteResponse<TypeConfig>) -> Bytes {
-    let mut out = versioned(48);
+    let mut out = versioned_buffer(48);
     put_vote(&mut out, &response.vote);
     put_optional_log_id(&mut out, response.last_log_id);
     out.put_u8(u8::from(response.vote_granted));
@@ -154,12 +154,12 @@ pub(crate) fn decode_vote_response(mut bytes: Bytes) -> Result<VoteResponse<Type
     check_version(&mut bytes)?;
     let vote = get_vote(&mut bytes)?;
     let last_log_id = get_optional_log_id(&mut bytes)?;
-    let vote_granted = flag(&mut bytes, "a vote's response")?;
+    let vote_granted = get_flag(&mut bytes, "a vote's response")?;
     finish(&bytes, VoteResponse { vote, vote_granted, last_log_id })
 }
 
 pub(crate) fn encode_transfer(request: &TransferLeaderRequest<TypeConfig>) -> Bytes {
-    let mut out = versioned(64);
+    let mut out = versioned_buffer(64);
     put_vote(&mut out, request.from_leader());
     out.put_u64_le(*request.to_node_id());
     put_optional_log_id(&mut out, request.last_log_id().copied());
@@ -191,7 +191,7 @@ pub(crate) struct SnapshotChunk {
 
 pub(crate) fn encode_chunk(chunk: &SnapshotChunk) -> Bytes {
     let meta = encode_snapshot_meta(&chunk.meta);
-    let mut out = versioned(chunk.bytes.len().saturating_add(meta.len()).saturating_add(64));
+    let mut out = versioned_buffer(chunk.bytes.len().saturating_add(meta.len()).saturating_add(64));
     put_vote(&mut out, &chunk.vote);
     out.put_u32_le(u32::try_from(meta.len()).unwrap_or(u32::MAX));
     out.put_slice(&meta);
@@ -212,7 +212,7 @@ pub(crate) fn decode_chunk(mut bytes: Bytes) -> Result<SnapshotChunk> {
 
 /// How much of a snapshot has arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum SnapshotProgress {
+pub(crate) enum ChunkResponse {
     /// The next chunk should start at this offset. If that is the end, the snapshot is installed.
     Next(u64),
     /// All chunks have arrived, and this many bytes are decoded. The sender must ask again.
@@ -220,26 +220,26 @@ pub(crate) enum SnapshotProgress {
 }
 
 /// The response to a chunk of a snapshot, with the receiver's vote.
-pub(crate) fn encode_arrival(vote: &Vote, arrival: SnapshotProgress) -> Bytes {
-    let (is_decoding, number) = match arrival {
-        SnapshotProgress::Next(offset) => (false, offset),
-        SnapshotProgress::Decoding(bytes) => (true, bytes),
+pub(crate) fn encode_chunk_response(vote: &Vote, progress: ChunkResponse) -> Bytes {
+    let (is_decoding, number) = match progress {
+        ChunkResponse::Next(offset) => (false, offset),
+        ChunkResponse::Decoding(bytes) => (true, bytes),
     };
-    let mut out = versioned(32);
+    let mut out = versioned_buffer(32);
     out.put_u8(u8::from(is_decoding));
     put_vote(&mut out, vote);
     out.put_u64_le(number);
     out.freeze()
 }
 
-pub(crate) fn decode_arrival(mut bytes: Bytes) -> Result<(Vote, SnapshotProgress)> {
+pub(crate) fn decode_chunk_response(mut bytes: Bytes) -> Result<(Vote, ChunkResponse)> {
     check_version(&mut bytes)?;
-    let arrival = if flag(&mut bytes, "the decoding flag")? {
-        SnapshotProgress::Decoding
+    let progress = if get_flag(&mut bytes, "the decoding flag")? {
+        ChunkResponse::Decoding
     } else {
-        SnapshotProgress::Next
+        ChunkResponse::Next
     };
     let vote = get_vote(&mut bytes)?;
     let number = bytes.try_get_u64_le()?;
-    finish(&bytes, (vote, arrival(number)))
+    finish(&bytes, (vote, progress(number)))
 }

@@ -23,62 +23,64 @@ use openraft::raft::{
 };
 use openraft::{AnyError, OptionalSend};
 
-use super::pacing::Pacing;
+use super::pacing::CatchUpPacing;
 use super::{commit_notify, messages};
 use crate::context::Context;
-use crate::followers::{Followers, Transfer, VoteRecord};
+use crate::followers::{ProgressTracker, SnapshotProgress, VoteRecord};
 use crate::raft::codec::CodecError;
 use crate::raft::election::heartbeat_stats::SentHeartbeats;
-use crate::raft::membership::addresses::Addresses;
+use crate::raft::membership::address_book::AddressBook;
 use crate::raft::snapshot::files::SnapshotFile;
 use crate::raft::types::{MemberNode, TypeConfig, Vote, position};
 use crate::transcript::{Event, Peer};
 
 pub(crate) type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotFile>;
-type AppendAnswer = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
-type AppendAnswers<'a> = BoxFuture<'a, Result<BoxStream<'a, AppendAnswer>, RPCError<TypeConfig>>>;
+type AppendStreamItem = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+type AppendStream<'a> =
+    BoxFuture<'a, Result<BoxStream<'a, AppendStreamItem>, RPCError<TypeConfig>>>;
 type TransferResponse = openraft::raft::TransferLeaderResponse<TypeConfig>;
 
 /// What all clients use.
 #[derive(Clone)]
-pub(crate) struct Shared {
+pub(crate) struct NetworkContext {
     pub(crate) context: Arc<Context>,
     /// Where responses are reported.
-    pub(crate) followers: Arc<Followers>,
+    pub(crate) followers: Arc<ProgressTracker>,
     /// The current addresses of the members. openraft keeps a client after its member's address has
     /// changed.
-    pub(crate) addresses: Arc<Addresses>,
+    pub(crate) addresses: Arc<AddressBook>,
     /// Checks whether heartbeats are sent in time.
-    pub(crate) own_beat: Arc<SentHeartbeats>,
-    /// How long a follower may take to respond to entries or a chunk of a snapshot, with its fdatasync.
+    pub(crate) sent_heartbeats: Arc<SentHeartbeats>,
+    /// How long a follower may take to respond to entries or a chunk of a snapshot, with its
+    /// fdatasync.
     pub(crate) append_timeout: Duration,
 }
 
 /// Creates clients.
-pub(crate) struct Network(pub(crate) Shared);
+pub(crate) struct Network(pub(crate) NetworkContext);
 
 impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = PeerClient;
 
     async fn new_client(&mut self, target: u64, node: &MemberNode) -> PeerClient {
-        self.client(target, node, Purpose::Log)
+        self.build_client(target, node, ClientKind::Log)
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &MemberNode) -> PeerClient {
-        self.client(target, node, Purpose::Heartbeat)
+        self.build_client(target, node, ClientKind::Heartbeat)
     }
 }
 
 impl Network {
-    fn client(&self, target: u64, node: &MemberNode, purpose: Purpose) -> PeerClient {
+    fn build_client(&self, target: u64, node: &MemberNode, kind: ClientKind) -> PeerClient {
         PeerClient {
             metrics: self.0.context.metrics.peer(&node.name),
             shared: self.0.clone(),
             target: RaftId::new(target),
             url: node.url.clone(),
-            purpose,
+            kind,
             name: node.name.clone(),
-            pacing: Pacing::default(),
+            pacing: CatchUpPacing::default(),
             failed_at: None,
         }
     }
@@ -86,21 +88,21 @@ impl Network {
 
 /// What a client sends with `append_entries`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Purpose {
+enum ClientKind {
     Log,
     Heartbeat,
 }
 
 /// Sends messages to one other node.
 pub(crate) struct PeerClient {
-    pub(crate) shared: Shared,
+    pub(crate) shared: NetworkContext,
     target: RaftId,
     /// Its address when this client was created.
     url: NodeUrl,
-    purpose: Purpose,
+    kind: ClientKind,
     metrics: Arc<PeerMetrics>,
     name: NodeName,
-    pacing: Pacing,
+    pacing: CatchUpPacing,
     /// The end of this node's log when a failure was last logged.
     failed_at: Option<Index>,
 }
@@ -111,7 +113,7 @@ impl PeerClient {
     }
 
     fn url(&self) -> NodeUrl {
-        self.shared.addresses.of(self.target).unwrap_or_else(|| self.url.clone())
+        self.shared.addresses.resolve(self.target).unwrap_or_else(|| self.url.clone())
     }
 
     pub(crate) async fn call(
@@ -120,11 +122,11 @@ impl PeerClient {
         body: &[u8],
         timeout: Duration,
     ) -> Result<Bytes, PeerError> {
-        self.call_within(&Span::none(), rpc, body, timeout).await
+        self.call_traced(&Span::none(), rpc, body, timeout).await
     }
 
     /// Sends every message of openraft.
-    async fn call_within(
+    async fn call_traced(
         &self,
         span: &Span,
         rpc: Rpc,
@@ -153,32 +155,34 @@ impl PeerClient {
         let sent = self.now();
         let body = self.encode(&request, sent);
         let span = self.span(&request, sent);
-        let inflight = self.metrics.inflight.hold();
-        let timeout = self.shared.append_timeout + bitacora_peer::travel_time(body.len() as u64);
-        let answer = self.call_within(&span, Rpc::Replicate, &body, timeout).await;
+        let inflight = self.metrics.inflight.increment_scoped();
+        let timeout =
+            self.shared.append_timeout + bitacora_peer::transfer_time_max(body.len() as u64);
+        let reply = self.call_traced(&span, Rpc::Replicate, &body, timeout).await;
         drop(inflight);
         let now = self.now();
-        if !matches!(answer, Err(PeerError::Unreachable(_))) {
+        if !matches!(reply, Err(PeerError::Unreachable(_))) {
             self.metrics.entries.add(request.entries.len() as u64);
             self.metrics.bytes.add(body.len() as u64);
         }
-        let read = read(answer, messages::decode_append_response);
-        let result = read.as_ref().map_or_else(ack_result, ack_of);
-        // An append without entries only tells the commit index, and is acknowledged without the disk.
+        let decoded = decode_response(reply, messages::decode_append_response);
+        let result = decoded.as_ref().map_or_else(ack_result_from_error, ack_result_from_response);
+        // An append without entries only tells the commit index, and is acknowledged without the
+        // disk.
         if !request.entries.is_empty() {
             self.metrics.acks.increment(result);
         }
-        self.log_response(&request, read.as_ref(), now.saturating_sub(sent));
-        span.set("bitacora.replication.result", result.as_str());
-        let response = read.map_err(|error| {
-            span.fail(error.to_string());
+        self.log_response(&request, decoded.as_ref(), now.saturating_sub(sent));
+        span.set_attribute("bitacora.replication.result", result.as_str());
+        let response = decoded.map_err(|error| {
+            span.set_error(error.to_string());
             rpc_error(&error)
         })?;
-        let response = self.check(&request, response)?;
-        self.note_alive(&request, &response, sent);
-        if let Some(took) = self.report_durable(&request, &response, sent, now) {
+        let response = self.validate_response(&request, response)?;
+        self.record_contact(&request, &response, sent);
+        if let Some(elapsed) = self.report_durable(&request, &response, sent, now) {
             let exemplar = self.shared.context.spans.exemplar(&span);
-            self.metrics.ack_duration.observe_in(took, exemplar);
+            self.metrics.ack_duration.observe_with_exemplar(elapsed, exemplar);
         }
         Ok(response)
     }
@@ -188,7 +192,7 @@ impl PeerClient {
         &mut self,
         request: &AppendEntriesRequest<TypeConfig>,
         response: Result<&AppendEntriesResponse<TypeConfig>, &PeerError>,
-        took: Duration,
+        elapsed: Duration,
     ) {
         let transcript = &self.shared.context.transcript;
         if !transcript.is_detailed() {
@@ -200,12 +204,13 @@ impl PeerClient {
             (Ok(response), Some(last))
                 if last.log_id.leader_id.term == request.vote.leader_id.term =>
             {
-                let (last, result) = (Index::new(last.log_id.index), ack_of(response));
-                transcript.log(&Event::Response { peer, last, result, took });
+                let (last, result) =
+                    (Index::new(last.log_id.index), ack_result_from_response(response));
+                transcript.log(&Event::Response { peer, last, result, elapsed });
             }
             (Ok(_), _) => {}
             (Err(error), _) => {
-                let end = self.shared.followers.appended.last();
+                let end = self.shared.followers.appended.last_index();
                 if std::mem::replace(&mut self.failed_at, end) != end {
                     transcript.log(&Event::ReplicationFailed { peer, error });
                 }
@@ -213,12 +218,12 @@ impl PeerClient {
         }
     }
 
-    /// Checks the response for two things that openraft relies on. First, a follower has the entries
-    /// that it has acknowledged. If it reported such an entry as missing, openraft would send the
-    /// same message again at once, without end. Second, a follower acknowledges only entries that
-    /// it was sent. Any other response becomes an error, after which openraft pauses before it tries
-    /// again, each time longer.
-    fn check(
+    /// Checks the response for two things that openraft relies on. First, a follower has the
+    /// entries that it has acknowledged. If it reported such an entry as missing, openraft would
+    /// send the same message again at once, without end. Second, a follower acknowledges only
+    /// entries that it was sent. Any other response becomes an error, after which openraft pauses
+    /// before it tries again, each time longer.
+    fn validate_response(
         &self,
         request: &AppendEntriesRequest<TypeConfig>,
         response: AppendEntriesResponse<TypeConfig>,
@@ -228,7 +233,7 @@ impl PeerClient {
             let term = Term::new(request.vote.leader_id.term);
             let reached = |index| {
                 let upto = Position { term, index: Index::new(index) };
-                self.shared.followers.reached(self.target, upto).is_some()
+                self.shared.followers.durable_at(self.target, upto).is_some()
             };
             before.is_none_or(|id| reached(id.index))
         };
@@ -253,7 +258,7 @@ impl PeerClient {
             return Span::none();
         };
         let (first, last) = (Index::new(first.log_id.index), Index::new(last.log_id.index));
-        self.shared.context.spans.sending(first, last, &self.name, now)
+        self.shared.context.spans.send_span(first, last, &self.name, now)
     }
 
     /// Reports which entries the follower has on disk, and returns how long it took. A response to
@@ -274,7 +279,7 @@ impl PeerClient {
         let durable = durable?;
         let term = Term::new(request.vote.leader_id.term);
         let upto = Position { term, index: Index::new(durable.index) };
-        self.shared.followers.durable(self.target, upto, sent, now);
+        self.shared.followers.record_durable(self.target, upto, sent, now);
         self.metrics.last_ack.set_unix_ms(self.shared.context.os.clock.wall_unix_ms());
         Some(now.saturating_sub(sent))
     }
@@ -286,32 +291,32 @@ impl PeerClient {
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         let sent = self.now();
         self.metrics.heartbeats_sent.increment();
-        if self.shared.own_beat.is_late(Term::new(request.vote.leader_id.term), sent) {
+        if self.shared.sent_heartbeats.is_late(Term::new(request.vote.leader_id.term), sent) {
             self.shared.context.metrics.raft.heartbeat_send_delays.increment();
         }
-        let answer = self.call(Rpc::Heartbeat, &self.encode(&request, sent), timeout).await;
+        let reply = self.call(Rpc::Heartbeat, &self.encode(&request, sent), timeout).await;
         let now = self.now();
-        let response = read(answer, messages::decode_append_response);
+        let response = decode_response(reply, messages::decode_append_response);
         let peer = Peer { node: self.target, name: &self.name, url: &self.url() };
-        self.shared.context.transcript.heartbeat_sent(peer, response.as_ref().err(), now);
+        self.shared.context.transcript.record_heartbeat_sent(peer, response.as_ref().err(), now);
         let response = match response {
             Ok(response) => response,
             Err(error) => {
-                self.metrics.heartbeat_misses.increment(heartbeat_miss(&error));
+                self.metrics.heartbeat_misses.increment(miss_reason(&error));
                 return Err(rpc_error(&error));
             }
         };
-        let response = self.check(&request, response)?;
+        let response = self.validate_response(&request, response)?;
         self.metrics.heartbeat_rtt.observe(now.saturating_sub(sent));
         if matches!(response, AppendEntriesResponse::HigherVote(_)) {
             self.metrics.heartbeat_misses.increment(MissReason::HigherVote);
         }
-        self.note_alive(&request, &response, sent);
+        self.record_contact(&request, &response, sent);
         Ok(response)
     }
 
     /// openraft counts each of these responses as a sign that this node still leads.
-    fn note_alive(
+    fn record_contact(
         &self,
         request: &AppendEntriesRequest<TypeConfig>,
         response: &AppendEntriesResponse<TypeConfig>,
@@ -319,40 +324,41 @@ impl PeerClient {
     ) {
         if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
             let term = Term::new(request.vote.leader_id.term);
-            self.shared.followers.alive(self.target, term, sent);
+            self.shared.followers.record_contact(self.target, term, sent);
         }
     }
 
-    async fn ask_vote(
+    async fn request_vote(
         &self,
         rpc: Rpc,
         request: &VoteRequest<TypeConfig>,
         timeout: Duration,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let ballot = VoteRecord {
+        let record = VoteRecord {
             term: Term::new(request.vote.leader_id.term),
             is_pre_vote: rpc == Rpc::PreVote,
             voter: self.name.clone(),
-            asked_at: self.now(),
-            answer: None,
+            requested_at: self.now(),
+            response: None,
         };
-        let ballots = &self.shared.followers.ballots;
-        ballots.asked(ballot.clone());
-        let answer = self.call(rpc, &messages::encode_vote_request(request), timeout).await;
+        let history = &self.shared.followers.votes;
+        history.record_request(record.clone());
+        let response = self.call(rpc, &messages::encode_vote_request(request), timeout).await;
         let (&VoteRecord { term, is_pre_vote, .. }, transcript) =
-            (&ballot, &self.shared.context.transcript);
+            (&record, &self.shared.context.transcript);
         let peer = Peer { node: self.target, name: &self.name, url: &self.url() };
-        let answer = read(answer, messages::decode_vote_response).map_err(|error| {
-            // A node without a majority repeats its pre-votes for as long as that lasts.
-            if !is_pre_vote {
-                transcript.log(&Event::VoteFailed { peer, error: &error });
-            }
-            rpc_error(&error)
-        })?;
-        let is_granted = answer.vote_granted;
+        let response =
+            decode_response(response, messages::decode_vote_response).map_err(|error| {
+                // A node without a majority repeats its pre-votes for as long as that lasts.
+                if !is_pre_vote {
+                    transcript.log(&Event::VoteFailed { peer, error: &error });
+                }
+                rpc_error(&error)
+            })?;
+        let is_granted = response.vote_granted;
         transcript.log(&Event::VoteReceived { peer, term, is_pre_vote, is_granted });
-        ballots.answered(&ballot, is_granted, self.now());
-        Ok(answer)
+        history.record_response(&record, is_granted, self.now());
+        Ok(response)
     }
 }
 
@@ -360,11 +366,11 @@ pub(crate) fn broken(why: impl std::fmt::Display) -> PeerError {
     PeerError::Broken(why.to_string())
 }
 
-pub(crate) fn read<T>(
-    answer: Result<Bytes, PeerError>,
+pub(crate) fn decode_response<T>(
+    response: Result<Bytes, PeerError>,
     decode: impl FnOnce(Bytes) -> Result<T, CodecError>,
 ) -> Result<T, PeerError> {
-    let bytes = answer?;
+    let bytes = response?;
     decode(bytes).map_err(|error| broken(format_args!("its response cannot be decoded: {error}")))
 }
 
@@ -379,7 +385,7 @@ fn rpc_error(error: &PeerError) -> RPCError<TypeConfig> {
     }
 }
 
-fn ack_of(response: &AppendEntriesResponse<TypeConfig>) -> AckResult {
+fn ack_result_from_response(response: &AppendEntriesResponse<TypeConfig>) -> AckResult {
     match response {
         AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_) => {
             AckResult::Success
@@ -389,7 +395,7 @@ fn ack_of(response: &AppendEntriesResponse<TypeConfig>) -> AckResult {
     }
 }
 
-fn ack_result(error: &PeerError) -> AckResult {
+fn ack_result_from_error(error: &PeerError) -> AckResult {
     match error {
         PeerError::Timeout(_) => AckResult::Timeout,
         PeerError::Unreachable(_) | PeerError::Refused { .. } | PeerError::Broken(_) => {
@@ -398,7 +404,7 @@ fn ack_result(error: &PeerError) -> AckResult {
     }
 }
 
-fn heartbeat_miss(error: &PeerError) -> MissReason {
+fn miss_reason(error: &PeerError) -> MissReason {
     match error {
         PeerError::Timeout(_) => MissReason::Timeout,
         PeerError::Unreachable(_) => MissReason::Connect,
@@ -414,15 +420,16 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        match self.purpose {
-            Purpose::Log => {
+        match self.kind {
+            ClientKind::Log => {
                 let sent = self.now();
                 let last = request.entries.last().map(|entry| entry.log_id.index);
                 let (count, committed) = (request.entries.len() as u64, request.leader_commit);
                 let response = self.append(request).await?;
                 if let (Some(last), Some(committed)) = (last, committed) {
-                    let took = self.now().saturating_sub(sent);
-                    let pause = self.pacing.after_entries(last, count, committed.index, took);
+                    let elapsed = self.now().saturating_sub(sent);
+                    let pause =
+                        self.pacing.delay_after_entries(last, count, committed.index, elapsed);
                     // Most messages need no pause, and a timer of zero would still let other tasks
                     // run first.
                     if !pause.is_zero() {
@@ -431,16 +438,20 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
                 }
                 Ok(response)
             }
-            Purpose::Heartbeat => self.heartbeat(request, option.hard_ttl()).await,
+            ClientKind::Heartbeat => self.heartbeat(request, option.hard_ttl()).await,
         }
     }
 
-    fn stream_append<S>(&mut self, messages: S, option: RPCOption) -> AppendAnswers<'_>
+    fn stream_append<S>(&mut self, messages: S, option: RPCOption) -> AppendStream<'_>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         // One after the other, because a follower must get them in order.
-        stream_append_sequential(self, commit_notify::in_company(messages), option)
+        stream_append_sequential(
+            self,
+            commit_notify::coalesce_commit_notifications(messages),
+            option,
+        )
     }
 
     async fn vote(
@@ -448,7 +459,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.ask_vote(Rpc::Vote, &request, option.hard_ttl()).await
+        self.request_vote(Rpc::Vote, &request, option.hard_ttl()).await
     }
 
     async fn pre_vote(
@@ -456,7 +467,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.ask_vote(Rpc::PreVote, &request, option.hard_ttl()).await
+        self.request_vote(Rpc::PreVote, &request, option.hard_ttl()).await
     }
 
     async fn full_snapshot(
@@ -466,35 +477,36 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let began = self.now();
+        let started = self.now();
         let (shared, file) = (self.shared.clone(), snapshot.snapshot.clone());
         let upto = snapshot.meta.last_log_id.map(position);
-        let transfer = Transfer::new(upto.map_or(0, |upto| upto.index.get()), file.length());
-        let sending = shared.followers.send(self.target, transfer);
+        let transfer =
+            SnapshotProgress::new(upto.map_or(0, |upto| upto.index.get()), file.length());
+        let sending = shared.followers.start_snapshot_transfer(self.target, transfer);
         // Cancel-safe: the next attempt continues where this one ended.
         let sent = tokio::select! {
             sent = self.send_snapshot(vote, snapshot, &sending) => sent,
             closed = cancel => return Err(StreamingError::Closed(closed)),
         };
-        let result = OkOrError::of(&sent);
+        let result = OkOrError::from_result(&sent);
         let now = self.now();
-        let took = now.saturating_sub(began);
+        let elapsed = now.saturating_sub(started);
         if let (Ok(theirs), Some(upto)) = (&sent, upto)
             && *theirs <= vote
         {
             let upto = Position { term: Term::new(vote.leader_id.term), ..upto };
-            shared.followers.installed(self.target, upto, began, now);
+            shared.followers.record_snapshot_installed(self.target, upto, started, now);
         }
         let metrics = &shared.context.metrics.state;
         metrics.snapshots.increment(SnapshotOp::Send, result);
-        metrics.snapshot_duration.observe(SnapshotOp::Send, took);
+        metrics.snapshot_duration.observe(SnapshotOp::Send, elapsed);
         // With status 400, the receiver reports a corrupt snapshot. Other refusals say nothing
         // about it.
         if matches!(sent, Err(PeerError::Refused { status: 400, .. })) {
             // If the file on this node is corrupt, the next attempt would send the same bytes.
             let now = self.now();
-            let look = move || process::in_background(|| file.look_again(now));
-            let _ = shared.context.tasks.spawn_blocking("snapshot-look", look).await;
+            let verify = move || process::run_at_low_priority(|| file.reverify(now));
+            let _ = shared.context.tasks.spawn_blocking("snapshot-look", verify).await;
         }
         sent.map(|vote| SnapshotResponse { vote }).map_err(|error| {
             StreamingError::Unreachable(Unreachable::new(&AnyError::error(error.to_string())))

@@ -8,8 +8,8 @@
 //! - PA1 A follower is slowed down only if it is far behind the commit index, and only while
 //!   entries are committed without it. If nothing is committed, all writes may be waiting for this
 //!   follower.
-//! - PA2 A follower that is slowed down still catches up: it gets at least [`GAIN`] times as many
-//!   entries as are committed in the same time, pauses included.
+//! - PA2 A follower that is slowed down still catches up: it gets at least [`CATCH_UP_RATIO_MIN`]
+//!   times as many entries as are committed in the same time, pauses included.
 //! - PA3 All pauses of one snapshot take at most [`SNAPSHOT_PAUSES_MAX`].
 
 use std::time::Duration;
@@ -17,10 +17,10 @@ use std::time::Duration;
 use bitacora_types::Index;
 
 /// A follower that lacks at most this many entries is not slowed down.
-const FAR_ENTRIES: u64 = 10_000;
+const THROTTLE_LAG_ENTRIES: u64 = 10_000;
 /// A follower is slowed down only if it gets this many times as many entries as are committed in
 /// the same time.
-const GAIN: u64 = 4;
+const CATCH_UP_RATIO_MIN: u64 = 4;
 /// The longest pause.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
@@ -29,26 +29,26 @@ const SNAPSHOT_PAUSES_MAX: Duration = Duration::from_secs(10);
 
 /// Slows down one follower.
 #[derive(Debug, Default)]
-pub(super) struct Pacing {
+pub(super) struct CatchUpPacing {
     /// The commit index at its last message.
     committed: Option<u64>,
 }
 
-impl Pacing {
-    /// How long to pause after a message with `count` entries up to index `last` that took `elapsed`.
-    /// `committed` is the commit index.
-    pub(super) fn after_entries(
+impl CatchUpPacing {
+    /// How long to pause after a message with `count` entries up to index `last` that took
+    /// `elapsed`. `committed` is the commit index.
+    pub(super) fn delay_after_entries(
         &mut self,
         last: u64,
         count: u64,
         committed: u64,
-        took: Duration,
+        elapsed: Duration,
     ) -> Duration {
         let Some(before) = self.committed.replace(committed) else { return Duration::ZERO };
         let meanwhile = committed.saturating_sub(before);
-        let is_far = committed.saturating_sub(last) > FAR_ENTRIES;
-        if is_far && meanwhile > 0 && count >= meanwhile.saturating_mul(GAIN) {
-            return took.min(PAUSE_MAX);
+        let is_far = committed.saturating_sub(last) > THROTTLE_LAG_ENTRIES;
+        if is_far && meanwhile > 0 && count >= meanwhile.saturating_mul(CATCH_UP_RATIO_MIN) {
+            return elapsed.min(PAUSE_MAX);
         }
         Duration::ZERO
     }
@@ -64,10 +64,10 @@ pub(crate) struct SnapshotPacing {
 
 impl SnapshotPacing {
     /// How long to pause after a chunk that took `elapsed`, if `last` is the last entry of the log.
-    pub(crate) fn after_chunk(&mut self, last: Option<Index>, took: Duration) -> Duration {
+    pub(crate) fn delay_after_chunk(&mut self, last: Option<Index>, elapsed: Duration) -> Duration {
         let is_idle = std::mem::replace(&mut self.last, last) == last;
         let left = SNAPSHOT_PAUSES_MAX.saturating_sub(self.paused);
-        let pause = if is_idle { Duration::ZERO } else { took.min(PAUSE_MAX).min(left) };
+        let pause = if is_idle { Duration::ZERO } else { elapsed.min(PAUSE_MAX).min(left) };
         self.paused = self.paused.saturating_add(pause);
         pause
     }
@@ -77,14 +77,15 @@ impl SnapshotPacing {
 mod tests {
     use super::*;
 
-    const TOOK: Duration = Duration::from_millis(8);
+    const ELAPSED: Duration = Duration::from_millis(8);
 
     #[test]
     fn a_follower_that_is_far_behind_and_catches_up_is_slowed_down_pa1_pa2() {
-        let mut pacing = Pacing::default();
-        let mut after = |last, committed| pacing.after_entries(last, 1024, committed, TOOK);
+        let mut pacing = CatchUpPacing::default();
+        let mut after =
+            |last, committed| pacing.delay_after_entries(last, 1024, committed, ELAPSED);
         assert_eq!(after(1_024, 500_000), Duration::ZERO, "its progress is not known yet");
-        assert_eq!(after(2_048, 500_100), TOOK);
+        assert_eq!(after(2_048, 500_100), ELAPSED);
         assert_eq!(after(3_072, 500_500), Duration::ZERO, "it hardly catches up");
         assert_eq!(after(495_000, 500_501), Duration::ZERO, "it is almost up to date");
         assert_eq!(after(4_096, 500_501), Duration::ZERO, "writes may wait for it");
@@ -93,8 +94,8 @@ mod tests {
     #[test]
     fn a_pause_is_short() {
         let long = Duration::from_secs(3);
-        let mut pacing = Pacing { committed: Some(99_999) };
-        assert_eq!(pacing.after_entries(10, 10, 100_000, long), PAUSE_MAX);
+        let mut pacing = CatchUpPacing { committed: Some(99_999) };
+        assert_eq!(pacing.delay_after_entries(10, 10, 100_000, long), PAUSE_MAX);
     }
 
     #[test]
@@ -102,8 +103,8 @@ mod tests {
         let mut pacing = SnapshotPacing::default();
         let mut sum = Duration::ZERO;
         for part in 0..1_000 {
-            sum += pacing.after_chunk(Some(Index::new(part)), TOOK * 3);
-            assert_eq!(pacing.after_chunk(Some(Index::new(part)), TOOK), Duration::ZERO);
+            sum += pacing.delay_after_chunk(Some(Index::new(part)), ELAPSED * 3);
+            assert_eq!(pacing.delay_after_chunk(Some(Index::new(part)), ELAPSED), Duration::ZERO);
         }
         assert_eq!(sum, SNAPSHOT_PAUSES_MAX);
     }

@@ -4,9 +4,9 @@
 //! - A file with its final name is complete, synced and verified.
 //! - An older snapshot is removed only after the newer one is durable under its final name.
 //! - A received snapshot gets its final name only after it was decoded without an error.
-//! - SF4 Before [`Snapshots::open`] returns, the name of the snapshot that it found is durable. The
-//!   process that renamed the file may have exited before it synced the directory, and from now on
-//!   the log that the snapshot covers may be purged.
+//! - SF4 Before [`SnapshotStore::open`] returns, the name of the snapshot that it found is durable.
+//!   The process that renamed the file may have exited before it synced the directory, and from now
+//!   on the log that the snapshot covers may be purged.
 //!
 //! # Not here
 //! The format (`state::snapshot`), the time for a snapshot (`state_machine`), receiving
@@ -24,15 +24,15 @@ use bitacora_state::snapshot::{self, SnapshotError};
 use bitacora_state::{State, StateView};
 use bytes::Bytes;
 
-use crate::identity::{SNAPSHOT_SUFFIX as SUFFIX, SNAPSHOTS_FOLDER as FOLDER, TEMPORARY};
+use crate::identity::{SNAPSHOT_SUFFIX as SUFFIX, SNAPSHOTS_DIR, TEMP_SUFFIX};
 use crate::raft::codec;
 use crate::raft::error::StartError;
 use crate::raft::types::SnapshotMeta;
 
-const BUILDING: &str = "building.tmp";
-const INCOMING: &str = "incoming";
+const BUILDING_FILE_NAME: &str = "building.tmp";
+const INCOMING_PREFIX: &str = "incoming";
 /// Minimum time between two verifications of a file that a receiver has found corrupt.
-const LOOK_EVERY: Duration = Duration::from_mins(1);
+const REVERIFY_INTERVAL: Duration = Duration::from_mins(1);
 /// Size of the buffer for reading.
 const READ_BYTES: usize = 1 << 20;
 
@@ -45,13 +45,13 @@ pub(crate) struct SnapshotFile {
     /// The memory that the changes in it may take when it is decoded.
     changes_max_bytes: u64,
     /// Removes the file if it never gets its final name.
-    temporary: Option<Arc<Temporary>>,
+    temporary: Option<Arc<TempFileGuard>>,
     /// Its decoded state, if it was decoded. Installing the snapshot takes it.
     state: Arc<Mutex<Option<State>>>,
     /// Whether the disk has corrupted the file after it was complete.
-    is_rotten: Arc<AtomicBool>,
+    is_corrupt: Arc<AtomicBool>,
     /// When it was last verified again, on the node's monotonic clock.
-    looked: Arc<Mutex<Option<Duration>>>,
+    verified_at: Arc<Mutex<Option<Duration>>>,
 }
 
 impl SnapshotFile {
@@ -63,15 +63,19 @@ impl SnapshotFile {
             changes_max_bytes,
             temporary: None,
             state: Arc::default(),
-            is_rotten: Arc::default(),
-            looked: Arc::default(),
+            is_corrupt: Arc::default(),
+            verified_at: Arc::default(),
         }
     }
 
     /// Decodes the snapshot and checks that it is the one that `meta` describes. Blocks. Calls
     /// `progress` with the number of bytes read so far; an error of `progress` ends the decoding.
-    pub(crate) fn decoded(self, meta: &SnapshotMeta, progress: Progress<'_>) -> io::Result<Self> {
-        let (found, state) = decode_watched(&self, progress)?;
+    pub(crate) fn into_decoded(
+        self,
+        meta: &SnapshotMeta,
+        progress: ProgressCallback<'_>,
+    ) -> io::Result<Self> {
+        let (found, state) = decode_with_progress(&self, progress)?;
         if found != *meta {
             let why = format!("the snapshot covers {found}, but its message says {meta}");
             return Err(io::Error::new(io::ErrorKind::InvalidData, why));
@@ -81,21 +85,21 @@ impl SnapshotFile {
     }
 
     /// Verifies the whole file again, because a receiver has reported that it is corrupt. If that
-    /// is true, a new snapshot soon replaces it ([`Snapshots::is_rotten`]). Does nothing if the
-    /// last call was less than [`LOOK_EVERY`] ago: the receiver may be at fault, and decoding needs
-    /// as much memory as the state. Blocks.
-    pub(crate) fn look_again(&self, now: Duration) -> io::Result<()> {
-        let mut looked = lock(&self.looked);
-        if looked.is_some_and(|last| now.saturating_sub(last) < LOOK_EVERY) {
+    /// is true, a new snapshot soon replaces it ([`SnapshotStore::is_corrupt`]). Does nothing if
+    /// the last call was less than [`REVERIFY_INTERVAL`] ago: the receiver may be at fault, and
+    /// decoding needs as much memory as the state. Blocks.
+    pub(crate) fn reverify(&self, now: Duration) -> io::Result<()> {
+        let mut verified_at = lock(&self.verified_at);
+        if verified_at.is_some_and(|last| now.saturating_sub(last) < REVERIFY_INTERVAL) {
             return Ok(());
         }
-        *looked = Some(now);
-        drop(looked);
-        decode(self).map(drop).inspect_err(|error| self.has_rotted(error))
+        *verified_at = Some(now);
+        drop(verified_at);
+        decode(self).map(drop).inspect_err(|error| self.mark_corrupt(error))
     }
 
-    fn has_rotted(&self, error: &io::Error) {
-        self.is_rotten.store(true, Ordering::Relaxed);
+    fn mark_corrupt(&self, error: &io::Error) {
+        self.is_corrupt.store(true, Ordering::Relaxed);
         tracing::error!(
             event = "snapshot_rotten",
             file = %self.path.display(),
@@ -114,12 +118,12 @@ impl SnapshotFile {
         let length = self.length.saturating_sub(offset).min(at_most);
         let length = usize::try_from(length).map_err(io::Error::other)?;
         let read = disk::read_exact_at(&*self.file, offset, length).map(Bytes::from);
-        read.inspect_err(|error| self.has_rotted(error))
+        read.inspect_err(|error| self.mark_corrupt(error))
     }
 }
 
 /// A callback that gets the number of bytes read so far.
-pub(super) type Progress<'a> = &'a dyn Fn(u64) -> io::Result<()>;
+pub(super) type ProgressCallback<'a> = &'a dyn Fn(u64) -> io::Result<()>;
 
 /// A snapshot that is received in chunks.
 pub(super) struct PartialSnapshot {
@@ -127,7 +131,7 @@ pub(super) struct PartialSnapshot {
     file: Arc<dyn DiskFile>,
     length: u64,
     changes_max_bytes: u64,
-    temporary: Arc<Temporary>,
+    temporary: Arc<TempFileGuard>,
 }
 
 impl PartialSnapshot {
@@ -137,30 +141,30 @@ impl PartialSnapshot {
     }
 
     /// Appends the next chunk. After an error the file cannot be used any more. Blocks.
-    pub(crate) fn add(&mut self, part: &[u8]) -> io::Result<()> {
-        self.length = disk::write_in_steps(&*self.file, part, self.length)?;
+    pub(crate) fn append(&mut self, chunk: &[u8]) -> io::Result<()> {
+        self.length = disk::write_with_periodic_sync(&*self.file, chunk, self.length)?;
         Ok(())
     }
 
     /// Ends the file after the last chunk: syncs it, so that it can be decoded and installed.
     /// Blocks.
-    pub(super) fn whole(self) -> io::Result<SnapshotFile> {
+    pub(super) fn finish(self) -> io::Result<SnapshotFile> {
         self.file.sync_data()?;
-        let mut whole =
+        let mut complete =
             SnapshotFile::new(self.path, self.file, self.length, self.changes_max_bytes);
-        whole.temporary = Some(self.temporary);
-        Ok(whole)
+        complete.temporary = Some(self.temporary);
+        Ok(complete)
     }
 }
 
 /// A received file with a temporary name. It is removed with the last reference to it.
-struct Temporary {
+struct TempFileGuard {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     is_kept: AtomicBool,
 }
 
-impl Drop for Temporary {
+impl Drop for TempFileGuard {
     fn drop(&mut self) {
         if !self.is_kept.load(Ordering::Relaxed) {
             // If it cannot be removed now, the next start removes it.
@@ -171,7 +175,7 @@ impl Drop for Temporary {
 
 /// The snapshot files of one node.
 #[derive(Clone)]
-pub(crate) struct Snapshots {
+pub(crate) struct SnapshotStore {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     /// The memory that the changes in a snapshot may take when it is decoded.
@@ -179,17 +183,17 @@ pub(crate) struct Snapshots {
     current: Arc<Mutex<Option<(SnapshotMeta, SnapshotFile)>>>,
 }
 
-impl Snapshots {
+impl SnapshotStore {
     /// Opens the directory, removes incomplete files, and decodes the newest snapshot.
     pub(crate) fn open(
         disk: Arc<dyn Disk>,
         data_dir: &Path,
         changes_max_bytes: u64,
     ) -> Result<(Self, Option<(SnapshotMeta, State)>), StartError> {
-        let dir = data_dir.join(FOLDER);
+        let dir = data_dir.join(SNAPSHOTS_DIR);
         disk.create_dir_all(&dir)?;
         for name in disk.list(&dir)? {
-            if name.strip_suffix(TEMPORARY).is_some() {
+            if name.strip_suffix(TEMP_SUFFIX).is_some() {
                 disk.remove(&dir.join(name))?;
             }
         }
@@ -199,7 +203,7 @@ impl Snapshots {
         let snapshots = Self { disk, dir, changes_max_bytes, current: Arc::default() };
         let Some((name, file)) = newest else { return Ok((snapshots, None)) };
         let (meta, state) = decode(&file).map_err(|error| {
-            StartError::of_snapshot(snapshots.dir.join(&name).display().to_string(), &error)
+            StartError::from_snapshot_error(snapshots.dir.join(&name).display().to_string(), &error)
         })?;
         snapshots.remove_older(&name)?;
         snapshots.set_current(&meta, file);
@@ -209,7 +213,7 @@ impl Snapshots {
     fn remove_older(&self, newest: &str) -> io::Result<()> {
         for other in self.disk.list(&self.dir)? {
             if other.ends_with(SUFFIX) && other.as_str() < newest {
-                disk::remove_if_there(&*self.disk, &self.dir.join(other))?;
+                disk::remove_if_exists(&*self.disk, &self.dir.join(other))?;
             }
         }
         Ok(())
@@ -231,30 +235,30 @@ impl Snapshots {
     }
 
     /// Whether the newest snapshot was found corrupt.
-    pub(crate) fn is_rotten(&self) -> bool {
+    pub(crate) fn is_corrupt(&self) -> bool {
         let current = lock(&self.current);
-        current.as_ref().is_some_and(|(_, file)| file.is_rotten.load(Ordering::Relaxed))
+        current.as_ref().is_some_and(|(_, file)| file.is_corrupt.load(Ordering::Relaxed))
     }
 
     /// Writes a snapshot of `view` and publishes it. Blocks.
     pub(crate) fn build(&self, view: &StateView, meta: &SnapshotMeta) -> io::Result<SnapshotFile> {
-        let path = self.dir.join(BUILDING);
+        let path = self.dir.join(BUILDING_FILE_NAME);
         let extra = codec::encode_snapshot_meta(meta);
         let (length, chunks) =
             (snapshot::encoded_len(view, &extra), snapshot::encode(view, &extra));
         let file = disk::write_new(&*self.disk, &path, length, chunks)?;
         let written = SnapshotFile::new(path, file, length, self.changes_max_bytes);
-        self.put_in_place(meta, &written)
+        self.publish(meta, &written)
     }
 
     /// Creates a file for a snapshot of `total` bytes that is received in chunks. `number` must be
     /// new for each file, because the previous file may still be decoded or installed. Blocks.
-    pub(super) fn grow(&self, number: u64, total: u64) -> io::Result<PartialSnapshot> {
-        disk::look_for_room(&*self.disk, &self.dir, total)?;
-        let path = self.dir.join(format!("{INCOMING}-{number}{TEMPORARY}"));
+    pub(super) fn create_partial(&self, number: u64, total: u64) -> io::Result<PartialSnapshot> {
+        disk::check_free_space(&*self.disk, &self.dir, total)?;
+        let path = self.dir.join(format!("{INCOMING_PREFIX}-{number}{TEMP_SUFFIX}"));
         let file = self.disk.open(&path, OpenMode::CreateNew)?;
         let (disk, is_kept) = (self.disk.clone(), AtomicBool::new(false));
-        let temporary = Arc::new(Temporary { disk, path: path.clone(), is_kept });
+        let temporary = Arc::new(TempFileGuard { disk, path: path.clone(), is_kept });
         let changes_max_bytes = self.changes_max_bytes;
         Ok(PartialSnapshot { path, file, length: 0, changes_max_bytes, temporary })
     }
@@ -270,11 +274,11 @@ impl Snapshots {
             Some(state) => state,
             None => decode(received)?.1,
         };
-        self.put_in_place(meta, received)?;
+        self.publish(meta, received)?;
         Ok(state)
     }
 
-    fn put_in_place(&self, meta: &SnapshotMeta, file: &SnapshotFile) -> io::Result<SnapshotFile> {
+    fn publish(&self, meta: &SnapshotMeta, file: &SnapshotFile) -> io::Result<SnapshotFile> {
         let name = file_name(meta);
         let path = self.dir.join(&name);
         if file.path != path {
@@ -284,12 +288,12 @@ impl Snapshots {
             temporary.is_kept.store(true, Ordering::Relaxed);
         }
         self.disk.sync_dir(&self.dir)?;
-        let in_place = SnapshotFile { path, ..file.clone() };
+        let published = SnapshotFile { path, ..file.clone() };
         // A newer snapshot may have been installed while this one was being built. It must stay.
-        if self.set_current(meta, in_place.clone()) {
+        if self.set_current(meta, published.clone()) {
             self.remove_older(&name)?;
         }
-        Ok(in_place)
+        Ok(published)
     }
 }
 
@@ -304,7 +308,7 @@ pub(crate) fn newest(
     data_dir: &Path,
     changes_max_bytes: u64,
 ) -> io::Result<Option<(String, SnapshotFile)>> {
-    let dir = data_dir.join(FOLDER);
+    let dir = data_dir.join(SNAPSHOTS_DIR);
     let names = match disk.list(&dir) {
         Ok(names) => names,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -321,18 +325,18 @@ pub(crate) fn newest(
 }
 
 pub(crate) fn decode(file: &SnapshotFile) -> io::Result<(SnapshotMeta, State)> {
-    decode_watched(file, &|_| Ok(()))
+    decode_with_progress(file, &|_| Ok(()))
 }
 
-fn decode_watched(
+fn decode_with_progress(
     file: &SnapshotFile,
-    progress: Progress<'_>,
+    progress: ProgressCallback<'_>,
 ) -> io::Result<(SnapshotMeta, State)> {
     let invalid = |error| io::Error::new(io::ErrorKind::InvalidData, error);
     // Buffered, because the file is as large as the state that is built from it.
-    let bytes = Reader { file: &*file.file, at: 0, progress };
+    let bytes = ProgressReader { file: &*file.file, at: 0, progress };
     let bytes = BufReader::with_capacity(READ_BYTES, bytes);
-    let decoded = snapshot::decode_with(bytes, file.changes_max_bytes, process::side_by_side);
+    let decoded = snapshot::decode_with(bytes, file.changes_max_bytes, process::run_in_parallel);
     let (state, meta) = decoded.map_err(|error| match error {
         SnapshotError::Read(error) => error,
         error @ SnapshotError::Format(_) => io::Error::new(io::ErrorKind::Unsupported, error),
@@ -343,13 +347,13 @@ fn decode_watched(
 }
 
 /// Reads a file from beginning to end.
-struct Reader<'a> {
+struct ProgressReader<'a> {
     file: &'a dyn DiskFile,
     at: u64,
-    progress: Progress<'a>,
+    progress: ProgressCallback<'a>,
 }
 
-impl Read for Reader<'_> {
+impl Read for ProgressReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.file.read_at(buffer, self.at)?;
         self.at = self.at.saturating_add(read as u64);
@@ -360,7 +364,7 @@ impl Read for Reader<'_> {
 
 #[cfg(test)]
 mod tests {
-    use bitacora_os::fake::{MemDisk, Tear};
+    use bitacora_os::fake::{MemDisk, TearPolicy};
     use bitacora_state::command::{Command, Proposal};
     use bitacora_types::{Key, Value};
 
@@ -381,10 +385,10 @@ mod tests {
         let file = disk.open(path, OpenMode::CreateNew).unwrap();
         disk.sync_dir(Path::new("")).unwrap();
         let mut end = 0;
-        for length in (0..20).map(|part| [100, 300, 2_000][part % 3] << 10) {
-            end = disk::write_in_steps(&*file, &vec![7; length], end).unwrap();
-            let kept = disk.after_crash(Tear::Nothing, 1).bytes(path).unwrap().len() as u64;
-            assert!(end - kept <= disk::SYNC_EVERY_BYTES, "{kept} of {end} bytes are on disk");
+        for length in (0..20).map(|chunk| [100, 300, 2_000][chunk % 3] << 10) {
+            end = disk::write_with_periodic_sync(&*file, &vec![7; length], end).unwrap();
+            let kept = disk.after_crash(TearPolicy::Nothing, 1).bytes(path).unwrap().len() as u64;
+            assert!(end - kept <= disk::SYNC_INTERVAL_BYTES, "{kept} of {end} bytes are on disk");
         }
         assert_eq!(disk.bytes(path).unwrap(), vec![7; usize::try_from(end).unwrap()]);
     }
@@ -394,37 +398,37 @@ mod tests {
         let pair = |number| (Key::new(format!("{number}")).unwrap(), Value::from(number));
         let command = Command::write((0..2_500_i64).map(pair).collect());
         let proposal =
-            Proposal { wall_unix_ms: 1, origin: "a".parse().unwrap(), by: None, command };
+            Proposal { wall_unix_ms: 1, origin: "a".parse().unwrap(), principal: None, command };
         let mut state = State::default();
         state.apply(position(log_id(1, 7)), Some(proposal));
         let disk = Arc::new(MemDisk::new());
-        let (snapshots, _) = Snapshots::open(disk, Path::new("/data"), u64::MAX).unwrap();
+        let (snapshots, _) = SnapshotStore::open(disk, Path::new("/data"), u64::MAX).unwrap();
         let file = snapshots.build(&state.view(), &meta()).unwrap();
         assert_eq!(decode(&file).unwrap().1.view(), state.view());
         let half = file.read(0, file.length() / 2).unwrap();
-        let mut cut = snapshots.grow(1, file.length()).unwrap();
-        cut.add(&half).unwrap();
-        let error = decode(&cut.whole().unwrap()).map(drop).unwrap_err();
+        let mut cut = snapshots.create_partial(1, file.length()).unwrap();
+        cut.append(&half).unwrap();
+        let error = decode(&cut.finish().unwrap()).map(drop).unwrap_err();
         assert!(error.to_string().contains("ends inside"), "{error}");
     }
 
     #[test]
     fn a_snapshot_that_a_start_finds_survives_a_power_loss_sf4() {
         let dir = Path::new("/data");
-        let open = |disk: &MemDisk| Snapshots::open(Arc::new(disk.clone()), dir, u64::MAX);
+        let open = |disk: &MemDisk| SnapshotStore::open(Arc::new(disk.clone()), dir, u64::MAX);
         let found = |disk: &MemDisk| open(disk).unwrap().1.map(|(meta, _)| meta);
         let (mut call, mut shown) = (0, 0);
         loop {
-            for harm in [MemDisk::crash_at, MemDisk::fail_at] {
+            for inject in [MemDisk::crash_at, MemDisk::fail_at] {
                 let disk = MemDisk::new();
-                harm(&disk, call);
+                inject(&disk, call);
                 let made = open(&disk).is_ok_and(|(snapshots, _)| {
                     snapshots.build(&State::default().view(), &meta()).is_ok()
                 });
                 // The process ends, but the machine keeps running and loses power later.
-                let disk = disk.after_crash(Tear::Everything, 0);
+                let disk = disk.after_crash(TearPolicy::Everything, 0);
                 let newest = found(&disk);
-                assert_eq!(found(&disk.after_crash(Tear::Nothing, 0)), newest, "call {call}");
+                assert_eq!(found(&disk.after_crash(TearPolicy::Nothing, 0)), newest, "call {call}");
                 shown += u32::from(newest.is_some());
                 if made {
                     assert!(call > 5 && shown > 2, "{call} calls, found {shown} times");

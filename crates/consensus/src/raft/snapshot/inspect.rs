@@ -25,13 +25,13 @@ pub struct SnapshotReport {
 ///
 /// # Errors
 /// Returns an error if the snapshot is unreadable, corrupt or in an unsupported format.
-pub fn newest_snapshot(
+pub fn verify_newest_snapshot(
     disk: &dyn Disk,
     data_dir: &Path,
 ) -> Result<Option<SnapshotReport>, StartError> {
     let Some((name, file)) = files::newest(disk, data_dir, 0)? else { return Ok(None) };
-    let (meta, state) =
-        files::decode(&file).map_err(|error| StartError::of_snapshot(name.clone(), &error))?;
+    let (meta, state) = files::decode(&file)
+        .map_err(|error| StartError::from_snapshot_error(name.clone(), &error))?;
     Ok(Some(SnapshotReport {
         file: name,
         bytes: file.length(),

@@ -20,50 +20,55 @@ use openraft::RaftState;
 use openraft::raft::AppendEntriesRequest;
 
 use super::files::SnapshotFile;
-use super::receive::{Installation, Received};
-use crate::followers::Transfer;
-use crate::raft::network::inbound::{Sender, check_sender, malformed, stopped};
-use crate::raft::network::messages::{self, SnapshotChunk, SnapshotProgress};
+use super::receive::{ChunkOutcome, Installation};
+use crate::followers::SnapshotProgress;
+use crate::raft::network::inbound::{SenderRole, check_sender, malformed, stopped};
+use crate::raft::network::messages::{self, ChunkResponse, SnapshotChunk};
 use crate::raft::node::Raft;
 use crate::raft::types::{LogId, TypeConfig, Vote};
 
 impl Raft {
     /// The progress of the snapshot that this node is receiving, if any.
-    pub fn incoming_snapshot(&self) -> Option<Transfer> {
+    pub fn incoming_snapshot(&self) -> Option<SnapshotProgress> {
         self.inner.incoming.progress()
     }
 
     /// Handles a snapshot chunk, or a poll for the installation's progress.
-    pub(crate) async fn snapshot(&self, from: RaftId, body: Bytes) -> Result<Bytes, Refusal> {
+    pub(crate) async fn handle_snapshot_chunk(
+        &self,
+        from: RaftId,
+        body: Bytes,
+    ) -> Result<Bytes, Refusal> {
         let chunk = messages::decode_chunk(body).map_err(malformed)?;
-        check_sender(from, &chunk.vote, Sender::Leader)?;
+        check_sender(from, &chunk.vote, SenderRole::Leader)?;
         let (vote, total) = (chunk.vote, chunk.total);
         let known = self.metrics().vote;
         if vote < known {
             // The sender was deposed. It learns that from this response and stops.
-            return Ok(messages::encode_arrival(&known, SnapshotProgress::Next(total)));
+            return Ok(messages::encode_chunk_response(&known, ChunkResponse::Next(total)));
         }
         let last = chunk.meta.last_log_id;
-        let arrival = if is_covered(vote, last, self.locally_committed())? {
-            SnapshotProgress::Next(total)
+        let progress = if is_covered(vote, last, self.locally_committed())? {
+            ChunkResponse::Next(total)
         } else {
-            match self.take_part(chunk).await? {
-                Received::GoOn(next) => SnapshotProgress::Next(next),
-                Received::Complete(_, installation) | Received::Known(installation) => {
-                    installation.answer().await?
+            match self.write_chunk(chunk).await? {
+                ChunkOutcome::ContinueAt(next) => ChunkResponse::Next(next),
+                ChunkOutcome::Complete(_, installation)
+                | ChunkOutcome::AlreadyComplete(installation) => {
+                    installation.wait_for_response().await?
                 }
             }
         };
         // The sender treats `Next(total)` as an acknowledgement. This node may have committed
         // entries in its log that are not on its disk yet: the sender then asks again.
         let is_on_disk = || self.wal().synced() >= last.map(|last| Index::new(last.index));
-        let arrival = match arrival {
-            SnapshotProgress::Next(next) if next >= total && !is_on_disk() => {
-                SnapshotProgress::Decoding(total)
+        let progress = match progress {
+            ChunkResponse::Next(next) if next >= total && !is_on_disk() => {
+                ChunkResponse::Decoding(total)
             }
-            arrival => arrival,
+            progress => progress,
         };
-        Ok(messages::encode_arrival(&vote, arrival))
+        Ok(messages::encode_chunk_response(&vote, progress))
     }
 
     fn locally_committed(&self) -> Option<LogId> {
@@ -72,25 +77,25 @@ impl Raft {
 
     /// Writes a chunk to disk on another thread. The lock is held only there, and never across an
     /// `await`. So if the sender disconnects, nothing stays locked and no chunk is lost.
-    async fn take_part(&self, chunk: SnapshotChunk) -> Result<Received, Refusal> {
+    async fn write_chunk(&self, chunk: SnapshotChunk) -> Result<ChunkOutcome, Refusal> {
         let this = self.clone();
         let take = move || {
-            let taken = this.inner.incoming.take(&chunk)?;
-            let Received::Complete(file, installation) = taken else { return Ok(taken) };
+            let taken = this.inner.incoming.receive_chunk(&chunk)?;
+            let ChunkOutcome::Complete(file, installation) = taken else { return Ok(taken) };
             // Started here, because the sender of the last chunk may be gone by now.
-            this.begin_to_install(file, installation.clone());
-            Ok::<_, io::Error>(Received::Known(installation))
+            this.spawn_install(file, installation.clone());
+            Ok::<_, io::Error>(ChunkOutcome::AlreadyComplete(installation))
         };
         let taken = self.inner.context.tasks.spawn_blocking("snapshot-receive", take).await;
         taken.map_err(stopped)?.map_err(stopped)
     }
 
     /// Installs the snapshot in a task, even if no sender asks for it any more.
-    fn begin_to_install(&self, received: SnapshotFile, installation: Arc<Installation>) {
+    fn spawn_install(&self, received: SnapshotFile, installation: Arc<Installation>) {
         let this = self.clone();
         self.inner.context.tasks.spawn("snapshot-arrival", OnError::Log, async move {
-            let ended = this.decode_and_install(received, &installation).await;
-            installation.end(ended);
+            let result = this.decode_and_install(received, &installation).await;
+            installation.finish(result);
             Ok::<(), Infallible>(())
         });
     }
@@ -100,11 +105,11 @@ impl Raft {
         received: SnapshotFile,
         installation: &Arc<Installation>,
     ) -> Result<(), Refusal> {
-        let stop = self.inner.context.tasks.stop();
-        let (of_thread, meta) = (installation.clone(), installation.which.meta.clone());
+        let stop = self.inner.context.tasks.stop_token();
+        let (shared, meta) = (installation.clone(), installation.id.meta.clone());
         let decode = move || {
-            process::in_background(|| {
-                received.decoded(&of_thread.which.meta, &|at| of_thread.advance(at))
+            process::run_at_low_priority(|| {
+                received.into_decoded(&shared.id.meta, &|at| shared.advance(at))
             })
         };
         let decoding = self.inner.context.tasks.spawn_blocking("snapshot-decode", decode);
@@ -125,8 +130,8 @@ impl Raft {
         if is_covered(vote, meta.last_log_id, self.locally_committed())? {
             return Ok(());
         }
-        self.cut_uncommitted(vote, meta.last_log_id).await?;
-        self.announce(vote, meta.last_log_id).await?;
+        self.truncate_uncommitted(vote, meta.last_log_id).await?;
+        self.advance_commit(vote, meta.last_log_id).await?;
         let snapshot = openraft::Snapshot { meta, snapshot };
         let installed = self.inner.openraft.install_full_snapshot(vote, snapshot).await;
         if installed.map_err(stopped)?.vote == vote {
@@ -138,7 +143,11 @@ impl Raft {
     /// Removes entries that no leader will ever commit: those that are before the end of the
     /// snapshot and of a later term, and all after them. openraft would keep them
     /// (docs/openraft.md).
-    async fn cut_uncommitted(&self, vote: Vote, covered: Option<LogId>) -> Result<(), Refusal> {
+    async fn truncate_uncommitted(
+        &self,
+        vote: Vote,
+        covered: Option<LogId>,
+    ) -> Result<(), Refusal> {
         let Some(covered) = covered else { return Ok(()) };
         let next = |id: Option<&LogId>| id.map_or(0, |id| id.index.saturating_add(1));
         let find = move |state: &RaftState<TypeConfig>| {
@@ -164,7 +173,7 @@ impl Raft {
     /// openraft would then install the snapshot, and take its end for the end of the log
     /// (docs/openraft.md). With this message openraft first applies its own entries, and finds that
     /// it does not need the snapshot.
-    async fn announce(&self, vote: Vote, committed: Option<LogId>) -> Result<(), Refusal> {
+    async fn advance_commit(&self, vote: Vote, committed: Option<LogId>) -> Result<(), Refusal> {
         // Like a heartbeat to a node whose log is not known. If the message named an entry that
         // this node lacks, openraft would truncate its log at the wrong place.
         let (prev_log_id, entries) = (None, Vec::new());
@@ -174,12 +183,13 @@ impl Raft {
     }
 
     /// Removes received chunks of a snapshot that this node no longer needs.
-    pub(crate) async fn forget_parts(&self, applied: Option<Index>) {
-        if self.incoming_snapshot().is_none_or(|comes| Some(Index::new(comes.upto)) > applied) {
+    pub(crate) async fn discard_obsolete_chunks(&self, applied: Option<Index>) {
+        if self.incoming_snapshot().is_none_or(|incoming| Some(Index::new(incoming.upto)) > applied)
+        {
             return;
         }
         let this = self.clone();
-        let forget = move || this.inner.incoming.forget(applied);
+        let forget = move || this.inner.incoming.discard_if_applied(applied);
         let forgotten = self.inner.context.tasks.spawn_blocking("snapshot-forget", forget).await;
         // A panic was already reported.
         drop(forgotten);
@@ -188,7 +198,8 @@ impl Raft {
 
 /// Whether everything in a snapshot that ends at `last` is committed on this node.
 ///
-/// openraft panics on a snapshot that no correct leader can send. Another node must not be able to crash this node with one.
+/// openraft panics on a snapshot that no correct leader can send. Another node must not be able to
+/// crash this node with one.
 fn is_covered(vote: Vote, last: Option<LogId>, committed: Option<LogId>) -> Result<bool, Refusal> {
     let Some(last) = last else {
         return Err(malformed("the snapshot covers no entries"));

@@ -7,7 +7,8 @@
 //!   bytes. If not, the checksum is wrong, and the snapshot is sent again.
 //! - IN2 There is one incoming snapshot at a time. When another one starts, the decoding of the
 //!   previous one soon ends, and its file is removed.
-//! - IN3 Every message gets a response within [`PATIENCE`] plus the time that the disk needs.
+//! - IN3 Every message gets a response within [`INSTALL_WAIT_MAX`] plus the time that the disk
+//!   needs.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -19,14 +20,14 @@ use bitacora_peer::Refusal;
 use bitacora_types::Index;
 use tokio::sync::watch;
 
-use super::files::{PartialSnapshot, SnapshotFile, Snapshots};
-use crate::followers::Transfer;
-use crate::raft::network::messages::{SnapshotChunk, SnapshotProgress};
+use super::files::{PartialSnapshot, SnapshotFile, SnapshotStore};
+use crate::followers::SnapshotProgress;
+use crate::raft::network::messages::{ChunkResponse, SnapshotChunk};
 use crate::raft::types::{SnapshotMeta, Vote};
 
 /// How long a response waits for the end of an installation. Most installations end sooner, and
 /// every sender waits longer than this.
-const PATIENCE: Duration = Duration::from_millis(250);
+const INSTALL_WAIT_MAX: Duration = Duration::from_millis(250);
 
 /// Identifies a snapshot. It has the same bytes on every node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,61 +37,62 @@ pub(super) struct SnapshotId {
 }
 
 impl SnapshotId {
-    fn transfer(&self) -> Transfer {
-        Transfer::new(self.meta.last_log_id.map_or(0, |last| last.index), self.total)
+    fn initial_progress(&self) -> SnapshotProgress {
+        SnapshotProgress::new(self.meta.last_log_id.map_or(0, |last| last.index), self.total)
     }
 }
 
 /// The snapshot that this node is receiving, if any.
-pub(crate) struct Incoming {
+pub(crate) struct SnapshotReceiver {
     /// Held while a chunk is written to disk.
-    receiving: Mutex<Receiving>,
-    progress: Arc<watch::Sender<Option<Transfer>>>,
+    receiving: Mutex<ReceiverState>,
+    progress: Arc<watch::Sender<Option<SnapshotProgress>>>,
 }
 
-struct Receiving {
-    snapshots: Snapshots,
+struct ReceiverState {
+    snapshots: SnapshotStore,
     stage: Stage,
     /// Number of snapshots that were started. Makes the names of their files unique.
-    begun: u64,
+    started_count: u64,
 }
 
 enum Stage {
-    Nothing,
+    Idle,
     /// Its chunks are arriving.
-    Parts(SnapshotId, PartialSnapshot),
+    Partial(SnapshotId, PartialSnapshot),
     /// All chunks have arrived.
-    Whole(Arc<Installation>),
+    Complete(Arc<Installation>),
 }
 
 /// The result of receiving a chunk.
-pub(crate) enum Received {
+pub(crate) enum ChunkOutcome {
     /// There is more to come: the sender continues at this offset.
-    GoOn(u64),
+    ContinueAt(u64),
     /// This was the last chunk. The caller must decode and install the snapshot.
     Complete(SnapshotFile, Arc<Installation>),
     /// All chunks had arrived before.
-    Known(Arc<Installation>),
+    AlreadyComplete(Arc<Installation>),
 }
 
-impl Incoming {
+impl SnapshotReceiver {
     /// Stores incoming snapshots in the directory of `snapshots`.
-    pub(crate) fn new(snapshots: Snapshots) -> Self {
-        let receiving = Mutex::new(Receiving { snapshots, stage: Stage::Nothing, begun: 0 });
+    pub(crate) fn new(snapshots: SnapshotStore) -> Self {
+        let receiving =
+            Mutex::new(ReceiverState { snapshots, stage: Stage::Idle, started_count: 0 });
         Self { receiving, progress: Arc::new(watch::Sender::new(None)) }
     }
 
     /// The progress; `None` if no snapshot is arriving.
-    pub(crate) fn progress(&self) -> Option<Transfer> {
+    pub(crate) fn progress(&self) -> Option<SnapshotProgress> {
         *self.progress.borrow()
     }
 
     /// Stores a chunk. A chunk that starts at the end of the snapshot has no bytes: with it, the
     /// sender only asks for the progress. If a chunk does not fit, the result has the offset that
     /// does. Blocks.
-    /// After an error the received chunks are removed: an incomplete snapshot must not use the space
-    /// of a full disk, and after a failed sync it is not known which bytes are on the disk.
-    pub(crate) fn take(&self, chunk: &SnapshotChunk) -> io::Result<Received> {
+    /// After an error the received chunks are removed: an incomplete snapshot must not use the
+    /// space of a full disk, and after a failed sync it is not known which bytes are on the disk.
+    pub(crate) fn receive_chunk(&self, chunk: &SnapshotChunk) -> io::Result<ChunkOutcome> {
         let mut receiving = lock(&self.receiving);
         receiving.add(chunk, &self.progress).inspect_err(|_| {
             self.progress.send_replace(None);
@@ -98,84 +100,88 @@ impl Incoming {
     }
 
     /// Removes the received chunks if this node has applied everything that they cover. Blocks.
-    pub(super) fn forget(&self, applied: Option<Index>) {
+    pub(super) fn discard_if_applied(&self, applied: Option<Index>) {
         let mut receiving = lock(&self.receiving);
-        let is_covered = |which: &SnapshotId| Some(Index::new(which.transfer().upto)) <= applied;
-        if matches!(&receiving.stage, Stage::Parts(which, _) if is_covered(which)) {
-            receiving.stage = Stage::Nothing;
+        let is_covered = |id: &SnapshotId| Some(Index::new(id.initial_progress().upto)) <= applied;
+        if matches!(&receiving.stage, Stage::Partial(id, _) if is_covered(id)) {
+            receiving.stage = Stage::Idle;
             self.progress.send_replace(None);
         }
     }
 }
 
-impl Receiving {
+impl ReceiverState {
     fn add(
         &mut self,
         chunk: &SnapshotChunk,
-        progress: &Arc<watch::Sender<Option<Transfer>>>,
-    ) -> io::Result<Received> {
-        let which = SnapshotId { meta: chunk.meta.clone(), total: chunk.total };
+        progress: &Arc<watch::Sender<Option<SnapshotProgress>>>,
+    ) -> io::Result<ChunkOutcome> {
+        let id = SnapshotId { meta: chunk.meta.clone(), total: chunk.total };
         let is_first = chunk.offset == 0;
-        let mut file = match std::mem::replace(&mut self.stage, Stage::Nothing) {
+        let mut file = match std::mem::replace(&mut self.stage, Stage::Idle) {
             // After a failure, a sender that starts at the beginning gets another attempt.
-            Stage::Whole(known) if known.which == which && !(is_first && known.has_failed()) => {
+            Stage::Complete(known) if known.id == id && !(is_first && known.has_failed()) => {
                 *known.vote() = chunk.vote;
-                self.stage = Stage::Whole(known.clone());
-                return Ok(Received::Known(known));
+                self.stage = Stage::Complete(known.clone());
+                return Ok(ChunkOutcome::AlreadyComplete(known));
             }
-            Stage::Parts(comes, file) if comes == which => file,
+            Stage::Partial(current, file) if current == id => file,
             other if is_first => {
                 // First, because the next snapshot needs the space.
-                give_up(other);
-                self.begun = self.begun.wrapping_add(1);
-                self.snapshots.grow(self.begun, which.total)?
+                abandon(other);
+                self.started_count = self.started_count.wrapping_add(1);
+                self.snapshots.create_partial(self.started_count, id.total)?
             }
             other => {
                 self.stage = other;
-                return Ok(Received::GoOn(0));
+                return Ok(ChunkOutcome::ContinueAt(0));
             }
         };
         if file.length() == chunk.offset {
-            file.add(&chunk.bytes)?;
+            file.append(&chunk.bytes)?;
         }
         let received = file.length();
-        progress.send_replace(Some(Transfer { received, ..which.transfer() }));
-        if received < which.total {
-            self.stage = Stage::Parts(which, file);
-            return Ok(Received::GoOn(received));
+        progress.send_replace(Some(SnapshotProgress { received, ..id.initial_progress() }));
+        if received < id.total {
+            self.stage = Stage::Partial(id, file);
+            return Ok(ChunkOutcome::ContinueAt(received));
         }
-        let file = file.whole()?;
-        let installation = Installation::new(which, chunk.vote, progress.clone());
+        let file = file.finish()?;
+        let installation = Installation::new(id, chunk.vote, progress.clone());
         let installation = Arc::new(installation);
-        self.stage = Stage::Whole(installation.clone());
-        Ok(Received::Complete(file, installation))
+        self.stage = Stage::Complete(installation.clone());
+        Ok(ChunkOutcome::Complete(file, installation))
     }
 }
 
 /// Its file is removed now, or when its decoding ends, which is soon.
-fn give_up(stage: Stage) {
-    if let Stage::Whole(installation) = stage {
+fn abandon(stage: Stage) {
+    if let Stage::Complete(installation) = stage {
         installation.supersede();
     }
 }
 
 /// A complete snapshot, until it is installed or its installation has failed.
 pub(crate) struct Installation {
-    pub(super) which: SnapshotId,
+    pub(super) id: SnapshotId,
     /// The vote of the leader that sent the last message. The snapshot is installed with it.
     vote: Mutex<Vote>,
     decoded: AtomicU64,
     /// Whether this snapshot is no longer needed.
     is_superseded: AtomicBool,
-    ended: watch::Sender<Option<Result<(), Refusal>>>,
-    progress: Arc<watch::Sender<Option<Transfer>>>,
+    outcome: watch::Sender<Option<Result<(), Refusal>>>,
+    progress: Arc<watch::Sender<Option<SnapshotProgress>>>,
 }
 
 impl Installation {
-    fn new(which: SnapshotId, vote: Vote, progress: Arc<watch::Sender<Option<Transfer>>>) -> Self {
+    fn new(
+        id: SnapshotId,
+        vote: Vote,
+        progress: Arc<watch::Sender<Option<SnapshotProgress>>>,
+    ) -> Self {
         let (decoded, is_superseded) = (AtomicU64::new(0), AtomicBool::new(false));
-        let (vote, ended) = (Mutex::new(vote), watch::Sender::new(None));
-        Self { which, vote, decoded, is_superseded, ended, progress }
+        let (vote, outcome) = (Mutex::new(vote), watch::Sender::new(None));
+        Self { id, vote, decoded, is_superseded, outcome, progress }
     }
 
     pub(crate) fn vote(&self) -> LockGuard<'_, Vote> {
@@ -183,7 +189,7 @@ impl Installation {
     }
 
     fn has_failed(&self) -> bool {
-        matches!(&*self.ended.borrow(), Some(Err(_)))
+        matches!(&*self.outcome.borrow(), Some(Err(_)))
     }
 
     /// Reports that `decoded` bytes are decoded.
@@ -195,16 +201,20 @@ impl Installation {
             return Err(io::Error::other("the snapshot is no longer needed"));
         }
         self.decoded.store(decoded, Ordering::Relaxed);
-        let received = self.which.total;
-        self.progress.send_replace(Some(Transfer { received, decoded, ..self.which.transfer() }));
+        let received = self.id.total;
+        self.progress.send_replace(Some(SnapshotProgress {
+            received,
+            decoded,
+            ..self.id.initial_progress()
+        }));
         Ok(())
     }
 
-    pub(crate) fn end(&self, result: Result<(), Refusal>) {
+    pub(crate) fn finish(&self, result: Result<(), Refusal>) {
         if !self.is_superseded.load(Ordering::Relaxed) {
             self.progress.send_replace(None);
         }
-        self.ended.send_replace(Some(result));
+        self.outcome.send_replace(Some(result));
     }
 
     /// Makes the decoding end soon: the snapshot is no longer needed.
@@ -214,13 +224,13 @@ impl Installation {
 
     /// The response to the sender: the snapshot is installed, its installation has failed, or it is
     /// still being decoded (IN3).
-    pub(crate) async fn answer(&self) -> Result<SnapshotProgress, Refusal> {
-        let mut ended = self.ended.subscribe();
-        let end = tokio::time::timeout(PATIENCE, ended.wait_for(Option::is_some)).await;
+    pub(crate) async fn wait_for_response(&self) -> Result<ChunkResponse, Refusal> {
+        let mut outcome = self.outcome.subscribe();
+        let end = tokio::time::timeout(INSTALL_WAIT_MAX, outcome.wait_for(Option::is_some)).await;
         // The inner error cannot happen: the watch channel's sender is in `self`.
         match end.ok().and_then(|end| end.ok()?.clone()) {
-            None => Ok(SnapshotProgress::Decoding(self.decoded.load(Ordering::Relaxed))),
-            Some(Ok(())) => Ok(SnapshotProgress::Next(self.which.total)),
+            None => Ok(ChunkResponse::Decoding(self.decoded.load(Ordering::Relaxed))),
+            Some(Ok(())) => Ok(ChunkResponse::Next(self.id.total)),
             Some(Err(refusal)) => Err(refusal),
         }
     }
@@ -239,21 +249,23 @@ mod tests {
 
     const DIR: &str = "/data";
 
-    fn incoming(disk: &MemDisk) -> Incoming {
-        Incoming::new(Snapshots::open(Arc::new(disk.clone()), Path::new(DIR), u64::MAX).unwrap().0)
+    fn incoming(disk: &MemDisk) -> SnapshotReceiver {
+        SnapshotReceiver::new(
+            SnapshotStore::open(Arc::new(disk.clone()), Path::new(DIR), u64::MAX).unwrap().0,
+        )
     }
 
     /// A chunk of a snapshot of ten bytes that covers the entries up to `last`.
-    fn part(term: u64, last: u64, offset: u64, bytes: &'static [u8]) -> SnapshotChunk {
+    fn chunk(term: u64, last: u64, offset: u64, bytes: &'static [u8]) -> SnapshotChunk {
         let meta = SnapshotMeta { last_log_id: Some(log_id(1, last)), ..SnapshotMeta::default() };
         let (vote, bytes) = (Vote::new_committed(term, 1), Bytes::from_static(bytes));
         SnapshotChunk { vote, meta, offset, total: 10, bytes }
     }
 
-    fn goes_on(incoming: &Incoming, part: &SnapshotChunk) -> Option<u64> {
-        match incoming.take(part).unwrap() {
-            Received::GoOn(next) => Some(next),
-            Received::Complete(..) | Received::Known(_) => None,
+    fn next_offset(incoming: &SnapshotReceiver, chunk: &SnapshotChunk) -> Option<u64> {
+        match incoming.receive_chunk(chunk).unwrap() {
+            ChunkOutcome::ContinueAt(next) => Some(next),
+            ChunkOutcome::Complete(..) | ChunkOutcome::AlreadyComplete(_) => None,
         }
     }
 
@@ -262,27 +274,28 @@ mod tests {
     }
 
     #[test]
-    fn a_sender_that_begins_again_learns_where_to_continue_in1() {
+    fn restarted_sender_learns_where_to_resume_in1() {
         let disk = MemDisk::new();
         let incoming = incoming(&disk);
-        assert_eq!(goes_on(&incoming, &part(1, 9, 0, b"0123")), Some(4));
-        assert_eq!(goes_on(&incoming, &part(1, 9, 0, b"0123")), Some(4));
-        assert_eq!(goes_on(&incoming, &part(2, 9, 0, b"0123")), Some(4));
-        assert_eq!(goes_on(&incoming, &part(2, 9, 8, b"89")), Some(4), "a gap");
+        assert_eq!(next_offset(&incoming, &chunk(1, 9, 0, b"0123")), Some(4));
+        assert_eq!(next_offset(&incoming, &chunk(1, 9, 0, b"0123")), Some(4));
+        assert_eq!(next_offset(&incoming, &chunk(2, 9, 0, b"0123")), Some(4));
+        assert_eq!(next_offset(&incoming, &chunk(2, 9, 8, b"89")), Some(4), "a gap");
         assert_eq!(
-            goes_on(&incoming, &part(2, 8, 4, b"4567")),
+            next_offset(&incoming, &chunk(2, 8, 4, b"4567")),
             Some(0),
             "a part of another snapshot"
         );
         assert_eq!(incoming.progress().unwrap().received, 4);
-        let last = part(2, 9, 4, b"456789");
-        let Received::Complete(file, installation) = incoming.take(&last).unwrap() else {
+        let last = chunk(2, 9, 4, b"456789");
+        let ChunkOutcome::Complete(file, installation) = incoming.receive_chunk(&last).unwrap()
+        else {
             panic!("all parts have arrived")
         };
         assert_eq!(file.read(0, 100).unwrap(), b"0123456789"[..]);
         // The last chunk again, then a poll and a first chunk from the next leader.
-        for again in [last, part(3, 9, 10, b""), part(3, 9, 0, b"0123")] {
-            assert!(matches!(incoming.take(&again), Ok(Received::Known(_))));
+        for again in [last, chunk(3, 9, 10, b""), chunk(3, 9, 0, b"0123")] {
+            assert!(matches!(incoming.receive_chunk(&again), Ok(ChunkOutcome::AlreadyComplete(_))));
         }
         assert_eq!(
             *installation.vote(),
@@ -295,18 +308,20 @@ mod tests {
     fn another_snapshot_ends_the_decoding_of_the_previous_one_and_removes_its_file_in2() {
         let disk = MemDisk::new();
         let incoming = incoming(&disk);
-        goes_on(&incoming, &part(1, 9, 0, b"0123"));
-        goes_on(&incoming, &part(1, 10, 0, b"0123"));
+        next_offset(&incoming, &chunk(1, 9, 0, b"0123"));
+        next_offset(&incoming, &chunk(1, 10, 0, b"0123"));
         assert_eq!(files(&disk), 1);
-        let last = incoming.take(&part(1, 10, 4, b"456789")).unwrap();
-        let Received::Complete(file, installation) = last else { panic!("all parts have arrived") };
+        let last = incoming.receive_chunk(&chunk(1, 10, 4, b"456789")).unwrap();
+        let ChunkOutcome::Complete(file, installation) = last else {
+            panic!("all parts have arrived")
+        };
         installation.advance(5).unwrap();
         assert_eq!(incoming.progress().unwrap().decoded, 5);
-        goes_on(&incoming, &part(1, 11, 0, b"0123"));
+        next_offset(&incoming, &chunk(1, 11, 0, b"0123"));
         assert!(installation.advance(6).is_err(), "it is no longer needed");
         drop(file);
         assert_eq!(files(&disk), 1);
-        installation.end(Err(stopped("given up")));
+        installation.finish(Err(stopped("given up")));
         assert_eq!(incoming.progress().unwrap().received, 4, "the progress of the next snapshot");
     }
 
@@ -314,30 +329,33 @@ mod tests {
     fn after_a_failure_the_same_snapshot_can_be_sent_again() {
         let disk = MemDisk::new();
         let incoming = incoming(&disk);
-        let all = part(1, 9, 0, b"0123456789");
-        let Ok(Received::Complete(_, installation)) = incoming.take(&all) else {
+        let all = chunk(1, 9, 0, b"0123456789");
+        let Ok(ChunkOutcome::Complete(_, installation)) = incoming.receive_chunk(&all) else {
             panic!("all parts have arrived")
         };
-        installation.end(Err(malformed("a flipped bit")));
-        let asked = incoming.take(&part(1, 9, 10, b""));
-        assert!(matches!(asked, Ok(Received::Known(_))), "the sender learns the reason");
-        assert!(matches!(incoming.take(&all), Ok(Received::Complete(..))));
+        installation.finish(Err(malformed("a flipped bit")));
+        let polled = incoming.receive_chunk(&chunk(1, 9, 10, b""));
+        assert!(
+            matches!(polled, Ok(ChunkOutcome::AlreadyComplete(_))),
+            "the sender learns the reason"
+        );
+        assert!(matches!(incoming.receive_chunk(&all), Ok(ChunkOutcome::Complete(..))));
     }
 
     #[test]
     fn a_snapshot_that_does_not_fit_or_is_not_needed_uses_no_space() {
         let disk = MemDisk::new();
         let incoming = incoming(&disk);
-        goes_on(&incoming, &part(1, 9, 0, b"0123"));
-        disk.set_size(disk.used());
-        assert!(incoming.take(&part(1, 9, 4, b"4567")).is_err());
+        next_offset(&incoming, &chunk(1, 9, 0, b"0123"));
+        disk.set_size(disk.used_bytes());
+        assert!(incoming.receive_chunk(&chunk(1, 9, 4, b"4567")).is_err());
         assert_eq!((files(&disk), incoming.progress()), (0, None));
         disk.set_size(u64::MAX);
-        assert_eq!(goes_on(&incoming, &part(1, 9, 4, b"4567")), Some(0), "from its beginning");
-        goes_on(&incoming, &part(1, 9, 0, b"0123"));
-        incoming.forget(Some(Index::new(8)));
+        assert_eq!(next_offset(&incoming, &chunk(1, 9, 4, b"4567")), Some(0), "from its beginning");
+        next_offset(&incoming, &chunk(1, 9, 0, b"0123"));
+        incoming.discard_if_applied(Some(Index::new(8)));
         assert_eq!(files(&disk), 1, "it is still needed");
-        incoming.forget(Some(Index::new(9)));
+        incoming.discard_if_applied(Some(Index::new(9)));
         assert_eq!((files(&disk), incoming.progress()), (0, None));
     }
 
@@ -347,8 +365,8 @@ mod tests {
         let incoming = incoming(&disk);
         // The file is created, written and synced. The sync fails.
         disk.fail_at(disk.calls() + 2);
-        assert!(incoming.take(&part(1, 9, 0, b"0123456789")).is_err());
+        assert!(incoming.receive_chunk(&chunk(1, 9, 0, b"0123456789")).is_err());
         assert!(disk.has_failed());
-        assert_eq!(goes_on(&incoming, &part(1, 9, 10, b"")), Some(0), "it is not on the disk");
+        assert_eq!(next_offset(&incoming, &chunk(1, 9, 10, b"")), Some(0), "it is not on the disk");
     }
 }

@@ -2,32 +2,32 @@
 //!
 //! # Invariants
 //! - OU1 After the first response, a message without a response is sent again, but not the whole
-//!   snapshot. If the follower never responds, the attempt ends at once, so that nothing is kept for
-//!   a follower that is down.
-//! - OU2 Without progress, the pauses between two messages grow. After [`STALLED`] without progress
-//!   the attempt ends, and openraft starts the next one with the newest snapshot.
+//!   snapshot. If the follower never responds, the attempt ends at once, so that nothing is kept
+//!   for a follower that is down.
+//! - OU2 Without progress, the pauses between two messages grow. After [`STALL_TIMEOUT`] without
+//!   progress the attempt ends, and openraft starts the next one with the newest snapshot.
 //! - While a snapshot is being sent, the log keeps the entries after it (`disk_space`).
 
 use std::time::Duration;
 
 use bitacora_peer::{PeerError, Rpc};
 
-use crate::followers::TransferGuard;
-use crate::raft::network::messages::{self, SnapshotChunk, SnapshotProgress};
-use crate::raft::network::outbound::{PeerClient, Snapshot, broken, read};
+use crate::followers::SnapshotTransferGuard;
+use crate::raft::network::messages::{self, ChunkResponse, SnapshotChunk};
+use crate::raft::network::outbound::{PeerClient, Snapshot, broken, decode_response};
 use crate::raft::network::pacing::SnapshotPacing;
 use crate::raft::types::Vote;
 
 /// Bytes of a snapshot in one message.
-const PART_BYTES: u64 = 512 << 10;
+const CHUNK_BYTES: u64 = 512 << 10;
 /// How long an attempt continues without progress.
-const STALLED: Duration = Duration::from_mins(1);
+const STALL_TIMEOUT: Duration = Duration::from_mins(1);
 /// How often the receiver may lose the chunks that it had.
 const RESTARTS_MAX: u32 = 8;
 /// Pause between two messages while the receiver decodes.
-const PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The longest pause between two messages without progress.
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 impl PeerClient {
     /// Sends a snapshot and waits until it is installed. Returns the receiver's vote. Cancel-safe:
@@ -36,60 +36,60 @@ impl PeerClient {
         &self,
         vote: Vote,
         snapshot: Snapshot,
-        sending: &TransferGuard<'_>,
+        sending: &SnapshotTransferGuard<'_>,
     ) -> Result<Vote, PeerError> {
         let (meta, file) = (snapshot.meta, snapshot.snapshot);
         let (shared, total) = (&self.shared, file.length());
         let (clock, tasks) = (&shared.context.os.clock, &shared.context.tasks);
         let mut offset = 0;
-        let (mut is_there, mut restarts, mut pause) = (false, 0, PAUSE);
+        let (mut has_responded, mut restarts, mut pause) = (false, 0, POLL_INTERVAL);
         let mut pacing = SnapshotPacing::default();
         let mut progressed = clock.monotonic();
         loop {
-            let of_thread = file.clone();
-            let part = move || of_thread.read(offset, PART_BYTES);
+            let reader = file.clone();
+            let part = move || reader.read(offset, CHUNK_BYTES);
             let part = tasks.spawn_blocking("snapshot-read", part).await;
             let bytes = part.map_err(broken)?.map_err(broken)?;
             let length = bytes.len() as u64;
             let chunk = SnapshotChunk { vote, meta: meta.clone(), offset, total, bytes };
             let sent = clock.monotonic();
             let timeout = shared.append_timeout;
-            let answer = self.call(Rpc::Snapshot, &messages::encode_chunk(&chunk), timeout).await;
-            let answer = read(answer, messages::decode_arrival);
+            let response = self.call(Rpc::Snapshot, &messages::encode_chunk(&chunk), timeout).await;
+            let response = decode_response(response, messages::decode_chunk_response);
             let now = clock.monotonic();
-            let is_further = match &answer {
+            let has_advanced = match &response {
                 Ok((theirs, _)) if *theirs > vote => return Ok(*theirs),
-                Ok((theirs, arrival)) => {
-                    let (next, decoded) = match arrival {
-                        SnapshotProgress::Next(next) => (*next, 0),
-                        SnapshotProgress::Decoding(decoded) => (total, *decoded),
+                Ok((theirs, progress)) => {
+                    let (next, decoded) = match progress {
+                        ChunkResponse::Next(next) => (*next, 0),
+                        ChunkResponse::Decoding(decoded) => (total, *decoded),
                     };
                     let taken = next.saturating_sub(offset).min(length);
                     shared.context.metrics.state.snapshot_sent_bytes.add(taken);
-                    if matches!(arrival, SnapshotProgress::Next(next) if *next >= total) {
+                    if matches!(progress, ChunkResponse::Next(next) if *next >= total) {
                         return Ok(*theirs);
                     }
                     restarts += u32::from(next < offset);
                     offset = next;
                     sending.advance(offset, decoded)
                 }
-                Err(error) if !is_there || is_final(error) => return Err(error.clone()),
+                Err(error) if !has_responded || is_permanent(error) => return Err(error.clone()),
                 Err(_) => false,
             };
-            is_there = true;
-            if is_further {
-                (progressed, pause) = (now, PAUSE);
-            } else if now.saturating_sub(progressed) >= STALLED || restarts > RESTARTS_MAX {
-                return Err(answer
+            has_responded = true;
+            if has_advanced {
+                (progressed, pause) = (now, POLL_INTERVAL);
+            } else if now.saturating_sub(progressed) >= STALL_TIMEOUT || restarts > RESTARTS_MAX {
+                return Err(response
                     .err()
                     .unwrap_or_else(|| broken("the receiver makes no progress")));
             }
-            if is_further && offset < total {
-                let last = shared.followers.appended.last();
-                tokio::time::sleep(pacing.after_chunk(last, now.saturating_sub(sent))).await;
+            if has_advanced && offset < total {
+                let last = shared.followers.appended.last_index();
+                tokio::time::sleep(pacing.delay_after_chunk(last, now.saturating_sub(sent))).await;
             } else {
                 tokio::time::sleep(pause).await;
-                pause = pause.saturating_mul(2).min(PAUSE_MAX);
+                pause = pause.saturating_mul(2).min(BACKOFF_MAX);
             }
         }
     }
@@ -97,7 +97,7 @@ impl PeerClient {
 
 /// Whether the receiver would refuse the next attempt too: it is another node, or it has found the
 /// snapshot corrupt.
-fn is_final(error: &PeerError) -> bool {
+fn is_permanent(error: &PeerError) -> bool {
     matches!(error, PeerError::Refused { status, .. } if *status != 503)
 }
 
@@ -121,10 +121,10 @@ mod tests {
     use super::*;
     use crate::context::Context;
     use crate::context::tests::context;
-    use crate::followers::{Followers, Transfer};
+    use crate::followers::{ProgressTracker, SnapshotProgress};
     use crate::raft::election::heartbeat_stats::SentHeartbeats;
-    use crate::raft::network::outbound::{Network, Shared};
-    use crate::raft::snapshot::files::Snapshots;
+    use crate::raft::network::outbound::{Network, NetworkContext};
+    use crate::raft::snapshot::files::SnapshotStore;
     use crate::raft::types::{MemberNode, SnapshotMeta, log_id};
 
     const FOLLOWER: u64 = 2;
@@ -151,7 +151,7 @@ mod tests {
 
     impl<F> Transport for Follower<F>
     where
-        F: FnMut(SnapshotChunk) -> Result<SnapshotProgress, PeerError> + Send + 'static,
+        F: FnMut(SnapshotChunk) -> Result<ChunkResponse, PeerError> + Send + 'static,
     {
         fn call(
             &self,
@@ -162,12 +162,13 @@ mod tests {
             let (_, body) = envelope::open(address(FOLLOWER), &message.body).unwrap();
             let chunk = messages::decode_chunk(body).unwrap();
             let vote = chunk.vote;
-            let answer = self.0.lock().unwrap()(chunk);
-            let answer = answer.map(|arrival| messages::encode_arrival(&vote, arrival));
-            Box::pin(std::future::ready(answer))
+            let response = self.0.lock().unwrap()(chunk);
+            let response =
+                response.map(|progress| messages::encode_chunk_response(&vote, progress));
+            Box::pin(std::future::ready(response))
         }
 
-        fn is_refused(&self, _: &NodeUrl, _: Duration) -> BoxFuture<bool> {
+        fn refuses_connections(&self, _: &NodeUrl, _: Duration) -> BoxFuture<bool> {
             Box::pin(std::future::ready(false))
         }
     }
@@ -177,135 +178,136 @@ mod tests {
         let mut state = State::new();
         for (index, name) in ["a", "b"].into_iter().enumerate() {
             let command = Command::Put {
-                ends: bitacora_state::command::Expiry::Never,
+                expiry: bitacora_state::command::Expiry::Never,
                 key: Key::new(name).unwrap(),
                 value: Value::new(vec![7; 512 << 10]).unwrap(),
                 precondition: Precondition::None,
             };
             let origin = "node1".parse().unwrap();
             let at = Position { term: Term::new(1), index: Index::new(index as u64) };
-            state.apply(at, Some(Proposal { wall_unix_ms: 0, origin, by: None, command }));
+            state.apply(at, Some(Proposal { wall_unix_ms: 0, origin, principal: None, command }));
         }
         let meta = SnapshotMeta { last_log_id: Some(log_id(1, 1)), ..SnapshotMeta::default() };
         let disk = Arc::new(MemDisk::new());
-        let (snapshots, _) = Snapshots::open(disk, Path::new("/data"), u64::MAX).unwrap();
+        let (snapshots, _) = SnapshotStore::open(disk, Path::new("/data"), u64::MAX).unwrap();
         let snapshot = snapshots.build(&state.view(), &meta).unwrap();
         Snapshot { meta, snapshot }
     }
 
-    /// Sends a snapshot to a follower that responds with the given function. Also returns how long that took.
-    async fn send<F>(answer: F) -> (Result<Vote, PeerError>, Duration)
+    /// Sends a snapshot to a follower that responds with the given function. Also returns how long
+    /// that took.
+    async fn send<F>(response: F) -> (Result<Vote, PeerError>, Duration)
     where
-        F: FnMut(SnapshotChunk) -> Result<SnapshotProgress, PeerError> + Send + 'static,
+        F: FnMut(SnapshotChunk) -> Result<ChunkResponse, PeerError> + Send + 'static,
     {
-        let began = Instant::now();
+        let started = Instant::now();
         let context = Context {
-            transport: Arc::new(Follower(Mutex::new(answer))),
-            os: Os { clock: Arc::new(Paused(began)), ..Os::system() },
+            transport: Arc::new(Follower(Mutex::new(response))),
+            os: Os { clock: Arc::new(Paused(started)), ..Os::system() },
             ..context()
         };
-        let followers = Arc::new(Followers::default());
+        let followers = Arc::new(ProgressTracker::default());
         let metrics = context.metrics.clone();
-        let shared = Shared {
+        let shared = NetworkContext {
             context: Arc::new(context),
             followers: followers.clone(),
             addresses: Arc::default(),
-            own_beat: Arc::new(SentHeartbeats::new(Duration::from_millis(100))),
+            sent_heartbeats: Arc::new(SentHeartbeats::new(Duration::from_millis(100))),
             append_timeout: Duration::from_secs(1),
         };
         let client = Network(shared).new_client(FOLLOWER, &MemberNode::default()).await;
         let snapshot = snapshot();
-        let transfer = Transfer::new(1, snapshot.snapshot.length());
-        let sending = followers.send(RaftId::new(FOLLOWER), transfer);
+        let transfer = SnapshotProgress::new(1, snapshot.snapshot.length());
+        let sending = followers.start_snapshot_transfer(RaftId::new(FOLLOWER), transfer);
         let total = snapshot.snapshot.length();
         let sent = client.send_snapshot(Vote::new_committed(1, 1), snapshot, &sending).await;
         if sent.is_ok() {
             let counted = format!("bitacora_snapshot_sent_bytes_total {total}");
             assert!(metrics.render().contains(&counted), "all parts count, also the last one");
         }
-        (sent, began.elapsed())
+        (sent, started.elapsed())
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_part_without_an_answer_is_sent_again_but_not_the_whole_snapshot_ou1() {
-        let asked = Arc::new(Mutex::new(Vec::new()));
-        let (heard, mut turn) = (asked.clone(), 0);
+    async fn only_the_unacknowledged_chunk_is_resent_ou1() {
+        let requests = Arc::new(Mutex::new(Vec::new()));
+        let (recorded, mut turn) = (requests.clone(), 0);
         let (sent, _) = send(move |chunk| {
-            heard.lock().unwrap().push(chunk.offset);
+            recorded.lock().unwrap().push(chunk.offset);
             turn += 1;
             if turn % 2 == 0 {
                 return Err(PeerError::Timeout(Duration::from_secs(1)));
             }
-            Ok(SnapshotProgress::Next(chunk.offset + chunk.bytes.len() as u64))
+            Ok(ChunkResponse::Next(chunk.offset + chunk.bytes.len() as u64))
         })
         .await;
         assert!(sent.is_ok(), "{sent:?}");
-        let part = PART_BYTES;
-        assert_eq!(*asked.lock().unwrap(), [0, part, part, 2 * part, 2 * part]);
+        let part = CHUNK_BYTES;
+        assert_eq!(*requests.lock().unwrap(), [0, part, part, 2 * part, 2 * part]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn decoding_may_take_long_while_it_makes_progress() {
         let mut decoded = 0;
-        let (sent, took) = send(move |chunk| {
+        let (sent, elapsed) = send(move |chunk| {
             let end = chunk.offset + chunk.bytes.len() as u64;
             if end < chunk.total {
-                return Ok(SnapshotProgress::Next(end));
+                return Ok(ChunkResponse::Next(end));
             }
             decoded += 1;
             Ok(if decoded < 10_000 {
-                SnapshotProgress::Decoding(decoded)
+                ChunkResponse::Decoding(decoded)
             } else {
-                SnapshotProgress::Next(end)
+                ChunkResponse::Next(end)
             })
         })
         .await;
         assert!(sent.is_ok(), "{sent:?}");
-        assert!(took > Duration::from_mins(15), "{took:?}");
+        assert!(elapsed > Duration::from_mins(15), "{elapsed:?}");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn without_progress_a_sender_asks_less_and_less_often_and_gives_up_ou2() {
-        type Behaviour = fn(&SnapshotChunk) -> Result<SnapshotProgress, PeerError>;
+    async fn stalled_sender_backs_off_and_gives_up_ou2() {
+        type Behaviour = fn(&SnapshotChunk) -> Result<ChunkResponse, PeerError>;
         let stuck: [Behaviour; 4] = [
-            |_| Ok(SnapshotProgress::Next(0)),
-            |_| Ok(SnapshotProgress::Decoding(7)),
+            |_| Ok(ChunkResponse::Next(0)),
+            |_| Ok(ChunkResponse::Decoding(7)),
             // The follower is gone after the first chunk.
             |chunk| match chunk.offset {
-                0 => Ok(SnapshotProgress::Next(PART_BYTES)),
+                0 => Ok(ChunkResponse::Next(CHUNK_BYTES)),
                 _ => Err(PeerError::Unreachable("connection refused".to_owned())),
             },
             // The follower takes the first chunk, and has lost it when the second one comes.
-            |chunk| Ok(SnapshotProgress::Next(if chunk.offset == 0 { PART_BYTES } else { 0 })),
+            |chunk| Ok(ChunkResponse::Next(if chunk.offset == 0 { CHUNK_BYTES } else { 0 })),
         ];
-        for (case, answer) in stuck.into_iter().enumerate() {
-            let asked = Arc::new(Mutex::new(0));
-            let count = asked.clone();
-            let (sent, took) = send(move |chunk| {
+        for (case, response) in stuck.into_iter().enumerate() {
+            let requests = Arc::new(Mutex::new(0));
+            let count = requests.clone();
+            let (sent, elapsed) = send(move |chunk| {
                 *count.lock().unwrap() += 1;
-                answer(&chunk)
+                response(&chunk)
             })
             .await;
-            let asked = *asked.lock().unwrap();
+            let requests = *requests.lock().unwrap();
             assert!(sent.is_err(), "{case}");
-            assert!(asked < 50, "{case}: asked {asked} times in {took:?}");
-            assert!(took < STALLED * 2, "{case}: {took:?}");
+            assert!(requests < 50, "{case}: asked {requests} times in {elapsed:?}");
+            assert!(elapsed < STALL_TIMEOUT * 2, "{case}: {elapsed:?}");
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_attempt_ends_at_once_if_nobody_answers_or_the_snapshot_is_damaged() {
+    async fn attempt_fails_fast_if_unreachable_or_corrupt() {
         let gone = PeerError::Unreachable("connection refused".to_owned());
         let (code, detail) = ("bad_peer_message".to_owned(), "its checksum".to_owned());
-        let damaged = PeerError::Refused { status: 400, code, detail };
-        for (error, at) in [(gone, 0), (damaged, PART_BYTES)] {
+        let corrupt = PeerError::Refused { status: 400, code, detail };
+        for (error, at) in [(gone, 0), (corrupt, CHUNK_BYTES)] {
             let expected = Err(error.clone());
-            let (sent, took) = send(move |chunk| {
-                if chunk.offset == at { Err(error.clone()) } else { Ok(SnapshotProgress::Next(at)) }
+            let (sent, elapsed) = send(move |chunk| {
+                if chunk.offset == at { Err(error.clone()) } else { Ok(ChunkResponse::Next(at)) }
             })
             .await;
             assert_eq!(sent, expected);
-            assert!(took < PAUSE, "{took:?}");
+            assert!(elapsed < POLL_INTERVAL, "{elapsed:?}");
         }
     }
 }

@@ -15,7 +15,7 @@ use crate::raft::types::{LogId, log_id, position};
 const MEMBERS_MAX: usize = 20;
 
 pub(crate) fn encode(committed: LogId, acknowledged: &[(RaftId, Position)]) -> Bytes {
-    let mut out = codec::versioned(512);
+    let mut out = codec::versioned_buffer(512);
     codec::put_log_id(&mut out, committed);
     for (node, upto) in acknowledged.iter().take(MEMBERS_MAX) {
         out.put_u64_le(node.get());

@@ -10,12 +10,12 @@ use bitacora_peer::envelope::Address;
 use bitacora_state::StateView;
 use bitacora_types::Position;
 use bitacora_wal::thread::{self, Limits};
-use bitacora_wal::{Driver as _, NoObserver, Presence, Slot, WalError};
+use bitacora_wal::{CreatePolicy, Driver as _, NoopObserver, Slot, WalError};
 use bytes::Bytes;
 
 use crate::raft::codec;
 use crate::raft::error::StartError;
-use crate::raft::snapshot::files::Snapshots;
+use crate::raft::snapshot::files::SnapshotStore;
 use crate::raft::types::{MemberNode, Membership, SnapshotMeta, StoredMembership, Vote, log_id};
 
 /// The only node of a new cluster.
@@ -28,7 +28,7 @@ pub(crate) struct FirstNode<'a> {
 
 /// Writes the files durably. The log continues after `last`, the last entry in `state`. The log is
 /// written before the snapshot, because there may be too little space for it.
-pub(crate) fn write_files(
+pub(crate) fn write_initial_files(
     os: &Os,
     node: FirstNode<'_>,
     last: Position,
@@ -42,7 +42,7 @@ pub(crate) fn write_files(
     let last_membership = StoredMembership::new(at, membership);
     // A term never decreases, so the new cluster continues in the term of the state.
     write_log(os, node.log_dir, node.address, &Vote::new(last.term.get(), id), last)?;
-    let (snapshots, _) = Snapshots::open(os.disk.clone(), node.data_dir, 0)?;
+    let (snapshots, _) = SnapshotStore::open(os.disk.clone(), node.data_dir, 0)?;
     snapshots.build(state, &SnapshotMeta { last_log_id: at, last_membership })?;
     Ok(())
 }
@@ -62,13 +62,13 @@ fn write_log(
         cluster: node.cluster,
         node: node.node,
         salt_seed: os.random.next_u64(),
-        presence: Presence::MayBeNew,
+        create_policy: CreatePolicy::CreateIfMissing,
     };
     let (disk, clock) = (os.disk.clone(), os.clock.clone());
-    let opened = bitacora_wal::open(disk, clock, dir, &options, Arc::new(NoObserver))?;
+    let opened = bitacora_wal::open(disk, clock, dir, &options, Arc::new(NoopObserver))?;
     let (handle, threads) = thread::spawn(opened, Limits::default()).map_err(StartError::Io)?;
     // Nothing frees space here, so a full disk is an error.
-    threads.stop_waiting();
+    threads.stop_waiting_for_space();
     let failed: Arc<Mutex<Option<WalError>>> = Arc::default();
     let done = || -> bitacora_wal::Callback {
         let failed = failed.clone();

@@ -43,7 +43,7 @@ pub enum EntryKind {
 impl Raft {
     /// The first index that can still be read. If the log is empty: the next index.
     pub fn log_start(&self) -> Index {
-        self.wal().bounds().start().max(self.inner.machine.told().start)
+        self.wal().bounds().start().max(self.inner.machine.visible_range().start)
     }
 
     /// Applied entries from `from` on, at most `limit` entries and about `max_bytes` bytes. Empty
@@ -58,7 +58,7 @@ impl Raft {
         max_bytes: u64,
     ) -> Result<Vec<LogEntry>, ReadLogError> {
         let (wal, tasks) = (self.wal(), &self.inner.context.tasks);
-        let range = readable(&self.inner.machine, wal, from)?;
+        let range = readable_range(&self.inner.machine, wal, from)?;
         let end = range.end.min(Index::new(from.get().saturating_add(limit)));
         if from >= end {
             return Ok(Vec::new());
@@ -71,10 +71,10 @@ impl Raft {
 impl Raft {
     /// Whether this node lacks a committed entry: neither its log nor its state has it. False if
     /// the disk fails: that is reported elsewhere.
-    pub(crate) async fn lacks(&self, upto: Position) -> bool {
+    pub(crate) async fn is_entry_missing(&self, upto: Position) -> bool {
         let is_applied = || self.view().applied().is_some_and(|at| at.index >= upto.index);
         // A follower has compared its log with the leader's log.
-        if self.may_stand() && self.status().role != Role::Leader && is_applied() {
+        if self.can_campaign() && self.status().role != Role::Leader && is_applied() {
             return false;
         }
         let range = upto.index..upto.index.next();
@@ -89,7 +89,7 @@ impl Raft {
 
     /// Whether this node's log has a write with this id that is not applied yet. Scans up to
     /// `max_bytes` of the log.
-    pub async fn is_under_way(&self, id: &WriteId, max_bytes: u64) -> bool {
+    pub async fn is_write_pending(&self, id: &WriteId, max_bytes: u64) -> bool {
         let next = self.view().applied().map_or(Index::default(), |at| at.index.next());
         let end = self.wal().bounds().last.map_or(next, Index::next);
         if end <= next {
@@ -99,28 +99,29 @@ impl Raft {
         // An entry that cannot be read is reported elsewhere.
         let entries = entries.await.unwrap_or_default();
         entries.into_iter().filter_map(|entry| decode(entry).ok()).any(|entry| match entry.kind {
-            EntryKind::Proposal(Proposal { command: Command::Once { id: other, .. }, .. }) => {
-                other == *id
-            }
+            EntryKind::Proposal(Proposal {
+                command: Command::Idempotent { id: other, .. },
+                ..
+            }) => other == *id,
             _ => false,
         })
     }
 }
 
 /// The range that a reader may read from `from` on.
-pub(super) fn readable(
+pub(super) fn readable_range(
     machine: &StateMachine,
     wal: &bitacora_wal::Handle,
     from: Index,
 ) -> Result<Range<Index>, ReadLogError> {
     // The log may grow between these two reads. That is safe, because an applied entry is never
     // overwritten.
-    let (told, bounds) = (machine.told(), wal.bounds());
-    let first = bounds.start().max(told.start);
+    let (visible, bounds) = (machine.visible_range(), wal.bounds());
+    let first = bounds.start().max(visible.start);
     if from < first {
         return Err(ReadLogError::Trimmed { first });
     }
-    Ok(from..told.end.min(bounds.last.map_or(first, Index::next)))
+    Ok(from..visible.end.min(bounds.last.map_or(first, Index::next)))
 }
 
 fn decode(bytes: Bytes) -> Result<LogEntry, ReadLogError> {

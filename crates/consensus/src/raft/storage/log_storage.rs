@@ -22,7 +22,7 @@ use tokio::sync::oneshot;
 
 use super::commit_hint;
 use crate::context::Context;
-use crate::followers::Followers;
+use crate::followers::ProgressTracker;
 use crate::raft::codec;
 use crate::raft::error::ReadLogError;
 use crate::raft::types::{Entry, LogId, Payload, TypeConfig, Vote, position};
@@ -35,7 +35,7 @@ pub(super) const READ_MAX_BYTES: u64 = 1 << 20;
 pub(crate) struct LogStorage {
     pub(crate) wal: bitacora_wal::Handle,
     /// Where this node's own fdatasyncs are reported.
-    pub(crate) followers: Arc<Followers>,
+    pub(crate) followers: Arc<ProgressTracker>,
     pub(crate) context: Arc<Context>,
 }
 
@@ -48,8 +48,10 @@ impl LogStorage {
             // here.
             let health = &self.context.health;
             match &error {
-                ReadLogError::Wal(failure @ WalError::Io { .. }) => health.failed(failure),
-                ReadLogError::Wal(damage) if damage.is_damage() => health.damaged(damage),
+                ReadLogError::Wal(failure @ WalError::Io { .. }) => health.report_failure(failure),
+                ReadLogError::Wal(corruption) if corruption.is_corruption() => {
+                    health.report_corruption(corruption)
+                }
                 _ => {}
             }
             io::Error::other(error)
@@ -103,7 +105,7 @@ fn to_io(error: WalError) -> io::Error {
 }
 
 /// A callback for the log, and a future that waits for its call.
-fn signal() -> (bitacora_wal::Callback, impl Future<Output = io::Result<()>>) {
+fn completion() -> (bitacora_wal::Callback, impl Future<Output = io::Result<()>>) {
     let (sender, receiver) = oneshot::channel();
     // If the receiver is gone, the caller no longer waits.
     let done: bitacora_wal::Callback = Box::new(move |result| drop(sender.send(result)));
@@ -188,7 +190,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        let (done, saved) = signal();
+        let (done, saved) = completion();
         self.wal.save(Slot::Vote, codec::encode_vote(vote), done).map_err(to_io)?;
         saved.await
     }
@@ -196,10 +198,10 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         let Some(committed) = committed else { return Ok(()) };
         // Only a hint that shortens recovery. Nothing waits for it, and the log may leave it out.
-        let nobody: bitacora_wal::Callback = Box::new(|_| ());
+        let ignore: bitacora_wal::Callback = Box::new(|_| ());
         let hint = commit_hint::encode(committed, &self.followers.acknowledged());
-        match self.wal.save(Slot::Committed, hint, nobody) {
-            Ok(()) | Err(WalError::Full) => Ok(()),
+        match self.wal.save(Slot::Committed, hint, ignore) {
+            Ok(()) | Err(WalError::QueueFull) => Ok(()),
             Err(error) => Err(to_io(error)),
         }
     }
@@ -207,7 +209,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
         let Some(saved) = self.wal.saved(Slot::Committed) else { return Ok(None) };
         let (hint, known) = commit_hint::decode(saved)?;
-        self.followers.learn(known);
+        self.followers.merge_acknowledged(known);
         // Without its entry the hint is useless, and openraft would refuse to start with it.
         let entry = self.try_get_log_entries(hint.index..=hint.index).await?.pop();
         Ok(entry.map(|entry| entry.log_id).filter(|found| *found == hint))
@@ -240,30 +242,35 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
         };
         let last = position(last);
         let (followers, context) = (self.followers.clone(), self.context.clone());
-        let came = self.context.os.clock.monotonic();
+        let appended_at = self.context.os.clock.monotonic();
         let done: bitacora_wal::Callback = Box::new(move |result| {
             if result.is_ok() {
-                followers.durable(context.me.node, last, came, context.os.clock.monotonic());
+                followers.record_durable(
+                    context.me.node,
+                    last,
+                    appended_at,
+                    context.os.clock.monotonic(),
+                );
             }
             callback.io_completed(result.map_err(to_io));
         });
         let (first, bytes) =
             (Index::new(first.index), payloads.iter().map(Bytes::len).sum::<usize>());
-        self.followers.appended.came(first, last.index, came, bytes as u64);
+        self.followers.appended.record_append(first, last.index, appended_at, bytes as u64);
         self.wal.append(first, payloads, done).map_err(to_io)
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
-        let (done, truncated) = signal();
+        let (done, truncated) = completion();
         let after = last_log_id.map(|id| Index::new(id.index));
-        self.context.spans.forget_from(after.map_or(Index::default(), Index::next));
+        self.context.spans.truncate_from(after.map_or(Index::default(), Index::next));
         self.wal.truncate_after(after, done).map_err(to_io)?;
         self.context.metrics.follower.truncations.increment();
         truncated.await
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
-        let (done, purged) = signal();
+        let (done, purged) = completion();
         let upto = Index::new(log_id.index);
         self.wal.purge(upto, codec::encode_log_id(log_id), done).map_err(to_io)?;
         purged.await

@@ -36,24 +36,24 @@ use tokio::time::Instant;
 
 use crate::context::Context;
 use crate::followers::DiskSpace;
-use crate::raft::snapshot::files::{SnapshotFile, Snapshots};
+use crate::raft::snapshot::files::{SnapshotFile, SnapshotStore};
 use crate::raft::types::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig, position};
 
 /// Number of entries that are applied before other tasks may run.
 const APPLY_BURST: u32 = 256;
 /// After a snapshot that is shorter than this, the next one does not wait (SM5).
-const SHORT_SNAPSHOT_BYTES: u64 = 8 << 20;
+const SMALL_SNAPSHOT_BYTES: u64 = 8 << 20;
 /// After a longer snapshot, the next one waits until the applied entries are this many times its
 /// keys, or the applied bytes this many times its size.
-const WORTH_A_SNAPSHOT: u64 = 4;
+const AMORTIZATION_FACTOR: u64 = 4;
 /// Limit of that wait: this many times `snapshot_entries`, or `snapshot_log_bytes`. If the last
 /// snapshot has more keys or bytes than that, its own number is the limit.
-const MANY_ENTRIES: u64 = 10;
+const DEFERRAL_FACTOR_MAX: u64 = 10;
 /// The wait ends if the disk does not have space for this many snapshots, beside the space that is
 /// kept free.
-const ROOM_FOR_SNAPSHOTS: u64 = 2;
+const SNAPSHOT_HEADROOM: u64 = 2;
 /// Interval between two attempts to write a snapshot while the disk has too little space.
-const ROOM_RETRY: Duration = Duration::from_secs(1);
+const NO_SPACE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotFile>;
 
@@ -67,7 +67,7 @@ struct Shared {
     state: RwLock<State>,
     last: Mutex<Applied>,
     applied: watch::Sender<Option<Index>>,
-    snapshots: Snapshots,
+    snapshots: SnapshotStore,
     since_snapshot: Mutex<SinceSnapshot>,
     gaps: GapPolicy,
     context: Arc<Context>,
@@ -75,13 +75,13 @@ struct Shared {
 
 /// For this long after a snapshot, the free space on the disk is not considered: the previous
 /// snapshot and the log that the new one covers may not be deleted yet.
-const SETTLED_AFTER: Duration = Duration::from_secs(2);
+const CLEANUP_GRACE: Duration = Duration::from_secs(2);
 
 /// The last snapshot, and what was applied since then.
 #[derive(Debug, Clone, Copy)]
 struct SinceSnapshot {
     /// When it was complete; `None` while it is being written.
-    made_at: Option<Duration>,
+    completed_at: Option<Duration>,
     /// Keys and recent changes.
     keys: u64,
     length: u64,
@@ -92,10 +92,10 @@ struct SinceSnapshot {
 
 impl SinceSnapshot {
     /// Starts to count again after a snapshot of `view`.
-    fn snapshot(view: &StateView, made_at: Option<Duration>) -> Self {
+    fn snapshot(view: &StateView, completed_at: Option<Duration>) -> Self {
         let length = snapshot::encoded_len(view, &[]);
-        let keys = (view.len() as u64).saturating_add(view.changes_kept());
-        Self { made_at, keys, length, entries: 0, bytes: 0 }
+        let keys = (view.len() as u64).saturating_add(view.history_len());
+        Self { completed_at, keys, length, entries: 0, bytes: 0 }
     }
 
     fn count(&mut self, entry: &Entry) {
@@ -108,14 +108,16 @@ impl SinceSnapshot {
     /// Whether the next snapshot is due. A snapshot costs a write of the whole state, and saves
     /// reading the log at the next start. The size of the last snapshot is the measure, because the
     /// state itself may grow as fast as the log.
-    fn is_over(&self, log: &LogConfig, space: DiskSpace, now: Duration) -> bool {
-        let worth = |one: u64, many: u64| one.saturating_mul(WORTH_A_SNAPSHOT).min(one.max(many));
-        let many = log.snapshot_entries.saturating_mul(MANY_ENTRIES);
+    fn is_due(&self, log: &LogConfig, space: DiskSpace, now: Duration) -> bool {
+        let worth =
+            |one: u64, many: u64| one.saturating_mul(AMORTIZATION_FACTOR).min(one.max(many));
+        let many = log.snapshot_entries.saturating_mul(DEFERRAL_FACTOR_MAX);
         let is_wanted =
             self.entries >= log.snapshot_entries || self.bytes >= log.snapshot_log_bytes;
-        let needed = self.length.saturating_mul(ROOM_FOR_SNAPSHOTS).saturating_add(space.enough);
-        let is_settled = self.made_at.is_some_and(|at| now.saturating_sub(at) >= SETTLED_AFTER);
-        let is_worth_it = self.length < SHORT_SNAPSHOT_BYTES
+        let needed = self.length.saturating_mul(SNAPSHOT_HEADROOM).saturating_add(space.enough);
+        let is_settled =
+            self.completed_at.is_some_and(|at| now.saturating_sub(at) >= CLEANUP_GRACE);
+        let is_worth_it = self.length < SMALL_SNAPSHOT_BYTES
             || (is_settled && space.free < needed)
             || self.entries >= worth(self.keys, many)
             || self.bytes >= worth(self.length, log.snapshot_log_bytes);
@@ -139,14 +141,14 @@ impl Shared {
     }
 
     /// Records why the node will exit: openraft stops at this error and reports only its own text.
-    fn note(&self, error: &io::Error) {
-        self.context.health.failed(&format_args!("a snapshot cannot be stored: {error}"));
+    fn report_failure(&self, error: &io::Error) {
+        self.context.health.report_failure(&format_args!("a snapshot cannot be stored: {error}"));
     }
 
-    fn count_snapshot(&self, op: SnapshotOp, result: OkOrError, began: Instant) {
+    fn count_snapshot(&self, op: SnapshotOp, result: OkOrError, started: Instant) {
         let metrics = &self.context.metrics.state;
         metrics.snapshots.increment(op, result);
-        metrics.snapshot_duration.observe(op, began.elapsed());
+        metrics.snapshot_duration.observe(op, started.elapsed());
     }
 }
 
@@ -156,13 +158,13 @@ struct Applied {
     log_id: Option<LogId>,
     membership: StoredMembership,
     /// From this index on, the log has the entries that were committed (SM6).
-    told_from: Index,
+    visible_from: Index,
 }
 
 impl StateMachine {
     /// Starts with the content of the newest snapshot.
     pub(crate) fn new(
-        snapshots: Snapshots,
+        snapshots: SnapshotStore,
         restored: Option<(SnapshotMeta, State)>,
         context: Arc<Context>,
     ) -> Self {
@@ -170,11 +172,11 @@ impl StateMachine {
             Some((meta, state)) => {
                 let (log_id, membership) = (meta.last_log_id, meta.last_membership);
                 // openraft has corrected the log before anyone reads it.
-                (Applied { log_id, membership, told_from: Index::default() }, state)
+                (Applied { log_id, membership, visible_from: Index::default() }, state)
             }
             None => (Applied::default(), State::default()),
         };
-        state.limit_changes(context.changes_max_bytes);
+        state.set_history_limit(context.changes_max_bytes);
         let since_snapshot =
             SinceSnapshot::snapshot(&state.view(), Some(context.os.clock.monotonic()));
         let applied = watch::Sender::new(last.log_id.map(|id| Index::new(id.index)));
@@ -206,19 +208,19 @@ impl StateMachine {
 
     /// Runs a closure on the current state. Unlike a view, this costs the next write nothing, but
     /// blocks it meanwhile.
-    pub(crate) fn look<T>(&self, look: impl FnOnce(&StateView) -> T) -> T {
-        look(Locked::new(self.shared.state.read()).current())
+    pub(crate) fn with_state<T>(&self, read: impl FnOnce(&StateView) -> T) -> T {
+        read(Locked::new(self.shared.state.read()).current())
     }
 
     /// Sets the memory that recent changes may take, up to `changes_max_bytes`.
-    pub(crate) fn limit_changes(&self, max_bytes: u64) {
+    pub(crate) fn set_changes_max_bytes(&self, max_bytes: u64) {
         let max_bytes = max_bytes.min(self.shared.context.changes_max_bytes);
         let mut state = Locked::new(self.shared.state.write());
-        state.limit_changes(max_bytes);
+        state.set_history_limit(max_bytes);
     }
 
     /// The current state, and the metadata for a snapshot of it.
-    pub(crate) fn cut(&self) -> (StateView, SnapshotMeta) {
+    pub(crate) fn view_with_meta(&self) -> (StateView, SnapshotMeta) {
         let state = Locked::new(self.shared.state.read());
         let last = self.last();
         let (log_id, membership) = (last.log_id, last.membership.clone());
@@ -226,20 +228,20 @@ impl StateMachine {
     }
 
     /// The range of entries that were applied and that the log can show, if it still has them.
-    pub(crate) fn told(&self) -> Range<Index> {
+    pub(crate) fn visible_range(&self) -> Range<Index> {
         let state = Locked::new(self.shared.state.read());
         let applied = state.current().applied();
-        self.last().told_from..applied.map_or(Index::default(), |at| at.index.next())
+        self.last().visible_from..applied.map_or(Index::default(), |at| at.index.next())
     }
 
     fn builder(&self) -> SnapshotBuilder {
-        let (view, meta) = self.cut();
+        let (view, meta) = self.view_with_meta();
         *self.shared.since_snapshot() = SinceSnapshot::snapshot(&view, None);
         SnapshotBuilder { machine: self.clone(), view, meta }
     }
 
     /// The last applied index, now and whenever it grows.
-    pub(crate) fn applied(&self) -> watch::Receiver<Option<Index>> {
+    pub(crate) fn watch_applied(&self) -> watch::Receiver<Option<Index>> {
         self.shared.applied.subscribe()
     }
 
@@ -257,7 +259,7 @@ impl StateMachine {
     /// corrupted it.
     pub(crate) fn is_snapshot_due(&self, log: &LogConfig, space: DiskSpace) -> bool {
         let now = self.shared.context.os.clock.monotonic();
-        self.shared.since_snapshot().is_over(log, space, now) || self.shared.snapshots.is_rotten()
+        self.shared.since_snapshot().is_due(log, space, now) || self.shared.snapshots.is_corrupt()
     }
 
     fn last(&self) -> LockGuard<'_, Applied> {
@@ -285,7 +287,8 @@ impl StateMachine {
             return Err(io::Error::new(io::ErrorKind::InvalidData, why));
         }
         let outcome = state.apply(at, proposal);
-        // Locked before the state is unlocked, so that `view_with_meta` returns values that belong together.
+        // Locked before the state is unlocked, so that `view_with_meta` returns values that belong
+        // together.
         let mut last = self.last();
         drop(state);
         self.shared.since_snapshot().count(&entry);
@@ -316,7 +319,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
         let context = &self.shared.context;
-        let began = context.os.clock.monotonic();
+        let started = context.os.clock.monotonic();
         let (mut first, mut last) = (None, Index::default());
         let mut applied = 0_u64;
         let mut burst = 0_u32;
@@ -339,10 +342,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         }
         self.publish();
         if let Some(first) = first {
-            context.spans.applied(first, last, began);
+            context.spans.record_apply(first, last, started);
         }
-        let took = context.os.clock.monotonic().saturating_sub(began);
-        context.metrics.state.apply_duration.observe(took);
+        let elapsed = context.os.clock.monotonic().saturating_sub(started);
+        context.metrics.state.apply_duration.observe(elapsed);
         context.metrics.state.applied_entries.add(applied);
         Ok(())
     }
@@ -356,23 +359,23 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         meta: &SnapshotMeta,
         snapshot: SnapshotFile,
     ) -> Result<(), io::Error> {
-        let began = Instant::now();
+        let started = Instant::now();
         let shared = self.shared.clone();
-        let of_thread = (shared.clone(), meta.clone());
+        let captured = (shared.clone(), meta.clone());
         let install = move || {
-            process::in_background(|| of_thread.0.snapshots.install(&of_thread.1, &snapshot))
+            process::run_at_low_priority(|| captured.0.snapshots.install(&captured.1, &snapshot))
         };
         let installed = shared.context.tasks.spawn_blocking("snapshot-install", install).await;
         let installed = installed.map_err(io::Error::other).and_then(|result| result);
-        shared.count_snapshot(SnapshotOp::Install, OkOrError::of(&installed), began);
-        let state = installed.inspect_err(|error| shared.note(error))?;
+        shared.count_snapshot(SnapshotOp::Install, OkOrError::from_result(&installed), started);
+        let state = installed.inspect_err(|error| shared.report_failure(error))?;
         let now = shared.context.os.clock.monotonic();
         *shared.since_snapshot() = SinceSnapshot::snapshot(&state.view(), Some(now));
         let before = {
             let mut current = Locked::new(shared.state.write());
             let (log_id, membership) = (meta.last_log_id, meta.last_membership.clone());
-            let told_from = log_id.map_or(Index::default(), |id| Index::new(id.index).next());
-            *self.last() = Applied { log_id, membership, told_from };
+            let visible_from = log_id.map_or(Index::default(), |id| Index::new(id.index).next());
+            *self.last() = Applied { log_id, membership, visible_from };
             std::mem::replace(&mut *current, state)
         };
         // Dropping millions of keys takes seconds. Nothing needs to wait for it.
@@ -395,15 +398,15 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
 impl SnapshotBuilder {
     async fn build(&self) -> io::Result<SnapshotFile> {
-        let began = Instant::now();
+        let started = Instant::now();
         let (shared, view) = (self.machine.shared.clone(), self.view.clone());
         let meta = self.meta.clone();
-        let build = move || process::in_background(|| shared.snapshots.build(&view, &meta));
+        let build = move || process::run_at_low_priority(|| shared.snapshots.build(&view, &meta));
         let tasks = &self.machine.shared.context.tasks;
         let built = tasks.spawn_blocking("snapshot-build", build).await;
         let built = built.map_err(io::Error::other).and_then(|result| result);
         let shared = &self.machine.shared;
-        shared.count_snapshot(SnapshotOp::Create, OkOrError::of(&built), began);
+        shared.count_snapshot(SnapshotOp::Create, OkOrError::from_result(&built), started);
         built
     }
 }
@@ -419,8 +422,8 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = SnapshotFile;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
-        let stop = self.machine.shared.context.tasks.stop();
-        let mut is_told = false;
+        let stop = self.machine.shared.context.tasks.stop_token();
+        let mut has_warned = false;
         let snapshot = loop {
             match self.build().await {
                 Ok(snapshot) => break snapshot,
@@ -433,10 +436,10 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
                             io::ErrorKind::FileTooLarge | io::ErrorKind::WouldBlock
                         ) =>
                 {
-                    if !std::mem::replace(&mut is_told, true) {
+                    if !std::mem::replace(&mut has_warned, true) {
                         tracing::warn!(event = "snapshot_waits", %error, "a snapshot must wait");
                     }
-                    if tokio::time::timeout(ROOM_RETRY, stop.requested()).await.is_ok() {
+                    if tokio::time::timeout(NO_SPACE_RETRY_DELAY, stop.requested()).await.is_ok() {
                         // An error would stop consensus before the node has finished its requests.
                         // Nothing waits for this task: it ends with the runtime.
                         return std::future::pending().await;
@@ -446,13 +449,13 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
                     *self = self.machine.builder();
                 }
                 Err(error) => {
-                    self.machine.shared.note(&error);
+                    self.machine.shared.report_failure(&error);
                     return Err(error);
                 }
             }
         };
         let shared = &self.machine.shared;
-        shared.since_snapshot().made_at = Some(shared.context.os.clock.monotonic());
+        shared.since_snapshot().completed_at = Some(shared.context.os.clock.monotonic());
         tracing::info!(
             event = "snapshot_created",
             index = self.meta.last_log_id.map(|id| id.index),
@@ -472,29 +475,34 @@ mod tests {
 
     /// How many entries of `entry` bytes are applied until the next snapshot is due.
     fn entries_until_due(keys: u64, length: u64, entry: u64, free: u64) -> u64 {
-        let space = DiskSpace { room: SpaceLevel::Enough, free, reserve: 0, enough: 0 };
+        let space = DiskSpace { level: SpaceLevel::Enough, free, reserve: 0, enough: 0 };
         let due = |entries: &u64| {
-            let made_at = Some(Duration::ZERO);
-            let since =
-                SinceSnapshot { made_at, keys, length, entries: *entries, bytes: entries * entry };
-            since.is_over(&LogConfig::default(), space, SETTLED_AFTER)
+            let completed_at = Some(Duration::ZERO);
+            let since = SinceSnapshot {
+                completed_at,
+                keys,
+                length,
+                entries: *entries,
+                bytes: entries * entry,
+            };
+            since.is_due(&LogConfig::default(), space, CLEANUP_GRACE)
         };
         (0..20_000_000).step_by(10_000).find(due).unwrap()
     }
 
     #[test]
     fn after_a_long_snapshot_the_next_one_waits_until_it_is_worth_its_cost_sm5() {
-        let deadline = |keys, length, entry| entries_until_due(keys, length, entry, u64::MAX);
-        assert_eq!(deadline(0, 0, 300), 100_000, "the first one does not wait");
-        assert_eq!(deadline(1_000, MIB, 300), 100_000, "nor after a short one");
-        assert_eq!(deadline(10, MIB, 1 << 20), 10_000, "many bytes");
-        assert_eq!(deadline(100_000, 30 * MIB, 350), 360_000, "four times its length");
-        assert_eq!(deadline(100_000, 30 * MIB, 20), 400_000, "four times its keys");
-        assert_eq!(deadline(5_000_000, 2048 * MIB, 20), 5_000_000, "as many as it has keys");
-        assert_eq!(deadline(5_000_000, 2048 * MIB, 1024), 2_100_000, "as many bytes as it has");
-        let room = 2 * 2048 * MIB;
+        let until_due = |keys, length, entry| entries_until_due(keys, length, entry, u64::MAX);
+        assert_eq!(until_due(0, 0, 300), 100_000, "the first one does not wait");
+        assert_eq!(until_due(1_000, MIB, 300), 100_000, "nor after a short one");
+        assert_eq!(until_due(10, MIB, 1 << 20), 10_000, "many bytes");
+        assert_eq!(until_due(100_000, 30 * MIB, 350), 360_000, "four times its length");
+        assert_eq!(until_due(100_000, 30 * MIB, 20), 400_000, "four times its keys");
+        assert_eq!(until_due(5_000_000, 2048 * MIB, 20), 5_000_000, "as many as it has keys");
+        assert_eq!(until_due(5_000_000, 2048 * MIB, 1024), 2_100_000, "as many bytes as it has");
+        let headroom = 2 * 2048 * MIB;
         assert_eq!(
-            entries_until_due(5_000_000, 2048 * MIB, 1024, room - 1),
+            entries_until_due(5_000_000, 2048 * MIB, 1024, headroom - 1),
             100_000,
             "too little space"
         );

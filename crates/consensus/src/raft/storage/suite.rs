@@ -11,7 +11,7 @@ use bitacora_state::State;
 use bitacora_tasks::Tasks;
 use bitacora_types::{ClusterId, Index, Position, RaftId, Term};
 use bitacora_wal::thread::{Limits, LogThread, spawn};
-use bitacora_wal::{NoObserver, Options, Presence, open};
+use bitacora_wal::{CreatePolicy, NoopObserver, Options, open};
 use futures_util::stream;
 use openraft::storage::{
     RaftLogStorage, RaftLogStorageExt, RaftSnapshotBuilder, RaftStateMachine, StorageHelper,
@@ -19,18 +19,18 @@ use openraft::storage::{
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{EntryPayload, StorageError};
 
-use super::log_reader::readable;
+use super::log_reader::readable_range;
 use super::log_storage::LogStorage;
 use super::state_machine::StateMachine;
 use crate::context::Context;
 use crate::context::tests::context;
-use crate::followers::Followers;
+use crate::followers::ProgressTracker;
 use crate::raft::error::ReadLogError;
-use crate::raft::snapshot::files::Snapshots;
+use crate::raft::snapshot::files::SnapshotStore;
 use crate::raft::types::{Entry, SnapshotMeta, TypeConfig, log_id};
 
 /// What a store needs while it is in use: the thread of its log, and its directory.
-struct Keep {
+struct StoreGuard {
     _thread: LogThread,
     _dir: Option<tempfile::TempDir>,
 }
@@ -50,36 +50,40 @@ fn store_with(
         cluster: ClusterId::from_bytes([1; 16]),
         node: RaftId::new(1),
         salt_seed: 7,
-        presence: Presence::MayBeNew,
+        create_policy: CreatePolicy::CreateIfMissing,
     };
     let context = Arc::new(Context { tasks, ..context() });
-    let (clock, observer) = (context.os.clock.clone(), Arc::new(NoObserver));
+    let (clock, observer) = (context.os.clock.clone(), Arc::new(NoopObserver));
     let opened = open(disk.clone(), clock, &dir.join("log"), &options, observer).unwrap();
     let (wal, thread) = spawn(opened, Limits::default()).unwrap();
-    let followers = Arc::new(Followers::default());
+    let followers = Arc::new(ProgressTracker::default());
     let log = LogStorage { wal, followers, context: context.clone() };
-    let (snapshots, restored) = Snapshots::open(disk, dir, u64::MAX).unwrap();
+    let (snapshots, restored) = SnapshotStore::open(disk, dir, u64::MAX).unwrap();
     let machine = StateMachine::new(snapshots, restored, context);
     (thread, log, machine.tolerating_gaps())
 }
 
 struct OnRealDisk;
 
-impl StoreBuilder<TypeConfig, LogStorage, StateMachine, Keep> for OnRealDisk {
-    async fn build(&self) -> Result<(Keep, LogStorage, StateMachine), StorageError<TypeConfig>> {
+impl StoreBuilder<TypeConfig, LogStorage, StateMachine, StoreGuard> for OnRealDisk {
+    async fn build(
+        &self,
+    ) -> Result<(StoreGuard, LogStorage, StateMachine), StorageError<TypeConfig>> {
         let dir = tempfile::tempdir().unwrap();
         let (thread, log, machine) = store(Arc::new(SystemDisk), dir.path());
-        Ok((Keep { _thread: thread, _dir: Some(dir) }, log, machine))
+        Ok((StoreGuard { _thread: thread, _dir: Some(dir) }, log, machine))
     }
 }
 
 struct OnSimulatedDisk;
 
-impl StoreBuilder<TypeConfig, LogStorage, StateMachine, Keep> for OnSimulatedDisk {
-    async fn build(&self) -> Result<(Keep, LogStorage, StateMachine), StorageError<TypeConfig>> {
+impl StoreBuilder<TypeConfig, LogStorage, StateMachine, StoreGuard> for OnSimulatedDisk {
+    async fn build(
+        &self,
+    ) -> Result<(StoreGuard, LogStorage, StateMachine), StorageError<TypeConfig>> {
         let dir = PathBuf::from("/data");
         let (thread, log, machine) = store(Arc::new(MemDisk::new()), &dir);
-        Ok((Keep { _thread: thread, _dir: None }, log, machine))
+        Ok((StoreGuard { _thread: thread, _dir: None }, log, machine))
     }
 }
 
@@ -143,8 +147,8 @@ async fn a_snapshot_that_waited_for_space_has_the_newest_state() {
 
 /// The end of the range that a reader may read from `from` on. An error has the first index that
 /// can be read.
-fn shown(log: &LogStorage, machine: &StateMachine, from: u64) -> Result<u64, u64> {
-    match readable(machine, &log.wal, Index::new(from)) {
+fn readable_end(log: &LogStorage, machine: &StateMachine, from: u64) -> Result<u64, u64> {
+    match readable_range(machine, &log.wal, Index::new(from)) {
         Ok(range) => Ok(range.end.get().max(from)),
         Err(ReadLogError::Trimmed { first }) => Err(first.get()),
         Err(error) => panic!("{error}"),
@@ -159,19 +163,19 @@ async fn uncommitted_entries_below_an_installed_snapshot_are_never_read_sm6() {
     for committed in 0..=2 {
         apply(&mut machine, committed).await;
     }
-    assert_eq!([0, 3].map(|from| shown(&log, &machine, from)), [Ok(3), Ok(3)]);
+    assert_eq!([0, 3].map(|from| readable_end(&log, &machine, from)), [Ok(3), Ok(3)]);
 
     // The next leader has other entries at indexes 3 to 5, and a snapshot that covers them.
     let meta = SnapshotMeta { last_log_id: Some(log_id(2, 9)), ..SnapshotMeta::default() };
     let mut state = State::new();
     state.apply(Position { term: Term::new(2), index: Index::new(9) }, None);
-    let (others, _) = Snapshots::open(disk.clone(), Path::new("/other"), u64::MAX).unwrap();
+    let (others, _) = SnapshotStore::open(disk.clone(), Path::new("/other"), u64::MAX).unwrap();
     let snapshot = others.build(&state.view(), &meta).unwrap();
     machine.install_snapshot(&meta, snapshot).await.unwrap();
     // openraft purges the log only after this, so a reader may come before.
     let is_safe = |log: &LogStorage, machine: &StateMachine| {
-        let early = (0..=9).all(|from| shown(log, machine, from) == Err(10));
-        early && shown(log, machine, 10) == Ok(10)
+        let early = (0..=9).all(|from| readable_end(log, machine, from) == Err(10));
+        early && readable_end(log, machine, 10) == Ok(10)
     };
     assert!(is_safe(&log, &machine));
 

@@ -15,7 +15,7 @@ use bitacora_types::{Index, Key, KeyEntry, KeyMetadata};
 use bytes::{BufMut, BytesMut};
 
 use super::txn::put_lease;
-use super::{DecodeError, Input, put_count, put_key, put_value};
+use super::{DecodeError, Decoder, put_count, put_key, put_value};
 use crate::command::Outcome;
 use crate::command::txn::{NESTING_MAX, TxnError, TxnOpResult, TxnResult};
 
@@ -37,13 +37,13 @@ pub fn encode_outcome(outcome: &Outcome) -> Vec<u8> {
             out.put_u8(3);
             put_index(&mut out, *previous);
         }
-        Outcome::Txn(done) => {
+        Outcome::Txn(txn_result) => {
             out.put_u8(5);
-            put_done(&mut out, done);
+            put_txn_result(&mut out, txn_result);
         }
-        Outcome::TxnFailed(why) => {
+        Outcome::TxnFailed(error) => {
             out.put_u8(6);
-            put_undone(&mut out, why);
+            put_txn_error(&mut out, error);
         }
         Outcome::Rejected { operation, actual } => {
             out.put_u8(7);
@@ -52,24 +52,24 @@ pub fn encode_outcome(outcome: &Outcome) -> Vec<u8> {
         }
         // The others never result from the first attempt of a write, so they are never stored.
         Outcome::Cancelled
-        | Outcome::Repeated { .. }
-        | Outcome::OtherWrite
+        | Outcome::Duplicate { .. }
+        | Outcome::WriteIdConflict
         | Outcome::Token(_)
         | Outcome::Denied(_)
-        | Outcome::Nothing => out.put_u8(8),
+        | Outcome::Noop => out.put_u8(8),
     }
     out.to_vec()
 }
 
 /// Decodes an outcome.
 pub fn decode_outcome(bytes: &[u8]) -> Result<Outcome, DecodeError> {
-    let mut input = Input(bytes);
+    let mut input = Decoder(bytes);
     let outcome = match input.u8("outcome")? {
         1 => Outcome::Applied,
         2 => Outcome::Put { previous: input.index()? },
         3 => Outcome::Deleted { previous: input.index()? },
-        5 => Outcome::Txn(input.done(0)?),
-        6 => Outcome::TxnFailed(input.undone()?),
+        5 => Outcome::Txn(input.txn_result(0)?),
+        6 => Outcome::TxnFailed(input.txn_error()?),
         7 => Outcome::Rejected { operation: input.u32("operation")?, actual: input.index()? },
         8 => Outcome::Cancelled,
         found => return Err(DecodeError::Unknown { what: "outcome", found }),
@@ -85,8 +85,8 @@ pub(super) fn put_index(out: &mut BytesMut, index: Option<Index>) {
     out.put_u64_le(index.map_or(0, Index::get));
 }
 
-fn put_undone(out: &mut BytesMut, why: &TxnError) {
-    match why {
+fn put_txn_error(out: &mut BytesMut, error: &TxnError) {
+    match error {
         TxnError::NotANumber(key) => {
             out.put_u8(1);
             put_key(out, key);
@@ -111,7 +111,7 @@ fn put_undone(out: &mut BytesMut, why: &TxnError) {
             out.put_u8(6);
             out.put_u64_le(lease.get());
         }
-        TxnError::NoLeaseFree => out.put_u8(7),
+        TxnError::NoFreeLeaseId => out.put_u8(7),
         TxnError::LeaseFull(lease) => {
             out.put_u8(8);
             out.put_u64_le(lease.get());
@@ -120,14 +120,14 @@ fn put_undone(out: &mut BytesMut, why: &TxnError) {
             out.put_u8(9);
             put_key(out, key);
         }
-        TxnError::NotCompacted(index) => {
+        TxnError::InvalidCompactionIndex(index) => {
             out.put_u8(10);
             out.put_u64_le(index.get());
         }
     }
 }
 
-fn put_done(out: &mut BytesMut, TxnResult { succeeded, results }: &TxnResult) {
+fn put_txn_result(out: &mut BytesMut, TxnResult { succeeded, results }: &TxnResult) {
     out.put_u8(u8::from(*succeeded));
     put_count(out, results.len());
     for result in results {
@@ -162,9 +162,9 @@ fn put_done(out: &mut BytesMut, TxnResult { succeeded, results }: &TxnResult) {
                     put_key(out, key);
                 }
             }
-            TxnOpResult::Txn(done) => {
+            TxnOpResult::Txn(txn_result) => {
                 out.put_u8(6);
-                put_done(out, done);
+                put_txn_result(out, txn_result);
             }
             TxnOpResult::Granted { lease } => {
                 out.put_u8(7);
@@ -174,7 +174,7 @@ fn put_done(out: &mut BytesMut, TxnResult { succeeded, results }: &TxnResult) {
                 out.put_u8(8);
                 put_index(out, keys.map(Index::new));
             }
-            TxnOpResult::Forgotten => out.put_u8(9),
+            TxnOpResult::Evicted => out.put_u8(9),
             TxnOpResult::Compacted => out.put_u8(10),
         }
     }
@@ -183,14 +183,14 @@ fn put_done(out: &mut BytesMut, TxnResult { succeeded, results }: &TxnResult) {
 fn put_item(out: &mut BytesMut, (key, entry): &(Key, KeyEntry)) {
     put_key(out, key);
     put_value(out, entry.value());
-    let KeyMetadata { create_index, modify_index, version, lease } = entry.numbers();
+    let KeyMetadata { create_index, modify_index, version, lease } = entry.metadata();
     out.put_u64_le(create_index.get());
     out.put_u64_le(modify_index.get());
     out.put_u64_le(version);
     put_lease(out, lease);
 }
 
-impl Input<'_> {
+impl Decoder<'_> {
     fn u32(&mut self, what: &'static str) -> Result<u32, DecodeError> {
         Ok(u32::from_le_bytes(self.array(what)?))
     }
@@ -209,7 +209,7 @@ impl Input<'_> {
         Ok(exists.then_some(index))
     }
 
-    fn undone(&mut self) -> Result<TxnError, DecodeError> {
+    fn txn_error(&mut self) -> Result<TxnError, DecodeError> {
         let limit = |input: &mut Self| {
             Ok::<_, DecodeError>(usize::try_from(input.u64("limit")?).unwrap_or(usize::MAX))
         };
@@ -220,15 +220,15 @@ impl Input<'_> {
             4 => TxnError::TooManyBytes(limit(self)?),
             5 => TxnError::NoSuchLease(self.lease()?),
             6 => TxnError::LeaseExists(self.lease()?),
-            7 => TxnError::NoLeaseFree,
+            7 => TxnError::NoFreeLeaseId,
             8 => TxnError::LeaseFull(self.lease()?),
             9 => TxnError::NoSuchKey(self.key()?),
-            10 => TxnError::NotCompacted(Index::new(self.u64("index")?)),
+            10 => TxnError::InvalidCompactionIndex(Index::new(self.u64("index")?)),
             found => return Err(DecodeError::Unknown { what: "reason", found }),
         })
     }
 
-    fn done(&mut self, depth: u32) -> Result<TxnResult, DecodeError> {
+    fn txn_result(&mut self, depth: u32) -> Result<TxnResult, DecodeError> {
         if depth > NESTING_MAX {
             return Err(DecodeError::TooDeep);
         }
@@ -250,10 +250,10 @@ impl Input<'_> {
                 let next = if self.flag("more")? { Some(self.key()?) } else { None };
                 TxnOpResult::Listed { items, next }
             }
-            6 => TxnOpResult::Txn(self.done(depth.saturating_add(1))?),
+            6 => TxnOpResult::Txn(self.txn_result(depth.saturating_add(1))?),
             7 => TxnOpResult::Granted { lease: self.lease()? },
             8 => TxnOpResult::Revoked { keys: self.index()?.map(Index::get) },
-            9 => TxnOpResult::Forgotten,
+            9 => TxnOpResult::Evicted,
             10 => TxnOpResult::Compacted,
             found => return Err(DecodeError::Unknown { what: "result", found }),
         })

@@ -10,8 +10,8 @@
 use bitacora_types::{Prefix, Rights, TokenId};
 use bytes::{BufMut, BytesMut};
 
-use super::{DecodeError, Input, put_text};
-use crate::command::{EndReason, NewToken, TokenChange};
+use super::{DecodeError, Decoder, put_text};
+use crate::command::{NewToken, TokenChange, TokenRemovalReason};
 
 /// Encodes a token, as the command that creates it.
 pub fn encode_token(token: &NewToken) -> Vec<u8> {
@@ -22,7 +22,7 @@ pub fn encode_token(token: &NewToken) -> Vec<u8> {
 
 /// Decodes a token.
 pub fn decode_token(bytes: &[u8]) -> Result<NewToken, DecodeError> {
-    let mut input = Input(bytes);
+    let mut input = Decoder(bytes);
     let token = input.new_token()?;
     match input.0.len() {
         0 => Ok(token),
@@ -33,11 +33,11 @@ pub fn decode_token(bytes: &[u8]) -> Result<NewToken, DecodeError> {
 pub(super) fn put(out: &mut BytesMut, change: &TokenChange) {
     match change {
         TokenChange::Create(token) => put_token(out, token),
-        TokenChange::End { id, why } => {
+        TokenChange::Remove { id, reason } => {
             out.put_u64_le(id.get());
-            out.put_u8(match why {
-                EndReason::Revoked => 1,
-                EndReason::Expired => 2,
+            out.put_u8(match reason {
+                TokenRemovalReason::Revoked => 1,
+                TokenRemovalReason::Expired => 2,
             });
         }
     }
@@ -61,7 +61,7 @@ fn put_token(out: &mut BytesMut, token: &NewToken) {
     }
 }
 
-impl Input<'_> {
+impl Decoder<'_> {
     pub(super) fn new_token(&mut self) -> Result<NewToken, DecodeError> {
         let id = TokenId::new(self.u64("token id")?);
         let name = self.text("token name")?;
@@ -71,7 +71,7 @@ impl Input<'_> {
         let (read, write) = (self.prefixes()?, self.prefixes()?);
         let rights = Rights { read, write, metrics, admin };
         let invalid = |source| DecodeError::Invalid { what: "token", source };
-        let rights = rights.checked().map_err(invalid)?;
+        let rights = rights.validated().map_err(invalid)?;
         Ok(NewToken { id, name, hash, rights, expires_unix_ms })
     }
 
@@ -80,13 +80,13 @@ impl Input<'_> {
         (0..count).map(|_| Ok(Prefix::from(self.bound()?))).collect()
     }
 
-    pub(super) fn end_of_token(&mut self) -> Result<TokenChange, DecodeError> {
+    pub(super) fn token_removal(&mut self) -> Result<TokenChange, DecodeError> {
         let id = TokenId::new(self.u64("token id")?);
-        let why = match self.u8("reason")? {
-            1 => EndReason::Revoked,
-            2 => EndReason::Expired,
+        let reason = match self.u8("reason")? {
+            1 => TokenRemovalReason::Revoked,
+            2 => TokenRemovalReason::Expired,
             found => return Err(DecodeError::Unknown { what: "reason", found }),
         };
-        Ok(TokenChange::End { id, why })
+        Ok(TokenChange::Remove { id, reason })
     }
 }

@@ -16,13 +16,13 @@ use bitacora_types::{Index, LeaseId};
 use bytes::{BufMut, BytesMut};
 
 use super::outcome::put_index;
-use super::{DecodeError, Input, put_count, put_key, put_value};
+use super::{DecodeError, Decoder, put_count, put_key, put_value};
 use crate::command::txn::{Condition, Field, KeyRange, NESTING_MAX, Operand, Relation, Txn, TxnOp};
 
 /// Smallest size of a condition: a range without bounds, a relation, a field and an empty value.
 const CONDITION_MIN_BYTES: usize = 3 + 1 + 1 + 4;
 /// Smallest size of an operation: its kind and a range without bounds.
-const STEP_MIN_BYTES: usize = 1 + 3;
+const OP_MIN_BYTES: usize = 1 + 3;
 
 const VALUE: u8 = 1;
 const INTEGER: u8 = 6;
@@ -44,10 +44,10 @@ pub(super) fn put(out: &mut BytesMut, Txn { conditions, then, otherwise, .. }: &
     for condition in conditions {
         put_condition(out, condition);
     }
-    for steps in [then, otherwise] {
-        put_count(out, steps.len());
-        for step in steps {
-            put_step(out, step);
+    for ops in [then, otherwise] {
+        put_count(out, ops.len());
+        for op in ops {
+            put_op(out, op);
         }
     }
 }
@@ -81,8 +81,8 @@ fn put_condition(out: &mut BytesMut, Condition { keys, relation, operand }: &Con
     }
 }
 
-fn put_step(out: &mut BytesMut, step: &TxnOp) {
-    match step {
+fn put_op(out: &mut BytesMut, op: &TxnOp) {
+    match op {
         TxnOp::Put { key, value, lease } => {
             out.put_u8(if lease.is_some() { PUT_WITH_LEASE } else { PUT });
             if lease.is_some() {
@@ -136,7 +136,7 @@ fn put_step(out: &mut BytesMut, step: &TxnOp) {
             put_index(out, *granted);
         }
         TxnOp::Txn(txn) | TxnOp::Branch(txn) => {
-            out.put_u8(if matches!(step, TxnOp::Txn(_)) { TXN } else { BRANCH });
+            out.put_u8(if matches!(op, TxnOp::Txn(_)) { TXN } else { BRANCH });
             put(out, txn);
         }
     }
@@ -155,7 +155,7 @@ fn put_range(out: &mut BytesMut, keys: &KeyRange) {
     put_bound(out, &keys.start);
     match &keys.end {
         None => out.put_u8(0),
-        Some(_) if keys.key().is_some() => out.put_u8(2),
+        Some(_) if keys.single_key().is_some() => out.put_u8(2),
         Some(end) => {
             out.put_u8(1);
             put_bound(out, end);
@@ -163,7 +163,7 @@ fn put_range(out: &mut BytesMut, keys: &KeyRange) {
     }
 }
 
-impl Input<'_> {
+impl Decoder<'_> {
     /// Decodes a transaction that is inside `depth` others.
     pub(super) fn txn(&mut self, depth: u32) -> Result<Txn, DecodeError> {
         if depth > NESTING_MAX {
@@ -171,13 +171,13 @@ impl Input<'_> {
         }
         let count = self.count("number of conditions", CONDITION_MIN_BYTES)?;
         let conditions = (0..count).map(|_| self.condition()).collect::<Result<_, _>>()?;
-        let (then, otherwise) = (self.steps(depth)?, self.steps(depth)?);
+        let (then, otherwise) = (self.ops(depth)?, self.ops(depth)?);
         Ok(Txn { conditions, then, otherwise, ..Txn::default() })
     }
 
-    fn steps(&mut self, depth: u32) -> Result<Vec<TxnOp>, DecodeError> {
-        let count = self.count("number of operations", STEP_MIN_BYTES)?;
-        (0..count).map(|_| self.step(depth)).collect()
+    fn ops(&mut self, depth: u32) -> Result<Vec<TxnOp>, DecodeError> {
+        let count = self.count("number of operations", OP_MIN_BYTES)?;
+        (0..count).map(|_| self.op(depth)).collect()
     }
 
     fn condition(&mut self) -> Result<Condition, DecodeError> {
@@ -208,7 +208,7 @@ impl Input<'_> {
         Ok(Condition { keys, relation, operand })
     }
 
-    fn step(&mut self, depth: u32) -> Result<TxnOp, DecodeError> {
+    fn op(&mut self, depth: u32) -> Result<TxnOp, DecodeError> {
         Ok(match self.u8("operation's kind")? {
             PUT => TxnOp::Put { key: self.key()?, value: self.value()?, lease: None },
             PUT_WITH_LEASE => {
@@ -241,13 +241,13 @@ impl Input<'_> {
     }
 
     pub(super) fn lease(&mut self) -> Result<LeaseId, DecodeError> {
-        self.lease_or_none()?.ok_or(DecodeError::NoLease)
+        self.lease_or_none()?.ok_or(DecodeError::InvalidLease)
     }
 
     pub(super) fn lease_or_none(&mut self) -> Result<Option<LeaseId>, DecodeError> {
         match self.u64("lease")? {
             0 => Ok(None),
-            number => LeaseId::new(number).map(Some).ok_or(DecodeError::NoLease),
+            number => LeaseId::new(number).map(Some).ok_or(DecodeError::InvalidLease),
         }
     }
 
@@ -259,12 +259,12 @@ impl Input<'_> {
             1 => {
                 let keys = KeyRange { start, end: Some(self.bound()?) };
                 // Each range has only one encoding.
-                if keys.key().is_some() {
+                if keys.single_key().is_some() {
                     return Err(DecodeError::Unknown { what, found: 1 });
                 }
                 Ok(keys)
             }
-            2 if !start.is_empty() => Ok(KeyRange::one(start)),
+            2 if !start.is_empty() => Ok(KeyRange::single(start)),
             found => Err(DecodeError::Unknown { what, found }),
         }
     }

@@ -1,0 +1,244 @@
+//! The requests of a bench.
+
+use std::io::Write;
+
+use bitacora_client::Credentials;
+use bitacora_os::random::Random;
+use hyper::Request;
+use hyper::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HOST};
+use hyper::http::request::Builder;
+
+use super::options::BenchArgs;
+use crate::error::CliError;
+
+const NDJSON: &str = "application/x-ndjson";
+
+/// The kind of requests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum Op {
+    /// Write one key per request: PUT /v1/kv/KEY
+    Put,
+    /// Read one key per request: GET /v1/kv/KEY
+    Get,
+    /// Read or write one key at random; see --reads
+    Mixed,
+    /// Set several keys with one JSON object: POST /write; see --pairs
+    Write,
+    /// Write several keys atomically: POST /v1/batch; see --batch
+    Batch,
+    /// Write one key per line over persistent connections: POST /v1/stream; see --window
+    Stream,
+}
+
+impl Op {
+    /// The name in options and reports.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Put => "put",
+            Self::Get => "get",
+            Self::Mixed => "mixed",
+            Self::Write => "write",
+            Self::Batch => "batch",
+            Self::Stream => "stream",
+        }
+    }
+}
+
+/// What all requests of a run have in common.
+#[derive(Debug)]
+pub struct Workload {
+    /// The options of the run.
+    pub args: BenchArgs,
+    /// The credentials sent with each request.
+    pub credentials: Credentials,
+    /// The value that all writes set.
+    value: String,
+}
+
+/// One request.
+#[derive(Debug, Clone, Copy)]
+pub struct RequestSpec {
+    /// Whether it changes keys.
+    pub is_write: bool,
+    /// The number of the key; with several keys, that of the first one.
+    pub key: u64,
+}
+
+impl Workload {
+    /// Checks the options.
+    pub fn new(args: &BenchArgs) -> Result<Self, CliError> {
+        if args.op == Op::Stream && args.acks.is_some() {
+            let reason = "--acks does not work with --op stream, which always waits for a majority";
+            return Err(CliError::Usage(reason.to_owned()));
+        }
+        let (each, keys) = (args.keys_per_request(), args.keys);
+        if u64::from(each) > keys {
+            return Err(CliError::Usage(format!(
+                "each request sets {each} different keys, but there are only {keys}: raise --keys"
+            )));
+        }
+        let value = "x".repeat(args.value_size as usize);
+        Ok(Self { args: args.clone(), credentials: Credentials::default(), value })
+    }
+
+    /// A request for a random key.
+    pub fn random_spec(&self, random: &Random) -> RequestSpec {
+        let is_write = match self.args.op {
+            Op::Get => false,
+            Op::Mixed => random.next_u64() % 100 >= u64::from(self.args.reads),
+            Op::Put | Op::Write | Op::Batch | Op::Stream => true,
+        };
+        RequestSpec { is_write, key: random.next_u64() % self.args.keys }
+    }
+
+    /// Builds a request. Fails if an option or the token has characters that HTTP forbids.
+    pub fn build_request(
+        &self,
+        host: &str,
+        RequestSpec { is_write, key }: RequestSpec,
+    ) -> Result<Request<Vec<u8>>, CliError> {
+        let query = match (is_write, &self.args.acks, self.args.consistency) {
+            (true, Some(acks), _) => format!("?acks={acks}"),
+            (false, _, Some(consistency)) => format!("?consistency={}", consistency.as_str()),
+            _ => String::new(),
+        };
+        let mut body = Vec::new();
+        let head = match self.args.op {
+            Op::Write => {
+                self.append_object(&mut body, self.keys_from(key));
+                Request::post(format!("/write{query}")).header(CONTENT_TYPE, "application/json")
+            }
+            Op::Batch => {
+                self.keys_from(key).for_each(|key| self.append_line(&mut body, key));
+                Request::post(format!("/v1/batch{query}")).header(CONTENT_TYPE, NDJSON)
+            }
+            _ if is_write => {
+                body.extend_from_slice(self.value.as_bytes());
+                // hyper would omit a length of 0.
+                Request::put(format!("/v1/kv/bench-{key:08}{query}"))
+                    .header(CONTENT_LENGTH, body.len())
+            }
+            _ => Request::get(format!("/v1/kv/bench-{key:08}{query}")),
+        };
+        self.finish(head, host, body)
+    }
+
+    /// Builds the request of a stream. Fails like [`Self::build_request`].
+    pub fn build_stream_request<B>(&self, host: &str, body: B) -> Result<Request<B>, CliError> {
+        self.finish(Request::post("/v1/stream").header(CONTENT_TYPE, NDJSON), host, body)
+    }
+
+    fn finish<B>(&self, mut head: Builder, host: &str, body: B) -> Result<Request<B>, CliError> {
+        if let Some(token) = &self.credentials.token {
+            head = head.header(AUTHORIZATION, format!("Bearer {}", token.trim()));
+        }
+        let request = head.header(HOST, host).body(body);
+        request.map_err(|error| CliError::Other(format!("cannot build a request: {error}")))
+    }
+
+    /// Appends an operation that sets one key, as a line of JSON.
+    pub fn append_line(&self, out: &mut Vec<u8>, key: u64) {
+        let value = &self.value;
+        let _ = writeln!(out, "{{\"key\":\"bench-{key:08}\",\"value\":\"{value}\"}}");
+    }
+
+    /// Appends a JSON object that sets these keys.
+    fn append_object(&self, out: &mut Vec<u8>, keys: impl Iterator<Item = u64>) {
+        let mut before = '{';
+        for key in keys {
+            let _ = write!(out, "{before}\"bench-{key:08}\":\"{}\"", self.value);
+            before = ',';
+        }
+        out.push(b'}');
+    }
+
+    /// The keys of a request. All are different.
+    fn keys_from(&self, first: u64) -> impl Iterator<Item = u64> {
+        let keys = self.args.keys;
+        (0..u64::from(self.args.keys_per_request())).map(move |n| first.wrapping_add(n) % keys)
+    }
+
+    /// The bodies of the writes that set every key once before the run, so that reads find a value.
+    pub fn prefill_bodies(&self) -> impl Iterator<Item = Vec<u8>> {
+        // Far below the limit of the server for a body.
+        let batch = (256 * 1024 / (self.value.len() + 64)).clamp(1, 500);
+        let keys = self.args.keys;
+        (0..keys).step_by(batch).map(move |first| {
+            let mut body = Vec::new();
+            self.append_object(&mut body, (first..keys).take(batch));
+            body
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::bench::tests::args;
+    use serde_json::{Value as Json, json};
+
+    const OPTIONS: &str =
+        "--keys 10 --value-size 8 --pairs 2 --batch 2 --acks all --consistency stale";
+
+    fn load(op: Op, options: &str) -> Workload {
+        Workload::new(&BenchArgs { op, ..args(options) }).unwrap()
+    }
+
+    /// The method with the URI, and the body.
+    fn request(op: Op) -> [String; 2] {
+        let spec = RequestSpec { is_write: op != Op::Get, key: 9 };
+        let (head, body) = load(op, OPTIONS).build_request("h:1", spec).unwrap().into_parts();
+        assert_eq!(head.headers[HOST], "h:1");
+        [format!("{} {}", head.method, head.uri), String::from_utf8(body).unwrap()]
+    }
+
+    #[test]
+    fn each_op_builds_the_documented_request() {
+        assert_eq!(request(Op::Put), ["PUT /v1/kv/bench-00000009?acks=all", "xxxxxxxx"]);
+        assert_eq!(request(Op::Get), ["GET /v1/kv/bench-00000009?consistency=stale", ""]);
+        let [head, body] = &request(Op::Write);
+        assert_eq!(head, "POST /write?acks=all");
+        let object: Json = serde_json::from_str(body).unwrap();
+        assert_eq!(object, json!({"bench-00000009": "xxxxxxxx", "bench-00000000": "xxxxxxxx"}));
+    }
+
+    #[test]
+    fn a_batch_has_an_operation_a_line_and_no_key_twice() {
+        let [head, body] = request(Op::Batch);
+        assert_eq!(head, "POST /v1/batch?acks=all");
+        let lines: Vec<Json> =
+            body.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+        let expected = ["bench-00000009", "bench-00000000"]
+            .map(|key| json!({"key": key, "value": "xxxxxxxx"}));
+        assert_eq!(lines, expected);
+    }
+
+    #[test]
+    fn a_stream_has_the_token() {
+        let mut stream = load(Op::Stream, "");
+        stream.credentials.token = Some("bita_0".to_owned());
+        let request = stream.build_stream_request("h:1", ()).unwrap();
+        assert_eq!(request.uri(), "/v1/stream");
+        assert_eq!(request.headers()[AUTHORIZATION], "Bearer bita_0");
+    }
+
+    #[test]
+    fn mixed_workload_honors_read_percentage() {
+        let (mixed, random) = (load(Op::Mixed, "--reads 90"), Random::from_seed(7));
+        let reads = (0..10_000).filter(|_| !mixed.random_spec(&random).is_write).count();
+        assert!((8_800..9_200).contains(&reads), "{reads}");
+    }
+
+    #[test]
+    fn prefill_sets_every_key_once() {
+        let big = load(Op::Get, "--keys 1234 --value-size 256");
+        let mut keys = Vec::new();
+        for body in big.prefill_bodies() {
+            let object: serde_json::Map<String, Json> = serde_json::from_slice(&body).unwrap();
+            assert!(object.values().all(|value| value.as_str().unwrap().len() == 256));
+            keys.extend(object.into_iter().map(|(key, _)| key));
+        }
+        keys.sort();
+        assert_eq!(keys, (0..1_234).map(|n| format!("bench-{n:08}")).collect::<Vec<_>>());
+    }
+}

@@ -1,0 +1,60 @@
+//! Generates `bitacora.example_toml.toml` and the option table in `docs/configuration.md`.
+
+use std::fmt::Write as _;
+
+use super::options::{OPTIONS, OptionKind, OptionSpec};
+
+/// The content of `bitacora.example_toml.toml`: every option with its default, commented out.
+pub fn example_toml() -> String {
+    let mut out = String::from(
+        "# All options of bitacora with their defaults. Remove the # before an option to set it.\n\
+         # Start a node with: bitacora serve --config bitacora.toml\n\
+         # Environment variables override this file, and flags override both.\n\
+         # Generated from src/config by: UPDATE_GENERATED=1 cargo test --test config\n",
+    );
+    for row in OPTIONS {
+        let (name, default, doc) = (row.name, row.default, wrap_as_comment(row.help));
+        // Writing to a String does not fail.
+        let _ = write!(out, "\n{doc}# ({})\n#{name} = {default}\n", describe_values(row));
+    }
+    out
+}
+
+/// The rows of the table of options in `docs/configuration.md`.
+pub fn markdown_table() -> String {
+    let mut out = String::new();
+    for row in OPTIONS {
+        let mut value = describe_values(row);
+        if !matches!(row.kind, OptionKind::Number(..)) {
+            value = format!("`{}`", value.replace('|', "\\|"));
+        }
+        let (name, default, doc) = (row.name, row.default, row.help);
+        let _ = writeln!(out, "| `{name}` | `{default}` | {value} | {doc} |");
+    }
+    out
+}
+
+/// The format of the value, and the limits of a number.
+fn describe_values(row: &OptionSpec) -> String {
+    let shape = row.value_name;
+    match row.kind {
+        OptionKind::Number(min, u64::MAX, _) => format!("{shape}, at least {min}"),
+        OptionKind::Number(min, max, _) => format!("{shape}, {min} to {max}"),
+        OptionKind::Text(_) | OptionKind::Switch(_) => shape.to_owned(),
+    }
+}
+
+/// Formats a text as comment lines of at most 100 columns.
+fn wrap_as_comment(text: &str) -> String {
+    let mut lines = String::from("#");
+    let mut columns = 1;
+    for word in text.split_whitespace() {
+        columns += 1 + word.len();
+        if columns > 100 {
+            lines.push_str("\n#");
+            columns = 2 + word.len();
+        }
+        lines.extend([" ", word]);
+    }
+    lines + "\n"
+}

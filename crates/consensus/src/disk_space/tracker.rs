@@ -1,0 +1,258 @@
+//! How much space this node's disk has, and what a leader may accept with it.
+//!
+//! The log allocates its files before it needs them, and a snapshot needs space of its own. A node
+//! that refuses writes while both still fit never meets a full disk in the middle of a write, and
+//! can free the space of its own log.
+//!
+//! # Invariants
+//! - Writes are refused while less than the reserve is free. They are accepted again when one
+//!   log file more than the reserve is free, so that the node does not switch back and forth.
+//! - Internal entries (votes, a new leader's first entry, memberships, writes
+//!   that were accepted before) are never refused: the reserve is for them.
+//! - Deletes may use the upper half of the reserve: with them a client frees space.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use bitacora_config::LogConfig;
+use bitacora_os::disk::{Disk, DiskHealth};
+use bitacora_os::lock;
+use bitacora_state::{StateView, snapshot};
+use bitacora_telemetry::Metrics;
+use bitacora_types::NodeName;
+
+use crate::followers::{DiskSpace, SpaceLevel};
+
+/// Log files that must fit beside a snapshot: the next one, and one for entries that were already
+/// accepted.
+const RESERVE_SEGMENTS: u64 = 2;
+/// Log files that must be free beyond the reserve before the log may keep many spare files.
+const SEGMENTS_FOR_SPARES: u64 = 16;
+
+/// What a leader accepts, and which voters are low on space.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WriteCapacity {
+    /// What may be proposed.
+    pub level: SpaceLevel,
+    /// The voters that do not have space for all writes, as far as this node knows.
+    pub low_space_voters: Arc<[(NodeName, DiskSpace)]>,
+}
+
+/// What this node knows about the space on its disk.
+pub(super) struct SpaceTracker {
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
+    health: DiskHealth,
+    /// `disk_reserve_bytes`.
+    reserve_min_bytes: u64,
+    pub(super) segment_size_bytes: u64,
+    /// Entries that are kept although a snapshot covers them.
+    pub(super) kept_entries: u64,
+    latest: Mutex<DiskSpace>,
+    write_capacity: Mutex<WriteCapacity>,
+    /// Bytes needed for the entries that were refused last; 0: entries were accepted since.
+    pub(super) refused_bytes: AtomicU64,
+}
+
+impl SpaceTracker {
+    pub(super) fn new(
+        disk: Arc<dyn Disk>,
+        dir: PathBuf,
+        log: &LogConfig,
+        health: DiskHealth,
+    ) -> Self {
+        let latest = DiskSpace { level: SpaceLevel::Enough, free: u64::MAX, reserve: 0, enough: 0 };
+        let (reserve_min_bytes, segment_size_bytes) =
+            (log.disk_reserve_bytes, log.segment_size_bytes);
+        Self {
+            disk,
+            dir,
+            health,
+            reserve_min_bytes,
+            segment_size_bytes,
+            kept_entries: log.keep_entries,
+            latest: Mutex::new(latest),
+            write_capacity: Mutex::new(WriteCapacity {
+                level: SpaceLevel::Enough,
+                low_space_voters: Arc::default(),
+            }),
+            refused_bytes: AtomicU64::new(0),
+        }
+    }
+
+    /// The result of the last check.
+    pub(super) fn current(&self) -> DiskSpace {
+        *lock(&self.latest)
+    }
+
+    pub(super) fn write_capacity(&self) -> WriteCapacity {
+        lock(&self.write_capacity).clone()
+    }
+
+    /// Returns the previous value.
+    pub(super) fn replace_write_capacity(&self, capacity: WriteCapacity) -> WriteCapacity {
+        let mut known = lock(&self.write_capacity);
+        std::mem::replace(&mut *known, capacity)
+    }
+
+    /// Checks the disk, and returns the previous and the new result. If the disk does not report
+    /// its free space, the previous result stays. Blocks.
+    pub(super) fn poll(
+        &self,
+        view: &StateView,
+        metrics: &Metrics,
+        wal: &bitacora_wal::Handle,
+    ) -> (DiskSpace, DiskSpace) {
+        let snapshot = snapshot::encoded_len(view, &[]);
+        let needed =
+            self.segment_size_bytes.saturating_mul(RESERVE_SEGMENTS).saturating_add(snapshot);
+        let reserve =
+            self.reserve_min_bytes.max(needed).max(self.refused_bytes.load(Ordering::Relaxed));
+        let found = self.free_bytes(reserve.saturating_add(self.segment_size_bytes), wal);
+        let mut latest = lock(&self.latest);
+        let before = *latest;
+        if let Ok(free) = found {
+            *latest = classify_space(before.level, free, reserve, self.segment_size_bytes);
+            if self.health.is_full() {
+                latest.level = SpaceLevel::Reserve;
+            }
+            if latest.level == SpaceLevel::Enough {
+                self.refused_bytes.store(0, Ordering::Relaxed);
+            }
+            metrics.machine.disk_reserve.set(reserve);
+            metrics.machine.disk_short.set_bool(latest.level != SpaceLevel::Enough);
+        }
+        (before, *latest)
+    }
+
+    /// The disk's space if it is too small for an entry of `bytes` bytes. An entry that is longer
+    /// than this node's log files needs a file of its own. Other nodes may have longer log files,
+    /// and accept it.
+    pub(super) fn shortage_for_entry(&self, bytes: u64) -> Option<DiskSpace> {
+        let enough = bytes.saturating_add(self.segment_size_bytes);
+        let space = (bytes > self.segment_size_bytes).then(|| self.current())?;
+        (space.free < enough).then_some(DiskSpace { enough: enough.max(space.enough), ..space })
+    }
+
+    /// Free bytes. If less than one log file is free beyond `enough`, the log deletes spare files.
+    fn free_bytes(&self, enough: u64, wal: &bitacora_wal::Handle) -> io::Result<u64> {
+        let free = self.disk.space(&self.dir)?.free;
+        let beyond = free.saturating_sub(enough);
+        let released = if beyond < self.segment_size_bytes {
+            wal.allow_many_spares(false)
+        } else if beyond >= self.segment_size_bytes.saturating_mul(SEGMENTS_FOR_SPARES) {
+            wal.allow_many_spares(true)
+        } else {
+            // Left as it is, so that files are not created and deleted in turn.
+            return Ok(free);
+        };
+        match released {
+            Ok(false) => Ok(free),
+            Ok(true) => Ok(self.disk.space(&self.dir)?.free),
+            Err(error) => {
+                tracing::warn!(event = "spare_failed", %error, "cannot delete a spare log file");
+                Ok(free)
+            }
+        }
+    }
+}
+
+fn classify_space(
+    before: SpaceLevel,
+    free: u64,
+    reserve: u64,
+    segment_size_bytes: u64,
+) -> DiskSpace {
+    let enough = reserve.saturating_add(segment_size_bytes);
+    let wanted = if before == SpaceLevel::Enough { reserve } else { enough };
+    let level = match free {
+        free if free >= wanted => SpaceLevel::Enough,
+        free if free >= reserve / 2 => SpaceLevel::Deletes,
+        _ => SpaceLevel::Reserve,
+    };
+    DiskSpace { level, free, reserve, enough }
+}
+
+/// What a leader may accept: what fits on its own disk, and on the disks of enough other voters for
+/// a majority. `None` is a voter that does not respond: it accepts nothing. If too few voters
+/// respond, that does not count as a lack of space.
+pub(super) fn quorum_space_level(
+    own: SpaceLevel,
+    mut others: Vec<Option<SpaceLevel>>,
+) -> SpaceLevel {
+    let needed = others.len().div_ceil(2);
+    if own == SpaceLevel::Reserve || others.iter().flatten().count() < needed {
+        return own;
+    }
+    // Voters that do not respond come last.
+    others.sort_unstable_by(|a, b| b.cmp(a));
+    let last = needed.checked_sub(1).and_then(|last| others.get(last).copied().flatten());
+    last.unwrap_or(own).min(own)
+}
+
+#[cfg(test)]
+mod tests {
+    use bitacora_os::fake::MemDisk;
+
+    use super::*;
+
+    #[test]
+    fn oversized_entry_needs_space_for_its_own_segment() {
+        let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
+        let log = LogConfig { segment_size_bytes: 1000, ..LogConfig::default() };
+        let space = SpaceTracker::new(disk, PathBuf::new(), &log, DiskHealth::default());
+        assert_eq!(space.shortage_for_entry(u64::MAX / 2), None, "the disk was not checked yet");
+        *space.latest.lock().unwrap() = classify_space(SpaceLevel::Enough, 5000, 100, 1000);
+        assert_eq!(space.shortage_for_entry(1000), None, "it fits into a normal log file");
+        assert_eq!(space.shortage_for_entry(4000), None);
+        assert_eq!(space.shortage_for_entry(4500).unwrap().missing_bytes(), 500);
+    }
+
+    #[test]
+    fn writes_stop_at_the_reserve_and_resume_a_segment_above_it() {
+        let level = |before, free| classify_space(before, free, 100, 10).level;
+        assert_eq!(level(SpaceLevel::Enough, 100), SpaceLevel::Enough);
+        assert_eq!(level(SpaceLevel::Enough, 99), SpaceLevel::Deletes);
+        assert_eq!(level(SpaceLevel::Deletes, 109), SpaceLevel::Deletes);
+        assert_eq!(level(SpaceLevel::Deletes, 110), SpaceLevel::Enough);
+        assert_eq!(level(SpaceLevel::Deletes, 50), SpaceLevel::Deletes);
+        assert_eq!(level(SpaceLevel::Deletes, 49), SpaceLevel::Reserve);
+        assert_eq!(level(SpaceLevel::Reserve, 60), SpaceLevel::Deletes);
+        assert_eq!(classify_space(SpaceLevel::Deletes, 70, 100, 10).missing_bytes(), 40);
+        assert_eq!(classify_space(SpaceLevel::Enough, 500, 100, 10).missing_bytes(), 0);
+    }
+
+    #[test]
+    fn a_leader_accepts_what_fits_on_the_disks_of_a_majority() {
+        use SpaceLevel::{Deletes, Enough, Reserve};
+        assert_eq!(quorum_space_level(Enough, vec![]), Enough);
+        assert_eq!(quorum_space_level(Deletes, vec![]), Deletes);
+        assert_eq!(
+            quorum_space_level(Enough, vec![Some(Enough), Some(Reserve)]),
+            Enough,
+            "one voter may be full"
+        );
+        assert_eq!(quorum_space_level(Enough, vec![Some(Deletes), Some(Reserve)]), Deletes);
+        assert_eq!(
+            quorum_space_level(Enough, vec![None, Some(Reserve)]),
+            Reserve,
+            "this voter is needed"
+        );
+        assert_eq!(quorum_space_level(Enough, vec![None, None]), Enough, "too few voters answer");
+        assert_eq!(quorum_space_level(Reserve, vec![Some(Enough), Some(Enough)]), Reserve);
+        assert_eq!(quorum_space_level(Deletes, vec![Some(Enough), Some(Enough)]), Deletes);
+        assert_eq!(quorum_space_level(Deletes, vec![Some(Reserve), Some(Reserve)]), Reserve);
+        let five = |two: SpaceLevel, three: SpaceLevel| {
+            vec![Some(Reserve), Some(Enough), Some(two), Some(three)]
+        };
+        assert_eq!(quorum_space_level(Enough, five(Enough, Reserve)), Enough);
+        assert_eq!(quorum_space_level(Enough, five(Deletes, Reserve)), Deletes);
+        assert_eq!(
+            quorum_space_level(Enough, vec![Some(Reserve)]),
+            Reserve,
+            "two voters need both"
+        );
+    }
+}

@@ -1,0 +1,673 @@
+//! Per-member replication progress: acknowledgements, last contact, disk space and snapshot
+//! transfer.
+//!
+//! The log's thread reports this node's own fdatasync, and `raft::network` reports each follower's
+//! response. All times are on this node's monotonic clock: clocks of two nodes are never compared.
+//!
+//! # Invariants
+//! - RC1 Acknowledgement times and responses count for one term only: a follower may have lost an
+//!   entry that it acknowledged to an earlier leader. The times of the term before are kept for
+//!   receipts of its committed entries, which cannot be lost.
+//! - RC2 Memory is bounded: [`ACKS_MAX`] acknowledgements and [`LATENCY_SAMPLES_MAX`] durations for
+//!   each member.
+//! - RC3 `acknowledged` has only committed entries, and never goes back. Another leader may
+//!   truncate entries that are not committed.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Mutex;
+use std::time::Duration;
+
+use bitacora_os::{LockGuard, lock};
+use bitacora_state::command::Format;
+use bitacora_types::{Index, Position, RaftId, Term};
+use tokio::sync::watch;
+
+use super::append_history::AppendHistory;
+use super::disk::DiskSpace;
+use super::snapshot_progress::SnapshotProgress;
+use super::vote_history::VoteHistory;
+
+/// Acknowledgements kept for each member: some seconds of full load.
+const ACKS_MAX: usize = 8192;
+/// Acknowledgements that are searched first: a receipt is almost always about one of the newest.
+const RECENT_ACKS: usize = 8;
+/// Sync latency samples kept per member.
+const LATENCY_SAMPLES_MAX: usize = 256;
+/// Maximum age of a latency sample.
+const LATENCY_WINDOW: Duration = Duration::from_secs(5);
+/// No entries are kept for a follower that has stored nothing for this long.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// With fewer samples, a member's sync latency is unknown.
+const LATENCY_SAMPLES_MIN: usize = 3;
+/// Syncs that [`ProgressTracker::recent_syncs`] returns.
+const RECENT_SYNCS_MAX: usize = 8;
+
+/// Entries that a node has put on its disk together.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LogSync {
+    /// The first of them that is known.
+    pub first: Index,
+    /// The last of them.
+    pub last: Index,
+    /// From their arrival until they were on the disk.
+    pub elapsed: Duration,
+}
+
+/// What this node knows about each member, itself included.
+pub struct ProgressTracker {
+    /// When this node's log got its entries: the measure of a follower's lag.
+    pub(crate) appended: AppendHistory,
+    /// This node's vote requests and their responses.
+    pub(crate) votes: VoteHistory,
+    table: Mutex<ProgressTable>,
+    /// Counts acknowledgements, so that waiting writes are checked again.
+    changed: watch::Sender<u64>,
+}
+
+#[derive(Default)]
+struct ProgressTable {
+    /// The term for which times and responses count (RC1).
+    term: Term,
+    /// When this node was first seen to lead, and in which term.
+    led_since: Option<(Term, Duration)>,
+    /// The other voters of the newest membership; `None` before one is known.
+    other_voters: Option<Vec<RaftId>>,
+    members: BTreeMap<RaftId, FollowerProgress>,
+    /// Acknowledgement times of the term before.
+    previous_term: Option<(Term, BTreeMap<RaftId, IndexTimeline>)>,
+}
+
+/// The record of one member.
+#[derive(Default)]
+struct FollowerProgress {
+    /// When its disk had which entries.
+    ack_times: IndexTimeline,
+    /// When this leader sent the newest message that it has acknowledged.
+    last_contact: Option<Duration>,
+    /// How long it took to sync entries: pairs of the time and the duration.
+    sync_latencies: VecDeque<(Duration, Duration)>,
+    /// The newest committed entry that is known to be on its disk, whoever led then.
+    acknowledged: Option<Position>,
+    /// How full its disk was when this leader last asked.
+    disk: Option<DiskSpace>,
+    /// The newest format that it knows, as it said when this leader last asked.
+    format: Option<Format>,
+    /// See [`ProgressTracker::clock_origin_unix_ms`].
+    clock: Option<u64>,
+    /// The snapshot that this leader is sending to it.
+    snapshot: Option<SnapshotProgress>,
+    /// The last index of the newest snapshot that it was sent, until it has caught up.
+    catches_up_from: Option<Index>,
+}
+
+impl FollowerProgress {
+    /// How long the entries took that were acknowledged at `at`.
+    fn sync_latency_at(&self, at: Duration) -> Option<Duration> {
+        self.sync_latencies.iter().rev().find(|(then, _)| *then == at).map(|(_, elapsed)| *elapsed)
+    }
+}
+
+/// Growing indexes, each with the time of the first acknowledgement that covers it.
+#[derive(Default)]
+struct IndexTimeline(VecDeque<(Index, Duration)>);
+
+impl IndexTimeline {
+    fn at(&self, index: Index) -> Option<Duration> {
+        let is_earlier = |(reached, _): &(Index, Duration)| *reached < index;
+        let first = match self.0.iter().rev().take(RECENT_ACKS).position(is_earlier) {
+            Some(later) => self.0.len().saturating_sub(later),
+            None => self.0.partition_point(is_earlier),
+        };
+        self.0.get(first).map(|(_, at)| *at)
+    }
+
+    /// False if an earlier acknowledgement covers `index`.
+    fn add(&mut self, index: Index, at: Duration) -> bool {
+        if self.0.back().is_some_and(|(newest, _)| *newest >= index) {
+            return false;
+        }
+        if self.0.len() >= ACKS_MAX {
+            self.0.pop_front();
+        }
+        self.0.push_back((index, at));
+        true
+    }
+}
+
+impl Default for ProgressTracker {
+    fn default() -> Self {
+        let (appended, table) = (AppendHistory::default(), Mutex::default());
+        Self { appended, votes: VoteHistory::default(), table, changed: watch::Sender::new(0) }
+    }
+}
+
+impl ProgressTracker {
+    fn table(&self) -> LockGuard<'_, ProgressTable> {
+        lock(&self.table)
+    }
+
+    /// `node` has all entries up to `upto.index` on disk. `upto.term` is the term of the leader
+    /// that received the acknowledgement. `sent_at` is when the entries were sent, `at` when the
+    /// acknowledgement came.
+    pub(crate) fn record_durable(
+        &self,
+        node: RaftId,
+        upto: Position,
+        sent_at: Duration,
+        at: Duration,
+    ) {
+        let mut table = self.table();
+        let Some(follower) = table.progress_in_term(node, upto.term) else { return };
+        if follower.sync_latencies.len() >= LATENCY_SAMPLES_MAX {
+            follower.sync_latencies.pop_front();
+        }
+        follower.sync_latencies.push_back((at, at.saturating_sub(sent_at)));
+        let has_advanced = follower.ack_times.add(upto.index, at);
+        follower.last_contact = follower.last_contact.max(Some(sent_at));
+        drop(table);
+        self.notify_waiters(has_advanced);
+    }
+
+    /// Like [`Self::record_durable`], for a snapshot. Records no latency sample.
+    pub(crate) fn record_snapshot_installed(
+        &self,
+        node: RaftId,
+        upto: Position,
+        sent_at: Duration,
+        at: Duration,
+    ) {
+        let mut table = self.table();
+        let Some(follower) = table.progress_in_term(node, upto.term) else { return };
+        let has_advanced = follower.ack_times.add(upto.index, at);
+        follower.last_contact = follower.last_contact.max(Some(sent_at));
+        drop(table);
+        self.notify_waiters(has_advanced);
+    }
+
+    fn notify_waiters(&self, has_advanced: bool) {
+        // Usually there are no waiters. A later waiter reads the table first.
+        if has_advanced && !self.changed.is_closed() {
+            self.changed.send_modify(|count| *count = count.wrapping_add(1));
+        }
+    }
+
+    /// `node` responded to a heartbeat or entries that the leader of `term` sent at `sent_at`.
+    pub(crate) fn record_contact(&self, node: RaftId, term: Term, sent_at: Duration) {
+        if let Some(follower) = self.table().progress_in_term(node, term) {
+            follower.last_contact = follower.last_contact.max(Some(sent_at));
+        }
+    }
+
+    /// When `node` had the committed entry at `position` on disk. `None`: not known.
+    pub fn durable_at(&self, node: RaftId, position: Position) -> Option<Duration> {
+        self.table().durable_at(node, position)
+    }
+
+    /// Like [`Self::durable_at`], for any member. The closure holds the table's lock.
+    pub(crate) fn durable_at_lookup(
+        &self,
+        position: Position,
+    ) -> impl Fn(RaftId) -> Option<Duration> {
+        let table = self.table();
+        move |node| table.durable_at(node, position)
+    }
+
+    /// When this leader sent the message with which `node` got the entry at `position`.
+    pub(crate) fn sent_at(&self, node: RaftId, position: Position) -> Option<Duration> {
+        let table = self.table();
+        let at = table.durable_at(node, position)?;
+        Some(at.saturating_sub(table.members.get(&node)?.sync_latency_at(at)?))
+    }
+
+    /// The newest syncs of this node's own log, the oldest first.
+    pub(crate) fn recent_syncs(&self, me: RaftId) -> Vec<LogSync> {
+        let table = self.table();
+        let Some(own) = table.members.get(&me) else { return Vec::new() };
+        let reached = &own.ack_times.0;
+        let sync = |(position, (last, at)): (usize, &(Index, Duration))| {
+            let before = position.checked_sub(1).and_then(|before| reached.get(before));
+            let first = before.map_or(*last, |(before, _)| before.next());
+            Some(LogSync { first, last: *last, elapsed: own.sync_latency_at(*at)? })
+        };
+        let older = reached.len().saturating_sub(RECENT_SYNCS_MAX);
+        reached.iter().enumerate().skip(older).filter_map(sync).collect()
+    }
+
+    /// When `me` had the committed entry at `position` on disk, and when a majority had it. Each is
+    /// `None` while it is not known.
+    pub(crate) fn local_and_quorum_durable_at(
+        &self,
+        me: RaftId,
+        position: Position,
+    ) -> (Option<Duration>, Option<Duration>) {
+        let table = self.table();
+        let mine = table.durable_at(me, position);
+        let others = table.other_voters.iter().flatten();
+        let others = others.filter_map(|node| table.durable_at(*node, position));
+        let mut times: Vec<_> = others.chain(mine).collect();
+        times.sort_unstable();
+        // Of 2n or 2n+1 voters n+1 are a majority, with this node or without it.
+        let needed = table.other_voters.as_ref().map(|others| others.len().div_ceil(2));
+        (mine, needed.and_then(|needed| times.get(needed)).copied())
+    }
+
+    /// Changes with each acknowledgement.
+    pub(crate) fn subscribe(&self) -> watch::Receiver<u64> {
+        self.changed.subscribe()
+    }
+
+    /// When this leader sent the newest message that `node` has acknowledged in `term`.
+    pub(crate) fn last_contact(&self, node: RaftId, term: Term) -> Option<Duration> {
+        let table = self.table();
+        table.members.get(&node).filter(|_| table.term == term)?.last_contact
+    }
+
+    /// Updates the members. `others` are the other voters of the newest membership.
+    pub(crate) fn set_members(&self, others: Vec<RaftId>, is_member: impl Fn(RaftId) -> bool) {
+        let mut table = self.table();
+        table.other_voters = Some(others);
+        table.members.retain(|node, follower| {
+            if !is_member(*node) {
+                (follower.acknowledged, follower.disk, follower.format) = (None, None, None);
+                follower.clock = None;
+            }
+            // Receipts may still name a member that was just removed.
+            is_member(*node) || !follower.ack_times.0.is_empty() || follower.snapshot.is_some()
+        });
+    }
+
+    /// Time since a majority had responded to the leader of `term`; `None` if it never did.
+    pub fn quorum_age(&self, term: Term, now: Duration) -> Option<Duration> {
+        let table = self.table();
+        let others = table.other_voters.as_ref()?;
+        // Of 2n+1 or 2n+2 voters, this node and n or n+1 others are a majority.
+        let Some(needed) = others.len().div_ceil(2).checked_sub(1) else {
+            return Some(Duration::ZERO);
+        };
+        if table.term != term {
+            return None;
+        }
+        let response = |other| table.members.get(other).and_then(|follower| follower.last_contact);
+        let mut responses: Vec<_> = others.iter().filter_map(response).collect();
+        responses.sort_unstable_by(|a, b| b.cmp(a));
+        responses.get(needed).map(|at| now.saturating_sub(*at))
+    }
+
+    /// How long this node has led in `term`, counted from the first call with that term.
+    pub(crate) fn tenure(&self, term: Term, now: Duration) -> Duration {
+        let mut table = self.table();
+        let started = match table.led_since {
+            Some((known, started)) if known >= term => started,
+            _ => table.led_since.insert((term, now)).1,
+        };
+        now.saturating_sub(started)
+    }
+
+    /// How long `node` usually takes to sync entries: the median of the last seconds. `None` if
+    /// too few are known.
+    pub(crate) fn median_sync_latency(&self, node: RaftId, now: Duration) -> Option<Duration> {
+        let table = self.table();
+        let recent = table.members.get(&node)?.sync_latencies.iter();
+        let recent = recent.filter(|(at, _)| now.saturating_sub(*at) <= LATENCY_WINDOW);
+        let mut elapsed: Vec<_> = recent.map(|(_, elapsed)| *elapsed).collect();
+        if elapsed.len() < LATENCY_SAMPLES_MIN {
+            return None;
+        }
+        elapsed.sort_unstable();
+        elapsed.get(elapsed.len() / 2).copied()
+    }
+
+    /// Records committed entries that members are known to have on disk (RC3).
+    pub(crate) fn merge_acknowledged(&self, known: impl IntoIterator<Item = (RaftId, Position)>) {
+        let mut table = self.table();
+        for (node, upto) in known {
+            let newest = &mut table.members.entry(node).or_default().acknowledged;
+            if newest.is_none_or(|newest| newest.index < upto.index) {
+                *newest = Some(upto);
+            }
+        }
+    }
+
+    /// The newest committed entry that `node` is known to have acknowledged.
+    pub(crate) fn acknowledged_by(&self, node: RaftId) -> Option<Position> {
+        self.table().members.get(&node)?.acknowledged
+    }
+
+    /// The same of all members, ordered by id.
+    pub(crate) fn acknowledged(&self) -> Vec<(RaftId, Position)> {
+        let table = self.table();
+        let known = table.members.iter();
+        known.filter_map(|(node, follower)| Some((*node, follower.acknowledged?))).collect()
+    }
+
+    /// How full the disk of `node` was when this leader last asked.
+    pub(crate) fn disk_space(&self, node: RaftId) -> Option<DiskSpace> {
+        self.table().members.get(&node)?.disk
+    }
+
+    /// The newest format that `node` knows. `None`: it has not responded to this leader yet.
+    pub(crate) fn supported_format(&self, node: RaftId) -> Option<Format> {
+        self.table().members.get(&node)?.format
+    }
+
+    /// The wall-clock time of `node` at which this leader's monotonic clock was 0, in Unix
+    /// milliseconds. `None`: not reported.
+    pub fn clock_origin_unix_ms(&self, node: RaftId) -> Option<u64> {
+        self.table().members.get(&node)?.clock
+    }
+
+    /// Records the clock origin of `node`. `None`: no response.
+    pub(crate) fn set_clock_origin(&self, node: RaftId, clock: Option<u64>) {
+        self.table().members.entry(node).or_default().clock = clock;
+    }
+
+    /// Records the disk space and format that `node` reported. `None`: no response.
+    pub(crate) fn record_poll_result(
+        &self,
+        node: RaftId,
+        disk: Option<DiskSpace>,
+        format: Option<Format>,
+    ) {
+        let mut table = self.table();
+        let follower = table.members.entry(node).or_default();
+        follower.disk = disk.or(follower.disk);
+        follower.format = format;
+    }
+
+    /// Clears the polled values: only a leader polls.
+    pub(crate) fn clear_poll_results(&self) {
+        for follower in self.table().members.values_mut() {
+            (follower.disk, follower.format, follower.clock) = (None, None, None);
+        }
+    }
+
+    /// Records that this leader starts to send a snapshot to `to`.
+    pub(crate) fn start_snapshot_transfer(
+        &self,
+        to: RaftId,
+        snapshot: SnapshotProgress,
+    ) -> SnapshotTransferGuard<'_> {
+        let mut table = self.table();
+        let follower = table.members.entry(to).or_default();
+        follower.snapshot = Some(snapshot);
+        follower.catches_up_from = Some(Index::new(snapshot.upto));
+        drop(table);
+        SnapshotTransferGuard(self, to)
+    }
+
+    /// The progress of the snapshot that this leader is sending to `to`.
+    pub(crate) fn snapshot_progress(&self, to: RaftId) -> Option<SnapshotProgress> {
+        self.table().members.get(&to)?.snapshot
+    }
+
+    /// The last entry up to `upto` that no follower needs. A follower needs all entries after a
+    /// snapshot while it receives the snapshot, and then until it has caught up. Otherwise the
+    /// leader must send another snapshot. On a disk without much space, the leader keeps these
+    /// entries only while the follower receives the snapshot.
+    pub(crate) fn purge_limit(&self, upto: Index, now: Duration, has_ample_space: bool) -> Index {
+        let newest = self.appended.last_index();
+        let mut least = upto;
+        for follower in self.table().members.values_mut() {
+            let Some(from) = follower.catches_up_from else { continue };
+            let (has, at) = follower.ack_times.0.back().copied().unwrap_or_default();
+            let is_stuck = now.saturating_sub(at) >= STALL_TIMEOUT;
+            let catches_up = has_ample_space && Some(has) < newest && !is_stuck;
+            if follower.snapshot.is_some() || catches_up {
+                least = least.min(from.max(has));
+            } else {
+                follower.catches_up_from = None;
+            }
+        }
+        least
+    }
+}
+
+/// A snapshot in progress, until this is dropped.
+pub(crate) struct SnapshotTransferGuard<'a>(&'a ProgressTracker, RaftId);
+
+impl SnapshotTransferGuard<'_> {
+    /// Records the progress. True if it is further than before.
+    pub(crate) fn advance(&self, received: u64, decoded: u64) -> bool {
+        let mut table = self.0.table();
+        let snapshot = table.members.get_mut(&self.1).and_then(|it| it.snapshot.as_mut());
+        let Some(snapshot) = snapshot else { return false };
+        let before = (snapshot.received, snapshot.decoded);
+        (snapshot.received, snapshot.decoded) = (received, decoded);
+        (received, decoded) > before
+    }
+}
+
+impl Drop for SnapshotTransferGuard<'_> {
+    fn drop(&mut self) {
+        if let Some(follower) = self.0.table().members.get_mut(&self.1) {
+            follower.snapshot = None;
+        }
+    }
+}
+
+impl ProgressTable {
+    fn durable_at(&self, node: RaftId, position: Position) -> Option<Duration> {
+        let reached = match &self.previous_term {
+            _ if self.term == position.term => &self.members.get(&node)?.ack_times,
+            Some((before, nodes)) if *before == position.term => nodes.get(&node)?,
+            _ => return None,
+        };
+        reached.at(position.index)
+    }
+
+    /// The record of `node` for reports of `term`; `None` if that term is over. A new term starts
+    /// without times and responses (RC1).
+    fn progress_in_term(&mut self, node: RaftId, term: Term) -> Option<&mut FollowerProgress> {
+        if term < self.term {
+            return None;
+        }
+        if term > self.term {
+            let reached = self.members.iter_mut().map(|(node, follower)| {
+                follower.last_contact = None;
+                (*node, std::mem::take(&mut follower.ack_times))
+            });
+            self.previous_term = Some((self.term, reached.collect()));
+            self.term = term;
+        }
+        Some(self.members.entry(node).or_default())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn old_and_new_entries_have_the_time_of_the_first_acknowledgement_that_covers_them() {
+        let mut reached = IndexTimeline::default();
+        for report in 1..=20 {
+            reached.add(Index::new(report * 3), Duration::from_secs(report));
+            for index in 1..=report * 3 {
+                let expected = Duration::from_secs(index.div_ceil(3));
+                assert_eq!(reached.at(Index::new(index)), Some(expected));
+            }
+            assert_eq!(reached.at(Index::new(report * 3 + 1)), None);
+        }
+    }
+
+    fn at(term: u64, index: u64) -> Position {
+        Position { term: Term::new(term), index: Index::new(index) }
+    }
+
+    const fn ms(ms: u64) -> Duration {
+        Duration::from_millis(ms)
+    }
+
+    const NODE: RaftId = RaftId::new(2);
+    const OTHER: RaftId = RaftId::new(3);
+
+    #[test]
+    fn an_entry_is_reached_by_the_first_acknowledgement_that_covers_it() {
+        let followers = ProgressTracker::default();
+        followers.record_durable(NODE, at(1, 10), ms(0), ms(5));
+        followers.record_durable(NODE, at(1, 20), ms(0), ms(9));
+        followers.record_durable(NODE, at(1, 15), ms(0), ms(11));
+        assert_eq!(followers.durable_at(NODE, at(1, 10)), Some(ms(5)));
+        assert_eq!(followers.durable_at(NODE, at(1, 11)), Some(ms(9)));
+        assert_eq!(followers.durable_at(NODE, at(1, 21)), None);
+        assert_eq!(followers.durable_at(OTHER, at(1, 10)), None);
+    }
+
+    #[test]
+    fn an_acknowledgement_counts_only_in_its_term_rc1() {
+        let followers = ProgressTracker::default();
+        followers.record_durable(NODE, at(1, 100), ms(0), ms(5));
+        followers.record_contact(OTHER, Term::new(2), ms(6));
+        assert_eq!(followers.durable_at(NODE, at(2, 90)), None);
+        assert_eq!(followers.last_contact(NODE, Term::new(2)), None);
+        followers.record_durable(NODE, at(1, 200), ms(0), ms(7));
+        assert_eq!(followers.durable_at(NODE, at(2, 90)), None);
+        assert_eq!(
+            followers.durable_at(NODE, at(1, 190)),
+            None,
+            "the acknowledgement came too late"
+        );
+    }
+
+    #[test]
+    fn a_write_that_was_acknowledged_before_the_term_ended_keeps_its_receipt_rc1() {
+        let followers = ProgressTracker::default();
+        followers.record_durable(NODE, at(1, 100), ms(0), ms(5));
+        followers.record_contact(NODE, Term::new(2), ms(6));
+        assert_eq!(followers.durable_at(NODE, at(1, 90)), Some(ms(5)));
+        followers.record_contact(NODE, Term::new(3), ms(7));
+        assert_eq!(followers.durable_at(NODE, at(1, 90)), None, "only the term before is kept");
+    }
+
+    #[test]
+    fn quorum_age_is_that_of_its_oldest_response() {
+        let (followers, term) = (ProgressTracker::default(), Term::new(1));
+        let set_voters = |others: Vec<u64>| {
+            followers.set_members(others.into_iter().map(RaftId::new).collect(), |_| true);
+        };
+        assert_eq!(followers.quorum_age(term, ms(0)), None, "the membership is not known yet");
+        set_voters(vec![]);
+        assert_eq!(followers.quorum_age(term, ms(9)), Some(ms(0)), "the only voter");
+        set_voters(vec![2, 3, 4, 5]);
+        for (node, at) in [(1, 90), (2, 10), (3, 50), (9, 95)] {
+            followers.record_contact(RaftId::new(node), term, ms(at));
+        }
+        assert_eq!(followers.quorum_age(term, ms(100)), Some(ms(90)), "3 of 5: this node, 2, 3");
+        followers.record_contact(RaftId::new(4), term, ms(70));
+        assert_eq!(followers.quorum_age(term, ms(100)), Some(ms(50)));
+        assert_eq!(followers.quorum_age(Term::new(2), ms(100)), None);
+    }
+
+    #[test]
+    fn a_majority_has_an_entry_when_the_middle_voter_has_it() {
+        let followers = ProgressTracker::default();
+        let (me, position) = (RaftId::new(1), at(1, 7));
+        assert_eq!(followers.local_and_quorum_durable_at(me, position), (None, None));
+        followers.set_members(vec![NODE, OTHER], |_| true);
+        followers.record_durable(NODE, position, ms(0), ms(20));
+        assert_eq!(
+            followers.local_and_quorum_durable_at(me, position),
+            (None, None),
+            "one of three"
+        );
+        followers.record_durable(OTHER, position, ms(0), ms(30));
+        assert_eq!(
+            followers.local_and_quorum_durable_at(me, position),
+            (None, Some(ms(30))),
+            "both followers"
+        );
+        followers.record_durable(me, position, ms(0), ms(5));
+        assert_eq!(
+            followers.local_and_quorum_durable_at(me, position),
+            (Some(ms(5)), Some(ms(20)))
+        );
+        followers.set_members(vec![], |_| true);
+        assert_eq!(
+            followers.local_and_quorum_durable_at(me, position),
+            (Some(ms(5)), Some(ms(5))),
+            "the only voter"
+        );
+    }
+
+    #[test]
+    fn sync_latency_is_the_median_of_recent_samples() {
+        let followers = ProgressTracker::default();
+        let elapsed =
+            |at, elapsed| followers.record_durable(NODE, self::at(1, at), ms(at - elapsed), ms(at));
+        assert_eq!(followers.median_sync_latency(NODE, ms(0)), None);
+        for (at, duration) in [(901, 900), (910, 900), (5900, 3), (5901, 990)] {
+            elapsed(at, duration);
+        }
+        assert_eq!(followers.median_sync_latency(NODE, ms(5901)), Some(ms(900)));
+        assert_eq!(followers.median_sync_latency(NODE, ms(5911)), None, "too few are recent");
+        elapsed(5912, 2);
+        assert_eq!(followers.median_sync_latency(NODE, ms(5912)), Some(ms(3)));
+    }
+
+    #[test]
+    fn memory_is_bounded_rc2() {
+        let followers = ProgressTracker::default();
+        for index in 0..2 * ACKS_MAX as u64 {
+            followers.record_durable(NODE, at(1, index), ms(0), ms(index));
+        }
+        let table = followers.table();
+        let follower = &table.members[&NODE];
+        assert_eq!(
+            (follower.ack_times.0.len(), follower.sync_latencies.len()),
+            (ACKS_MAX, LATENCY_SAMPLES_MAX)
+        );
+        drop(table);
+        let newest = 2 * ACKS_MAX as u64 - 1;
+        assert_eq!(followers.durable_at(NODE, at(1, newest)), Some(ms(newest)));
+    }
+
+    #[test]
+    fn what_a_member_has_acknowledged_never_goes_back_rc3() {
+        let followers = ProgressTracker::default();
+        followers.merge_acknowledged([(NODE, at(2, 10)), (OTHER, at(1, 7))]);
+        followers.merge_acknowledged([(NODE, at(1, 9)), (OTHER, at(3, 11))]);
+        assert_eq!(followers.acknowledged_by(NODE), Some(at(2, 10)));
+        assert_eq!(followers.acknowledged_by(OTHER), Some(at(3, 11)));
+        followers.set_members(vec![], |node| node == OTHER);
+        assert_eq!(followers.acknowledged(), [(OTHER, at(3, 11))]);
+    }
+
+    #[test]
+    fn snapshot_transfer_lasts_until_its_guard_is_dropped() {
+        let followers = ProgressTracker::default();
+        let sending = followers.start_snapshot_transfer(NODE, SnapshotProgress::new(40, 100));
+        let other = followers.start_snapshot_transfer(OTHER, SnapshotProgress::new(30, 100));
+        assert!(sending.advance(50, 0) && sending.advance(50, 1) && !sending.advance(50, 1));
+        assert_eq!(
+            followers.snapshot_progress(NODE).map(|it| (it.received, it.decoded)),
+            Some((50, 1))
+        );
+        drop((sending, other));
+        assert_eq!(followers.snapshot_progress(NODE), None);
+    }
+
+    #[test]
+    fn entries_after_a_snapshot_stay_until_its_follower_has_caught_up_or_is_gone() {
+        let followers = ProgressTracker::default();
+        let purge_limit = |upto, now| followers.purge_limit(Index::new(upto), now, true).get();
+        let ms = Duration::from_millis;
+        followers.appended.record_append(Index::new(1), Index::new(100), ms(0), 100);
+        assert_eq!(purge_limit(90, ms(0)), 90);
+        let sending = followers.start_snapshot_transfer(NODE, SnapshotProgress::new(40, 100));
+        assert_eq!(purge_limit(30, ms(0)), 30);
+        assert_eq!(purge_limit(90, ms(60_000)), 40, "however long it takes");
+        assert_eq!(followers.purge_limit(Index::new(90), ms(60_000), false).get(), 40);
+        followers.record_snapshot_installed(NODE, at(1, 40), ms(60_000), ms(60_001));
+        drop(sending);
+        // It still needs all entries after 40, also if the leader has made no newer snapshot.
+        assert_eq!((purge_limit(20, ms(60_002)), purge_limit(90, ms(60_002))), (20, 40));
+        followers.record_durable(NODE, at(1, 70), ms(60_003), ms(60_004));
+        assert_eq!((purge_limit(50, ms(60_005)), purge_limit(90, ms(60_005))), (50, 70));
+        assert_eq!(purge_limit(90, ms(80_000)), 90, "it has stored nothing for too long");
+        drop(followers.start_snapshot_transfer(NODE, SnapshotProgress::new(80, 100)));
+        followers.record_durable(NODE, at(1, 100), ms(80_003), ms(80_004));
+        assert_eq!(purge_limit(90, ms(80_005)), 90);
+        followers.appended.record_append(Index::new(101), Index::new(200), ms(80_006), 100);
+        assert_eq!(purge_limit(190, ms(80_007)), 190, "it had caught up");
+    }
+}

@@ -1,0 +1,137 @@
+//! Detects at once that the leader's process is gone: its connections close, and its port refuses
+//! new ones.
+//!
+//! When a connection closes over which another node sent messages, a follower tries to connect to
+//! its leader's URL. Only a refused connection counts: the leader's machine reports that no process
+//! uses the port. Then the follower expires the leader lease, during which it votes for no other
+//! node, and campaigns. The followers do this one after the other, so that they do not split the
+//! votes. Silence, a timeout, an unknown name or an open port prove nothing. Then there is an
+//! election after the election timeout, as always.
+//!
+//! This is safe: a candidate still needs the votes of a majority, and its log is still compared.
+//! The lease only protects a live leader from needless elections, and no read relies on it
+//! (docs/adr/0011-a-dead-process-is-missed-at-once.md).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bitacora_tasks::OnError;
+use bitacora_types::RaftId;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::Leadership;
+use crate::raft::error::StartError;
+use crate::status::{Member, Role, Status};
+use crate::transcript::Event;
+
+/// Timeout of an attempt to connect.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
+/// Number of attempts. An exiting process closes its sockets one after the other. On a busy
+/// machine, this takes longer.
+const PROBE_ATTEMPTS: u32 = 8;
+/// The first pause between two attempts. Each pause is twice as long as the one before.
+const PROBE_BACKOFF_MIN: Duration = Duration::from_micros(2500);
+/// Pause before the first election. The other followers must have noticed too, or they refuse their
+/// votes.
+const CAMPAIGN_DELAY: Duration = Duration::from_millis(5);
+/// Length of each follower's slot in the first round. That is usually enough for two fsyncs, so
+/// that the next follower finds a leader. Each round takes twice as long: with a slow network or on
+/// a busy machine, each election would otherwise end the one before.
+const CAMPAIGN_SLOT: Duration = Duration::from_millis(30);
+
+impl Leadership {
+    /// Starts to watch the leader's process. `disconnects` changes when another node has closed a
+    /// connection.
+    pub fn spawn_crash_detector(&self, mut disconnects: watch::Receiver<u64>) {
+        let this = self.clone();
+        let stop = self.raft.context().tasks.stop_token();
+        let watch = async move {
+            while !stop.is_requested() {
+                // Both branches are cancel-safe. The loop's condition checks for a stop. The sender
+                // of `disconnects` lives as long as the server, which is until the node stops.
+                tokio::select! {
+                    Ok(()) = disconnects.changed() => this.probe_leader().await,
+                    () = stop.requested() => {}
+                }
+            }
+            Ok::<(), StartError>(())
+        };
+        self.raft.context().tasks.spawn("leader-absence", OnError::StopNode, watch);
+    }
+
+    /// The leader that this node follows as a voter, if any.
+    fn followed_leader(&self, status: &Status) -> Option<Arc<Member>> {
+        let me = self.raft.context().me.node;
+        let votes = status.member(me).is_some_and(|me| me.is_voter) && self.raft.can_campaign();
+        let leader = status.leader().filter(|leader| leader.node != me);
+        leader.filter(|_| votes && status.role == Role::Follower).cloned()
+    }
+
+    async fn probe_leader(&self) {
+        let status = self.raft.status();
+        let Some(leader) = self.followed_leader(&status) else { return };
+        let since = self.raft.now();
+        let mut pause = PROBE_BACKOFF_MIN;
+        for _ in 0..PROBE_ATTEMPTS {
+            let is_refused =
+                self.raft.context().transport.refuses_connections(&leader.url, PROBE_TIMEOUT).await;
+            if self.raft.last_leader_contact() > Some(since) {
+                return;
+            }
+            if is_refused {
+                return self.campaign_staggered(&status, &leader, since).await;
+            }
+            tokio::time::sleep(pause).await;
+            pause = pause.saturating_mul(2);
+        }
+    }
+
+    async fn campaign_staggered(&self, before: &Status, leader: &Arc<Member>, since: Duration) {
+        if !self.raft.expire_leader_lease(before.term, leader.node).await {
+            return;
+        }
+        let gone = Event::LeaderGone { peer: leader.into(), term: before.term };
+        self.raft.context().transcript.log(&gone);
+        let (slot, slots) = campaign_slot(before, self.raft.context().me.node, leader.node);
+        // An election after the election timeout would be over by then.
+        let deadline =
+            Instant::now() + self.raft.context().timing.election_timeout_max.saturating_mul(2);
+        let lease = self.raft.leader_lease();
+        let has_leader = |status: &Status| {
+            let is_new = |now| now != leader.node || status.term != before.term;
+            // Until a majority has responded to this node, another follower may still replace it.
+            let is_confirmed = status.role != Role::Leader || status.is_leader_with_quorum(lease);
+            status.leader.is_some_and(is_new) && is_confirmed
+        };
+        let (mut round, mut length) = (Instant::now() + CAMPAIGN_DELAY, CAMPAIGN_SLOT);
+        loop {
+            let next = round + length.saturating_mul(slot);
+            if next >= deadline {
+                return;
+            }
+            let term = self.raft.status().term;
+            let status = self.raft.wait_for_status(next, has_leader).await;
+            if has_leader(&status) || self.raft.last_leader_contact() > Some(since) {
+                return;
+            }
+            // Another node requests votes, and may still be elected.
+            let has_other_candidate = status.term != term;
+            if !has_other_candidate && self.raft.campaign(true).await.is_err() {
+                return;
+            }
+            round += length.saturating_mul(slots);
+            length = length.saturating_mul(2);
+        }
+    }
+}
+
+/// The position of this node among the voters without `gone`, and the number of these voters.
+fn campaign_slot(status: &Status, me: RaftId, gone: RaftId) -> (u32, u32) {
+    let left = status.members.iter().filter(|member| member.is_voter && member.node != gone);
+    let mut left: Vec<RaftId> = left.map(|member| member.node).collect();
+    left.sort_unstable();
+    let position = left.iter().position(|node| *node == me).unwrap_or_default();
+    let number = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
+    (number(position), number(left.len()).max(1))
+}

@@ -1,0 +1,262 @@
+//! Updates metrics, logs changes of the leader, and starts a snapshot when it is due.
+//!
+//! The monitor handles each change of role, term or leader immediately, and polls everything else
+//! every 200 ms.
+
+use std::time::Duration;
+
+use bitacora_config::LogConfig;
+use bitacora_tasks::OnError;
+use bitacora_telemetry::metrics::{ElectionResult, MemberRole, RaftState};
+use bitacora_types::{Index, RaftId, Term};
+
+use super::Consensus;
+use super::error::StartError;
+use super::followers::ClusterHealth;
+use super::status::{Role, Status};
+use super::transcript::{Event, REMINDER_INTERVAL};
+
+/// Maximum interval between two checks if no change is announced.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// A node that has known no leader since its start warns after this many election timeouts.
+const STARTUP_GRACE_LEASES: u32 = 5;
+
+impl Consensus {
+    pub(super) fn spawn_monitor(&self, log: LogConfig) {
+        let (this, context) = (self.clone(), self.raft.context());
+        let stop = context.tasks.stop_token();
+        let mut changes = self.raft.watch_leadership();
+        context.metrics.follower.set_timing(&context.timing);
+        context.metrics.set_cluster_info(context.me.cluster, &context.name);
+        let mut monitor = Monitor::new(self.raft.now());
+        // Between two checks, a leader's last contact with a majority must not get too old.
+        let interval = POLL_INTERVAL.min(self.raft.leader_lease() / 5);
+        let monitor = async move {
+            while !stop.is_requested() {
+                let status = this.raft.status();
+                this.raft.record_acknowledged();
+                monitor.poll(&this, &status);
+                this.raft.discard_obsolete_chunks(status.applied).await;
+                if this.raft.is_snapshot_due(&log, this.disks.local_space()) {
+                    this.raft.trigger_snapshot().await;
+                }
+                // All branches are cancel-safe, and after each of them it is time for the next
+                // check. The loop's condition checks for a stop. If no more changes are announced,
+                // only the interval counts.
+                tokio::select! {
+                    true = changes.next() => {}
+                    () = tokio::time::sleep(interval) => {}
+                    () = stop.requested() => {}
+                }
+            }
+            Ok::<(), StartError>(())
+        };
+        context.tasks.spawn("consensus-watch", OnError::StopNode, monitor);
+    }
+
+    fn update_metrics(&self, status: &Status, now: Duration, floor: Option<Index>) {
+        let metrics = &self.raft.context().metrics;
+        let (raft, state) = (&metrics.raft, &metrics.state);
+        let index = |index: Option<Index>| index.map_or(0, Index::get);
+        raft.is_leader.set_bool(status.role == Role::Leader);
+        raft.state.set_only(match status.role {
+            Role::Leader => RaftState::Leader,
+            Role::Follower => RaftState::Follower,
+            Role::Candidate => RaftState::Candidate,
+            Role::Learner => RaftState::Learner,
+        });
+        raft.term.set(status.term.get());
+        raft.commit_index.set(index(status.committed));
+        raft.applied_index.set(index(status.applied));
+        raft.first_log_index.set(self.raft.log_start().get());
+        raft.last_log_index.set(index(status.last));
+        raft.snapshot_index.set(index(status.snapshot));
+        let voters = status.voter_count();
+        raft.members.set(MemberRole::Voter, voters as u64);
+        raft.members.set(MemberRole::Learner, status.members.len().saturating_sub(voters) as u64);
+        raft.quorum_size.set(if voters == 0 { 0 } else { status.quorum as u64 });
+        let view = self.raft.view();
+        state.keys.set(view.len() as u64);
+        state.key_value_bytes.set(view.key_bytes().saturating_add(view.value_bytes()));
+        state.size.set(self.raft.state_bytes());
+        let incoming = self.raft.incoming_snapshot().unwrap_or_default();
+        state.incoming_size.set(incoming.total);
+        state.incoming_received.set(incoming.received);
+        state.incoming_decoded.set(incoming.decoded);
+        self.update_peer_metrics(status, now, floor);
+    }
+
+    /// Exports what this leader knows about its followers. On any other node these series are
+    /// removed.
+    fn update_peer_metrics(&self, status: &Status, now: Duration, floor: Option<Index>) {
+        let (metrics, followers) = (&self.raft.context().metrics, self.raft.followers());
+        if status.role != Role::Leader {
+            metrics.set_visible_peers(&[]);
+            metrics.raft.voters_well.set(0);
+            return;
+        }
+        let statuses = self.leadership.member_statuses(status, self.raft.leader_lease());
+        metrics.raft.voters_well.set(ClusterHealth::from_members(&statuses).healthy_voters as u64);
+        let others = statuses.iter().filter(|member| !member.is_leader);
+        let index = |index: Option<Index>| index.map_or(0, Index::get);
+        for member in others.clone() {
+            let peer = metrics.peer(&member.name);
+            // If a follower has not responded to this leader yet, it is assumed to have what was
+            // committed when this leadership started.
+            let at_least = member.matched.or(floor);
+            let behind = followers.appended.backlog_after(at_least);
+            let age = behind.since.map_or(Duration::ZERO, |since| now.saturating_sub(since));
+            peer.match_index.set(index(member.matched));
+            peer.lag_entries.set(index(status.last).saturating_sub(index(at_least)));
+            peer.lag_bytes.set(behind.bytes);
+            peer.lag_seconds.set_duration(age);
+            let snapshot = followers.snapshot_progress(member.node).unwrap_or_default();
+            peer.snapshot_size.set(snapshot.total);
+            peer.snapshot_received.set(snapshot.received);
+            peer.snapshot_decoded.set(snapshot.decoded);
+        }
+        let names: Vec<_> = others.map(|member| &member.name).collect();
+        metrics.set_visible_peers(&names);
+    }
+}
+
+/// What the last check found.
+struct Monitor {
+    /// The last known leader and its term.
+    leader: Option<(Term, RaftId)>,
+    /// When the lack of a leader was last logged; `None` while there is one.
+    warned_at: Option<Duration>,
+    /// The term in which this node leads.
+    leader_term: Option<Term>,
+    /// The commit index when that leadership started.
+    floor: Option<Index>,
+    /// The term in which this node requests votes.
+    candidate_term: Option<Term>,
+    /// While there is no leader: when one was last heard.
+    leaderless_since: Option<Duration>,
+    /// When this monitor started.
+    started_at: Duration,
+}
+
+impl Monitor {
+    fn new(started_at: Duration) -> Self {
+        let (leader, leads, floor, candidate_term, leaderless_since) =
+            (None, None, None, None, None);
+        Self {
+            leader,
+            warned_at: None,
+            leader_term: leads,
+            floor,
+            candidate_term,
+            leaderless_since,
+            started_at,
+        }
+    }
+
+    fn poll(&mut self, consensus: &Consensus, status: &Status) {
+        let now = consensus.raft.now();
+        self.count_elections(status, consensus);
+        self.track_leaderless_time(consensus, status, now);
+        consensus.update_metrics(status, now, self.floor);
+        match self.leaderless_since {
+            None => self.log_leader(consensus, status),
+            Some(leaderless_since) => {
+                self.warn_leaderless(consensus, status, now.saturating_sub(leaderless_since))
+            }
+        }
+        let raft = &consensus.raft;
+        raft.context().transcript.tick(status, raft.heartbeats_received(), now);
+    }
+
+    fn count_elections(&mut self, status: &Status, consensus: &Consensus) {
+        let context = consensus.raft.context();
+        let raft = &context.metrics.raft;
+        let leads = (status.role == Role::Leader).then_some(status.term);
+        let candidate_term =
+            consensus.raft.candidate_term().filter(|_| status.role == Role::Candidate);
+        if self.candidate_term.is_some()
+            && self.candidate_term != candidate_term
+            && self.candidate_term != leads
+        {
+            raft.elections.increment(ElectionResult::Lost);
+        }
+        if self.leader_term.is_some() && self.leader_term != leads {
+            raft.stepdowns.increment();
+            raft.leader_start.set(0);
+        }
+        if leads.is_some() && self.leader_term != leads {
+            self.floor = status.committed;
+            raft.elections.increment(ElectionResult::Won);
+            raft.leader_start.set_unix_ms(context.os.clock.wall_unix_ms());
+        }
+        (self.leader_term, self.candidate_term) = (leads, candidate_term);
+    }
+
+    /// Measures the time without a leader, and counts missed heartbeats. openraft reports the last
+    /// leader until it knows another candidate, even after hours of silence. Here a leader is lost
+    /// when it is silent for longer than the longest election timeout.
+    fn track_leaderless_time(&mut self, consensus: &Consensus, status: &Status, now: Duration) {
+        let context = consensus.raft.context();
+        let (raft, follower) = (&context.metrics.raft, &context.metrics.follower);
+        let leads = status.role == Role::Leader;
+        if leads {
+            let is_alone = status.voter_count() == 1;
+            let age = if is_alone { Some(Duration::ZERO) } else { status.quorum_age };
+            consensus.raft.record_leading(now, age.map(|age| now.saturating_sub(age)));
+        } else {
+            follower.heartbeat_misses.add(consensus.raft.take_missed_heartbeats(now));
+        }
+        // Also checked on a leader: a leader without a majority keeps its role, but leads nobody.
+        let has_leader = consensus.raft.active_leader(status).is_some();
+        raft.has_leader.set_bool(has_leader);
+        if !has_leader {
+            let last_contact = consensus.raft.last_leader_contact();
+            let leaderless_since =
+                *self.leaderless_since.get_or_insert(last_contact.unwrap_or(self.started_at));
+            raft.leaderless.set_duration(now.saturating_sub(leaderless_since));
+            return;
+        }
+        raft.leaderless.set(0);
+        // The time from the start of this process to its first leader counts too.
+        let first = self.leader.is_none().then_some(self.started_at);
+        if let Some(leaderless_since) = self.leaderless_since.take().or(first) {
+            raft.election_duration.observe(now.saturating_sub(leaderless_since));
+        }
+    }
+
+    /// Logs one line for each change of the leader, and when a lost leader is back.
+    fn log_leader(&mut self, consensus: &Consensus, status: &Status) {
+        let (context, term) = (consensus.raft.context(), status.term);
+        let Some(leader) = status.leader() else { return };
+        let (peer, is_me) = (leader.into(), leader.node == context.me.node);
+        let was_lost = self.warned_at.take().is_some();
+        let before = self.leader.replace((term, leader.node));
+        if before != self.leader {
+            // The first leader that this process sees is not a change.
+            context.metrics.raft.leader_changes.add(u64::from(before.is_some()));
+            context.transcript.log(&Event::LeaderElected { peer, term, is_me });
+        } else if was_lost {
+            context.transcript.log(&Event::LeaderBack { peer, is_me });
+        }
+    }
+
+    /// Warns if there has been no leader with a majority for longer than an election takes.
+    fn warn_leaderless(&mut self, consensus: &Consensus, status: &Status, since: Duration) {
+        let (raft, now) = (&consensus.raft, consensus.raft.now());
+        // After a start, the other nodes may still be starting.
+        let grace = if self.leader.is_some() {
+            raft.leader_lease()
+        } else {
+            raft.leader_lease() * STARTUP_GRACE_LEASES
+        };
+        if since < grace || self.warned_at.is_some_and(|at| now < at + REMINDER_INTERVAL) {
+            return;
+        }
+        self.warned_at = Some(now);
+        let last = self.leader.and_then(|(_, leader)| status.member(leader));
+        raft.context().transcript.log(&match status.role {
+            Role::Leader => Event::MajorityLost { since },
+            _ => Event::LeaderLost { last: last.map(Into::into), since },
+        });
+    }
+}

@@ -1,0 +1,161 @@
+//! What this node knows about its leader: the last contact, the staleness of the local state, and a
+//! leader lease that was expired early.
+
+use std::sync::Mutex;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use bitacora_os::lock;
+use bitacora_types::Index;
+
+use super::heartbeat_stats::HeartbeatStats;
+use crate::raft::types::Vote;
+
+/// After this time, this node has read all messages that a dead leader had sent.
+const IN_FLIGHT_GRACE: Duration = Duration::from_millis(100);
+
+/// What this node knows about the leader that it follows.
+#[derive(Default)]
+pub(crate) struct LeaderContact {
+    /// Whether this node may campaign itself.
+    pub(crate) can_campaign: AtomicBool,
+    pub(crate) heartbeats: HeartbeatStats,
+    pub(crate) freshness: Freshness,
+    pub(crate) expired_lease: ExpiredLeaderLease,
+}
+
+/// How new this follower's state is, from the leader's messages.
+/// A message has the leader's commit index, and the time since a majority responded to that leader.
+/// Once this node has applied that index, its state was the newest one at that time. The figure
+/// does not contain the time that the message travelled: clocks of two nodes are never compared.
+#[derive(Default)]
+pub(crate) struct Freshness(Mutex<CommitReports>);
+
+#[derive(Default)]
+struct CommitReports {
+    /// The newest message: the commit index, and the time at which it was true.
+    reported: Option<(Option<Index>, Duration)>,
+    /// The newest time whose commits are all applied on this node.
+    fresh: Option<Duration>,
+}
+
+impl Freshness {
+    pub(crate) fn report(&self, committed: Option<Index>, applied: Option<Index>, as_of: Duration) {
+        let mut reports = lock(&self.0);
+        reports.advance(applied);
+        reports.reported = Some((committed, as_of));
+    }
+
+    /// Time since the newest moment whose commits are all in `applied`. `led`: such a moment that
+    /// this node knows because it leads or has led.
+    pub(crate) fn staleness(
+        &self,
+        applied: Option<Index>,
+        led: Option<Duration>,
+        now: Duration,
+    ) -> Option<Duration> {
+        let mut reports = lock(&self.0);
+        reports.advance(applied);
+        reports.fresh = reports.fresh.max(led);
+        reports.fresh.map(|fresh| now.saturating_sub(fresh))
+    }
+}
+
+impl CommitReports {
+    fn advance(&mut self, applied: Option<Index>) {
+        if let Some((committed, as_of)) = self.reported
+            && applied >= committed
+        {
+            self.fresh = self.fresh.max(Some(as_of));
+        }
+    }
+}
+
+/// The vote whose lease this node expired because it presumed the leader dead, and when.
+///
+/// openraft ignores that lease for the rest of the term. If the leader makes contact again, this
+/// node enforces it instead.
+#[derive(Default)]
+pub(crate) struct ExpiredLeaderLease(Mutex<Option<(Vote, Duration)>>);
+
+impl ExpiredLeaderLease {
+    pub(crate) fn set(&self, vote: Option<(Vote, Duration)>) {
+        *lock(&self.0) = vote;
+    }
+
+    /// Whether the leader of `vote` made contact again, less than a `lease` ago.
+    pub(crate) fn is_reinstated(
+        &self,
+        vote: &Vote,
+        last_contact: Duration,
+        now: Duration,
+        lease: Duration,
+    ) -> bool {
+        let expired_lease = *lock(&self.0);
+        expired_lease.is_some_and(|(of, since)| {
+            of == *vote
+                && last_contact > since + IN_FLIGHT_GRACE
+                && now.saturating_sub(last_contact) < lease
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn ms(ms: u64) -> Duration {
+        Duration::from_millis(ms)
+    }
+
+    const fn at(index: u64) -> Index {
+        Index::new(index)
+    }
+
+    #[test]
+    fn a_follower_is_as_fresh_as_the_last_message_whose_commits_it_has_applied() {
+        let freshness = Freshness::default();
+        assert_eq!(freshness.staleness(Some(at(5)), None, ms(100)), None);
+        freshness.report(Some(at(5)), Some(at(5)), ms(100));
+        assert_eq!(freshness.staleness(Some(at(5)), None, ms(130)), Some(ms(30)));
+        freshness.report(Some(at(9)), Some(at(5)), ms(150));
+        assert_eq!(
+            freshness.staleness(Some(at(5)), None, ms(200)),
+            Some(ms(100)),
+            "not yet applied"
+        );
+        assert_eq!(freshness.staleness(Some(at(9)), None, ms(200)), Some(ms(50)));
+    }
+
+    #[test]
+    fn a_leader_that_steps_down_stays_as_fresh_as_it_was() {
+        let freshness = Freshness::default();
+        assert_eq!(freshness.staleness(None, Some(ms(100)), ms(120)), Some(ms(20)));
+        assert_eq!(freshness.staleness(None, None, ms(150)), Some(ms(50)));
+    }
+
+    #[test]
+    fn an_older_view_never_makes_a_follower_look_fresher() {
+        let freshness = Freshness::default();
+        freshness.report(Some(at(5)), Some(at(5)), ms(100));
+        freshness.report(Some(at(5)), Some(at(5)), ms(40));
+        assert_eq!(freshness.staleness(Some(at(5)), None, ms(150)), Some(ms(50)));
+    }
+
+    #[test]
+    fn lease_is_reinstated_when_a_presumed_dead_leader_makes_contact() {
+        let vote = |term| Vote::new(term, 1);
+        let expired_lease = ExpiredLeaderLease::default();
+        let is_reinstated = |term, last_contact, now| {
+            expired_lease.is_reinstated(&vote(term), last_contact, now, ms(1000))
+        };
+        assert!(!is_reinstated(3, ms(900), ms(950)), "nothing was taken back");
+        expired_lease.set(Some((vote(3), ms(1000))));
+        assert!(!is_reinstated(3, ms(1050), ms(1060)), "sent before its end");
+        assert!(is_reinstated(3, ms(1150), ms(1160)));
+        assert!(!is_reinstated(4, ms(1150), ms(1160)), "another leader's");
+        assert!(!is_reinstated(3, ms(1150), ms(2150)), "silent for a lease");
+        expired_lease.set(None);
+        assert!(!is_reinstated(3, ms(1150), ms(1160)));
+    }
+}

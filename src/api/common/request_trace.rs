@@ -1,0 +1,130 @@
+//! Traces requests, and logs requests that fail.
+//!
+//! A node records reads and writes of clients if the sampler selects them, and messages with
+//! entries if their sender records them. It never records heartbeats, votes, health checks and
+//! scrapes: they are frequent, and metrics describe them better.
+
+use std::time::Duration;
+
+use axum::extract::Request;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, request::Parts};
+use axum::response::Response;
+use bitacora_telemetry::endpoints::EndpointInfo;
+use bitacora_telemetry::traces::{TraceId, request_span};
+use bitacora_telemetry::{Exemplar, Span, TraceContext, Traces};
+use bitacora_types::whole_ms;
+
+use super::names::{ERROR_CODE, FORWARDED_BY, LEGACY_REPLICATE_PATH, TRACEPARENT};
+
+const TRACE_ID: HeaderName = HeaderName::from_static("trace-id");
+
+/// The trace of a request in flight.
+pub(crate) struct RequestTrace {
+    /// The span around all work for the request.
+    pub(crate) span: tracing::Span,
+    recorded: Span,
+    context: Option<TraceContext>,
+    is_finished: bool,
+}
+
+/// The trace context of a request.
+pub(crate) fn trace_context(head: &Parts) -> Option<TraceContext> {
+    head.extensions.get().copied()
+}
+
+fn incoming(headers: &HeaderMap) -> Option<TraceContext> {
+    TraceContext::parse(headers.get(TRACEPARENT)?.to_str().ok()?)
+}
+
+/// Unknown methods share one name, as the conventions of OpenTelemetry demand.
+fn method_label(method: &Method) -> &'static str {
+    const KNOWN: [&str; 9] =
+        ["GET", "PUT", "POST", "DELETE", "HEAD", "OPTIONS", "PATCH", "CONNECT", "TRACE"];
+    KNOWN.into_iter().find(|name| *name == method.as_str()).unwrap_or("_OTHER")
+}
+
+impl RequestTrace {
+    /// Starts or continues the trace of a request.
+    pub(crate) fn start(traces: &Traces, endpoint: &EndpointInfo, request: &mut Request) -> Self {
+        let method = method_label(request.method());
+        let incoming = incoming(request.headers());
+        let may_record = endpoint.is_traced && traces.is_enabled();
+        let is_recorded = may_record
+            && if request.headers().contains_key(FORWARDED_BY) {
+                // The node that the client contacted has decided.
+                incoming.is_some_and(|it| it.is_sampled)
+            } else {
+                traces.is_sampled(incoming)
+            };
+        let span = if is_recorded {
+            request_span(&format!("{method} {}", endpoint.route), incoming)
+        } else {
+            tracing::Span::none()
+        };
+        let recorded = Span::from_tracing(&span);
+        recorded.set_attribute("http.request.method", method);
+        recorded.set_attribute("http.route", endpoint.route);
+        // The leader gets the client's own trace context, even if this node does not record it. A
+        // message between nodes is recorded after its envelope is decoded.
+        let is_message = ["/replicate", LEGACY_REPLICATE_PATH].contains(&endpoint.route);
+        let is_decided_locally = traces.is_enabled() && !is_message;
+        let propagated = incoming
+            .map(|it| TraceContext { is_sampled: it.is_sampled && !is_decided_locally, ..it });
+        let context = recorded.context().or(propagated);
+        if let Some(context) = context {
+            request.extensions_mut().insert(context);
+        }
+        Self { span, recorded, context, is_finished: false }
+    }
+
+    /// Like [`Traces::exemplar`].
+    pub(crate) fn exemplar(&self, traces: &Traces) -> Option<Exemplar> {
+        traces.exemplar(self.recorded.context())
+    }
+
+    /// Ends the span. Returns the id of the trace, if the request has one.
+    pub(crate) fn finish(
+        mut self,
+        method: &Method,
+        route: &str,
+        response: &mut Response,
+        elapsed: Duration,
+    ) -> Option<TraceId> {
+        self.is_finished = true;
+        let trace = self.context.map(|context| context.trace);
+        let status = response.status();
+        let code = if status.is_success() { None } else { response.headers().get(ERROR_CODE) };
+        let code = code.and_then(|code| code.to_str().ok());
+        self.recorded.set_attribute("http.response.status_code", u64::from(status.as_u16()));
+        if let Some(code) = code {
+            self.recorded.set_attribute("error.type", code);
+        }
+        if status.is_server_error() {
+            self.recorded.set_error("");
+            // At `debug`, because an outage fails every request and is logged elsewhere.
+            tracing::debug!(
+                event = "request_failed",
+                %method,
+                route,
+                code = code.unwrap_or_default(),
+                duration_ms = whole_ms(elapsed),
+                trace_id = trace.map(tracing::field::display),
+                "a request failed"
+            );
+        }
+        if let Some(trace) = trace
+            && let Ok(text) = HeaderValue::from_str(&trace.to_string())
+        {
+            response.headers_mut().entry(TRACE_ID).or_insert(text);
+        }
+        trace
+    }
+}
+
+impl Drop for RequestTrace {
+    fn drop(&mut self) {
+        if !self.is_finished {
+            self.recorded.set_error("the client disconnected");
+        }
+    }
+}

@@ -1,0 +1,561 @@
+//! Derives cluster events from the heartbeats of the nodes.
+//!
+//! [`ClusterView::observe`] adds one round of heartbeats to what is known, and [`events`] compares
+//! two views. Neither does any I/O. `up` polls every node five times a second.
+
+use bitacora_cli::fault;
+use bitacora_client::responses::{Fault, Heartbeat};
+
+/// After this many rounds without a response, a node that still listens counts as missing. One slow
+/// response on a busy machine is not worth a line.
+const UNRESPONSIVE_ROUNDS: u32 = 3;
+/// After this many rounds without a leader, `up` reports it. A normal election is shorter.
+const LEADERLESS_ROUNDS: u32 = 5;
+/// After this many rounds in which a node waits for the same thing, `up` reports it. A normal start
+/// is shorter.
+const WAITING_ROUNDS: u32 = 15;
+/// After this many rounds with a leader, the cluster counts as ready even if a node is missing.
+const READY_ROUNDS: u32 = 25;
+/// A start may take this many rounds before `up` reports that there is no majority.
+const NO_QUORUM_ROUNDS: u32 = 25;
+const NO_LEADER_MESSAGE: &str = "no leader: the cluster refuses writes until it has elected one";
+
+/// The result of polling one node in one round.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ProbeResult {
+    /// Its heartbeat.
+    Responded(Box<Heartbeat>),
+    /// A process listens on the port, but did not respond in time.
+    TimedOut,
+    /// No process listens on the port.
+    ConnectionRefused,
+    /// The process of the node has exited, which `up` has already reported.
+    Exited,
+}
+
+/// Whether a node is up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Liveness {
+    Starting,
+    Up,
+    Down,
+}
+
+/// What is known about one node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct NodeView {
+    name: String,
+    liveness: Liveness,
+    /// Whether its process has exited, which `up` has already reported.
+    has_exited: bool,
+    unresponsive_rounds: u32,
+    /// What it waits for before it is a member, and for how many rounds.
+    waiting: Option<(String, u32)>,
+    /// The last index that was committed when the node came up. `None` once it has applied that
+    /// index.
+    catching_up_to: Option<u64>,
+    /// Its last heartbeat.
+    last: Heartbeat,
+}
+
+impl NodeView {
+    fn observe(&self, reading: &ProbeResult, newest_commit: u64) -> Self {
+        let mut next = self.clone();
+        next.waiting = match reading {
+            ProbeResult::Responded(heartbeat) => {
+                self.next_waiting_state(heartbeat.waiting_for.as_ref())
+            }
+            ProbeResult::TimedOut | ProbeResult::ConnectionRefused | ProbeResult::Exited => None,
+        };
+        match reading {
+            // It responds, but its disk is empty and it is not a member yet.
+            ProbeResult::Responded(heartbeat) if heartbeat.waiting_for.is_some() => {
+                next.mark_down()
+            }
+            ProbeResult::Responded(heartbeat) => {
+                let applied = heartbeat.applied_index.unwrap_or(0);
+                if self.liveness != Liveness::Up {
+                    next.catching_up_to = Some(newest_commit);
+                }
+                next.catching_up_to = next.catching_up_to.filter(|target| applied < *target);
+                (next.liveness, next.has_exited, next.unresponsive_rounds) =
+                    (Liveness::Up, false, 0);
+                next.last = (**heartbeat).clone();
+            }
+            ProbeResult::TimedOut => {
+                next.unresponsive_rounds = self.unresponsive_rounds.saturating_add(1);
+                if next.unresponsive_rounds >= UNRESPONSIVE_ROUNDS {
+                    next.mark_down();
+                }
+            }
+            ProbeResult::ConnectionRefused => next.mark_down(),
+            ProbeResult::Exited => {
+                next.has_exited = true;
+                next.mark_down();
+            }
+        }
+        next
+    }
+
+    fn next_waiting_state(&self, what: Option<&String>) -> Option<(String, u32)> {
+        let before = self.waiting.as_ref().filter(|(before, _)| Some(before) == what);
+        let rounds = before.map_or(0, |(_, rounds)| *rounds);
+        what.map(|what| (what.clone(), rounds.saturating_add(1)))
+    }
+
+    fn mark_down(&mut self) {
+        if self.liveness == Liveness::Up {
+            self.liveness = Liveness::Down;
+        }
+    }
+}
+
+/// What is known about all nodes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ClusterView {
+    nodes: Vec<NodeView>,
+    /// The newest known leader, as it was when it began to lead.
+    pub leader: Option<Heartbeat>,
+    leaderless_rounds: u32,
+    rounds_with_leader: u32,
+    /// Rounds without a majority. If the cluster loses its majority, this begins at
+    /// `NO_QUORUM_ROUNDS`.
+    minority_rounds: u32,
+    /// Whether the cluster has served.
+    pub ready: bool,
+}
+
+impl ClusterView {
+    /// The view before the first round.
+    pub fn new<'a>(names: impl Iterator<Item = &'a str>) -> Self {
+        let node = |name: &str| NodeView {
+            name: name.to_owned(),
+            liveness: Liveness::Starting,
+            has_exited: false,
+            unresponsive_rounds: 0,
+            waiting: None,
+            catching_up_to: None,
+            last: Heartbeat::default(),
+        };
+        Self {
+            nodes: names.map(node).collect(),
+            leader: None,
+            leaderless_rounds: 0,
+            rounds_with_leader: 0,
+            minority_rounds: 0,
+            ready: false,
+        }
+    }
+
+    /// The view after one more round. `readings` are in the order of the nodes.
+    #[must_use]
+    pub fn observe(&self, readings: &[ProbeResult]) -> Self {
+        let heartbeats = || {
+            readings.iter().filter_map(|reading| match reading {
+                ProbeResult::Responded(heartbeat) => Some(&**heartbeat),
+                ProbeResult::TimedOut | ProbeResult::ConnectionRefused | ProbeResult::Exited => {
+                    None
+                }
+            })
+        };
+        let newest_commit = heartbeats().filter_map(|heartbeat| heartbeat.commit_index).max();
+        let mut next = self.clone();
+        next.nodes = self
+            .nodes
+            .iter()
+            .zip(readings)
+            .map(|(node, reading)| node.observe(reading, newest_commit.unwrap_or(0)))
+            .collect();
+        let leaders = heartbeats().filter(|heartbeat| heartbeat.role == "leader");
+        next.observe_leader(leaders.max_by_key(|heartbeat| heartbeat.term));
+        next.minority_rounds = match (self.has_majority(), next.has_majority()) {
+            (_, true) => 0,
+            (true, false) => NO_QUORUM_ROUNDS,
+            (false, false) => self.minority_rounds.saturating_add(1),
+        };
+        let waited = next.has_majority() && next.rounds_with_leader >= READY_ROUNDS;
+        next.ready |=
+            next.rounds_with_leader > 0 && (next.up_count() == next.nodes.len() || waited);
+        next
+    }
+
+    fn observe_leader(&mut self, leader: Option<&Heartbeat>) {
+        let Some(leader) = leader else {
+            self.rounds_with_leader = 0;
+            // Without a majority there can be no leader, so a second line would say nothing new.
+            let rounds = self.leaderless_rounds.saturating_add(1);
+            self.leaderless_rounds = if self.has_majority() { rounds } else { 0 };
+            return;
+        };
+        self.leaderless_rounds = 0;
+        self.rounds_with_leader = self.rounds_with_leader.saturating_add(1);
+        // Ignores an old leader that does not know yet that it was replaced.
+        if self.leader.as_ref().is_none_or(|known| leader.term > known.term) {
+            self.leader = Some(leader.clone());
+        }
+    }
+
+    fn up_count(&self) -> usize {
+        self.nodes.iter().filter(|node| node.liveness == Liveness::Up).count()
+    }
+
+    fn has_majority(&self) -> bool {
+        self.up_count() > self.nodes.len() / 2
+    }
+
+    const fn has_lost_quorum(&self) -> bool {
+        self.minority_rounds >= NO_QUORUM_ROUNDS
+    }
+}
+
+/// What has happened between two views: a sentence for each event. `addresses`: those of all nodes,
+/// for `--url`.
+pub fn events(previous: &ClusterView, current: &ClusterView, addresses: &str) -> Vec<String> {
+    let help = format!("`bitacora doctor --url {addresses}` says what to do");
+    let mut events = Vec::new();
+    for (before, after) in previous.nodes.iter().zip(&current.nodes) {
+        let name = &after.name;
+        events.extend(node_event(before, after).map(|event| format!("{name} {event}")));
+        if let Some((what, WAITING_ROUNDS)) = &after.waiting {
+            events.push(format!("{name} is not ready yet: {what}"));
+        }
+        events.extend(fault_events(before, after));
+    }
+    let up = format!("{} of {} nodes are up", current.up_count(), current.nodes.len());
+    if !previous.has_lost_quorum() && current.has_lost_quorum() {
+        events.push(format!("{up}: no majority, so writes are refused. {help}"));
+    }
+    if previous.has_lost_quorum() && !current.has_lost_quorum() {
+        events.push(format!("{up}: a majority"));
+    }
+    let reported_no_leader = previous.leaderless_rounds >= LEADERLESS_ROUNDS;
+    let returns = reported_no_leader && current.leaderless_rounds == 0;
+    if let Some(leader) = &current.leader
+        && (current.leader != previous.leader || returns)
+    {
+        events.push(format!("{} leads in term {}{}", leader.node, leader.term, pid(leader)));
+    }
+    // The first election begins only when the nodes have found each other.
+    let threshold = if current.leader.is_some() { LEADERLESS_ROUNDS } else { WAITING_ROUNDS };
+    if current.leaderless_rounds == threshold {
+        events.push(format!("{NO_LEADER_MESSAGE}. {help}"));
+    }
+    events
+}
+
+/// Describes the state change of a node, if any.
+fn node_event(before: &NodeView, after: &NodeView) -> Option<String> {
+    let applied = after.last.applied_index.unwrap_or(0);
+    let pid = pid(&after.last);
+    match (before.liveness, after.liveness) {
+        (Liveness::Starting, Liveness::Up) => Some(format!("is up{pid}")),
+        (Liveness::Down, Liveness::Up) => {
+            let behind = after.catching_up_to.map_or(0, |target| target.saturating_sub(applied));
+            Some(match behind {
+                0 => format!("is back and has every entry{pid}"),
+                1 => format!("is back, 1 entry behind{pid}"),
+                _ => format!("is back, {behind} entries behind{pid}"),
+            })
+        }
+        (Liveness::Up, Liveness::Down) if !after.has_exited => {
+            let pid = after.last.pid.map_or_else(|| "PID".to_owned(), |pid| pid.to_string());
+            Some(format!(
+                "does not respond, but its process is running. If this lasts, run `kill -9 {pid}`: \
+                 its data is safe on the disk"
+            ))
+        }
+        (Liveness::Up, Liveness::Up)
+            if before.catching_up_to.is_some() && after.catching_up_to.is_none() =>
+        {
+            Some(format!("has caught up: it has applied every entry up to {applied}"))
+        }
+        _ => None,
+    }
+}
+
+fn pid(heartbeat: &Heartbeat) -> String {
+    heartbeat.pid.map_or_else(String::new, |pid| format!(" (pid {pid})"))
+}
+
+/// Faults that began or ended, as the node reports them. While a node does not respond, its faults
+/// do not count as ended.
+fn fault_events(before: &NodeView, after: &NodeView) -> Vec<String> {
+    let faults = |view: &NodeView| view.last.faults.clone().unwrap_or_default();
+    let (previous, current) = (faults(before), faults(after));
+    let has = |list: &[Fault], kind: &str| list.iter().any(|one| one.kind == kind);
+    let name = &after.name;
+    let cleared = previous.iter().filter(|one| !has(&current, &one.kind));
+    let cleared = cleared.map(|one| format!("fault on {name} has ended: {}", one.kind));
+    let started = current.iter().filter(|one| !has(&previous, &one.kind));
+    let started = started.map(|one| format!("fault on {name}: {}", fault::describe_fault(one)));
+    cleared.chain(started).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NAMES: [&str; 3] = ["node1", "node2", "node3"];
+    const NOTHING: [&str; 0] = [];
+    const READY: &str = "ready";
+    const HELP: &str = "`bitacora doctor --url a:1,b:2,c:3` says what to do";
+
+    fn responding(at: usize, role: &str, term: u64, applied: u64) -> ProbeResult {
+        ProbeResult::Responded(Box::new(Heartbeat {
+            node: NAMES[at].into(),
+            role: role.into(),
+            term,
+            commit_index: Some(applied),
+            applied_index: Some(applied),
+            ..Heartbeat::default()
+        }))
+    }
+
+    /// The node belongs to no cluster yet.
+    fn waiting(at: usize) -> ProbeResult {
+        ProbeResult::Responded(Box::new(Heartbeat {
+            node: NAMES[at].into(),
+            waiting_for: Some("joining".into()),
+            ..Heartbeat::default()
+        }))
+    }
+
+    /// All nodes are up, node1 leads in term 1, and all have applied index 10.
+    fn healthy() -> [ProbeResult; 3] {
+        [
+            responding(0, "leader", 1, 10),
+            responding(1, "follower", 1, 10),
+            responding(2, "follower", 1, 10),
+        ]
+    }
+
+    /// Feeds rounds to a view and collects the events.
+    struct Harness {
+        view: ClusterView,
+    }
+
+    impl Harness {
+        fn new() -> Self {
+            Self { view: ClusterView::new(NAMES.into_iter()) }
+        }
+
+        fn running() -> Self {
+            let mut harness = Self::new();
+            harness.round(&healthy());
+            harness
+        }
+
+        fn round(&mut self, readings: &[ProbeResult]) -> Vec<String> {
+            let next = self.view.observe(readings);
+            let mut reported = events(&self.view, &next, "a:1,b:2,c:3");
+            if next.ready && !self.view.ready {
+                reported.push(READY.to_owned());
+            }
+            self.view = next;
+            reported
+        }
+
+        fn rounds(&mut self, count: u32, readings: &[ProbeResult]) -> Vec<String> {
+            (0..count).flat_map(|_| self.round(readings)).collect()
+        }
+    }
+
+    fn up(at: usize) -> String {
+        format!("{} is up", NAMES[at])
+    }
+
+    fn not_ready(at: usize) -> String {
+        format!("{} is not ready yet: joining", NAMES[at])
+    }
+
+    fn no_quorum() -> String {
+        format!("1 of 3 nodes are up: no majority, so writes are refused. {HELP}")
+    }
+
+    fn missing(at: usize) -> String {
+        format!(
+            "{} does not respond, but its process is running. If this lasts, run `kill -9 PID`: \
+             its data is safe on the disk",
+            NAMES[at]
+        )
+    }
+
+    fn no_leader() -> String {
+        format!("{NO_LEADER_MESSAGE}. {HELP}")
+    }
+
+    fn leads(at: usize, term: u64) -> String {
+        format!("{} leads in term {term}", NAMES[at])
+    }
+
+    #[test]
+    fn startup_reports_nodes_then_leader_then_ready() {
+        let mut harness = Harness::new();
+        let refused = [
+            ProbeResult::ConnectionRefused,
+            ProbeResult::ConnectionRefused,
+            ProbeResult::ConnectionRefused,
+        ];
+        assert_eq!(harness.rounds(9, &refused), NOTHING);
+        let two = [
+            responding(0, "candidate", 1, 0),
+            responding(1, "follower", 1, 0),
+            ProbeResult::ConnectionRefused,
+        ];
+        assert_eq!(harness.round(&two), [up(0), up(1)]);
+        assert_eq!(harness.round(&healthy()), [up(2), leads(0, 1), READY.to_owned()]);
+        assert_eq!(harness.rounds(50, &healthy()), NOTHING);
+    }
+
+    #[test]
+    fn wiped_node_does_not_count_for_quorum_until_it_rejoins() {
+        let mut harness = Harness::running();
+        let [first, ..] = healthy();
+        let alone = [first.clone(), ProbeResult::Exited, ProbeResult::Exited];
+        assert_eq!(harness.rounds(9, &alone), [no_quorum()]);
+        let both = [first, waiting(1), waiting(2)];
+        assert_eq!(harness.rounds(9, &both), NOTHING);
+        let reported = harness.rounds(50, &both);
+        assert_eq!(reported, [not_ready(1), not_ready(2)], "reported once, after a while");
+    }
+
+    #[test]
+    fn startup_without_quorum_reports_hint_then_recovery() {
+        let mut harness = Harness::new();
+        let alone = [responding(0, "candidate", 1, 10), waiting(1), waiting(2)];
+        let reported = harness.rounds(50, &alone);
+        assert_eq!(reported, [up(0), not_ready(1), not_ready(2), no_quorum()]);
+        let two = [responding(0, "leader", 2, 10), responding(1, "follower", 2, 10), waiting(2)];
+        assert_eq!(
+            harness.round(&two),
+            [up(1), "2 of 3 nodes are up: a majority".into(), leads(0, 2)]
+        );
+    }
+
+    #[test]
+    fn a_cluster_with_a_node_that_never_comes_is_ready_after_a_while() {
+        let mut harness = Harness::new();
+        let two = [
+            responding(0, "leader", 1, 0),
+            responding(1, "follower", 1, 0),
+            ProbeResult::ConnectionRefused,
+        ];
+        assert_eq!(harness.round(&two), [up(0), up(1), leads(0, 1)]);
+        assert_eq!(harness.rounds(READY_ROUNDS, &two), [READY]);
+    }
+
+    #[test]
+    fn slow_response_is_ignored_and_unresponsive_node_is_reported_once() {
+        let mut harness = Harness::running();
+        let mut silent = healthy();
+        silent[2] = ProbeResult::TimedOut;
+        assert_eq!(harness.rounds(UNRESPONSIVE_ROUNDS - 1, &silent), NOTHING);
+        assert_eq!(harness.round(&healthy()), NOTHING);
+        assert_eq!(harness.rounds(30, &silent), [missing(2)]);
+    }
+
+    #[test]
+    fn a_killed_leader_has_a_successor_and_returns_and_catches_up() {
+        let mut harness = Harness::running();
+        let others = [responding(1, "follower", 1, 10), responding(2, "follower", 1, 10)];
+        let [second, third] = others;
+        // The end of its process is reported elsewhere, and the election is too short to be
+        // reported.
+        assert_eq!(harness.rounds(2, &[ProbeResult::Exited, second, third]), NOTHING);
+        let led =
+            [ProbeResult::Exited, responding(1, "leader", 2, 40), responding(2, "follower", 2, 40)];
+        assert_eq!(harness.rounds(9, &led), [leads(1, 2)]);
+        let back = [
+            responding(0, "follower", 2, 10),
+            responding(1, "leader", 2, 50),
+            responding(2, "follower", 2, 50),
+        ];
+        assert_eq!(harness.round(&back), ["node1 is back, 40 entries behind"]);
+        // Later commits do not count. Otherwise a node would never catch up on a busy cluster.
+        let caught = [
+            responding(0, "follower", 2, 50),
+            responding(1, "leader", 2, 90),
+            responding(2, "follower", 2, 90),
+        ];
+        let has_caught_up = "node1 has caught up: it has applied every entry up to 50";
+        assert_eq!(harness.round(&caught), [has_caught_up]);
+        assert_eq!(harness.rounds(9, &caught), NOTHING);
+    }
+
+    #[test]
+    fn stale_leader_is_not_reported() {
+        let mut harness = Harness::running();
+        let both = [
+            responding(0, "leader", 1, 10),
+            responding(1, "leader", 2, 10),
+            responding(2, "follower", 2, 10),
+        ];
+        assert_eq!(harness.round(&both), [leads(1, 2)]);
+        let only_old = [
+            responding(0, "leader", 1, 10),
+            ProbeResult::TimedOut,
+            responding(2, "follower", 2, 10),
+        ];
+        assert_eq!(harness.round(&only_old), NOTHING);
+        assert_eq!(harness.view.leader.unwrap().node, "node2");
+    }
+
+    #[test]
+    fn fault_is_reported_only_at_start_and_end() {
+        let mut harness = Harness::running();
+        let fault = |left| Fault { kind: "pause".into(), left_ms: Some(left), ..Fault::default() };
+        let with_fault = |left: Option<u64>| {
+            let mut readings = healthy();
+            if let ProbeResult::Responded(heartbeat) = &mut readings[1] {
+                heartbeat.faults = Some(left.map(fault).into_iter().collect());
+            }
+            readings
+        };
+        assert_eq!(harness.round(&with_fault(Some(900))), ["fault on node2: paused, 0.9 s left"]);
+        assert_eq!(harness.round(&with_fault(Some(500))), NOTHING);
+        assert_eq!(harness.round(&with_fault(None)), ["fault on node2 has ended: pause"]);
+    }
+
+    #[test]
+    fn quorum_loss_and_recovery_are_reported() {
+        let mut harness = Harness::running();
+        let alone = [
+            responding(0, "leader", 1, 10),
+            ProbeResult::ConnectionRefused,
+            ProbeResult::ConnectionRefused,
+        ];
+        let reported = harness.round(&alone);
+        assert_eq!(reported, [missing(1), missing(2), no_quorum()]);
+        let two = [
+            responding(0, "leader", 1, 10),
+            responding(1, "follower", 1, 10),
+            ProbeResult::ConnectionRefused,
+        ];
+        let back = ["node2 is back and has every entry", "2 of 3 nodes are up: a majority"];
+        assert_eq!(harness.round(&two), back);
+    }
+
+    #[test]
+    fn missing_first_leader_is_reported_once() {
+        let mut harness = Harness::new();
+        let nobody = [
+            responding(0, "follower", 1, 0),
+            responding(1, "follower", 1, 0),
+            ProbeResult::ConnectionRefused,
+        ];
+        let reported = harness.rounds(WAITING_ROUNDS + 9, &nobody);
+        assert_eq!(reported, [up(0), up(1), no_leader()]);
+    }
+
+    #[test]
+    fn leader_loss_and_return_in_same_term_are_reported() {
+        let mut harness = Harness::running();
+        let nobody = [
+            responding(0, "candidate", 1, 10),
+            responding(1, "follower", 1, 10),
+            responding(2, "follower", 1, 10),
+        ];
+        assert_eq!(harness.rounds(LEADERLESS_ROUNDS + 9, &nobody), [no_leader()]);
+        assert_eq!(harness.round(&healthy()), [leads(0, 1)]);
+    }
+}

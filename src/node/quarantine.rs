@@ -1,0 +1,304 @@
+//! Quarantines the data of a node whose disk has lost acknowledged entries.
+//!
+//! The node then restarts without data. The old data is never deleted. A marker file records how
+//! the node rejoins its cluster.
+//!
+//! ```text
+//! data directory
+//!   return                    how the node rejoins; exists until the node has a new identity
+//!   set-aside/raft-id-3/      the old data; `bitacora check` can read it
+//!   set-aside/raft-id-3.txt   explains this directory to the operator
+//! ```
+//!
+//! # Invariants
+//! - SA1 The file `return` is durable before any data is moved, and each start resumes the move. A
+//!   crash at any moment loses nothing.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use bitacora_config::{Bootstrap, JoinAs, NodeConfig};
+use bitacora_consensus::identity::{self, Identity, IdentityError, SNAPSHOTS_DIR};
+use bitacora_consensus::members::addresses::{RejoinPlan, configured_peer_urls};
+use bitacora_os::disk::{self, Disk};
+use bitacora_types::{ClusterId, NodeUrl};
+use serde::{Deserialize, Serialize};
+
+use super::LOG_DIR;
+
+/// The subdirectory of the data directory for quarantined data.
+pub const DIRECTORY: &str = "set-aside";
+/// The file that records how the node rejoins.
+const MARKER_FILE: &str = "return";
+const VERSION: u8 = 1;
+/// Suffix of the file that explains the directory with the same name.
+const NOTE_SUFFIX: &str = ".txt";
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RejoinMarker {
+    version: u8,
+    /// The cluster that the node rejoins.
+    cluster_id: String,
+    /// The raft id that the data belongs to.
+    raft_id: u64,
+    /// The directory for the data, inside [`DIRECTORY`].
+    folder: String,
+    /// Members that can admit the node.
+    urls: Vec<String>,
+    learner: bool,
+}
+
+/// Records that the data of `identity` must be quarantined; [`resume`] does it.
+pub(super) fn schedule(
+    disk: &dyn Disk,
+    data_dir: &Path,
+    identity: &Identity,
+    plan: &RejoinPlan,
+) -> Result<(), IdentityError> {
+    let quarantine_dir = data_dir.join(DIRECTORY);
+    disk.create_dir_all(&quarantine_dir)?;
+    let folder = unused_name(disk, &quarantine_dir, &format!("raft-id-{}", identity.node))?;
+    let text = format!(
+        "The directory {folder} has the old data of node {}, which was raft id {} of cluster {}.\n\
+         The data was quarantined because of this: {}.\n\
+         The node has rejoined its cluster with an empty disk. It does not use this directory.\n\
+         Check the disk that held the data. bitacora check can read the directory. When you do not \
+         need the data any more, delete the directory and this file.\n",
+        identity.name, identity.node, identity.cluster, plan.reason
+    );
+    disk::replace_file(disk, &quarantine_dir, &format!("{folder}{NOTE_SUFFIX}"), text.as_bytes())?;
+    let file = RejoinMarker {
+        version: VERSION,
+        cluster_id: identity.cluster.to_string(),
+        raft_id: identity.node.get(),
+        folder,
+        urls: plan.urls.iter().map(ToString::to_string).collect(),
+        learner: plan.join_as == JoinAs::Learner,
+    };
+    let line = serde_json::to_string(&file).map_err(io::Error::other)?;
+    identity::save_checksummed_line(disk, data_dir, MARKER_FILE, &line)
+}
+
+/// A name that is not taken yet. An older copy of the same disk may have been quarantined before.
+fn unused_name(disk: &dyn Disk, quarantine_dir: &Path, name: &str) -> io::Result<String> {
+    let taken = list_in(disk, quarantine_dir)?;
+    let more = (2_u32..).map(|again| format!("{name}-{again}"));
+    let mut names = std::iter::once(name.to_owned()).chain(more);
+    Ok(names.find(|name| !taken.contains(name)).unwrap_or_else(|| name.to_owned()))
+}
+
+/// The names of the quarantined directories. When the operator deletes the text file beside one, it
+/// no longer counts.
+pub fn names(disk: &dyn Disk, data_dir: &Path) -> Vec<String> {
+    // The directory does not exist if the node has never quarantined anything.
+    list_in(disk, &data_dir.join(DIRECTORY)).unwrap_or_default()
+}
+
+/// The names of all directories that have a text file.
+fn list_in(disk: &dyn Disk, quarantine_dir: &Path) -> io::Result<Vec<String>> {
+    let notes = disk.list(quarantine_dir)?;
+    Ok(notes.iter().filter_map(|note| note.strip_suffix(NOTE_SUFFIX).map(str::to_owned)).collect())
+}
+
+/// The quarantined log and snapshot directories, relative to the data directory. The operator may
+/// have deleted some of them.
+pub(super) fn data_dirs(disk: &dyn Disk, data_dir: &Path) -> Vec<PathBuf> {
+    let data_dirs = |name: String| {
+        [LOG_DIR, SNAPSHOTS_DIR].map(|part| Path::new(DIRECTORY).join(&name).join(part))
+    };
+    names(disk, data_dir).into_iter().flat_map(data_dirs).collect()
+}
+
+/// Quarantines the data if that is scheduled, and configures the node to rejoin. To be called
+/// before anything else uses the data directory. Returns the cluster to join.
+pub(super) fn resume(
+    disk: &dyn Disk,
+    config: &mut NodeConfig,
+) -> Result<Option<ClusterId>, IdentityError> {
+    let dir = &config.data_dir;
+    let Some(line) = identity::load_checksummed_line(disk, dir, MARKER_FILE)? else {
+        return Ok(None);
+    };
+    let corrupt = |error: &dyn std::fmt::Display| {
+        IdentityError::Corrupt(format!("the file {MARKER_FILE} cannot be read: {error}"))
+    };
+    let file: RejoinMarker = serde_json::from_str(&line).map_err(|error| corrupt(&error))?;
+    if file.version != VERSION {
+        return Err(corrupt(&format!("version {} is not supported", file.version)));
+    }
+    let known = identity::load(disk, dir)?;
+    if known.is_some_and(|known| known.node.get() != file.raft_id) {
+        return remove_marker(disk, dir).map(|()| None);
+    }
+    let target = dir.join(DIRECTORY).join(&file.folder);
+    create_dir_durably(disk, dir, &target)?;
+    for folder in [LOG_DIR, SNAPSHOTS_DIR] {
+        let from = dir.join(folder);
+        match disk.list(&from) {
+            Ok(names) => {
+                create_dir_durably(disk, dir, &target.join(folder))?;
+                move_all(disk, &names, &from, &target.join(folder))?;
+            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    // The identity is moved last: without it, nothing would say whose data the rest is.
+    if disk.list(dir)?.iter().any(|name| name == identity::FILE_NAME) {
+        move_all(disk, &[identity::FILE_NAME.to_owned()], dir, &target)?;
+    }
+    let urls = file.urls.iter().map(|url| url.parse::<NodeUrl>());
+    let mut urls: Vec<_> = urls.collect::<Result<_, _>>().map_err(|error| corrupt(&error))?;
+    // The members may have moved since, so the configured addresses are added.
+    urls.extend(
+        configured_peer_urls(config)
+            .into_iter()
+            .filter(|url| !file.urls.contains(&url.to_string())),
+    );
+    config.bootstrap = Bootstrap::Join(urls);
+    config.join_as = if file.learner { JoinAs::Learner } else { JoinAs::Voter };
+    Ok(Some(file.cluster_id.parse().map_err(|error| corrupt(&error))?))
+}
+
+/// Removes the file `return`. Called when the node has its new identity.
+pub(super) fn remove_marker(disk: &dyn Disk, dir: &Path) -> Result<(), IdentityError> {
+    match disk.remove(&dir.join(MARKER_FILE)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error.into()),
+        Ok(()) => Ok(disk.sync_dir(dir)?),
+    }
+}
+
+/// Creates a directory, and makes its name durable before anything is moved into it. If a crash
+/// lost the name, it would lose everything in the directory.
+fn create_dir_durably(disk: &dyn Disk, data_dir: &Path, dir: &Path) -> io::Result<()> {
+    disk.create_dir_all(dir)?;
+    let mut above = dir.ancestors().skip(1).take_while(|above| above.starts_with(data_dir));
+    above.try_for_each(|above| disk.sync_dir(above))
+}
+
+fn move_all(disk: &dyn Disk, names: &[String], from: &Path, to: &Path) -> io::Result<()> {
+    for name in names {
+        disk.rename(&from.join(name), &to.join(name))?;
+    }
+    disk.sync_dir(to)?;
+    disk.sync_dir(from)
+}
+
+#[cfg(test)]
+mod tests {
+    use bitacora_os::disk::OpenMode;
+    use bitacora_os::fake::{MemDisk, TearPolicy};
+    use bitacora_types::RaftId;
+
+    use super::*;
+
+    const DIR: &str = "/data";
+
+    fn identity(node: u64) -> Identity {
+        Identity {
+            cluster: ClusterId::from_bytes([7; 16]),
+            name: "node3".parse().unwrap(),
+            node: RaftId::new(node),
+            is_bootstrap_node: false,
+            has_log: true,
+            joined: None,
+            members: Vec::new(),
+        }
+    }
+
+    fn config() -> NodeConfig {
+        NodeConfig {
+            name: "node3".parse().unwrap(),
+            listen: "127.0.0.1:5000".parse().unwrap(),
+            advertise: "http://host3:5000".parse().unwrap(),
+            is_advertised: false,
+            advertise_client: None,
+            data_dir: DIR.into(),
+            bootstrap: Bootstrap::SingleNode,
+            join_as: JoinAs::Learner,
+        }
+    }
+
+    fn plan() -> RejoinPlan {
+        let urls = vec!["http://host1:5000".parse().unwrap()];
+        RejoinPlan { reason: "it lost something".to_owned(), urls, join_as: JoinAs::Voter }
+    }
+
+    /// The disk of a node: two files of a log, and a snapshot.
+    fn disk() -> MemDisk {
+        let disk = MemDisk::new();
+        identity::save(&disk, Path::new(DIR), &identity(3)).unwrap();
+        for file in ["log/1.wal", "log/2.wal", "snapshots/1.snap"] {
+            disk.put(&Path::new(DIR).join(file), file.as_bytes());
+        }
+        disk
+    }
+
+    fn kept(disk: &MemDisk, folder: &str) -> Vec<String> {
+        let target = Path::new(DIR).join(DIRECTORY).join(folder);
+        let inside = |path: &PathBuf| Some(path.strip_prefix(&target).ok()?.display().to_string());
+        disk.contents().keys().filter_map(inside).collect()
+    }
+
+    const ALL: [&str; 4] = ["identity", "log/1.wal", "log/2.wal", "snapshots/1.snap"];
+
+    #[test]
+    fn a_crash_at_any_moment_loses_nothing_and_the_next_start_resumes_sa1() {
+        let set_aside = |disk: &MemDisk| {
+            schedule(disk, Path::new(DIR), &identity(3), &plan())?;
+            resume(disk, &mut config())
+        };
+        let whole = disk();
+        let before = whole.calls();
+        set_aside(&whole).unwrap();
+        assert_eq!(kept(&whole, "raft-id-3"), ALL);
+        let mut decided = 0;
+        for call in before..whole.calls() {
+            for tear in [
+                TearPolicy::Nothing,
+                TearPolicy::Prefix,
+                TearPolicy::Sectors,
+                TearPolicy::Everything,
+            ] {
+                let broken = disk();
+                broken.crash_at(call);
+                assert!(set_aside(&broken).is_err());
+                let left = broken.after_crash(tear, call);
+                let mut config = config();
+                resume(&left, &mut config).unwrap();
+                if config.bootstrap == Bootstrap::SingleNode {
+                    let all = ALL.map(|file| left.open(&Path::new(DIR).join(file), OpenMode::Read));
+                    assert!(all.iter().all(Result::is_ok), "nothing was recorded yet: call {call}");
+                    continue;
+                }
+                decided += 1;
+                assert_eq!(kept(&left, "raft-id-3"), ALL, "call {call}, {tear:?}");
+                assert_eq!(config.bootstrap, Bootstrap::Join(plan().urls));
+                assert_eq!(config.join_as, JoinAs::Voter);
+            }
+        }
+        assert!(decided > 10, "{decided}");
+    }
+
+    #[test]
+    fn a_rejoined_node_keeps_its_new_data_and_the_same_id_gets_another_directory() {
+        let disk = disk();
+        schedule(&disk, Path::new(DIR), &identity(3), &plan()).unwrap();
+        resume(&disk, &mut config()).unwrap();
+        // The node joined again, and crashed before it removed the file.
+        identity::save(&disk, Path::new(DIR), &identity(1 << 40)).unwrap();
+        disk.put(&Path::new(DIR).join("log/1.wal"), b"new");
+        let mut again = config();
+        resume(&disk, &mut again).unwrap();
+        assert_eq!(again, config(), "the node has joined already");
+        assert_eq!(disk.bytes(&Path::new(DIR).join("log/1.wal")).unwrap(), b"new");
+        // An operator puts back an older copy of the disk.
+        identity::save(&disk, Path::new(DIR), &identity(3)).unwrap();
+        schedule(&disk, Path::new(DIR), &identity(3), &plan()).unwrap();
+        resume(&disk, &mut config()).unwrap();
+        assert_eq!(kept(&disk, "raft-id-3"), ALL);
+        assert_eq!(kept(&disk, "raft-id-3-2"), ["identity", "log/1.wal"]);
+    }
+}

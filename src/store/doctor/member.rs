@@ -1,0 +1,339 @@
+//! Findings about a single member. A new one is a function that is listed in [`MEMBER_CHECKS`].
+
+use std::fmt;
+
+use bitacora_consensus::members::DATA_CORRUPT_MESSAGE;
+
+use super::Severity::Warning;
+use super::{DiagnosisInput, Finding, MemberReport, Report, Severity, SnapshotProgress};
+
+/// While a node is starting, its `waiting_for` begins with this word.
+const STARTING: &str = "starting";
+/// A disk is slow if a sync usually takes this long.
+const SYNC_SLOW_MS: f64 = 50.0;
+/// A node has too little CPU if one in twenty of its timers is this late.
+const TIMER_LAG_MS: f64 = 50.0;
+/// The network is slow if a response takes this much longer than the node's own delays explain.
+const ROUND_TRIP_SLOW_MS: f64 = 50.0;
+/// Clocks that differ by more than this make the times in the log misleading.
+const CLOCK_SKEW_MAX_MS: u128 = 1_000;
+/// Free space is low if it is less than the size of the disk divided by this, as for the alert
+/// `BitacoraDiskLow`.
+const LOW_SPACE_DIVISOR: u64 = 10;
+/// Free space is enough above this, whatever the size of the disk.
+const SPACE_AMPLE_BYTES: u64 = 10 << 30;
+
+type CheckResult = Option<Finding>;
+
+/// Findings about a member that responds as the right node.
+const MEMBER_CHECKS: &[fn(&MemberReport, &Report) -> CheckResult] = &[
+    lost_entries,
+    quarantined_data,
+    not_acknowledging,
+    incomplete_report,
+    faults,
+    fault_injection_enabled,
+    snapshot_in_progress,
+    lagging,
+    slow_disk,
+    disk_full,
+    low_disk_space,
+    cpu_starved,
+    clock_skew,
+];
+
+/// All findings about a member.
+pub(super) fn findings(input: &DiagnosisInput<'_>, member_report: &MemberReport) -> Vec<Finding> {
+    let mut found = match (&member_report.report, member_report.verified_report(input.cluster)) {
+        (_, Some(report)) => {
+            MEMBER_CHECKS.iter().filter_map(|find| find(member_report, report)).collect()
+        }
+        (Ok(report), None) => vec![identity_mismatch(input, member_report, report)],
+        (Err(reason), None) => vec![no_report(input, member_report, reason)],
+    };
+    for finding in &mut found {
+        finding.node = Some(member_report.member.name.clone());
+    }
+    found
+}
+
+fn no_report(input: &DiagnosisInput<'_>, member_report: &MemberReport, reason: &str) -> Finding {
+    if member_report.has_secret_mismatch {
+        let next = "copy the file of the cluster secret from a node that works to the other one. \
+                    It is read again within 2 seconds; a node without the option \
+                    cluster_secret_file needs a restart, and until all nodes have the secret, \
+                    insecure=all";
+        return Warning.finding("other_secret", reason, next);
+    }
+    let otherwise = if input.accepts_writes {
+        format!(
+            "If the node is permanently lost, start a node with the same name, an empty data \
+             directory and --join URL-OF-A-MEMBER, or run `bitacora cluster remove {}`",
+            member_report.member.name
+        )
+    } else {
+        "If only the machine is lost, start the node on another machine with that disk. If the \
+         disk fails, copy the whole data directory from it to another disk. Never start a node \
+         with an older copy: it lacks writes"
+            .to_owned()
+    };
+    let next = format!(
+        "start the node with its old disk, or repair the network to it. If its process runs but \
+         hangs, first stop it with kill -9: its data is safe on the disk. If the node exits again, \
+         the last lines of its log say why. If the node listens at another address now, correct \
+         its own entry in --peers, or its --advertise. {otherwise}"
+    );
+    let what = format!("the node gives no report at {}: {reason}", member_report.member.url);
+    Warning.finding("silent", what, next)
+}
+
+/// Another node responds at its address, or the right one without its disk.
+fn identity_mismatch(
+    input: &DiagnosisInput<'_>,
+    member_report: &MemberReport,
+    report: &Report,
+) -> Finding {
+    let member = &member_report.member;
+    let is_successor = |other: &MemberReport| {
+        Some(other.member.node.get()) == report.raft_id
+            && other.member.name == member.name
+            && other.verified_report(input.cluster).is_some()
+    };
+    if input.members.iter().any(is_successor) {
+        let next = if input.accepts_writes {
+            "wait: the node votes again automatically when it has caught up"
+        } else {
+            "start the other missing nodes: a majority must admit this node"
+        };
+        let what = "the node lost its disk and rejoins under a new id; until the new member \
+                    votes, this voter is missing";
+        return Warning.finding("rejoins", what, next);
+    }
+    if let (None, Some(waits)) = (&report.cluster_id, &report.waiting_for)
+        && report.node == member.name.as_str()
+    {
+        return not_in_cluster(input, waits);
+    }
+    let id = |id: u64| format!(" (raft id {id})");
+    let found = report.cluster_id.as_deref().unwrap_or("none");
+    let what = format!(
+        "the node that responds at {} is {}{} of cluster {found}, not {}{} of cluster {}",
+        member.url,
+        report.node,
+        report.raft_id.map(id).unwrap_or_default(),
+        member.name,
+        id(member.node.get()),
+        input.cluster
+    );
+    let next = "start the right node at this address, with its own data directory and the right \
+                peers";
+    Severity::Critical.finding("wrong_node", what, next)
+}
+
+/// The right node responds at its address, but belongs to no cluster.
+fn not_in_cluster(input: &DiagnosisInput<'_>, waits: &str) -> Finding {
+    if waits.starts_with(STARTING) {
+        let next = "wait: the node takes part when it has read its log";
+        return Warning.finding("starting", "the node is starting", next);
+    }
+    if waits.starts_with(DATA_CORRUPT_MESSAGE) {
+        let next = if input.accepts_writes {
+            "wait: the node rejoins automatically. Then check its disk"
+        } else {
+            "start the other missing nodes: the node rejoins when the cluster works without \
+             it. If their data is corrupt too, follow the first finding's advice about lost disks"
+        };
+        return Warning.finding("data_damaged", waits.to_owned(), next);
+    }
+    let next = if input.accepts_writes {
+        "wait: the node joins automatically, under a new id, as soon as it reaches a member. If it \
+         does not, compare its peers and its --join with the URLs of the members"
+    } else {
+        "if its disk still exists, start the node with that disk. If not, start the other \
+         missing nodes: a majority must admit this node"
+    };
+    Warning.finding("empty_disk", format!("its disk is empty; the node reports: {waits}"), next)
+}
+
+fn lost_entries(_: &MemberReport, report: &Report) -> CheckResult {
+    let lost = report.lost_entries.as_ref()?;
+    Some(Warning.finding(
+        "entries_lost",
+        lost.clone(),
+        "while the cluster works without the node, it rejoins automatically. If nobody has \
+         restored an older copy of its data, replace the disk",
+    ))
+}
+
+/// A node rejoins within seconds, so the operator seldom sees [`lost_entries`].
+fn quarantined_data(_: &MemberReport, report: &Report) -> CheckResult {
+    (report.set_aside_bytes > 0).then(|| {
+        Severity::Note.finding(
+            "set_aside",
+            "its disk lost entries earlier; the node has quarantined its old data and rejoined",
+            "read the .txt files in set-aside/ of its data directory. If nobody restored an older \
+             copy of its data, replace the disk, but only while all other nodes are healthy",
+        )
+    })
+}
+
+fn not_acknowledging(member_report: &MemberReport, report: &Report) -> CheckResult {
+    let is_explained = report.lost_entries.is_some();
+    let status =
+        member_report.leader_view.as_ref().filter(|status| !status.is_alive() && !is_explained)?;
+    let since = status.since_last_contact.map_or_else(
+        || "since the leader was elected".to_owned(),
+        |silence| format!("for {} ms", silence.as_millis()),
+    );
+    Some(Warning.finding(
+        "unheard",
+        format!("the node responds to HTTP, but has acknowledged nothing to the leader {since}"),
+        "check the network between the node and the leader, in both directions; check the node's \
+         log output, and whether faults are injected",
+    ))
+}
+
+fn incomplete_report(_: &MemberReport, report: &Report) -> CheckResult {
+    let version = &report.version;
+    report.clock_unix_ms.is_none().then(|| {
+        Warning.finding(
+            "unexamined",
+            format!("version {version} of the node does not report its disk, CPU and clock"),
+            "check its disk, CPU and clock yourself, and finish the upgrade",
+        )
+    })
+}
+
+fn faults(member_report: &MemberReport, report: &Report) -> CheckResult {
+    let faults = report.faults.as_ref().filter(|faults| !faults.is_empty())?;
+    let member = &member_report.member;
+    Some(Warning.finding(
+        "fault",
+        format!("faults are injected into the node: {}", faults.join("; ")),
+        format!(
+            "wait until the fault expires, or run bitacora fault heal {} (DELETE {}/v1/faults)",
+            member.name, member.url
+        ),
+    ))
+}
+
+fn fault_injection_enabled(_: &MemberReport, report: &Report) -> CheckResult {
+    report.faults.as_ref()?;
+    Some(Severity::Note.finding(
+        "fault_lab",
+        "fault injection is enabled: anyone who can reach the node can cut it off or kill it",
+        "if the data matters, start the node without --enable-faults",
+    ))
+}
+
+/// The node is behind until the snapshot is installed. Only this finding shows the progress.
+fn snapshot_in_progress(_: &MemberReport, report: &Report) -> CheckResult {
+    let SnapshotProgress { total, received, decoded, .. } = report.snapshot?;
+    let mib = total >> 20;
+    let what = if received < total {
+        format!("the node is receiving a snapshot: {} of {mib} MiB have arrived", received >> 20)
+    } else {
+        format!("the node is installing a snapshot: {} of {mib} MiB are decoded", decoded >> 20)
+    };
+    let next = "wait: the node then gets the newer entries automatically";
+    Some(Warning.finding("snapshot", what, next))
+}
+
+/// The node is behind. Names the cause: the disk, the network or the CPU.
+fn lagging(member_report: &MemberReport, report: &Report) -> CheckResult {
+    let is_explained = report.snapshot.is_some();
+    let status = member_report
+        .leader_view
+        .as_ref()
+        .filter(|status| !status.is_caught_up() && !is_explained)?;
+    let round_trip = member_report.round_trip.as_secs_f64() * 1e3;
+    let over_network = round_trip - report.runtime_late_worst_ms.unwrap_or_default();
+    let (cause, next) = match (report.sync_usual_ms, report.runtime_late_p95_ms) {
+        (Some(sync), _) if sync >= SYNC_SLOW_MS => {
+            (format!("the disk is slow: a sync takes {}", Ms(sync)), "check the disk of the node")
+        }
+        (_, Some(late)) if late >= TIMER_LAG_MS => (
+            format!("too little CPU: the runtime is late by {}", Ms(late)),
+            "give the node more CPU",
+        ),
+        _ if over_network >= ROUND_TRIP_SLOW_MS => (
+            format!("the network is slow: a round trip takes {}", Ms(over_network)),
+            "check the network to the node",
+        ),
+        _ => (
+            "disk, CPU and network are fast now, so it may be catching up".to_owned(),
+            "check again in a few seconds: the number of entries should fall",
+        ),
+    };
+    let (entries, seconds) = (status.lag_entries, status.lag.as_secs());
+    let what = format!("the node is {entries} entries and {seconds} s behind; {cause}");
+    Some(Warning.finding("behind", what, next))
+}
+
+fn slow_disk(_: &MemberReport, report: &Report) -> CheckResult {
+    let sync = report.sync_usual_ms.filter(|sync| *sync >= SYNC_SLOW_MS)?;
+    Some(Warning.finding(
+        "slow_disk",
+        format!("the disk is slow: a sync of the log usually takes {}", Ms(sync)),
+        "check what else uses the disk; a leader with a slow disk transfers leadership \
+         automatically",
+    ))
+}
+
+fn disk_full(_: &MemberReport, report: &Report) -> CheckResult {
+    let free_mib = report.disk_free_bytes.unwrap_or_default() >> 20;
+    report.disk_full.then(|| {
+        Severity::Critical.finding(
+            "disk_full",
+            format!("the disk is full: the node accepts no writes, and {free_mib} MiB are free"),
+            "free space on the disk, but do not delete anything inside the data directory; the \
+             node then resumes automatically",
+        )
+    })
+}
+
+fn low_disk_space(_: &MemberReport, report: &Report) -> CheckResult {
+    let (size, free) = report.disk_size_bytes.zip(report.disk_free_bytes)?;
+    let is_low = free < (size / LOW_SPACE_DIVISOR).min(SPACE_AMPLE_BYTES);
+    (is_low && !report.disk_full).then(|| {
+        Warning.finding(
+            "disk_space",
+            format!("disk space is low: {} of {} MiB are free", free >> 20, size >> 20),
+            "free some space before the node has to refuse writes",
+        )
+    })
+}
+
+fn cpu_starved(_: &MemberReport, report: &Report) -> CheckResult {
+    let late = report.runtime_late_p95_ms.filter(|late| *late >= TIMER_LAG_MS)?;
+    Some(Warning.finding(
+        "cpu",
+        format!("too little CPU: one in twenty timers was late by {} or more", Ms(late)),
+        "give the node more CPU, or move other programs to another machine",
+    ))
+}
+
+fn clock_skew(member_report: &MemberReport, _: &Report) -> CheckResult {
+    let ahead = member_report.clock_ahead_ms?;
+    let skew_ms = ahead.unsigned_abs();
+    // The time of the round trip is the uncertainty of the measurement.
+    let tolerance_ms = member_report.round_trip.as_millis().saturating_add(CLOCK_SKEW_MAX_MS);
+    let side = if ahead > 0 { "ahead of" } else { "behind" };
+    (u128::from(skew_ms) > tolerance_ms).then(|| {
+        Warning.finding(
+            "clock",
+            format!("the clock is {skew_ms} ms {side} that of the queried node"),
+            "repair the time synchronization of the machines; the data is safe, but times in the \
+             log are misleading",
+        )
+    })
+}
+
+/// Prints whole milliseconds.
+struct Ms(f64);
+
+impl fmt::Display for Ms {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:.0} ms", self.0)
+    }
+}
