@@ -1,10 +1,10 @@
-// Makes the two files that the program serves: the page as one file, and its security policy.
+// Builds the two files that the binary serves: the single-file web UI and its CSP.
 import { createHash } from 'node:crypto';
 import { existsSync, readFileSync, writeFileSync } from 'node:fs';
 import { gzipSync } from 'node:zlib';
 import { buildSync } from 'esbuild';
 
-// Nodes send the page as it is.
+// Nodes serve the file uncompressed.
 const PAGE_MAX_BYTES = 150_000;
 const OUT = '../src/api/http/web_ui';
 
@@ -13,7 +13,7 @@ function bundle(entry) {
     return buildSync({ ...options, target: 'es2022', charset: 'utf8' }).outputFiles[0].text;
 }
 
-// Cargo builds the program again after each write, even of the same text.
+// Cargo rebuilds the binary after each write, even of the same text.
 function update(name, text) {
     const path = `${OUT}/${name}`;
     if (!existsSync(path) || readFileSync(path, 'utf8') !== text) writeFileSync(path, text);
@@ -31,7 +31,7 @@ const page = `<!doctype html>
 <title>bitacora</title>
 <style>${style}</style>
 <body>
-<noscript>This page needs JavaScript. With curl, this address answers JSON.</noscript>
+<noscript>This page needs JavaScript. With curl, this address returns JSON.</noscript>
 <script type="module">${script}</script>
 <!--
 ${licence('preact', 'LICENSE')}

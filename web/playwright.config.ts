@@ -16,7 +16,7 @@ export default defineConfig({
         permissions: ['clipboard-read', 'clipboard-write'],
         // One test shows the animation. The others see its end at once.
         contextOptions: { reducedMotion: 'reduce' },
-        // The nodes make their own certificates.
+        // The nodes issue their own certificates.
         ignoreHTTPSErrors: true,
         launchOptions: { executablePath: process.env.CHROMIUM ?? onPath() },
     },

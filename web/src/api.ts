@@ -1,16 +1,16 @@
-// Requests to the node that has served the page. The page asks no other host.
+// Requests to the node that served the UI. The UI contacts no other host.
 
 import { useEffect, useState } from 'preact/hooks';
 import { fromText } from './bytes';
 
-/** Only in memory: it is gone when the page is closed or loaded again. */
+/** Only in memory: it is gone when the page is closed or reloaded. */
 export let token = '';
 
 export function setToken(text: string) {
     token = text;
 }
 
-/** A little longer than a node waits for a change of the members. */
+/** A little longer than a node waits for a membership change. */
 const TIMEOUT_MS = 12_000;
 const RETRY_MS = 2000;
 
@@ -21,7 +21,7 @@ export interface Request {
     body?: string;
 }
 
-/** An error of the node. With the status 0, the node has not answered. */
+/** An error response. Status 0 means that there was no response. */
 export interface Problem {
     status: number;
     code?: string;
@@ -30,34 +30,35 @@ export interface Problem {
     first_index?: number;
 }
 
-class Failure extends Error {
+class ApiError extends Error {
     constructor(readonly problem: Problem) {
         super(problem.detail);
     }
 }
 
-export const problemOf = (error: unknown): Problem =>
-    error instanceof Failure ? error.problem : { status: 0, detail: String(error) };
+export const toProblem = (error: unknown): Problem =>
+    error instanceof ApiError ? error.problem : { status: 0, detail: String(error) };
 
 /** Whether the same token will always get this error. */
-export const isRefusal = (problem?: Problem) => problem?.status === 401 || problem?.status === 403;
+export const isAuthError = (problem?: Problem) =>
+    problem?.status === 401 || problem?.status === 403;
 
 /** Sends a request. Throws unless the status is a success. */
 export async function send(request: Request, signal = AbortSignal.timeout(TIMEOUT_MS)) {
     const response = await fetch(request.path, {
         method: request.method,
         headers: { ...request.headers, ...(token && { Authorization: `Bearer ${token}` }) },
-        // With a text, the browser would add a content type, and the node would store it.
+        // With a string, the browser would add a content type, and the node would store it.
         body: request.body === undefined ? undefined : fromText(request.body),
         cache: 'no-store',
         signal,
     });
     if (response.ok) return response;
     const { status, statusText: detail } = response;
-    throw new Failure({ detail, ...(await response.json().catch(() => ({}))), status });
+    throw new ApiError({ detail, ...(await response.json().catch(() => ({}))), status });
 }
 
-export async function ask<T>(request: Request, signal?: AbortSignal): Promise<T> {
+export async function fetchJson<T>(request: Request, signal?: AbortSignal): Promise<T> {
     return (await send(request, signal)).json();
 }
 
@@ -82,7 +83,7 @@ export async function* lines<T extends object>(path: string, signal: AbortSignal
             rest = parts.pop()!;
             for (const part of parts) {
                 const line = JSON.parse(part);
-                if (line.error) throw new Failure({ ...line, code: line.error, status: 503 });
+                if (line.error) throw new ApiError({ ...line, code: line.error, status: 503 });
                 yield { line: line as T, bytes: part.length };
             }
         }
@@ -95,43 +96,43 @@ export async function* lines<T extends object>(path: string, signal: AbortSignal
 export const sleep = (ms: number) => new Promise((resolve) => setTimeout(resolve, ms));
 
 /**
- * Runs `round` again and again, at most once in `everyMs`, while the component is shown and
- * `inputs` stay the same. Returns the error of the last round; `round` calls `isWell` to clear it.
+ * Runs `poll` repeatedly, at most once per `intervalMs`, while the component is mounted and
+ * `deps` are unchanged. Returns the last error; `poll` calls `onSuccess` to clear it.
  */
-export function useRounds(
-    round: (signal: AbortSignal, isWell: () => void) => Promise<void>,
-    everyMs: number,
-    inputs: unknown[],
+export function usePolling(
+    poll: (signal: AbortSignal, onSuccess: () => void) => Promise<void>,
+    intervalMs: number,
+    deps: unknown[],
 ) {
     const [problem, setProblem] = useState<Problem>();
     useEffect(() => {
         const stop = new AbortController();
-        const isWell = () => setProblem(undefined);
+        const onSuccess = () => setProblem(undefined);
         const run = async () => {
             while (!stop.signal.aborted) {
-                const due = sleep(everyMs);
+                const due = sleep(intervalMs);
                 try {
-                    await round(stop.signal, isWell);
+                    await poll(stop.signal, onSuccess);
                 } catch (error) {
                     if (stop.signal.aborted) return;
-                    setProblem(problemOf(error));
-                    if (isRefusal(problemOf(error))) return;
-                    await sleep(Math.min(everyMs, RETRY_MS));
+                    setProblem(toProblem(error));
+                    if (isAuthError(toProblem(error))) return;
+                    await sleep(Math.min(intervalMs, RETRY_MS));
                 }
                 await due;
             }
         };
         run();
         return () => stop.abort();
-    }, [token, ...inputs]);
+    }, [token, ...deps]);
     return problem;
 }
 
 /** The same signal, with a deadline. */
-export const within = (signal: AbortSignal, ms = TIMEOUT_MS) =>
+export const withTimeout = (signal: AbortSignal, ms = TIMEOUT_MS) =>
     AbortSignal.any([signal, AbortSignal.timeout(ms)]);
 
-/** Runs what a button asks for, one thing at a time, and keeps its error. */
+/** Runs a button's action, one at a time, and keeps its error. */
 export function useAction() {
     const [state, setState] = useState<{ isBusy?: boolean; problem?: Problem }>({});
     const run = async (action: () => Promise<void>) => {
@@ -141,7 +142,7 @@ export function useAction() {
             await action();
             setState({});
         } catch (error) {
-            setState({ problem: problemOf(error) });
+            setState({ problem: toProblem(error) });
         }
     };
     return { ...state, run, clear: () => setState(({ isBusy }) => ({ isBusy })) };
@@ -151,14 +152,14 @@ export function useAction() {
 export function curl({ method, path, headers = {}, body }: Request) {
     const quoted = (word: string) =>
         /^[\w./:%-]+$/.test(word) ? word : `'${word.replaceAll("'", `'\\''`)}'`;
-    const words = ['curl'];
-    if (location.protocol === 'https:') words.push('--cacert ca.pem');
-    if (token) words.push('--oauth2-bearer "$BITACORA_TOKEN"');
-    if (method) words.push('-X', method);
+    const args = ['curl'];
+    if (location.protocol === 'https:') args.push('--cacert ca.pem');
+    if (token) args.push('--oauth2-bearer "$BITACORA_TOKEN"');
+    if (method) args.push('-X', method);
     for (const [name, value] of Object.entries(headers))
-        words.push('-H', quoted(`${name}: ${value}`));
-    words.push(quoted(location.origin + path));
+        args.push('-H', quoted(`${name}: ${value}`));
+    args.push(quoted(location.origin + path));
     // After -d, a text that begins with @ names a file.
-    if (body !== undefined) words.push(body.startsWith('@') ? '--data-raw' : '-d', quoted(body));
-    return words.join(' ');
+    if (body !== undefined) args.push(body.startsWith('@') ? '--data-raw' : '-d', quoted(body));
+    return args.join(' ');
 }

@@ -1,12 +1,12 @@
 // Keys and values are bytes, and any client may have written them.
 
-import type { Pair } from './answers';
+import type { Pair } from './types';
 
 export type Bytes = Uint8Array<ArrayBuffer>;
 
 export const fromText = (text: string): Bytes => new TextEncoder().encode(text);
 
-/** Nothing if the bytes are not UTF-8. */
+/** Undefined if the bytes are not UTF-8. */
 export function toText(bytes: Bytes) {
     try {
         return new TextDecoder('utf-8', { fatal: true, ignoreBOM: true }).decode(bytes);
@@ -20,44 +20,44 @@ const fromBase64 = (text: string): Bytes => Uint8Array.from(atob(text), (it) => 
 export const toBase64 = (bytes: Bytes) =>
     btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(''));
 
-const hexOf = (byte: number) => byte.toString(16).padStart(2, '0');
+const byteToHex = (byte: number) => byte.toString(16).padStart(2, '0');
 
-export const toHex = (bytes: Bytes) => Array.from(bytes, hexOf).join(' ');
+export const toHex = (bytes: Bytes) => Array.from(bytes, byteToHex).join(' ');
 
-/** Nothing if the text is not pairs of hexadecimal digits. */
+/** Undefined if the text is not pairs of hexadecimal digits. */
 export function fromHex(text: string): Bytes | undefined {
     const digits = text.replace(/\s/g, '');
     if (digits.length % 2 || /[^0-9a-f]/i.test(digits)) return undefined;
     return Uint8Array.from(digits.match(/../g) ?? [], (pair) => parseInt(pair, 16));
 }
 
-export const keyOf = (pair: Pair) =>
+export const decodeKey = (pair: Pair) =>
     pair.key_base64 ? fromBase64(pair.key_base64) : fromText(pair.key ?? '');
 
-export const valueOf = (pair: Pair) =>
+export const decodeValue = (pair: Pair) =>
     pair.value_base64 ? fromBase64(pair.value_base64) : fromText(pair.value ?? '');
 
-/** For a path or a query. */
-export const encoded = (bytes: Bytes) =>
+/** Percent-encodes for a path or a query. */
+export const percentEncode = (bytes: Bytes) =>
     Array.from(bytes, (byte) => {
-        const letter = String.fromCharCode(byte);
-        return /[\w.~-]/.test(letter) ? letter : `%${hexOf(byte).toUpperCase()}`;
+        const char = String.fromCharCode(byte);
+        return /[\w.~-]/.test(char) ? char : `%${byteToHex(byte).toUpperCase()}`;
     }).join('');
 
 /**
  * The beginning of a text, safe to show. Characters that are invisible or change the direction of
- * the text appear as their numbers: with them, one key could look like another.
+ * the text appear as escapes: with them, one key could look like another.
  */
-export function visible(text: string, charsMax: number) {
+export function sanitize(text: string, charsMax: number) {
     const start = text.length > charsMax ? `${text.slice(0, charsMax)}…` : text;
     const hidden =
         /[\0-\b\v-\x1f\x7f-\x9f\u061c\u200b\u200e\u200f\u2028-\u202e\u2066-\u2069\ufeff]/g;
-    const numbered = (it: string) => `\\u${it.charCodeAt(0).toString(16).padStart(4, '0')}`;
+    const escape = (it: string) => `\\u${it.charCodeAt(0).toString(16).padStart(4, '0')}`;
     // The cut may have split a character.
-    return start.replace(/[\ud800-\udbff]…$/, '…').replace(hidden, numbered);
+    return start.replace(/[\ud800-\udbff]…$/, '…').replace(hidden, escape);
 }
 
 /** The same for bytes: as text if possible, otherwise in hexadecimal. */
-export function brief(bytes: Bytes, charsMax: number) {
-    return visible(toText(bytes) ?? `0x ${toHex(bytes.slice(0, charsMax))}`, charsMax);
+export function preview(bytes: Bytes, charsMax: number) {
+    return sanitize(toText(bytes) ?? `0x ${toHex(bytes.slice(0, charsMax))}`, charsMax);
 }

@@ -1,18 +1,18 @@
-// Break it: the fault lab.
+// Break it: fault injection.
 
 import { useState } from 'preact/hooks';
 import { curl, type Request, send, useAction } from './api';
-import { faultsOf, type Frame } from './frames';
-import { Choice, Command, Trouble } from './parts';
-import { t } from './words';
+import { activeFaults, type Frame } from './frames';
+import { Choice, Command, ErrorNotice } from './components';
+import { t } from './i18n';
 
 /** No member can have this name. */
 const LEADER = '*';
 
-const faults = (): [body: object, name: string, about: string][] => [
+const faults = (): [body: object, name: string, description: string][] => [
     [
         { kind: 'disconnect', for: '15s' },
-        t('Cut off', 'Aislar'),
+        t('Disconnect', 'Aislar'),
         t(
             'For 15 s it exchanges no messages with the others. If it leads, they elect another leader.',
             'Durante 15 s no intercambia mensajes con los demás. Si lidera, eligen a otro líder.',
@@ -22,7 +22,7 @@ const faults = (): [body: object, name: string, about: string][] => [
         { kind: 'slow-disk', for: '30s', delay: '200ms' },
         t('Slow the disk', 'Frenar el disco'),
         t(
-            'For 30 s it needs 200 ms longer to save. Write a key: a fast majority does not wait.',
+            'For 30 s each fsync takes 200 ms longer. Write a key: a fast majority does not wait.',
             'Durante 30 s tarda 200 ms más en guardar. Escribe una clave: una mayoría rápida no espera.',
         ),
     ],
@@ -30,7 +30,7 @@ const faults = (): [body: object, name: string, about: string][] => [
         { kind: 'crash' },
         t('Kill', 'Matar'),
         t(
-            'Its process ends at once. It comes back if "bitacora up", Docker or Kubernetes has started it.',
+            'Its process exits immediately. It comes back if "bitacora up", Docker or Kubernetes has started it.',
             'Su proceso termina de golpe. Vuelve si lo arrancó "bitacora up", Docker o Kubernetes.',
         ),
     ],
@@ -51,7 +51,7 @@ export function Faults({ frame }: { frame: Frame }) {
             <>
                 <p class="empty">
                     {t(
-                        'The fault lab is off. Start the nodes with it, but only if their data does not matter:',
+                        'Fault injection is disabled. Start the nodes with it, but only if their data does not matter:',
                         'El laboratorio de fallos está apagado. Arranca los nodos con él, pero solo si sus datos no importan:',
                     )}
                 </p>
@@ -71,20 +71,20 @@ export function Faults({ frame }: { frame: Frame }) {
             await send(request);
             setSent(request);
         });
-    const begin = (fault: object) =>
+    const inject = (fault: object) =>
         perform({ method: 'POST', path: `/v1/faults?node=${node}`, body: JSON.stringify(fault) });
     const other = frame.nodes.find((it) => it.name !== frame.asked && it.activity);
-    const disturbed = frame.nodes.filter((it) => faultsOf(it).length);
+    const faulty = frame.nodes.filter((it) => activeFaults(it).length);
     return (
         <>
             <Choice label={t('Node', 'Nodo')} options={options} value={choice} set={setChoice} />
             <ul class="rows actions">
-                {faults().map(([fault, name, about]) => (
+                {faults().map(([fault, name, description]) => (
                     <li>
-                        <button disabled={!node} onClick={() => begin(fault)}>
+                        <button disabled={!node} onClick={() => inject(fault)}>
                             {name}
                         </button>
-                        <span>{about}</span>
+                        <span>{description}</span>
                     </li>
                 ))}
             </ul>
@@ -98,13 +98,13 @@ export function Faults({ frame }: { frame: Frame }) {
                 </p>
             )}
             <div class="row">
-                {disturbed.map(({ name }) => (
+                {faulty.map(({ name }) => (
                     <button class="main" onClick={() => perform(heal(name))}>
                         {t(`Repair ${name} now`, `Reparar ${name} ya`)}
                     </button>
                 ))}
             </div>
-            <Trouble problem={action.problem} isWrite />
+            <ErrorNotice problem={action.problem} isWrite />
             <div role="status">
                 {sent && (
                     <p class="hint">

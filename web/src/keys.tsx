@@ -1,46 +1,50 @@
 // Keys: a list by prefix, and one key with its value and its history.
 
 import { useEffect, useRef, useState } from 'preact/hooks';
-import type { Change, Entry, History, Item, Page, Write } from './answers';
-import { ask, lines, send, useAction, useRounds, within } from './api';
-import { brief, type Bytes, encoded, fromHex, fromText, keyOf } from './bytes';
-import { toBase64, toHex, toText, valueOf, visible } from './bytes';
-import { Choice, Field, Form, Trouble } from './parts';
-import { clock, count, size, t } from './words';
+import type { Change, Entry, History, Item, Page, Write } from './types';
+import { fetchJson, lines, send, useAction, usePolling, withTimeout } from './api';
+import { preview, type Bytes, percentEncode, fromHex, fromText, decodeKey } from './bytes';
+import { toBase64, toHex, toText, decodeValue, sanitize } from './bytes';
+import { Choice, Field, Form, ErrorNotice } from './components';
+import { formatTime, count, size, t } from './i18n';
 
 const KEYS_SHOWN = 25;
 const CHANGES_SHOWN = 8;
 const VALUE_MAX_CHARS = 4000;
-/** However many writes come, the page reads again only this often. */
-const EVERY_MS = 1000;
-/** Data of this age is worth a warning. */
-const OLD_MS = 2000;
+/** The minimum interval between reloads, regardless of the write rate. */
+const POLL_INTERVAL_MS = 1000;
+/** Data this stale triggers a warning. */
+const STALE_MS = 2000;
 
 /**
  * Reads a list from this node's own state, which needs no leader, and again whenever a watch
  * reports a change. `more` reads what belongs to it.
  */
 function useWatched<T>(list: string, watch: string, more?: [string, (it: T) => void]) {
-    const [found, setFound] = useState<{ list: string; page: Page; isOld: boolean }>();
-    const round = async (signal: AbortSignal, isWell: () => void) => {
-        const response = await send({ path: `/v1/kv?${list}&consistency=stale` }, within(signal));
+    const [found, setFound] = useState<{ list: string; page: Page; isStale: boolean }>();
+    const poll = async (signal: AbortSignal, onSuccess: () => void) => {
+        const response = await send(
+            { path: `/v1/kv?${list}&consistency=stale` },
+            withTimeout(signal),
+        );
         const page: Page = await response.json();
-        more?.[1](await ask<T>({ path: more[0] }, within(signal)));
-        const isOld = Number(response.headers.get('Bitacora-Staleness-Ms') ?? Infinity) > OLD_MS;
-        setFound({ list, page, isOld });
-        isWell();
-        if (isOld) return;
-        const path = `/v1/watch?${watch}&from=${(page.index ?? 0) + 1}&max_staleness=${OLD_MS}ms`;
+        more?.[1](await fetchJson<T>({ path: more[0] }, withTimeout(signal)));
+        const isStale =
+            Number(response.headers.get('Bitacora-Staleness-Ms') ?? Infinity) > STALE_MS;
+        setFound({ list, page, isStale });
+        onSuccess();
+        if (isStale) return;
+        const path = `/v1/watch?${watch}&from=${(page.index ?? 0) + 1}&max_staleness=${STALE_MS}ms`;
         for await (const { line } of lines<Entry>(path, signal)) if (line.changes) return;
     };
-    const problem = useRounds(round, EVERY_MS, [list, more?.[0]]);
+    const problem = usePolling(poll, POLL_INTERVAL_MS, [list, more?.[0]]);
     const notices = (
         <>
-            <Trouble problem={problem} />
-            {found?.isOld && !problem && (
+            <ErrorNotice problem={problem} />
+            {found?.isStale && !problem && (
                 <p class="notice warn" role="status">
                     {t(
-                        'This may be old: the node has lost touch with the majority.',
+                        'This may be stale: the node has lost contact with the majority.',
                         'Esto puede ser antiguo: el nodo ha perdido el contacto con la mayoría.',
                     )}
                 </p>
@@ -61,7 +65,7 @@ export function Keys({ show }: Props) {
     return (
         <>
             <Field
-                label={t('Keys that begin with', 'Claves que empiezan por')}
+                label={t('Key prefix', 'Claves que empiezan por')}
                 value={prefix}
                 set={setPrefix}
             />
@@ -72,8 +76,8 @@ export function Keys({ show }: Props) {
 
 function List({ prefix, open }: { prefix: string; open: (key: Bytes) => void }) {
     const [cursors, setCursors] = useState<string[]>([]);
-    const keys = `prefix=${encoded(fromText(prefix))}`;
-    const cursor = cursors.length ? `&cursor=${encoded(fromText(cursors.at(-1)!))}` : '';
+    const keys = `prefix=${percentEncode(fromText(prefix))}`;
+    const cursor = cursors.length ? `&cursor=${percentEncode(fromText(cursors.at(-1)!))}` : '';
     const { page, notices } = useWatched(
         `${keys}&keys_only=true&limit=${KEYS_SHOWN}${cursor}`,
         keys,
@@ -85,7 +89,7 @@ function List({ prefix, open }: { prefix: string; open: (key: Bytes) => void }) 
             {page?.items.length === 0 && (
                 <p class="empty">
                     {prefix
-                        ? t('No key begins with this.', 'Ninguna clave empieza así.')
+                        ? t('No key has this prefix.', 'Ninguna clave empieza así.')
                         : t(
                               'There are no keys yet. Write one in Try it.',
                               'Aún no hay claves. Escribe una en Probar.',
@@ -95,8 +99,8 @@ function List({ prefix, open }: { prefix: string; open: (key: Bytes) => void }) 
             <ul class="rows">
                 {page?.items.map((item) => (
                     <li key={item.key ?? `\0${item.key_base64}`}>
-                        <button class="plain data" onClick={() => open(keyOf(item))}>
-                            <bdi>{brief(keyOf(item), 120)}</bdi>
+                        <button class="plain data" onClick={() => open(decodeKey(item))}>
+                            <bdi>{preview(decodeKey(item), 120)}</bdi>
                         </button>
                         <span class="hint">
                             {t('index', 'índice')} {item.modify_index}
@@ -123,7 +127,7 @@ function List({ prefix, open }: { prefix: string; open: (key: Bytes) => void }) 
 type View = 'text' | 'json' | 'bytes';
 
 /** Indents JSON. A parser would change its large numbers. */
-function indented(json: string) {
+function indentJson(json: string) {
     let depth = 0;
     return json.replace(/"(?:[^"\\]|\\.)*"?|\{\s*\}|\[\s*\]|[{}[\],:]|\s+/g, (token) => {
         const line = () => `\n${'  '.repeat(Math.min(depth, 20))}`;
@@ -142,15 +146,15 @@ function isJson(text?: string): text is string {
 }
 
 function Value({ item, view }: { item: Item; view: View }) {
-    const [bytes, text] = [valueOf(item), item.value];
+    const [bytes, text] = [decodeValue(item), item.value];
     if (view === 'json' && !isJson(text)) {
         return <p class="empty">{t('The value is not JSON.', 'El valor no es JSON.')}</p>;
     }
     const start = text?.slice(0, VALUE_MAX_CHARS + 1);
-    const asText = view === 'json' ? indented(start!) : start;
+    const asText = view === 'json' ? indentJson(start!) : start;
     const all =
         view === 'bytes' || asText === undefined ? toHex(bytes.slice(0, VALUE_MAX_CHARS)) : asText;
-    const isCut = all.length > VALUE_MAX_CHARS;
+    const isTruncated = all.length > VALUE_MAX_CHARS;
     return (
         <>
             <pre
@@ -161,14 +165,15 @@ function Value({ item, view }: { item: Item; view: View }) {
                 role="region"
                 aria-label={t('Value', 'Valor')}
             >
-                {visible(all, VALUE_MAX_CHARS)}
+                {sanitize(all, VALUE_MAX_CHARS)}
             </pre>
             <p class="hint">
                 {size(bytes.length)}
-                {isCut && t(', of which this is the beginning', ', de los que se ve el principio')}
+                {isTruncated &&
+                    t(', of which this is the beginning', ', de los que se ve el principio')}
                 {text === undefined && t('; not UTF-8', '; no es UTF-8')}
                 {`; ${t('version', 'versión')} ${count(item.version)}`}
-                {item.lease && t('; ends with a lease', '; termina con una concesión')}
+                {item.lease && t('; expires with a lease', '; termina con una concesión')}
             </p>
         </>
     );
@@ -178,24 +183,24 @@ function Key({ name, show, close }: Props & { name: Bytes; close: () => void }) 
     const [history, setHistory] = useState<History>();
     const [before, setBefore] = useState<number>();
     const [view, setView] = useState<View>('text');
-    const [draft, setDraft] = useState<{ of: Item; text: string; isHex: boolean }>();
+    const [draft, setDraft] = useState<{ base: Item; text: string; isHex: boolean }>();
     const [refusal, setRefusal] = useState<'changed' | 'hex'>();
     const [ownIndex, setOwnIndex] = useState<number>();
     const [restored, setRestored] = useState<Item>();
     const action = useAction();
     const heading = useRef<HTMLHeadingElement>(null);
     useEffect(() => heading.current?.focus(), []);
-    const key = encoded(name);
+    const key = percentEncode(name);
     const older = before === undefined ? '' : `&before=${before}`;
     const changes = `/v1/history/${key}?limit=${CHANGES_SHOWN}&consistency=stale${older}`;
-    // A browser takes these two keys for directories, so it cannot ask for their history.
+    // A browser treats these two keys as dot segments, so it cannot request their history.
     const more = /^\.\.?$/.test(key)
         ? undefined
         : ([changes, setHistory] as [string, typeof setHistory]);
     const { page, notices } = useWatched<History>(`start=${key}&end=${key}%00`, `key=${key}`, more);
     const item = page?.items[0];
 
-    /** Does one operation, unless another client has changed the key since the page showed `seen`. */
+    /** Applies one op, unless another client has changed the key since the UI showed `seen`. */
     const change = (seen: Item | undefined, operation: object) =>
         action.run(async () => {
             const key_base64 = toBase64(name);
@@ -203,7 +208,7 @@ function Key({ name, show, close }: Props & { name: Bytes; close: () => void }) 
                 if: [{ key_base64, modify_index: seen?.modify_index ?? 0 }],
                 then: [{ key_base64, ...operation }],
             });
-            const receipt = await ask<Write & { succeeded: boolean }>({
+            const receipt = await fetchJson<Write & { succeeded: boolean }>({
                 method: 'POST',
                 path: '/v1/txn',
                 body,
@@ -217,21 +222,25 @@ function Key({ name, show, close }: Props & { name: Bytes; close: () => void }) 
         });
     const restore = (old?: Item) => {
         if (!old) return change(item, { op: 'delete' });
-        const value = { value_base64: toBase64(valueOf(old)), content_type: old.content_type };
+        const value = { value_base64: toBase64(decodeValue(old)), content_type: old.content_type };
         setRestored(old);
         // A key that exists keeps its lease, and a deleted one gets its old lease back.
         return change(item, item ? { op: 'update', ...value } : { ...value, lease: old.lease });
     };
-    const edit = (of: Item) => {
+    const edit = (base: Item) => {
         // A text field would change carriage returns.
-        const text = view === 'bytes' ? undefined : toText(valueOf(of));
+        const text = view === 'bytes' ? undefined : toText(decodeValue(base));
         const isHex = text === undefined || text.includes('\r');
-        setDraft({ of, isHex, text: isHex ? toHex(valueOf(of)) : text });
+        setDraft({ base, isHex, text: isHex ? toHex(decodeValue(base)) : text });
     };
-    const save = ({ of, text, isHex }: NonNullable<typeof draft>) => {
+    const save = ({ base, text, isHex }: NonNullable<typeof draft>) => {
         const bytes = isHex ? fromHex(text) : fromText(text);
         if (!bytes) return setRefusal('hex');
-        change(of, { op: 'update', value_base64: toBase64(bytes), content_type: of.content_type });
+        change(base, {
+            op: 'update',
+            value_base64: toBase64(bytes),
+            content_type: base.content_type,
+        });
     };
 
     const views: [View, string][] = [
@@ -239,8 +248,8 @@ function Key({ name, show, close }: Props & { name: Bytes; close: () => void }) 
         ['json', 'JSON'],
         ['bytes', 'Bytes'],
     ];
-    /** Only the page's own change can be undone: another one may just have appeared in its place. */
-    const remedy = (it: Change) => {
+    /** Only the UI's own change can be undone: another one may just have appeared in its place. */
+    const revertButton = (it: Change) => {
         const isCurrent =
             it.op === 'put' ? it.index === item?.modify_index : !item && it === history?.changes[0];
         if (isCurrent && it.index === ownIndex) {
@@ -255,7 +264,7 @@ function Key({ name, show, close }: Props & { name: Bytes; close: () => void }) 
                 ← {t('All keys', 'Todas las claves')}
             </button>
             <h3 class="data" ref={heading} tabIndex={-1}>
-                <bdi>{brief(name, 300)}</bdi>
+                <bdi>{preview(name, 300)}</bdi>
             </h3>
             {notices}
             {page && !item && (
@@ -302,11 +311,11 @@ function Key({ name, show, close }: Props & { name: Bytes; close: () => void }) 
                     </>
                 )
             )}
-            <Trouble problem={action.problem} isWrite />
+            <ErrorNotice problem={action.problem} isWrite />
             {action.problem?.code === 'lease_not_found' && restored && (
                 <button onClick={() => restore({ ...restored, lease: undefined })}>
                     {t(
-                        'Restore it without a lease, for good',
+                        'Restore it without a lease, permanently',
                         'Restaurarla sin concesión, para siempre',
                     )}
                 </button>
@@ -319,7 +328,7 @@ function Key({ name, show, close }: Props & { name: Bytes; close: () => void }) 
                               'Escribe cada byte con dos cifras de 0 a f.',
                           )
                         : t(
-                              'Nothing was changed: another client was faster. Look at its change, and begin again.',
+                              'Nothing was changed: another client was faster. Review its change and retry.',
                               'No se ha cambiado nada: otro cliente fue más rápido. Mira su cambio y empieza de nuevo.',
                           )}
                 </p>
@@ -328,7 +337,7 @@ function Key({ name, show, close }: Props & { name: Bytes; close: () => void }) 
             {history?.changes.length === 0 && (
                 <p class="empty">
                     {t(
-                        'The node remembers no change of this key.',
+                        'The node retains no change of this key.',
                         'El nodo no recuerda cambios de esta clave.',
                     )}
                 </p>
@@ -339,14 +348,14 @@ function Key({ name, show, close }: Props & { name: Bytes; close: () => void }) 
                         <span class="hint">
                             {t('index', 'índice')} {it.index}
                             <br />
-                            {clock(it.time_ms)}
+                            {formatTime(it.time_ms)}
                         </span>
                         {it.op === 'put' ? (
-                            <bdi class="data">{brief(valueOf(it), 60)}</bdi>
+                            <bdi class="data">{preview(decodeValue(it), 60)}</bdi>
                         ) : (
                             <em>{t('deleted', 'borrada')}</em>
                         )}
-                        {remedy(it)}
+                        {revertButton(it)}
                     </li>
                 ))}
             </ol>

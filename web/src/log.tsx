@@ -1,20 +1,28 @@
 // The log as it grows: all of it, the entries of a prefix, the changes of one key, or an old part.
 
 import { useState } from 'preact/hooks';
-import type { Entry, Page, Step } from './answers';
-import { ask, lines, problemOf, send, sleep, useRounds, within } from './api';
-import { brief, type Bytes, encoded, fromText, keyOf, valueOf, visible } from './bytes';
-import { Field, Trouble } from './parts';
-import { clock, listed, t } from './words';
+import type { Entry, Page, Op } from './types';
+import { fetchJson, lines, toProblem, send, sleep, usePolling, withTimeout } from './api';
+import {
+    preview,
+    type Bytes,
+    percentEncode,
+    fromText,
+    decodeKey,
+    decodeValue,
+    sanitize,
+} from './bytes';
+import { Field, ErrorNotice } from './components';
+import { formatTime, formatList, t } from './i18n';
 
 const ROWS_SHOWN = 20;
-const STEPS_SHOWN = 3;
-/** With a filter, the page looks this many entries back. */
-const SEARCHED = 1000;
-/** With more than this in a second, the page pauses and skips entries, to spare the node. */
+const OPS_SHOWN = 3;
+/** With a filter, the UI searches this many entries back. */
+const LOOKBACK_ENTRIES = 1000;
+/** With more than this in a second, the UI pauses and skips entries, to spare the node. */
 const [ENTRIES_MAX, BYTES_MAX, PAUSE_MS] = [40, 4 << 20, 3000];
-/** The page asks only when the person has stopped typing for this long. */
-const TYPING_MS = 300;
+/** Requests wait until the user has stopped typing for this long. */
+const DEBOUNCE_MS = 300;
 
 /** What is kept of an entry. Its values may be large. */
 interface Row {
@@ -25,43 +33,43 @@ interface Row {
     voters?: string[];
     /** The entry is a request. If its condition was false, it had another effect, or none. */
     condition?: 'unchanged' | 'other';
-    steps: { op: string; key?: Bytes; range?: string; value?: string }[];
+    ops: { op: string; key?: Bytes; range?: string; value?: string }[];
     more: number;
     /** Entries before this one were skipped. */
     isAfterGap: boolean;
 }
 
-function stepOf([branch, step]: [string, Step]) {
-    const hasValue = (step.value ?? step.value_base64) !== undefined;
-    const { prefix, start, end } = step;
+function toRowOp([branch, op]: [string, Op]) {
+    const hasValue = (op.value ?? op.value_base64) !== undefined;
+    const { prefix, start, end } = op;
     const range =
         prefix === undefined ? (start ?? end) && `${start ?? ''} … ${end ?? ''}` : `${prefix}…`;
     return {
-        op: branch + (step.op ?? (hasValue ? 'put' : 'delete')),
-        key: (step.key ?? step.key_base64) ? keyOf(step) : undefined,
-        range: range && visible(range, 60),
-        value: hasValue ? brief(valueOf(step), 60) : undefined,
+        op: branch + (op.op ?? (hasValue ? 'put' : 'delete')),
+        key: (op.key ?? op.key_base64) ? decodeKey(op) : undefined,
+        range: range && sanitize(range, 60),
+        value: hasValue ? preview(decodeValue(op), 60) : undefined,
     };
 }
 
-function rowOf(entry: Entry, isAfterGap: boolean): Row {
+function toRow(entry: Entry, isAfterGap: boolean): Row {
     const { index, time_ms: time, term, kind, voters } = entry;
     const single = kind === 'put' || kind === 'delete' ? [entry] : undefined;
-    const plain: Step[] = single ?? entry.pairs ?? entry.operations ?? entry.changes ?? [];
+    const plain: Op[] = single ?? entry.pairs ?? entry.operations ?? entry.changes ?? [];
     const hasIf = Boolean(entry.if?.length);
-    const inBranch = (branch: string, steps: Step[] = []) =>
-        steps.map((step): [string, Step] => [branch, step]);
+    const inBranch = (branch: string, ops: Op[] = []) =>
+        ops.map((op): [string, Op] => [branch, op]);
     const all = [
         ...inBranch('', plain),
         ...inBranch(hasIf ? 'then ' : '', entry.then),
         ...inBranch('else ', entry.else),
     ];
     const conditions = entry.if ?? plain.filter((it) => 'if_match' in it || 'if_none_match' in it);
-    const isOfIndex = (it: Step) =>
+    const comparesIndex = (it: Op) =>
         typeof it.if_match === 'number' ||
         (it.modify_index !== undefined && (it.op ?? '=') === '=');
-    const condition = conditions.every(isOfIndex) ? 'unchanged' : 'other';
-    const steps = all.slice(0, STEPS_SHOWN).map(stepOf);
+    const condition = conditions.every(comparesIndex) ? 'unchanged' : 'other';
+    const ops = all.slice(0, OPS_SHOWN).map(toRowOp);
     return {
         index,
         time,
@@ -69,15 +77,15 @@ function rowOf(entry: Entry, isAfterGap: boolean): Row {
         voters,
         term,
         condition: conditions.length ? condition : undefined,
-        steps,
-        more: all.length - steps.length,
+        ops,
+        more: all.length - ops.length,
         isAfterGap,
     };
 }
 
 /** The oldest index that the node still has, if the error says that a request began before it. */
 function oldest(error: unknown) {
-    const { first_index, status } = problemOf(error);
+    const { first_index, status } = toProblem(error);
     if (status !== 410) throw error;
     return first_index;
 }
@@ -112,7 +120,7 @@ export function Log() {
             {key ? (
                 <div class="heading">
                     <span>
-                        {t('Changes of', 'Cambios de')} <bdi class="data">{brief(key, 120)}</bdi>
+                        {t('Changes of', 'Cambios de')} <bdi class="data">{preview(key, 120)}</bdi>
                     </span>
                     <button onClick={() => follow(undefined)}>
                         {t('Whole log', 'Todo el registro')}
@@ -121,7 +129,7 @@ export function Log() {
             ) : (
                 <div class="row">
                     <Field
-                        label={t('Keys that begin with', 'Claves que empiezan por')}
+                        label={t('Key prefix', 'Claves que empiezan por')}
                         value={prefix}
                         set={(prefix) => setFilter({ prefix, index })}
                     />
@@ -136,7 +144,7 @@ export function Log() {
                 </div>
             )}
             <Entries
-                key={`${encoded(fromText(prefix))} ${index} ${key && encoded(key)}`}
+                key={`${percentEncode(fromText(prefix))} ${index} ${key && percentEncode(key)}`}
                 filter={filter}
                 follow={follow}
                 jump={(index) => setFilter({ prefix, index })}
@@ -147,40 +155,43 @@ export function Log() {
 
 function useRows({ prefix, index, key }: Filter) {
     const [rows, setRows] = useState<Row[]>();
-    // The next index to show, and whether the page has skipped entries. Both outlive a round.
-    const [place] = useState<{ next?: number; hasSkipped?: boolean }>({});
-    const keys = key ? `key=${encoded(key)}` : prefix && `prefix=${encoded(fromText(prefix))}`;
-    const readPage = async (signal: AbortSignal, isWell: () => void) => {
+    // The next index to show, and whether the UI has skipped entries. Both outlive a poll.
+    const [cursor] = useState<{ next?: number; hasSkipped?: boolean }>({});
+    const keys = key
+        ? `key=${percentEncode(key)}`
+        : prefix && `prefix=${percentEncode(fromText(prefix))}`;
+    const readPage = async (signal: AbortSignal, onSuccess: () => void) => {
         const path = `/v1/log?limit=${ROWS_SHOWN}${keys && `&${keys}`}`;
-        const read = (first: unknown) => send({ path: `${path}&from=${first}` }, within(signal));
+        const read = (first: unknown) =>
+            send({ path: `${path}&from=${first}` }, withTimeout(signal));
         const response = await read(Number(index)).catch((error) => read(oldest(error)));
         const texts = (await response.text()).split('\n').filter(Boolean);
-        place.next = Number(response.headers.get('Bitacora-Next-Index'));
-        setRows(texts.map((text) => rowOf(JSON.parse(text), false)));
-        isWell();
+        cursor.next = Number(response.headers.get('Bitacora-Next-Index'));
+        setRows(texts.map((text) => toRow(JSON.parse(text), false)));
+        onSuccess();
         await new Promise((resolve) => signal.addEventListener('abort', resolve));
     };
-    const followEnd = async (signal: AbortSignal, isWell: () => void) => {
+    const followTail = async (signal: AbortSignal, onSuccess: () => void) => {
         const head = `/v1/kv?limit=1&keys_only=true&consistency=stale`;
-        const last = (await ask<Page>({ path: head }, within(signal))).index ?? 0;
+        const last = (await fetchJson<Page>({ path: head }, withTimeout(signal))).index ?? 0;
         // Another cluster may have been started at the same address.
-        if (last + 1 < (place.next ?? 0)) ((place.next = undefined), setRows([]));
-        const back = keys && place.next === undefined ? SEARCHED : ROWS_SHOWN;
-        const first = Math.max(last + 1 - back, place.next ?? 0);
-        place.hasSkipped ||= place.next !== undefined && first > place.next;
-        place.next = first;
+        if (last + 1 < (cursor.next ?? 0)) ((cursor.next = undefined), setRows([]));
+        const back = keys && cursor.next === undefined ? LOOKBACK_ENTRIES : ROWS_SHOWN;
+        const first = Math.max(last + 1 - back, cursor.next ?? 0);
+        cursor.hasSkipped ||= cursor.next !== undefined && first > cursor.next;
+        cursor.next = first;
         setRows((rows) => rows ?? []);
-        isWell();
+        onSuccess();
         const path = key ? `/v1/watch?${keys}` : `/v1/log?follow=true${keys && `&${keys}`}`;
-        let second = { began: 0, entries: 0, bytes: 0 };
+        let second = { startedAt: 0, entries: 0, bytes: 0 };
         for await (const { line, bytes } of from(path, first, signal)) {
-            place.next = line.index + 1;
+            cursor.next = line.index + 1;
             if (!line.kind && !line.changes) continue;
-            const row = rowOf(line, Boolean(place.hasSkipped));
-            place.hasSkipped = false;
+            const row = toRow(line, Boolean(cursor.hasSkipped));
+            cursor.hasSkipped = false;
             setRows((rows = []) => [row, ...rows].slice(0, ROWS_SHOWN));
-            if (Date.now() - second.began > 1000)
-                second = { began: Date.now(), entries: 0, bytes: 0 };
+            if (Date.now() - second.startedAt > 1000)
+                second = { startedAt: Date.now(), entries: 0, bytes: 0 };
             second.entries += Number(line.index > last);
             second.bytes += bytes;
             if (second.entries > ENTRIES_MAX || second.bytes > BYTES_MAX) break;
@@ -190,12 +201,12 @@ function useRows({ prefix, index, key }: Filter) {
         if (isBusy) await sleep(PAUSE_MS);
     };
     const [hasBeenBusy, setBusy] = useState(false);
-    const round = async (signal: AbortSignal, isWell: () => void) => {
-        if (prefix || index) await sleep(TYPING_MS);
-        await (index ? readPage : followEnd)(signal, isWell);
+    const poll = async (signal: AbortSignal, onSuccess: () => void) => {
+        if (prefix || index) await sleep(DEBOUNCE_MS);
+        await (index ? readPage : followTail)(signal, onSuccess);
     };
-    const problem = useRounds(round, 1000, []);
-    return { rows, next: place.next ?? 0, problem, hasBeenBusy };
+    const problem = usePolling(poll, 1000, []);
+    return { rows, next: cursor.next ?? 0, problem, hasBeenBusy };
 }
 
 interface EntriesProps {
@@ -209,7 +220,7 @@ function Entries({ filter, follow, jump }: EntriesProps) {
     const hasMore = next > Number(filter.index);
     return (
         <>
-            <Trouble problem={problem} />
+            <ErrorNotice problem={problem} />
             {hasBeenBusy && (
                 <p class="hint">
                     {t(
@@ -242,14 +253,14 @@ function Entries({ filter, follow, jump }: EntriesProps) {
                     <li key={row.index} class={row.isAfterGap ? 'gap' : ''}>
                         <strong>{row.index}</strong>
                         <div>
-                            <What row={row} follow={follow} />
+                            <EntrySummary row={row} follow={follow} />
                             {row.isAfterGap && (
                                 <div class="hint">
                                     {t('… entries skipped', '… entradas omitidas')}
                                 </div>
                             )}
                         </div>
-                        <span class="hint">{row.time !== undefined && clock(row.time)}</span>
+                        <span class="hint">{row.time !== undefined && formatTime(row.time)}</span>
                     </li>
                 ))}
             </ol>
@@ -269,20 +280,20 @@ function Entries({ filter, follow, jump }: EntriesProps) {
     );
 }
 
-function What({ row, follow }: { row: Row; follow: (key: Bytes) => void }) {
-    const voters = listed(row.voters ?? []);
+function EntrySummary({ row, follow }: { row: Row; follow: (key: Bytes) => void }) {
+    const voters = formatList(row.voters ?? []);
     const kinds: Record<string, string> = {
         leader: t(
-            `a new leader begins term ${row.term}`,
+            `a new leader starts term ${row.term}`,
             `un nuevo líder empieza el mandato ${row.term}`,
         ),
         membership: t(`the voters are ${voters}`, `los votantes son ${voters}`),
         upgrade: t('the nodes agree on a format', 'los nodos acuerdan un formato'),
     };
-    const about = kinds[row.kind ?? ''] ?? (row.steps.length ? undefined : row.kind);
+    const description = kinds[row.kind ?? ''] ?? (row.ops.length ? undefined : row.kind);
     return (
         <>
-            {about && <div>{about}</div>}
+            {description && <div>{description}</div>}
             {row.condition === 'unchanged' && (
                 <div>
                     {t(
@@ -294,12 +305,12 @@ function What({ row, follow }: { row: Row; follow: (key: Bytes) => void }) {
             {row.condition === 'other' && (
                 <div>{t('only if its condition held:', 'solo si se cumplía su condición:')}</div>
             )}
-            {row.steps.map(({ op, key, range, value }) => (
+            {row.ops.map(({ op, key, range, value }) => (
                 <div class="data">
                     <span class="hint">{op}</span>{' '}
                     {key && (
                         <button class="plain" onClick={() => follow(key)}>
-                            <bdi>{brief(key, 60)}</bdi>
+                            <bdi>{preview(key, 60)}</bdi>
                         </button>
                     )}
                     {range && <bdi>{range}</bdi>}

@@ -1,19 +1,19 @@
-// The whole page: three answers, the cluster on the left, five sections on the right.
+// The app: three summary cards, the cluster on the left, five sections on the right.
 
 import { render } from 'preact';
 import { useEffect, useReducer, useState } from 'preact/hooks';
-import { isRefusal, type Problem, setToken, token } from './api';
+import { isAuthError, type Problem, setToken, token } from './api';
 import { Faults } from './faults';
 import { type Frame, useFrames } from './frames';
 import { Keys } from './keys';
 import { Log } from './log';
 import { Operate } from './operate';
-import { Command, Form, Trouble } from './parts';
-import { Picture } from './picture';
+import { Command, Form, ErrorNotice } from './components';
+import { Diagram } from './diagram';
 import { Timeline } from './timeline';
 import { Try } from './try';
-import { Answers, Elsewhere, Nodes } from './verdict';
-import { clock, language, switchLanguage, t } from './words';
+import { Summary, FailoverNotice, Nodes } from './summary';
+import { formatTime, language, switchLanguage, t } from './i18n';
 
 const sections = () => ({
     '#try': t('Try it', 'Probar'),
@@ -30,7 +30,7 @@ function Login({ problem, enter }: { problem?: Problem; enter: (token: string) =
             <h2 id="login">
                 {token
                     ? t(
-                          'This token is not valid, or has ended',
+                          'This token is not valid, or has expired',
                           'Este token no es válido o ha caducado',
                       )
                     : t('This cluster needs a token', 'Este clúster pide un token')}
@@ -48,10 +48,10 @@ function Login({ problem, enter }: { problem?: Problem; enter: (token: string) =
                 </label>
                 <button class="main">{t('Use the token', 'Usar el token')}</button>
             </Form>
-            {token && <Trouble problem={problem} />}
+            {token && <ErrorNotice problem={problem} />}
             <p class="hint">
                 {t(
-                    'The page keeps it in memory only. An administrator makes one that allows everything for an hour:',
+                    'The page keeps it in memory only. An administrator creates one that allows everything for an hour:',
                     'La página solo lo guarda en memoria. Un administrador crea uno que lo permite todo durante una hora:',
                 )}
             </p>
@@ -60,14 +60,16 @@ function Login({ problem, enter }: { problem?: Problem; enter: (token: string) =
     );
 }
 
-/** Why there is no picture. */
+/** Why there is no diagram. */
 function NoCluster({ problem }: { problem?: Problem }) {
-    if (!problem) return <p class="empty">{t('Asking the nodes…', 'Preguntando a los nodos…')}</p>;
-    if (!isRefusal(problem) && problem.code !== 'not_ready') return <Trouble problem={problem} />;
+    if (!problem)
+        return <p class="empty">{t('Querying the nodes…', 'Preguntando a los nodos…')}</p>;
+    if (!isAuthError(problem) && problem.code !== 'not_ready')
+        return <ErrorNotice problem={problem} />;
     return (
         <p class="notice warn" role="status">
             <strong>
-                {isRefusal(problem)
+                {isAuthError(problem)
                     ? t(
                           'This token may not see the cluster.',
                           'Este token no puede ver el clúster.',
@@ -88,13 +90,13 @@ function Cluster({ frames }: { frames: Frame[] }) {
     return (
         <>
             <div class="top">
-                <Elsewhere frame={frames.at(-1)!} />
+                <FailoverNotice frame={frames.at(-1)!} />
                 {past && (
                     <p class="notice warn past">
                         <strong>
                             {t(
-                                `This is the past: ${clock(past.time)}.`,
-                                `Esto es el pasado: ${clock(past.time)}.`,
+                                `This is the past: ${formatTime(past.time)}.`,
+                                `Esto es el pasado: ${formatTime(past.time)}.`,
                             )}
                         </strong>{' '}
                         <button onClick={() => setPast(undefined)}>
@@ -102,12 +104,12 @@ function Cluster({ frames }: { frames: Frame[] }) {
                         </button>
                     </p>
                 )}
-                {!frame.isBlind && <Answers frame={frame} />}
+                {!frame.isOffline && <Summary frame={frame} />}
             </div>
             <div class="left">
                 <section class="card" aria-label={t('The cluster', 'El clúster')}>
-                    <h2 class="unseen">{t('The cluster', 'El clúster')}</h2>
-                    <Picture frame={frame} />
+                    <h2 class="sr-only">{t('The cluster', 'El clúster')}</h2>
+                    <Diagram frame={frame} />
                     <Nodes frame={frame} />
                 </section>
                 <Timeline frames={frames} past={past} setPast={setPast} />
@@ -180,7 +182,7 @@ function App() {
                                         </a>
                                     ))}
                                 </nav>
-                                <h2 id="section" class="unseen">
+                                <h2 id="section" class="sr-only">
                                     {names[open]}
                                 </h2>
                                 {content[open]}

@@ -1,20 +1,20 @@
-// Operate: what the doctor says, and changes of the members. Each change shows its dry run first.
+// Operate: doctor findings and membership changes. Each change shows its dry run first.
 
 import { useEffect, useRef, useState } from 'preact/hooks';
-import type { Diagnosis, Finding, Plan } from './answers';
-import { ask, curl, type Request, send, useAction, useRounds, within } from './api';
+import type { Diagnosis, Finding, Plan } from './types';
+import { fetchJson, curl, type Request, send, useAction, usePolling, withTimeout } from './api';
 import { heal } from './faults';
 import type { Frame } from './frames';
-import { Command, Field, Form, Trouble } from './parts';
-import { stateOf } from './verdict';
-import { listed, t } from './words';
+import { Command, Field, Form, ErrorNotice } from './components';
+import { nodeState } from './summary';
+import { formatList, t } from './i18n';
 
-const EVERY_MS = 5000;
+const POLL_INTERVAL_MS = 5000;
 const MEMBERS = '/v1/cluster/members';
 /** A leader with one of these findings slows all writes. */
-const BAD_FOR_A_LEADER = ['slow_disk', 'disk_space', 'disk_full', 'cpu'];
+const SLOW_LEADER_CODES = ['slow_disk', 'disk_space', 'disk_full', 'cpu'];
 
-const handOver = (to?: string): Request => ({
+const transferLeadership = (to?: string): Request => ({
     method: 'POST',
     path: '/v1/cluster/transfer',
     body: JSON.stringify({ to }),
@@ -23,14 +23,14 @@ const remove = (name: string): Request => ({ method: 'DELETE', path: `${MEMBERS}
 const promote = (name: string): Request => ({ method: 'POST', path: `${MEMBERS}/${name}/promote` });
 
 const severities = () => ({
-    ok: ['good', t('Well', 'Bien')],
+    ok: ['good', t('Healthy', 'Bien')],
     note: ['', t('Note', 'Nota')],
     warning: ['warn', t('Warning', 'Aviso')],
     critical: ['bad', t('Critical', 'Crítico')],
 });
 
-/** One note for all nodes of which it is true. */
-function joined(findings: Finding[]) {
+/** Merges identical notes of several nodes. */
+function mergeNotes(findings: Finding[]) {
     const like = (one: Finding) =>
         findings.filter((it) => it === one || (it.severity === 'note' && it.what === one.what));
     const nodes = (one: Finding) =>
@@ -47,24 +47,24 @@ export function Operate({ frame }: { frame: Frame }) {
     const [done, setDone] = useState<string>();
     const [url, setUrl] = useState('');
     const action = useAction();
-    const examine = async (signal: AbortSignal, isWell: () => void) => {
-        setDiagnosis(await ask({ path: '/v1/cluster/doctor' }, within(signal)));
-        isWell();
+    const diagnose = async (signal: AbortSignal, onSuccess: () => void) => {
+        setDiagnosis(await fetchJson({ path: '/v1/cluster/doctor' }, withTimeout(signal)));
+        onSuccess();
     };
-    const problem = useRounds(examine, EVERY_MS, [done]);
-    const tryOut = (request: Request) =>
+    const problem = usePolling(diagnose, POLL_INTERVAL_MS, [done]);
+    const dryRun = (request: Request) =>
         action.run(async () => {
             setPlanned(undefined);
             setDone(undefined);
             setPlanned({
                 request,
-                plan: await ask({ ...request, path: `${request.path}?dry_run=true` }),
+                plan: await fetchJson({ ...request, path: `${request.path}?dry_run=true` }),
             });
         });
     const confirm = (request: Request) =>
         action.run(async () => {
             setPlanned(undefined);
-            setDone((await ask<Plan>(request)).change);
+            setDone((await fetchJson<Plan>(request)).change);
         });
 
     const nextStep = ({ code, node }: Finding) => {
@@ -72,18 +72,18 @@ export function Operate({ frame }: { frame: Frame }) {
         if (code === 'fault') {
             const end = async () => {
                 await send(heal(node));
-                setDiagnosis(await ask({ path: '/v1/cluster/doctor' }));
+                setDiagnosis(await fetchJson({ path: '/v1/cluster/doctor' }));
             };
             return (
                 <button onClick={() => action.run(end)}>
-                    {t('End the fault', 'Terminar el fallo')}
+                    {t('Clear the fault', 'Terminar el fallo')}
                 </button>
             );
         }
-        if (BAD_FOR_A_LEADER.includes(code) && node === diagnosis?.leader) {
+        if (SLOW_LEADER_CODES.includes(code) && node === diagnosis?.leader) {
             return (
-                <button onClick={() => tryOut(handOver())}>
-                    {t('Hand leadership over…', 'Ceder el liderazgo…')}
+                <button onClick={() => dryRun(transferLeadership())}>
+                    {t('Transfer leadership…', 'Ceder el liderazgo…')}
                 </button>
             );
         }
@@ -91,17 +91,17 @@ export function Operate({ frame }: { frame: Frame }) {
     };
     return (
         <>
-            <h3>{t('What the doctor says', 'Qué dice el doctor (en inglés)')}</h3>
-            <Trouble problem={problem} />
+            <h3>{t('Doctor findings', 'Qué dice el doctor (en inglés)')}</h3>
+            <ErrorNotice problem={problem} />
             {!diagnosis && !problem && (
-                <p class="empty">{t('Asking all nodes…', 'Preguntando a todos los nodos…')}</p>
+                <p class="empty">{t('Querying all nodes…', 'Preguntando a todos los nodos…')}</p>
             )}
             {!problem &&
-                joined(diagnosis?.findings ?? []).map((finding) => {
-                    const [mood, severity] = severities()[finding.severity];
+                mergeNotes(diagnosis?.findings ?? []).map((finding) => {
+                    const [tone, severity] = severities()[finding.severity];
                     const commands = finding.next.match(/(?<=`)bitacora [^`]+(?=`)/g) ?? [];
                     return (
-                        <div key={`${finding.code} ${finding.node}`} class={`notice ${mood}`}>
+                        <div key={`${finding.code} ${finding.node}`} class={`notice ${tone}`}>
                             <p>
                                 <strong>
                                     {[severity, finding.node].filter(Boolean).join(', ')}:
@@ -130,7 +130,7 @@ export function Operate({ frame }: { frame: Frame }) {
                 {frame.nodes.map((node) => {
                     const { name } = node;
                     const button = (text: string, request: Request) => (
-                        <button aria-label={`${text} ${name}`} onClick={() => tryOut(request)}>
+                        <button aria-label={`${text} ${name}`} onClick={() => dryRun(request)}>
                             {text}
                         </button>
                     );
@@ -138,19 +138,19 @@ export function Operate({ frame }: { frame: Frame }) {
                         <li key={node.raft_id}>
                             <span class="grow">
                                 <strong>{name}</strong>{' '}
-                                <span class="hint">{stateOf(frame, node)[1]}</span>
+                                <span class="hint">{nodeState(frame, node)[1]}</span>
                             </span>
                             {node.role === 'learner' &&
                                 button(t('Promote…', 'Ascender…'), promote(name))}
                             {node.role === 'voter' &&
                                 node !== frame.leader &&
-                                button(t('Make leader…', 'Hacer líder…'), handOver(name))}
+                                button(t('Make leader…', 'Hacer líder…'), transferLeadership(name))}
                             {button(t('Remove…', 'Eliminar…'), remove(name))}
                         </li>
                     );
                 })}
             </ul>
-            <Trouble problem={action.problem} isWrite />
+            <ErrorNotice problem={action.problem} isWrite />
             {planned && (
                 <DryRun
                     {...planned}
@@ -168,7 +168,7 @@ export function Operate({ frame }: { frame: Frame }) {
             </div>
             <Form
                 submit={() =>
-                    tryOut({ method: 'POST', path: MEMBERS, body: JSON.stringify({ url }) })
+                    dryRun({ method: 'POST', path: MEMBERS, body: JSON.stringify({ url }) })
                 }
             >
                 <Field
@@ -197,10 +197,10 @@ interface DryRunProps {
 function DryRun({ request, plan, confirm, cancel }: DryRunProps) {
     const box = useRef<HTMLElement>(null);
     useEffect(() => box.current?.focus(), [plan]);
-    const shape = ({ voters, may_fail }: Plan['after']) =>
+    const describeMembership = ({ voters, may_fail }: Plan['after']) =>
         t(
-            `${listed(voters)} vote; ${may_fail} may fail.`,
-            `votan ${listed(voters)}; pueden fallar: ${may_fail}.`,
+            `${formatList(voters)} vote; failures tolerated: ${may_fail}.`,
+            `votan ${formatList(voters)}; pueden fallar: ${may_fail}.`,
         );
     return (
         <section
@@ -215,10 +215,10 @@ function DryRun({ request, plan, confirm, cancel }: DryRunProps) {
             <p lang="en">
                 <strong>{plan.change}.</strong>
             </p>
-            <p hidden={shape(plan.before) === shape(plan.after)}>
-                {t('Now:', 'Ahora:')} {shape(plan.before)}
+            <p hidden={describeMembership(plan.before) === describeMembership(plan.after)}>
+                {t('Now:', 'Ahora:')} {describeMembership(plan.before)}
                 <br />
-                {t('Then:', 'Después:')} {shape(plan.after)}
+                {t('Then:', 'Después:')} {describeMembership(plan.after)}
             </p>
             {[...plan.objections.map((it) => it.why), ...plan.notes].map((text) => (
                 <p lang="en">{text}.</p>
@@ -233,7 +233,7 @@ function DryRun({ request, plan, confirm, cancel }: DryRunProps) {
             <div class="row">
                 {plan.allowed && (
                     <button class="main" onClick={confirm}>
-                        {t('Do it', 'Hacerlo')}
+                        {t('Confirm', 'Hacerlo')}
                     </button>
                 )}
                 <button onClick={cancel}>{t('Cancel', 'Cancelar')}</button>

@@ -1,9 +1,9 @@
-// The last minutes: a chart, a slider that moves the picture back, and what has happened.
+// The last minutes: a chart, a slider that moves the diagram back, and what has happened.
 
 import { useEffect, useRef } from 'preact/hooks';
 import uPlot from 'uplot';
 import type { Frame } from './frames';
-import { clock, count, t } from './words';
+import { formatTime, count, t } from './i18n';
 
 const HEIGHT = 96;
 const EVENTS_SHOWN = 8;
@@ -32,7 +32,7 @@ function Chart({ frames, shown }: { frames: Frame[]; shown: Frame }) {
                     ...axis,
                     size: 24,
                     space: 90,
-                    values: (_, at) => at.map((it) => clock(it * 1000)),
+                    values: (_, at) => at.map((it) => formatTime(it * 1000)),
                     incrs: [1, 5, 15, 30, 60, 120],
                 },
                 { ...axis, size: 52, space: 28, values: (_, at) => at.map((it) => count(it)) },
@@ -69,7 +69,7 @@ function Chart({ frames, shown }: { frames: Frame[]; shown: Frame }) {
     useEffect(() => {
         plot.current?.setData([
             frames.map((it) => it.time / 1000),
-            frames.map((it) => Number(it.mayFail === undefined || it.isApart)),
+            frames.map((it) => Number(it.faultTolerance === undefined || it.isPartitioned)),
             frames.map((it) => it.entriesPerSecond ?? null),
             frames.map((it) => (it === shown ? 1 : null)),
         ]);
@@ -79,7 +79,7 @@ function Chart({ frames, shown }: { frames: Frame[]; shown: Frame }) {
 
 interface Props {
     frames: Frame[];
-    /** The frame that the picture shows, unless it is live. */
+    /** The frame that the diagram shows, unless it is live. */
     past?: Frame;
     setPast: (frame?: Frame) => void;
 }
@@ -91,9 +91,9 @@ export function Timeline({ frames, past, setPast }: Props) {
     return (
         <section class="card timeline" aria-labelledby="timeline">
             <div class="heading">
-                <h2 id="timeline">{t('Time line', 'Línea de tiempo')}</h2>
+                <h2 id="timeline">{t('Timeline', 'Línea de tiempo')}</h2>
                 <span class="hint">
-                    <span class="dot" /> {t('entries a second', 'entradas por segundo')}:{' '}
+                    <span class="dot" /> {t('entries per second', 'entradas por segundo')}:{' '}
                     {shown.entriesPerSecond === undefined ? '–' : count(shown.entriesPerSecond)}{' '}
                     <span class="dot stopped" />{' '}
                     {t('this node could not write', 'este nodo no podía escribir')}
@@ -105,8 +105,8 @@ export function Timeline({ frames, past, setPast }: Props) {
             <Chart frames={frames} shown={shown} />
             <input
                 type="range"
-                aria-label={t('Time of the picture', 'Momento de la imagen')}
-                aria-valuetext={past ? clock(past.time) : t('now', 'ahora')}
+                aria-label={t('Time of the diagram', 'Momento de la imagen')}
+                aria-valuetext={past ? formatTime(past.time) : t('now', 'ahora')}
                 min={0}
                 max={frames.length - 1}
                 value={Math.max(frames.indexOf(shown), 0)}
@@ -119,7 +119,7 @@ export function Timeline({ frames, past, setPast }: Props) {
                         class="plain"
                         onClick={() => setPast(frame)}
                     >
-                        <time>{clock(frame.time)}</time> {text()}
+                        <time>{formatTime(frame.time)}</time> {text()}
                     </button>
                 ))}
             </div>

@@ -1,39 +1,39 @@
-// Try it: one request of each kind, its curl line, and what its answer means.
+// Try it: one request of each kind, its curl line, and what its response means.
 
 import { useState } from 'preact/hooks';
-import type { Write } from './answers';
-import { curl, problemOf, type Request, send, useAction } from './api';
-import { brief, encoded, fromText, visible } from './bytes';
-import { Choice, Command, Field, Form, Trouble } from './parts';
-import { committedMs } from './story';
-import { clock, count, listed, ms, t, type Words } from './words';
+import type { Write } from './types';
+import { curl, toProblem, type Request, send, useAction } from './api';
+import { preview, percentEncode, fromText, sanitize } from './bytes';
+import { Choice, Command, Field, Form, ErrorNotice } from './components';
+import { committedMs } from './animation';
+import { formatTime, count, formatList, ms, t, type LazyText } from './i18n';
 
 type Kind = 'write' | 'read' | 'stale' | 'swap' | 'txn' | 'lock';
 
-const ANSWER_MAX_CHARS = 2000;
+const RESPONSE_MAX_CHARS = 2000;
 const TXN = `{"if":   [{"key":"tickets","op":"<","number":3}],
  "then": [{"op":"add","key":"tickets","amount":1}],
  "else": [{"op":"get","key":"tickets"}]}`;
 
-const kinds = (): Record<Kind, [name: string, about: string]> => ({
+const kinds = (): Record<Kind, [name: string, description: string]> => ({
     write: [
         t('Write', 'Escribir'),
         t(
-            'Send a write to any node: it goes to the leader. The answer is a receipt.',
+            'Send a write to any node: it goes to the leader. The response is a receipt.',
             'Envía una escritura a cualquier nodo: va al líder. La respuesta es un recibo.',
         ),
     ],
     read: [
         t('Read', 'Leer'),
         t(
-            'Always up to date (linearizable): the leader first asks a majority whether it still leads.',
+            'Always up to date (linearizable): the leader first confirms with a majority that it still leads.',
             'Siempre al día (linealizable): el líder pregunta antes a una mayoría si aún lidera.',
         ),
     ],
     stale: [
         t('Stale read', 'Lectura local'),
         t(
-            'This node answers alone, also without a leader. The value may be old.',
+            'This node responds locally, even without a leader. The value may be stale.',
             'Este nodo responde solo, incluso sin líder. El valor puede ser antiguo.',
         ),
     ],
@@ -54,7 +54,7 @@ const kinds = (): Record<Kind, [name: string, about: string]> => ({
     lock: [
         t('Lock', 'Cerrojo'),
         t(
-            'One client has the lock at a time. Ask twice: the second request waits 2 s in vain.',
+            'One client holds the lock at a time. Send twice: the second request times out after 2 s.',
             'Solo un cliente tiene el cerrojo a la vez. Pídelo dos veces: la segunda espera 2 s en vano.',
         ),
     ],
@@ -62,8 +62,8 @@ const kinds = (): Record<Kind, [name: string, about: string]> => ({
 
 const FIELDS = { key: 'greeting', value: 'hello', index: '', txn: TXN, lock: 'printer' };
 
-function requestOf(kind: Kind, { key, value, index, txn, lock }: typeof FIELDS): Request {
-    const path = `/v1/kv/${encoded(fromText(key))}`;
+function buildRequest(kind: Kind, { key, value, index, txn, lock }: typeof FIELDS): Request {
+    const path = `/v1/kv/${percentEncode(fromText(key))}`;
     const condition: Request['headers'] = index
         ? { 'If-Match': `"${index}"` }
         : { 'If-None-Match': '*' };
@@ -73,21 +73,24 @@ function requestOf(kind: Kind, { key, value, index, txn, lock }: typeof FIELDS):
         stale: { path: `${path}?consistency=stale` },
         swap: { method: 'PUT', path, headers: condition, body: value },
         txn: { method: 'POST', path: '/v1/txn', body: txn },
-        lock: { method: 'POST', path: `/v1/locks/${encoded(fromText(lock))}?ttl=30s&timeout=2s` },
+        lock: {
+            method: 'POST',
+            path: `/v1/locks/${percentEncode(fromText(lock))}?ttl=30s&timeout=2s`,
+        },
     };
     return requests[kind];
 }
 
-function explainReceipt(receipt: Write & { succeeded?: boolean }): Words[] {
+function explainReceipt(receipt: Write & { succeeded?: boolean }): LazyText[] {
     const { index, term, acks, quorum, succeeded } = receipt;
     const names = (isDurable: boolean) =>
-        listed(acks.filter((it) => (it.ms !== undefined) === isDurable).map((it) => it.node));
-    const took = () => ms(committedMs(receipt));
+        formatList(acks.filter((it) => (it.ms !== undefined) === isDurable).map((it) => it.node));
+    const elapsed = () => ms(committedMs(receipt));
     const lines = [
         () =>
             t(
-                `The write is safe. After ${took()} it was on a majority (quorum) of the disks: ${quorum} of ${acks.length}.`,
-                `La escritura está a salvo. Tras ${took()} estaba en una mayoría (quórum) de los discos: ${quorum} de ${acks.length}.`,
+                `The write is safe. After ${elapsed()} it was on a majority (quorum) of the disks: ${quorum} of ${acks.length}.`,
+                `La escritura está a salvo. Tras ${elapsed()} estaba en una mayoría (quórum) de los discos: ${quorum} de ${acks.length}.`,
             ),
         () =>
             t(
@@ -108,11 +111,11 @@ function explainReceipt(receipt: Write & { succeeded?: boolean }): Words[] {
         lines.push(() =>
             succeeded
                 ? t(
-                      'The conditions held, so "then" was done.',
+                      'The conditions held, so "then" was applied.',
                       'Las condiciones se cumplían: se hizo "then".',
                   )
                 : t(
-                      'A condition was false, so "else" was done.',
+                      'A condition was false, so "else" was applied.',
                       'Una condición era falsa: se hizo "else".',
                   ),
         );
@@ -120,14 +123,14 @@ function explainReceipt(receipt: Write & { succeeded?: boolean }): Words[] {
     return lines;
 }
 
-function explainRead(headers: Headers, isStale: boolean): Words {
+function explainRead(headers: Headers, isStale: boolean): LazyText {
     const [node, age] = [headers.get('Bitacora-Node'), headers.get('Bitacora-Staleness-Ms')];
     const time = Date.now();
     return () => {
         if (!isStale) {
             return t(
-                `At ${clock(time)} this value was up to date. It came from ${node}, the leader then:`,
-                `A las ${clock(time)} este valor estaba al día. Vino de ${node}, el líder entonces:`,
+                `At ${formatTime(time)} this value was up to date. It came from ${node}, the leader then:`,
+                `A las ${formatTime(time)} este valor estaba al día. Vino de ${node}, el líder entonces:`,
             );
         }
         if (age === null) {
@@ -137,8 +140,8 @@ function explainRead(headers: Headers, isStale: boolean): Words {
             );
         }
         return t(
-            `At ${clock(time)} this value of ${node} was at most ${count(Number(age))} ms old:`,
-            `A las ${clock(time)} este valor de ${node} tenía como mucho ${count(Number(age))} ms:`,
+            `At ${formatTime(time)} this value of ${node} was at most ${count(Number(age))} ms old:`,
+            `A las ${formatTime(time)} este valor de ${node} tenía como mucho ${count(Number(age))} ms:`,
         );
     };
 }
@@ -146,11 +149,11 @@ function explainRead(headers: Headers, isStale: boolean): Words {
 export function Try({ show }: { show: (receipt: Write) => void }) {
     const [kind, setKind] = useState<Kind>('write');
     const [fields, setFields] = useState(FIELDS);
-    const [result, setResult] = useState<{ lines: Words[]; answer: string }>();
+    const [result, setResult] = useState<{ lines: LazyText[]; output: string }>();
     const [lease, setLease] = useState<string>();
     const action = useAction();
-    const request = requestOf(kind, fields);
-    const giveBack: Request = { method: 'DELETE', path: `/v1/leases/${lease}` };
+    const request = buildRequest(kind, fields);
+    const revoke: Request = { method: 'DELETE', path: `/v1/leases/${lease}` };
     const field = (name: keyof typeof FIELDS) => ({
         value: fields[name],
         set: (text: string) => setFields((all) => ({ ...all, [name]: text })),
@@ -162,20 +165,23 @@ export function Try({ show }: { show: (receipt: Write) => void }) {
         const etag = response.headers.get('ETag');
         if (etag) field('index').set(etag.replace(/\D/g, ''));
         if (!request.method) {
-            const answer = brief(new Uint8Array(await response.arrayBuffer()), ANSWER_MAX_CHARS);
-            return setResult({ lines: [explainRead(response.headers, kind === 'stale')], answer });
+            const output = preview(
+                new Uint8Array(await response.arrayBuffer()),
+                RESPONSE_MAX_CHARS,
+            );
+            return setResult({ lines: [explainRead(response.headers, kind === 'stale')], output });
         }
         const text = await response.text();
-        const [document, answer] = [
+        const [document, output] = [
             JSON.parse(text),
-            visible(
+            sanitize(
                 text.replace(/(?=\{"node":|"quorum":)/g, '\n').replace(/,"/g, ', "'),
-                ANSWER_MAX_CHARS,
+                RESPONSE_MAX_CHARS,
             ),
         ];
         if (document.acks) {
             show(document);
-            return setResult({ lines: explainReceipt(document), answer });
+            return setResult({ lines: explainReceipt(document), output });
         }
         setLease(document.lease);
         const got = () =>
@@ -183,13 +189,13 @@ export function Try({ show }: { show: (receipt: Write) => void }) {
                 `You have the lock for 30 s. Each later owner gets a higher token than your ${document.token}.`,
                 `Tienes el cerrojo durante 30 s. Cada dueño posterior recibe un token mayor que tu ${document.token}.`,
             );
-        setResult({ lines: [got], answer });
+        setResult({ lines: [got], output });
     };
     const release = async () => {
         try {
-            await perform(giveBack);
+            await perform(revoke);
         } catch (error) {
-            if (problemOf(error).code === 'lease_not_found') setLease(undefined);
+            if (toProblem(error).code === 'lease_not_found') setLease(undefined);
             throw error;
         }
         setLease(undefined);
@@ -233,7 +239,7 @@ export function Try({ show }: { show: (receipt: Write) => void }) {
                 </button>
             </Form>
             <Command line={curl(request)} />
-            <Trouble problem={action.problem} isWrite={Boolean(request.method)} />
+            <ErrorNotice problem={action.problem} isWrite={Boolean(request.method)} />
             <div role="status">
                 {result && (
                     <div class="notice good">
@@ -241,7 +247,7 @@ export function Try({ show }: { show: (receipt: Write) => void }) {
                             <p>{line()}</p>
                         ))}
                         <pre dir="auto" translate={false}>
-                            {result.answer}
+                            {result.output}
                         </pre>
                     </div>
                 )}
@@ -249,9 +255,9 @@ export function Try({ show }: { show: (receipt: Write) => void }) {
             {kind === 'lock' && lease && (
                 <>
                     <button onClick={() => action.run(release)}>
-                        {t('Give the lock back', 'Devolver el cerrojo')}
+                        {t('Release the lock', 'Devolver el cerrojo')}
                     </button>
-                    <Command line={curl(giveBack)} />
+                    <Command line={curl(revoke)} />
                 </>
             )}
         </>

@@ -1,4 +1,4 @@
-// Real nodes, and what every test checks of the page.
+// Real nodes, and the checks that all UI tests share.
 
 import { type ChildProcess, execFileSync, spawn } from 'node:child_process';
 import { once } from 'node:events';
@@ -9,12 +9,12 @@ import { join } from 'node:path';
 import { AxeBuilder } from '@axe-core/playwright';
 import { test as base, expect, type Page } from '@playwright/test';
 
-const PROGRAM = process.env.BITACORA_PROGRAM ?? '../target/debug/bitacora';
+const BINARY = process.env.BITACORA_PROGRAM ?? '../target/debug/bitacora';
 const PICTURES = process.env.PICTURES ?? 'test-results/pictures';
 /** A busy machine must not cause an election. */
-const CALM = ['--election-timeout-min-ms', '2000', '--election-timeout-max-ms', '4000'];
+const LONG_TIMEOUTS = ['--election-timeout-min-ms', '2000', '--election-timeout-max-ms', '4000'];
 
-export const run = (...words: string[]) => execFileSync(PROGRAM, words).toString().trim();
+export const run = (...args: string[]) => execFileSync(BINARY, args).toString().trim();
 
 async function freePorts(count: number) {
     const servers = Array.from({ length: count }, () => createServer().listen(0, '127.0.0.1'));
@@ -39,7 +39,7 @@ export class Node {
     async start() {
         const own = ['--node-id', this.name, '--listen', `127.0.0.1:${this.port}`];
         const parent = ['--exit-with-parent', String(process.pid)];
-        this.process = spawn(PROGRAM, ['serve', ...own, ...parent, ...this.flags], {
+        this.process = spawn(BINARY, ['serve', ...own, ...parent, ...this.flags], {
             stdio: 'ignore',
             env: {},
         });
@@ -78,19 +78,24 @@ export class Cluster {
             (port, at) => new Node(`node${first + at}`, port, []),
         );
         for (const node of nodes) {
-            node.flags.push('--data-dir', join(this.dir, node.name), ...CALM, ...flags(nodes));
+            node.flags.push(
+                '--data-dir',
+                join(this.dir, node.name),
+                ...LONG_TIMEOUTS,
+                ...flags(nodes),
+            );
         }
         this.nodes.push(...nodes);
         return nodes;
     }
 
-    planFounders(count: number, ...flags: string[]) {
+    planInitialMembers(count: number, ...flags: string[]) {
         const peers = (all: Node[]) => all.map((it) => `${it.name}=${it.url}`).join();
         return this.plan(count, (all) => ['--peers', peers(all), ...flags]);
     }
 
     async start(count: number, ...flags: string[]) {
-        const nodes = await this.planFounders(count, ...flags);
+        const nodes = await this.planInitialMembers(count, ...flags);
         await Promise.all(nodes.map((node) => node.start()));
         for (const node of nodes) await expect.poll(() => node.status('/readyz')).toBe(200);
         return nodes;
@@ -120,19 +125,19 @@ export const test = base.extend<{ cluster: Cluster }>({
         rmSync(cluster.dir, { recursive: true });
     },
     page: async ({ page }, use) => {
-        const wrong: string[] = [];
-        page.on('pageerror', (error) => wrong.push(`an exception: ${error.stack}`));
-        page.on('dialog', (dialog) => (wrong.push('a dialog'), dialog.dismiss()));
+        const errors: string[] = [];
+        page.on('pageerror', (error) => errors.push(`an exception: ${error.stack}`));
+        page.on('dialog', (dialog) => (errors.push('a dialog'), dialog.dismiss()));
         page.on('console', (line) => {
-            if (/Content.Security.Policy|Trusted/i.test(line.text())) wrong.push(line.text());
+            if (/Content.Security.Policy|Trusted/i.test(line.text())) errors.push(line.text());
         });
         page.on('request', (request) => {
             const isOwn = new URL(request.url()).origin === new URL(page.url()).origin;
             if (!isOwn && !request.isNavigationRequest())
-                wrong.push(`a request to ${request.url()}`);
+                errors.push(`a request to ${request.url()}`);
         });
         await use(page);
-        expect(wrong).toEqual([]);
+        expect(errors).toEqual([]);
     },
 });
 
@@ -143,12 +148,13 @@ export const open = (page: Page, name: string) =>
     page.getByRole('navigation').getByRole('link', { name }).click();
 
 /** The answer below a question at the top. */
-export const answer = (page: Page, question: string) =>
-    page.locator('.answers > div', { hasText: question }).locator('strong');
+export const headline = (page: Page, question: string) =>
+    page.locator('.summary > div', { hasText: question }).locator('strong');
 
-/** Checks the page as it is now: axe finds nothing, and nothing is wider than its place. */
-export async function look(page: Page, picture?: string) {
-    if (picture) await page.screenshot({ path: `${PICTURES}/page-${picture}.png`, fullPage: true });
+/** Checks the page as it is now: axe finds nothing, and nothing is wider than its container. */
+export async function checkPage(page: Page, screenshot?: string) {
+    if (screenshot)
+        await page.screenshot({ path: `${PICTURES}/page-${screenshot}.png`, fullPage: true });
     const { violations } = await new AxeBuilder({ page }).analyze();
     expect(violations.flatMap(({ id, nodes }) => nodes.map((it) => `${id}: ${it.html}`))).toEqual(
         [],

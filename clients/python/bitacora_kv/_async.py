@@ -1,4 +1,4 @@
-"""The client for programs with `asyncio`. Each method does what its namesake in `Client` does."""
+"""The `asyncio` client. Its methods mirror those of `Client`."""
 
 import asyncio
 import contextlib
@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 import httpx
 
 from . import _http
-from ._cluster import Cluster, Page, Reply, Request, Steps, value_of
+from ._cluster import Cluster, Page, Reply, Request, Steps, value_or_default
 from ._errors import Conflict, Error
 from ._http import Options, Token
 from ._sessions import Blocks, Draft, Feed, Group, Lock, apply
@@ -50,7 +50,7 @@ class AsyncClient:
 
     async def get(self, key: str, default: Any = None) -> Any:
         """Return the value of a key, or the default."""
-        return value_of(await self.item(key), default)
+        return value_or_default(await self.item(key), default)
 
     async def item(self, key: str) -> Item:
         """Return a key with the index of its last change."""
@@ -67,7 +67,7 @@ class AsyncClient:
         return await self._run(self._cluster.delete(key))
 
     async def add(self, key: str, amount: int = 1) -> int:
-        """Add to a whole number, and return the new one."""
+        """Add to an integer, and return the new one."""
         return await self._run(self._cluster.add(key, amount))
 
     async def cancel(self, write: str) -> bool:
@@ -89,13 +89,13 @@ class AsyncClient:
         return self._pages(partial(self._cluster.history, key))
 
     async def watch(self, prefix: str = "") -> AsyncIterator[Item]:
-        """Return the keys with a prefix as they are, then each change, without end."""
+        """Return the current keys with a prefix, then each change, forever."""
         async for _, items in self._follow(Feed(self._cluster, prefix)):
             for changed in items:
                 yield changed
 
     async def mirror(self, prefix: str = "") -> AsyncIterator[dict[str, Any]]:
-        """Return all keys with a prefix and their values, now and after each write, without end."""
+        """Return all keys with a prefix and their values, now and after each write, forever."""
         keys: dict[str, Any] = {}
         async for group in self._follow(Feed(self._cluster, prefix, restarts=True)):
             apply(group, keys)
@@ -113,13 +113,13 @@ class AsyncClient:
         lock = Lock(self._cluster, name, ttl, wait)
         try:
             await self._run(lock._take())
-            keeper = asyncio.create_task(self._run(lock._keep()))
+            keep_alive = asyncio.create_task(self._run(lock._keep()))
             try:
                 yield lock
             finally:
-                keeper.cancel()
+                keep_alive.cancel()
         except BaseException as error:
-            # A task that is cancelled must end soon. The lease ends by itself.
+            # A task that is cancelled must end soon. The lease expires anyway.
             limit = 1 if isinstance(error, asyncio.CancelledError) else None
             with contextlib.suppress(Error, asyncio.TimeoutError):
                 await asyncio.wait_for(self._run(lock._leave()), limit)
@@ -128,20 +128,20 @@ class AsyncClient:
 
     @contextlib.asynccontextmanager
     async def transaction(self) -> AsyncIterator["AsyncTransaction"]:
-        """Do all writes of an `async with` block at its end, or none."""
+        """Commit all writes of an `async with` block at its end, or none."""
         transaction = AsyncTransaction(self)
         yield transaction
         await self._run(transaction._commit())
 
     async def transact(self, change: Callable[["AsyncTransaction"], Awaitable[T]]) -> T:
         """Call `change` with a transaction, again after each conflict, and return its result."""
-        until = time.monotonic() + self._cluster.timeout
+        deadline = time.monotonic() + self._cluster.timeout
         while True:
             try:
                 async with self.transaction() as transaction:
                     return await change(transaction)
             except Conflict:
-                if time.monotonic() >= until:
+                if time.monotonic() >= deadline:
                     raise
             await asyncio.sleep(random.uniform(0, 0.05))
 
@@ -157,7 +157,7 @@ class AsyncClient:
     async def _follow(self, feed: Feed) -> AsyncIterator[Group]:
         while True:
             request = await self._run(feed.open())
-            reply = Reply(why="the node has ended its stream")
+            reply = Reply(why="the node closed the stream")
             try:
                 async with self._http.stream(**_http.arguments(request)) as response:
                     if _http.is_stream(response):
@@ -202,7 +202,7 @@ class AsyncLockBlocks(Blocks[contextlib.AbstractAsyncContextManager[Lock]]):
 
 
 class AsyncTransaction(Draft):
-    """Reads and writes that happen at one moment, or not at all."""
+    """Reads and writes that take effect atomically."""
 
     def __init__(self, client: AsyncClient) -> None:
         super().__init__(client._cluster)
@@ -210,4 +210,4 @@ class AsyncTransaction(Draft):
 
     async def get(self, key: str, default: Any = None) -> Any:
         """Return the value of a key, or the default."""
-        return value_of(await self._client._run(self._item(key)), default)
+        return value_or_default(await self._client._run(self._item(key)), default)

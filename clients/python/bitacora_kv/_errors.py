@@ -1,13 +1,13 @@
-"""The errors of the client. Each message says what to do."""
+"""Client exceptions. Each message suggests a next step."""
 
 
 class Error(Exception):
-    """The cluster did not do what was asked."""
+    """A request failed."""
 
     def __init__(self, message: str, code: str = "") -> None:
         super().__init__(message)
         self.code = code
-        """The error code of the HTTP API, if a node gave one."""
+        """The error code of the HTTP API, if a node returned one."""
 
 
 class NotApplied(Error):
@@ -15,11 +15,11 @@ class NotApplied(Error):
 
 
 class NotAllowed(NotApplied):
-    """The token lacks a right, or `code` is `token_needed`: there is no token, or it has ended."""
+    """The token lacks a right, or `code` is `token_needed`: it is missing, expired or revoked."""
 
 
 class Conflict(NotApplied):
-    """Another client was first: it has the lock, or has changed a key."""
+    """Another client was first: it holds the lock, or has changed a key."""
 
 
 class Unknown(Error):
@@ -28,8 +28,8 @@ class Unknown(Error):
     def __init__(self, message: str, write: str = "") -> None:
         super().__init__(message)
         self.write = write
-        """For `kv.cancel`, which tells what became of the write. `LockLost` has none."""
+        """For `kv.cancel`, which resolves the outcome. `LockLost` has none."""
 
 
 class LockLost(Unknown):
-    """The lock ended before its block did, so another client may have had it meanwhile."""
+    """The lock expired inside its block, so another client may have held it meanwhile."""

@@ -1,4 +1,4 @@
-"""The client for programs without `asyncio`."""
+"""The blocking client."""
 
 import contextlib
 import os
@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 import httpx
 
 from . import _http
-from ._cluster import MISSING, Cluster, Page, Reply, Request, Steps, value_of
+from ._cluster import MISSING, Cluster, Page, Reply, Request, Steps, value_or_default
 from ._errors import Conflict, Error
 from ._http import Options, Token
 from ._sessions import Blocks, Draft, Feed, Group, Lock, apply
@@ -34,7 +34,7 @@ def connect(
     `bitacora up`. Each call takes at most about `timeout` seconds, except waiting for a lock.
 
     A secure cluster needs a `token`, or a function that returns the current one, and `ca_file`, the
-    file with its certificate. By default, they come from BITACORA_TOKEN or the file that
+    file with its CA certificate. By default, they come from BITACORA_TOKEN or the file that
     BITACORA_TOKEN_FILE names, and from BITACORA_CA_FILE.
     """
     return Client(*_http.prepare(urls, timeout, token, ca_file))
@@ -83,7 +83,7 @@ class Client:
 
     def get(self, key: str, default: Any = None) -> Any:
         """Return the value of a key, or the default."""
-        return value_of(self.item(key), default)
+        return value_or_default(self.item(key), default)
 
     def item(self, key: str) -> Item:
         """Return a key with the index of its last change."""
@@ -94,7 +94,7 @@ class Client:
     ) -> int:
         """Set a key, and return the index of this change.
 
-        With `ttl`, the key ends after so many seconds, unless it is set again. With `if_index`, the
+        With `ttl`, the key expires after that many seconds unless overwritten. With `if_index`, the
         last change of the key must have this index (0: there must be no such key), else `Conflict`.
         """
         return self._run(self._cluster.put(key, value, ttl, if_index))
@@ -104,13 +104,13 @@ class Client:
         return self._run(self._cluster.delete(key))
 
     def add(self, key: str, amount: int = 1) -> int:
-        """Add to a whole number, and return the new one. A missing key counts as 0."""
+        """Add to an integer, and return the new one. A missing key counts as 0."""
         return self._run(self._cluster.add(key, amount))
 
     def cancel(self, write: str) -> bool:
         """Make sure that a write does not happen later. Return whether it has changed nothing.
 
-        `write` is that of the error `Unknown`.
+        `write` comes from `Unknown.write`.
         """
         return self._run(self._cluster.cancel(write))
 
@@ -128,12 +128,12 @@ class Client:
         return self._pages(partial(self._cluster.history, key))
 
     def watch(self, prefix: str = "") -> Iterator[Item]:
-        """Return the keys with a prefix as they are, then each change, without end."""
+        """Return the current keys with a prefix, then each change, forever."""
         for _, items in self._follow(Feed(self._cluster, prefix)):
             yield from items
 
     def mirror(self, prefix: str = "") -> Iterator[dict[str, Any]]:
-        """Return all keys with a prefix and their values, now and after each write, without end."""
+        """Return all keys with a prefix and their values, now and after each write, forever."""
         keys: dict[str, Any] = {}
         for group in self._follow(Feed(self._cluster, prefix, restarts=True)):
             apply(group, keys)
@@ -145,7 +145,7 @@ class Client:
         """Let only one client or thread at a time into a `with` block.
 
         `wait` is how many seconds to wait for others; then the error is `Conflict`. If this program
-        dies, the lock ends after `ttl` seconds.
+        dies, the lock expires after `ttl` seconds.
         """
         block = partial(self._locked, name, ttl, wait)
         return LockBlocks(block, threading.get_ident)
@@ -153,10 +153,10 @@ class Client:
     @contextlib.contextmanager
     def _locked(self, name: str, ttl: float, wait: float | None) -> Iterator[Lock]:
         lock, done = Lock(self._cluster, name, ttl, wait), threading.Event()
-        keeper = threading.Thread(target=self._keep, args=(lock, done), daemon=True)
+        keep_alive = threading.Thread(target=self._keep, args=(lock, done), daemon=True)
         try:
             self._run(lock._take())
-            keeper.start()
+            keep_alive.start()
             yield lock
         except BaseException:
             done.set()
@@ -168,7 +168,7 @@ class Client:
 
     @contextlib.contextmanager
     def transaction(self) -> Iterator["Transaction"]:
-        """Do all writes of a `with` block at its end, or none.
+        """Commit all writes of a `with` block at its end, or none.
 
         If another client has changed a key that the block has read, the error is `Conflict`.
         """
@@ -178,13 +178,13 @@ class Client:
 
     def transact(self, change: Callable[["Transaction"], T]) -> T:
         """Call `change` with a transaction, again after each conflict, and return its result."""
-        until = time.monotonic() + self._cluster.timeout
+        deadline = time.monotonic() + self._cluster.timeout
         while True:
             try:
                 with self.transaction() as transaction:
                     return change(transaction)
             except Conflict:
-                if time.monotonic() >= until:
+                if time.monotonic() >= deadline:
                     raise
             time.sleep(random.uniform(0, 0.05))
 
@@ -199,7 +199,7 @@ class Client:
     def _follow(self, feed: Feed) -> Iterator[Group]:
         while True:
             request = self._run(feed.open())
-            reply = Reply(why="the node has ended its stream")
+            reply = Reply(why="the node closed the stream")
             try:
                 with self._http.stream(**_http.arguments(request)) as response:
                     if _http.is_stream(response):
@@ -250,7 +250,7 @@ class LockBlocks(Blocks[contextlib.AbstractContextManager[Lock]]):
 
 
 class Transaction(Draft):
-    """Reads and writes that happen at one moment, or not at all."""
+    """Reads and writes that take effect atomically."""
 
     def __init__(self, client: Client) -> None:
         super().__init__(client._cluster)
@@ -264,4 +264,4 @@ class Transaction(Draft):
 
     def get(self, key: str, default: Any = None) -> Any:
         """Return the value of a key, or the default."""
-        return value_of(self._client._run(self._item(key)), default)
+        return value_or_default(self._client._run(self._item(key)), default)

@@ -11,7 +11,7 @@ from typing import Any, TypeAlias
 
 Json: TypeAlias = dict[str, Any]
 Value: TypeAlias = str | bytes | bool | int | float | Mapping[str, Any] | Sequence[Any] | None
-"""What a key can have: text, bytes, or anything that `json.dumps` takes."""
+"""A storable value: text, bytes, or anything that `json.dumps` takes."""
 
 
 @dataclass(frozen=True)
@@ -25,19 +25,19 @@ class Item:
     exists: bool = True
 
 
-def key_members(key: str) -> Json:
-    """Return the key as members of a JSON object."""
-    return _members("key", key_bytes(key))
+def key_fields(key: str) -> Json:
+    """Return the key as fields of a JSON object."""
+    return _fields("key", key_bytes(key))
 
 
 def key_bytes(key: str) -> bytes:
-    """Return the bytes of a key. Like a file name in Python, it can hold bytes that are no text."""
+    """Return the bytes of a key. Like a Python file name, it can hold bytes that are not UTF-8."""
     if not isinstance(key, str):
         raise TypeError(f"a key must be text, not {key!r}")
     return key.encode("utf-8", "surrogateescape")
 
 
-def encoded(value: Value) -> tuple[str, bytes]:
+def encode(value: Value) -> tuple[str, bytes]:
     """Return the content type and the bytes of a value."""
     if isinstance(value, str):
         return "text/plain; charset=utf-8", value.encode()
@@ -49,8 +49,8 @@ def encoded(value: Value) -> tuple[str, bytes]:
 
 def put(key: str, value: Value) -> Json:
     """Return the operation that sets a key."""
-    kind, data = encoded(value)
-    return {"op": "put", **key_members(key), **_members("value", data), "content_type": kind}
+    kind, data = encode(value)
+    return {"op": "put", **key_fields(key), **_fields("value", data), "content_type": kind}
 
 
 def item(document: Json, index: int = 0) -> Item:
@@ -58,11 +58,11 @@ def item(document: Json, index: int = 0) -> Item:
     key = _data(document, "key").decode("utf-8", "surrogateescape")
     if document.get("op") == "delete":
         return Item(key, None, index, exists=False)
-    value = _decoded(_data(document, "value"), document.get("content_type", ""))
+    value = _decode(_data(document, "value"), document.get("content_type", ""))
     return Item(key, value, document.get("modify_index", index))
 
 
-def _members(name: str, data: bytes) -> Json:
+def _fields(name: str, data: bytes) -> Json:
     try:
         return {name: data.decode()}
     except UnicodeDecodeError:
@@ -75,7 +75,7 @@ def _data(document: Json, name: str) -> bytes:
     return str(document.get(name, "")).encode()
 
 
-def _decoded(data: bytes, content_type: str) -> Any:
+def _decode(data: bytes, content_type: str) -> Any:
     kind = content_type.partition(";")[0].strip().lower()
     is_json = kind == "application/json" or kind.endswith("+json")
     is_text = kind.startswith("text/")

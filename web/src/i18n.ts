@@ -8,8 +8,8 @@ export function switchLanguage() {
 
 export const t = (english: string, spanish: string) => (language === 'es' ? spanish : english);
 
-/** A text that is kept. It is worded when it is shown, because the language may change. */
-export type Words = () => string;
+/** Stored text, translated at render time, because the language may change. */
+export type LazyText = () => string;
 
 export const count = (value: number, digits = 0) =>
     value.toLocaleString(language, {
@@ -19,10 +19,10 @@ export const count = (value: number, digits = 0) =>
 
 export const ms = (value: number) => `${count(value, value < 100 ? 2 : 0)}\u00a0ms`;
 
-export const clock = (unixMs: number) =>
+export const formatTime = (unixMs: number) =>
     new Date(unixMs).toLocaleTimeString(language, { hourCycle: 'h23' });
 
-export const listed = (names: string[]) => new Intl.ListFormat(language).format(names);
+export const formatList = (names: string[]) => new Intl.ListFormat(language).format(names);
 
 export function size(bytes: number) {
     const units = ['B', 'KiB', 'MiB', 'GiB', 'TiB'];

@@ -1,46 +1,46 @@
-// Uses every section as a person would, on real nodes, while the leader is killed.
+// Uses every section as a user would, on real nodes, while the leader is killed.
 
 import { execSync } from 'node:child_process';
 import { join } from 'node:path';
 import { expect, type Page } from '@playwright/test';
-import { answer, button, look, open, run, test } from './support';
+import { headline, button, checkPage, open, run, test } from './support';
 
 const section = (page: Page) => page.locator('.right');
-const story = (page: Page) => page.locator('.story');
+const animation = (page: Page) => page.locator('.animation');
 const choose = (page: Page, name: string) => page.getByRole('radio', { name, exact: true }).check();
 
-async function send(page: Page, kind: string, says: string | RegExp) {
+async function send(page: Page, kind: string, expected: string | RegExp) {
     await choose(page, kind);
     await button(page, 'Send').click();
-    await expect(section(page)).toContainText(says);
+    await expect(section(page)).toContainText(expected);
 }
 
-test('a write travels with the times of its receipt', async ({ page, cluster }) => {
+test('a write is animated with the timings of its receipt', async ({ page, cluster }) => {
     await cluster.start(3);
     const [leader] = await cluster.byRole();
     await page.emulateMedia({ reducedMotion: 'no-preference' });
     await page.goto(leader.url);
-    await expect(answer(page, 'Which node leads?')).toHaveText(leader.name);
-    await expect(answer(page, 'dies?')).toHaveText('The others elect a leader');
-    await expect(page.locator('circle.beat')).toHaveCount(2);
+    await expect(headline(page, 'Which node leads?')).toHaveText(leader.name);
+    await expect(headline(page, 'dies?')).toHaveText('The others elect a leader');
+    await expect(page.locator('circle.heartbeat')).toHaveCount(2);
 
     await send(page, 'Write', 'The write is safe');
     const receipt = JSON.parse(await section(page).locator('pre').innerText());
-    await expect(story(page)).toContainText(`A write: entry ${receipt.index}`);
-    const hasFlight = () => document.querySelector('circle.flight.answer') !== null;
-    await page.waitForFunction(hasFlight);
+    await expect(animation(page)).toContainText(`A write: entry ${receipt.index}`);
+    const hasResponse = () => document.querySelector('circle.message.response') !== null;
+    await page.waitForFunction(hasResponse);
     await expect(page.locator('.badge.done')).toHaveCount(3);
-    await expect(story(page).locator('.later')).toHaveCount(0);
+    await expect(animation(page).locator('.pending')).toHaveCount(0);
     for (const { node, ms } of receipt.acks.filter((ack: { ms?: number }) => ack.ms)) {
         const time = ms.toFixed(ms < 100 ? 2 : 0);
-        await expect(story(page)).toContainText(`${time} ms ${node} has it on disk`);
+        await expect(animation(page)).toContainText(`${time} ms ${node} has it on disk`);
     }
-    await expect(story(page)).toContainText('(saving:');
-    await look(page, 'write');
+    await expect(animation(page)).toContainText('(fsync:');
+    await checkPage(page, 'write');
 
-    // The writes of other clients are played too.
+    // The writes of other clients are animated too.
     const { index } = await leader.put('other', 'client');
-    await expect(story(page)).toContainText(`A write: entry ${index}`);
+    await expect(animation(page)).toContainText(`A write: entry ${index}`);
 });
 
 test('every request of Try it works, also after the leader is killed', async ({
@@ -59,36 +59,36 @@ test('every request of Try it works, also after the leader is killed', async ({
     await send(page, 'Read', "@it's $HOME");
 
     await leader.kill();
-    await expect(story(page)).toContainText(/node\d wins: 2 of 3 votes/);
-    await expect(story(page)).toContainText(`${leader.name} does not answer`);
-    await expect(answer(page, 'dies?')).toHaveText('Writes stop');
+    await expect(animation(page)).toContainText(/node\d wins: 2 of 3 votes/);
+    await expect(animation(page)).toContainText(`${leader.name} does not respond`);
+    await expect(headline(page, 'dies?')).toHaveText('Writes stop');
     await choose(page, 'Write');
     await page.getByLabel('Value', { exact: true }).fill('hello');
     await page.emulateMedia({ colorScheme: 'dark' });
-    await look(page, 'election');
+    await checkPage(page, 'election');
 
     await send(page, 'Stale read', /at most [\d,]+ ms old/);
     await send(page, 'Compare and set', 'The write is safe');
     await page.getByLabel('Index of its last change').fill('1');
     await send(page, 'Compare and set', 'Nothing was changed. 412');
-    await send(page, 'Transaction', '"then" was done');
+    await send(page, 'Transaction', '"then" was applied');
     await send(page, 'Lock', 'You have the lock');
     await send(page, 'Lock', '409 lock_taken');
-    await look(page);
-    await button(page, 'Give the lock back').click();
+    await checkPage(page);
+    await button(page, 'Release the lock').click();
     await expect(section(page)).toContainText('The write is safe');
     await send(page, 'Lock', 'You have the lock');
 
-    // The time line goes back to the first leader, by keyboard.
+    // The timeline goes back to the first leader, by keyboard.
     await page.getByRole('slider').press('Home');
     await expect(page.getByText('This is the past')).toBeVisible();
-    await expect(answer(page, 'Which node leads?')).toHaveText(leader.name);
-    await look(page);
+    await expect(headline(page, 'Which node leads?')).toHaveText(leader.name);
+    await checkPage(page);
     await page.getByRole('slider').press('End');
     await button(page, /leads in term/)
         .last()
         .click();
-    await expect(story(page)).toContainText('Election of term');
+    await expect(animation(page)).toContainText('Election of term');
     await button(page, 'Back to now').click();
     await expect(page.getByText('This is the past')).toBeHidden();
 });
@@ -98,12 +98,12 @@ test('keys are browsed, edited, deleted and restored', async ({ page, cluster })
     const [leader, follower] = await cluster.byRole();
     await page.goto(`${follower.url}/#keys`);
     await expect(section(page)).toContainText('There are no keys yet');
-    await look(page, 'empty');
+    await checkPage(page, 'empty');
     for (let n = 10; n < 40; n++) await leader.put(`job/${n}`, 'waits');
     await leader.put('app/config', '{"id":12345678901234567890,"tags":["a, b"]}');
     await button(page, 'Next').click();
     await expect(button(page, 'job/39')).toBeVisible();
-    await page.getByLabel('Keys that begin with').fill('app/');
+    await page.getByLabel('Key prefix').fill('app/');
     await button(page, 'app/config').click();
     await choose(page, 'JSON');
     const value = page.getByRole('region', { name: 'Value' });
@@ -132,14 +132,14 @@ test('keys are browsed, edited, deleted and restored', async ({ page, cluster })
     await button(page, 'Restore').last().click();
     await expect(value).toContainText('12345678901234567890');
     await choose(page, 'JSON');
-    await look(page, 'keys');
+    await checkPage(page, 'keys');
 
     await fetch(`${follower.url}/v1/kv/app/session?ttl=1s`, { method: 'PUT', body: 'short' });
     await expect.poll(async () => (await follower.get('app/session')).status).toBe(404);
     await open(page, 'Try it');
     await follower.put('app/session', 'again');
     await open(page, 'Keys');
-    await page.getByLabel('Keys that begin with').fill('app/');
+    await page.getByLabel('Key prefix').fill('app/');
     await button(page, 'app/session').click();
     await button(page, 'Delete').click();
     await expect(button(page, 'Undo')).toBeVisible();
@@ -156,7 +156,7 @@ test('the log is followed, filtered and read at an index', async ({ page, cluste
     const { index } = await leader.put('colour', 'red');
     await expect(rows.first()).toContainText('put colour = red');
     await leader.kill();
-    await expect(rows.first()).toContainText('a new leader begins');
+    await expect(rows.first()).toContainText('a new leader starts');
     await follower.put('size', 'large');
     await expect(rows.first()).toContainText('put size = large');
     const wipe = {
@@ -165,17 +165,17 @@ test('the log is followed, filtered and read at an index', async ({ page, cluste
     };
     await fetch(`${follower.url}/v1/txn`, { method: 'POST', body: JSON.stringify(wipe) });
     await expect(rows.first()).toContainText(/only if its condition held:\s*then delete old\/…/);
-    await expect(answer(page, 'dies?')).toHaveText('Writes stop');
-    await look(page, 'log');
+    await expect(headline(page, 'dies?')).toHaveText('Writes stop');
+    await checkPage(page, 'log');
 
-    await page.getByLabel('Keys that begin with').fill('col');
+    await page.getByLabel('Key prefix').fill('col');
     await follower.put('colours', '3');
     await expect(rows).toHaveText([/colours = 3/, /colour = red/]);
     await button(page, 'colour').click();
     await follower.put('colour', 'blue');
     await expect(rows).toHaveText([/colour = blue/, /colour = red/]);
     await button(page, 'Whole log').click();
-    await page.getByLabel('Keys that begin with').fill('');
+    await page.getByLabel('Key prefix').fill('');
     await page.getByLabel('Jump to index').fill(String(index));
     await expect(rows.first()).toContainText('colour = red');
     await button(page, 'Follow the log').click();
@@ -209,7 +209,7 @@ test('hostile keys and values are shown as text, and change no layout', async ({
     await expect(section(page)).toContainText('<img src=x onerror=alert(1)>');
     await expect(section(page)).toContainText('invoice\\u202efdp.exe');
     await expect(page.getByText('If its disk is lost, so is the data')).toBeVisible();
-    await look(page, 'hostile');
+    await checkPage(page, 'hostile');
     await open(page, 'Keys');
     const value = page.getByRole('region', { name: 'Value' });
     const shown = [
@@ -226,7 +226,7 @@ test('hostile keys and values are shown as text, and change no layout', async ({
         await open(page, 'Keys');
         await button(page, key).click();
         await expect(value).toContainText(text);
-        await look(page);
+        await checkPage(page);
     }
     await button(page, 'Edit').click();
     await page.getByLabel('New bytes').fill('fe 0d 0a');
@@ -238,21 +238,21 @@ test('hostile keys and values are shown as text, and change no layout', async ({
     await expect(page.locator('img, script')).toHaveCount(1);
 });
 
-test('the page breaks nodes, also its own, and shows what happens', async ({ page, cluster }) => {
+test('the UI injects faults, also into its own node, and shows them', async ({ page, cluster }) => {
     await cluster.start(3, '--enable-faults');
     const [first] = await cluster.byRole();
     await page.goto(`${first.url}/#break`);
     const row = (name: string) => page.getByRole('row', { name });
     await choose(page, first.name);
-    await button(page, 'Cut off').click();
-    await expect(row(first.name)).toContainText('cut off');
-    await expect(story(page)).toContainText(new RegExp(`(?!${first.name})node\\d wins`));
-    await expect(answer(page, 'Which node leads?')).toHaveText(
+    await button(page, 'Disconnect').click();
+    await expect(row(first.name)).toContainText('disconnected');
+    await expect(animation(page)).toContainText(new RegExp(`(?!${first.name})node\\d wins`));
+    await expect(headline(page, 'Which node leads?')).toHaveText(
         new RegExp(`^(?!${first.name})node`),
     );
-    await expect(answer(page, 'Is my write safe?')).toHaveText('Only if it has a receipt');
-    await look(page, 'break');
-    await expect(row(first.name)).not.toContainText('cut off');
+    await expect(headline(page, 'Is my write safe?')).toHaveText('Only if it has a receipt');
+    await checkPage(page, 'break');
+    await expect(row(first.name)).not.toContainText('disconnected');
 
     const [second] = await cluster.byRole();
     const third = cluster.nodes.find((it) => it !== first && it !== second)!;
@@ -261,24 +261,26 @@ test('the page breaks nodes, also its own, and shows what happens', async ({ pag
     await expect(row(third.name)).toContainText('slow disk');
     await open(page, 'Try it');
     await send(page, 'Write', 'The write is safe');
-    await expect(story(page)).toContainText(new RegExp(`\\d{3}\\sms ${third.name} has it on disk`));
+    await expect(animation(page)).toContainText(
+        new RegExp(`\\d{3}\\sms ${third.name} has it on disk`),
+    );
     await open(page, 'Break it');
     await button(page, `Repair ${third.name} now`).click();
     await expect(row(third.name)).not.toContainText('slow disk');
 
     await button(page, 'Kill').click();
-    await expect(row(second.name)).toContainText('no answer');
+    await expect(row(second.name)).toContainText('no response');
     await choose(page, first.name);
     await button(page, 'Kill').click();
     const gone = page.getByRole('alert').filter({ hasText: 'the node of this page' });
-    await expect(gone).toContainText(`${first.name}, the node of this page, does not answer`);
-    await look(page, 'gone');
+    await expect(gone).toContainText(`${first.name}, the node of this page, does not respond`);
+    await checkPage(page, 'gone');
     await gone.getByRole('link', { name: third.url }).click();
-    await expect(answer(page, 'Which node leads?')).toHaveText('No leader is in reach');
-    await send(page, 'Write', /Nothing was changed|It may have happened/);
-    await look(page, 'no-majority');
+    await expect(headline(page, 'Which node leads?')).toHaveText('No leader is reachable');
+    await send(page, 'Write', /Nothing was changed|It may have been applied/);
+    await checkPage(page, 'no-majority');
     await first.start();
-    await expect(answer(page, 'Is my write safe?')).toContainText('Yes');
+    await expect(headline(page, 'Is my write safe?')).toContainText('Yes');
     await expect(button(page, new RegExp(`${first.name} is back`))).toBeVisible();
 });
 
@@ -286,36 +288,36 @@ test('members change after a dry run, as the doctor advises', async ({ page, clu
     await cluster.start(3);
     const [leader, own, other] = await cluster.byRole();
     await page.goto(`${own.url}/#break`);
-    await expect(section(page)).toContainText('The fault lab is off');
+    await expect(section(page)).toContainText('Fault injection is disabled');
     await open(page, 'Operate');
-    await expect(section(page)).toContainText('Well:');
+    await expect(section(page)).toContainText('Healthy:');
     const dryRun = page.getByRole('region', { name: 'Dry run' });
     await button(page, `Make leader… ${other.name}`).click();
-    await expect(dryRun).toContainText(`${leader.name} hands leadership to ${other.name}`);
+    await expect(dryRun).toContainText(`${leader.name} transfers leadership to ${other.name}`);
     expect((await cluster.byRole())[0]).toBe(leader);
-    await button(page, 'Do it').click();
-    await expect(answer(page, 'Which node leads?')).toHaveText(other.name);
+    await button(page, 'Confirm').click();
+    await expect(headline(page, 'Which node leads?')).toHaveText(other.name);
 
     await other.kill();
     await expect(section(page).locator('code')).toHaveText(`bitacora cluster remove ${other.name}`);
     await button(page, `Remove… ${own.name}`).click();
     await expect(dryRun).toContainText('The cluster refuses this');
     await button(page, `Remove… ${other.name}`).click();
-    await expect(dryRun).toContainText('may fail');
-    await expect(button(page, 'Do it')).toBeVisible();
-    await look(page, 'operate');
-    await button(page, 'Do it').click();
+    await expect(dryRun).toContainText('failures tolerated');
+    await expect(button(page, 'Confirm')).toBeVisible();
+    await checkPage(page, 'operate');
+    await button(page, 'Confirm').click();
     await expect(page.getByRole('row')).toHaveCount(3);
 
     const [fourth] = await cluster.plan(1, () => ['--join', 'wait']);
     await fourth!.start();
     await page.getByLabel('A new node').fill(fourth!.url);
     await button(page, 'Add…').click();
-    await button(page, 'Do it').click();
-    await expect(page.getByRole('row', { name: fourth!.name })).toContainText('Writes go on');
+    await button(page, 'Confirm').click();
+    await expect(page.getByRole('row', { name: fourth!.name })).toContainText('Writes continue');
 });
 
-test('with a secret, the page asks for a token and keeps it in memory only', async ({
+test('with a secret, the UI prompts for a token and keeps it in memory only', async ({
     page,
     cluster,
 }) => {
@@ -325,8 +327,8 @@ test('with a secret, the page asks for a token and keeps it in memory only', asy
     const root = run('secret', 'admin-token', secret);
     const create = async (rights: object): Promise<string> => {
         const [headers, body] = [{ Authorization: `Bearer ${root}` }, JSON.stringify(rights)];
-        const made = await fetch(`${node!.url}/v1/tokens`, { method: 'POST', headers, body });
-        return (await made.json()).token;
+        const created = await fetch(`${node!.url}/v1/tokens`, { method: 'POST', headers, body });
+        return (await created.json()).token;
     };
     const token = await create({ name: 'app', read: ['app/'], write: ['app/'] });
     const admin = await create({ name: 'page', admin: true });
@@ -337,14 +339,14 @@ test('with a secret, the page asks for a token and keeps it in memory only', asy
     await page.goto(node!.url.replace('http', 'https'));
     await enter('wrong');
     await expect(page.getByRole('heading', { name: 'This token is not valid' })).toBeVisible();
-    await look(page, 'token');
+    await checkPage(page, 'token');
     await enter(token);
     await expect(page.getByText('This token may not see the cluster')).toBeVisible();
     await send(page, 'Write', '403 not_allowed');
     await page.getByLabel('Key', { exact: true }).fill('app/a');
     await send(page, 'Write', 'The write is safe');
     await open(page, 'Keys');
-    await page.getByLabel('Keys that begin with').fill('app/');
+    await page.getByLabel('Key prefix').fill('app/');
     await button(page, 'app/a').click();
     await expect(page.getByRole('region', { name: 'Value' })).toHaveText('hello');
 
@@ -355,7 +357,7 @@ test('with a secret, the page asks for a token and keeps it in memory only', asy
     await button(page, 'Slow the disk').click();
     await expect(page.getByRole('row', { name: 'node3' })).toContainText('slow disk');
     await open(page, 'Operate');
-    await button(page, 'End the fault').click();
+    await button(page, 'Clear the fault').click();
     await expect(page.getByRole('row', { name: 'node3' })).not.toContainText('slow disk');
     const kept = await page.evaluate(() =>
         JSON.stringify([localStorage, sessionStorage, location]),
@@ -364,17 +366,17 @@ test('with a secret, the page asks for a token and keeps it in memory only', asy
     expect(await page.context().cookies()).toEqual([]);
 });
 
-test('a node that waits for its cluster says for what', async ({ page, cluster }) => {
-    const [first, ...others] = await cluster.planFounders(5);
+test('a bootstrapping node reports what it is waiting for', async ({ page, cluster }) => {
+    const [first, ...others] = await cluster.planInitialMembers(5);
     await first!.start();
     await page.goto(first!.url);
     await expect(page.getByRole('status').first()).toContainText(
         /not in a cluster yet.*waiting for/,
     );
-    await look(page, 'waiting');
+    await checkPage(page, 'waiting');
     await Promise.all(others.map((node) => node.start()));
-    await expect(page.getByText('Any 2 nodes may fail')).toBeVisible();
-    await look(page);
+    await expect(page.getByText('The cluster can tolerate 2 failures')).toBeVisible();
+    await checkPage(page);
 });
 
 test.describe('on a Spanish phone', () => {
@@ -383,13 +385,13 @@ test.describe('on a Spanish phone', () => {
     test('every section fits, and the keyboard is enough', async ({ page, cluster }) => {
         const [node] = await cluster.start(3, '--enable-faults');
         await page.goto(node!.url);
-        await expect(answer(page, '¿Está a salvo')).toContainText('Sí');
+        await expect(headline(page, '¿Está a salvo')).toContainText('Sí');
         const isFocused = () =>
             button(page, 'Enviar').evaluate((it) => it === document.activeElement);
         for (let n = 0; n < 20 && !(await isFocused()); n++) await page.keyboard.press('Tab');
         await page.keyboard.press('Enter');
-        await expect(story(page)).toContainText('confirmada: está en 2 de 3 discos');
-        await look(page, 'phone');
+        await expect(animation(page)).toContainText('confirmada: está en 2 de 3 discos');
+        await checkPage(page, 'phone');
         await page.emulateMedia({ colorScheme: 'dark' });
         const sections = {
             Claves: 'greeting',
@@ -397,13 +399,13 @@ test.describe('on a Spanish phone', () => {
             Romper: 'Aislar',
             Operar: 'Bien:',
         };
-        for (const [name, says] of Object.entries(sections)) {
+        for (const [name, expected] of Object.entries(sections)) {
             await open(page, name);
-            await expect(section(page)).toContainText(says);
-            await look(page);
+            await expect(section(page)).toContainText(expected);
+            await checkPage(page);
         }
         await button(page, 'English').click();
-        await expect(story(page)).toContainText('committed');
+        await expect(animation(page)).toContainText('committed');
         await expect(page.locator('html')).toHaveAttribute('lang', 'en');
     });
 });

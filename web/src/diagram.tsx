@@ -1,18 +1,18 @@
-// Draws the nodes, and plays a write or an election on them in slow motion.
+// Draws the nodes, and animates a write or an election on them in slow motion.
 
 import { useLayoutEffect, useState } from 'preact/hooks';
-import { faultName, faultsOf, type Frame, type Node } from './frames';
-import { MOMENT_MS, moments, type Story } from './story';
-import { stateOf } from './verdict';
-import { ms, t } from './words';
+import { faultName, activeFaults, type Frame, type Node } from './frames';
+import { KEYFRAME_MS, keyframes, type Animation } from './animation';
+import { nodeState } from './summary';
+import { ms, t } from './i18n';
 
 const [WIDTH, HEIGHT] = [140, 68];
 const NAME_MAX_CHARS = 14;
 
 type Point = { x: number; y: number };
 
-/** Places on an ellipse. A node keeps its place when another one leads. */
-function places(nodes: number): Point[] {
+/** Positions on an ellipse. They do not depend on which node is the leader. */
+function layout(nodes: number): Point[] {
     const radius = nodes === 1 ? 0 : Math.max(140, nodes * 30);
     return Array.from({ length: nodes }, (_, at) => {
         const angle = (2 * Math.PI * at) / nodes;
@@ -20,52 +20,52 @@ function places(nodes: number): Point[] {
     });
 }
 
-/** The point at a part of the way between the borders of two nodes. */
-function along(from: Point, to: Point, part: number): Point {
+/** The point at a fraction of the distance between the borders of two nodes. */
+function interpolate(from: Point, to: Point, fraction: number): Point {
     const [dx, dy] = [to.x - from.x, to.y - from.y];
     const border = Math.min(WIDTH / 2 / Math.abs(dx), HEIGHT / 2 / Math.abs(dy));
-    const way = border + part * (1 - 2 * border);
-    return { x: from.x + dx * way, y: from.y + dy * way };
+    const offset = border + fraction * (1 - 2 * border);
+    return { x: from.x + dx * offset, y: from.y + dy * offset };
 }
 
-/** How many moments of the story have been played. */
-function usePlayhead(story: Story | undefined, replays: number) {
+/** How many keyframes of the animation have been played. */
+function usePlayhead(animation: Animation | undefined, replays: number) {
     const [played, setPlayed] = useState(0);
-    const length = story ? moments(story).length : 0;
+    const length = animation ? keyframes(animation).length : 0;
     useLayoutEffect(() => {
         if (matchMedia('(prefers-reduced-motion)').matches) return setPlayed(Infinity);
         setPlayed(0);
-        const began = performance.now();
+        const startedAt = performance.now();
         let request = requestAnimationFrame(function draw() {
-            const now = (performance.now() - began) / MOMENT_MS;
+            const now = (performance.now() - startedAt) / KEYFRAME_MS;
             setPlayed(now < length ? now : Infinity);
             if (now < length) request = requestAnimationFrame(draw);
         });
         return () => cancelAnimationFrame(request);
-    }, [story?.id, replays]);
+    }, [animation?.id, replays]);
     return played;
 }
 
-export function Picture({ frame }: { frame: Frame }) {
-    const { nodes, leader, story } = frame;
+export function Diagram({ frame }: { frame: Frame }) {
+    const { nodes, leader, animation } = frame;
     const [replays, setReplays] = useState(0);
-    const played = usePlayhead(story, replays);
-    const times = story ? moments(story) : [];
+    const played = usePlayhead(animation, replays);
+    const times = animation ? keyframes(animation) : [];
     const isPast = (at?: number) => played >= (at === undefined ? times.length : times.indexOf(at));
-    const points = places(nodes.length);
-    const placeOf = (name: string) => points[nodes.findIndex((it) => it.name === name)];
+    const points = layout(nodes.length);
+    const findPosition = (name: string) => points[nodes.findIndex((it) => it.name === name)];
     const [xs, ys] = [points.map((it) => it.x), points.map((it) => it.y)];
     const halfWidth = Math.max(...xs, 122) + WIDTH / 2 + 4;
     const top = Math.min(...ys) - HEIGHT / 2 - 18;
     const height = Math.max(...ys) + HEIGHT / 2 + 4 - top;
-    const flight = ({ from, to, start, end, isAnswer }: Story['flights'][number]) => {
-        const [a, b, first] = [placeOf(from), placeOf(to), times.indexOf(start)];
-        const part = (played - first) / (times.indexOf(end) - first);
-        if (!a || !b || a === b || !(part >= 0 && part < 1)) return null;
-        const { x, y } = along(a, b, part);
-        return <circle class={isAnswer ? 'flight answer' : 'flight'} cx={x} cy={y} r={8} />;
+    const message = ({ from, to, start, end, isResponse }: Animation['messages'][number]) => {
+        const [a, b, first] = [findPosition(from), findPosition(to), times.indexOf(start)];
+        const fraction = (played - first) / (times.indexOf(end) - first);
+        if (!a || !b || a === b || !(fraction >= 0 && fraction < 1)) return null;
+        const { x, y } = interpolate(a, b, fraction);
+        return <circle class={isResponse ? 'message response' : 'message'} cx={x} cy={y} r={8} />;
     };
-    const label = nodes.map((it) => `${it.name}: ${stateOf(frame, it)[1]}`).join('; ');
+    const label = nodes.map((it) => `${it.name}: ${nodeState(frame, it)[1]}`).join('; ');
     return (
         <div class="stage">
             <figure>
@@ -87,25 +87,25 @@ export function Picture({ frame }: { frame: Frame }) {
                             ),
                     )}
                     {nodes.map((node, at) => {
-                        const badge = story?.badges.findLast(
+                        const badge = animation?.badges.findLast(
                             (it) => it.node === node.name && isPast(it.at),
                         );
                         return <Box frame={frame} node={node} at={points[at]!} badge={badge} />;
                     })}
-                    {story?.flights.map(flight)}
+                    {animation?.messages.map(message)}
                 </svg>
                 <figcaption>
-                    <span class="dot beat" /> {t('heartbeats', 'latidos')} <span class="dot" />{' '}
-                    {story?.kind === 'election'
+                    <span class="dot heartbeat" /> {t('heartbeats', 'latidos')} <span class="dot" />{' '}
+                    {animation?.kind === 'election'
                         ? t('request', 'petición')
                         : t('write', 'escritura')}{' '}
-                    <span class="dot answer" /> {t('answer', 'respuesta')}
+                    <span class="dot response" /> {t('response', 'respuesta')}
                 </figcaption>
             </figure>
-            {story ? (
-                <section class="story" aria-labelledby="story">
+            {animation ? (
+                <section class="animation" aria-labelledby="animation">
                     <div class="heading">
-                        <h3 id="story">{story.title()}</h3>
+                        <h3 id="animation">{animation.title()}</h3>
                         <button onClick={() => setReplays(replays + 1)}>
                             {t('Replay', 'Repetir')}
                         </button>
@@ -117,8 +117,8 @@ export function Picture({ frame }: { frame: Frame }) {
                         )}
                     </p>
                     <ol>
-                        {story.steps.map(({ at, text, isGoal }) => (
-                            <li class={isPast(at) ? (isGoal ? 'goal' : '') : 'later'}>
+                        {animation.steps.map(({ at, text, isGoal }) => (
+                            <li class={isPast(at) ? (isGoal ? 'goal' : '') : 'pending'}>
                                 <span>{at === undefined ? '–' : ms(at)}</span> <span>{text()}</span>
                             </li>
                         ))}
@@ -136,16 +136,22 @@ export function Picture({ frame }: { frame: Frame }) {
     );
 }
 
-/** One dot stands for the heartbeats that the follower has got since the frame before. */
+/** One dot stands for the heartbeats that the follower received since the previous frame. */
 function Link({ from, to, node, time }: { from: Point; to: Point; node: Node; time: number }) {
-    const [a, b] = [along(from, to, 0), along(from, to, 1)];
+    const [a, b] = [interpolate(from, to, 0), interpolate(from, to, 1)];
     const path = `path("M ${a.x} ${a.y} L ${b.x} ${b.y}")`;
-    const isWhole = node.isFollowing && node.activity;
+    const isConnected = node.isFollowing && node.activity;
     return (
         <>
-            <line class={isWhole ? 'link' : 'link broken'} x1={a.x} y1={a.y} x2={b.x} y2={b.y} />
+            <line
+                class={isConnected ? 'link' : 'link broken'}
+                x1={a.x}
+                y1={a.y}
+                x2={b.x}
+                y2={b.y}
+            />
             {node.heartbeats > 0 && (
-                <circle key={time} class="beat" r={4} style={{ offsetPath: path }} />
+                <circle key={time} class="heartbeat" r={4} style={{ offsetPath: path }} />
             )}
         </>
     );
@@ -155,13 +161,13 @@ interface BoxProps {
     frame: Frame;
     node: Node;
     at: Point;
-    badge?: Story['badges'][number];
+    badge?: Animation['badges'][number];
 }
 
 function Box({ frame, node, at, badge }: BoxProps) {
-    const [kind, state] = stateOf(frame, node);
+    const [kind, state] = nodeState(frame, node);
     const { name } = node;
-    const [fault] = faultsOf(node);
+    const [fault] = activeFaults(node);
     return (
         <g class={`node ${kind}`} transform={`translate(${at.x} ${at.y})`}>
             <rect x={-WIDTH / 2} y={-HEIGHT / 2} width={WIDTH} height={HEIGHT} rx={10} />

@@ -1,35 +1,35 @@
-// Turns the times that the nodes have measured into what the picture plays.
+// Turns the timings that the nodes measured into animations for the diagram.
 
-import type { Ack, Member, Vote, Write } from './answers';
-import { ms, t, type Words } from './words';
+import type { Ack, Member, Vote, Write } from './types';
+import { ms, t, type LazyText } from './i18n';
 
-/** A pre-vote that is older than this belongs to an earlier try. */
+/** A pre-vote that is older than this belongs to an earlier attempt. */
 const PRE_VOTE_MAX_MS = 2000;
 
-/** Times are milliseconds since the story began. */
-export interface Story {
+/** Times are milliseconds since the start of the animation. */
+export interface Animation {
     id: string;
     kind: 'write' | 'election';
-    title: Words;
+    title: LazyText;
     /** A step without a time has not happened. */
-    steps: { at?: number; text: Words; isGoal?: boolean }[];
+    steps: { at?: number; text: LazyText; isGoal?: boolean }[];
     /** Messages between nodes. */
-    flights: { from: string; to: string; start: number; end: number; isAnswer: boolean }[];
+    messages: { from: string; to: string; start: number; end: number; isResponse: boolean }[];
     /** What a node shows from a time on. */
-    badges: { node: string; at: number; text: Words; isDone?: boolean }[];
+    badges: { node: string; at: number; text: LazyText; isDone?: boolean }[];
 }
 
-const inOrder = (story: Story): Story => ({
-    ...story,
-    steps: story.steps.toSorted((a, b) => (a.at ?? 1e15) - (b.at ?? 1e15)),
+const sortSteps = (animation: Animation): Animation => ({
+    ...animation,
+    steps: animation.steps.toSorted((a, b) => (a.at ?? 1e15) - (b.at ?? 1e15)),
 });
 
-/** A request and its answer. Only their sum is measured, so each gets half of it. */
-function roundTrip(from: string, to: string, [start, end]: [number, number], stay = 0) {
-    const way = Math.max(end - start - stay, 0) / 2;
+/** A request and its response. Only their sum is measured, so each gets half of it. */
+function roundTrip(from: string, to: string, [start, end]: [number, number], processingMs = 0) {
+    const oneWayMs = Math.max(end - start - processingMs, 0) / 2;
     return [
-        { from, to, start, end: start + way, isAnswer: false },
-        { from: to, to: from, start: end - way, end, isAnswer: true },
+        { from, to, start, end: start + oneWayMs, isResponse: false },
+        { from: to, to: from, start: end - oneWayMs, end, isResponse: true },
     ] as const;
 }
 
@@ -39,32 +39,37 @@ export function committedMs({ acks, quorum, committed_ms }: Write) {
     return committed_ms ?? times[quorum - 1] ?? 0;
 }
 
-export function ofWrite(write: Write, members: Member[]): Story {
+export function animateWrite(write: Write, members: Member[]): Animation {
     const { index, acks, quorum } = write;
     const leader = acks.find((ack) => ack.role === 'leader')?.node ?? '';
-    const story: Story = {
+    const animation: Animation = {
         id: `write ${write.term} ${index}`,
         kind: 'write',
         title: () => t(`A write: entry ${index}`, `Una escritura: entrada ${index}`),
         steps: [{ at: 0, text: () => t(`${leader} proposes it`, `${leader} la propone`) }],
-        flights: [],
+        messages: [],
         badges: [],
     };
     for (const ack of acks) {
         const syncs = members.find((it) => it.name === ack.node && it.activity)?.activity?.syncs;
         const sync = syncs?.find((it) => it.first_index <= index && index <= it.last_index);
-        addVoter(story, leader, ack, sync?.ms);
+        addVoter(animation, leader, ack, sync?.ms);
     }
     const text = () =>
         t(
             `committed: ${quorum} of ${acks.length} disks have it`,
             `confirmada: está en ${quorum} de ${acks.length} discos`,
         );
-    story.steps.push({ at: committedMs(write), text, isGoal: true });
-    return inOrder(story);
+    animation.steps.push({ at: committedMs(write), text, isGoal: true });
+    return sortSteps(animation);
 }
 
-function addVoter({ steps, flights, badges }: Story, leader: string, ack: Ack, syncMs?: number) {
+function addVoter(
+    { steps, messages, badges }: Animation,
+    leader: string,
+    ack: Ack,
+    syncMs?: number,
+) {
     const { node, ms: at, sent_ms: sent } = ack;
     if (at === undefined) {
         const text = () => t(`${node} had not acknowledged yet`, `${node} aún no había respondido`);
@@ -72,7 +77,7 @@ function addVoter({ steps, flights, badges }: Story, leader: string, ack: Ack, s
         return;
     }
     const onDisk = () => `✓ ${t('on disk', 'en disco')} ${ms(at)}`;
-    const syncing = () => t('saving…', 'guardando…');
+    const syncing = () => t('syncing…', 'guardando…');
     if (node === leader) {
         steps.push({ at, text: () => t(`${node} has it on disk`, `${node} la tiene en disco`) });
         badges.push(
@@ -85,17 +90,17 @@ function addVoter({ steps, flights, badges }: Story, leader: string, ack: Ack, s
         steps.push({ at: sent, text: () => t(`sent to ${node}`, `enviada a ${node}`) });
     }
     const disk = () =>
-        syncMs === undefined ? '' : ` (${t('saving', 'guardar')}:\u00a0${ms(syncMs)})`;
+        syncMs === undefined ? '' : ` (${t('fsync', 'guardar')}:\u00a0${ms(syncMs)})`;
     const text = () => t(`${node} has it on disk`, `${node} la tiene en disco`) + disk();
     steps.push({ at, text });
-    const [there, back] = roundTrip(leader, node, [sent ?? 0, at], syncMs);
-    flights.push(there, back);
-    badges.push({ node, at: there.end, text: syncing });
-    badges.push({ node, at: back.start, text: onDisk, isDone: true });
+    const [request, response] = roundTrip(leader, node, [sent ?? 0, at], syncMs);
+    messages.push(request, response);
+    badges.push({ node, at: request.end, text: syncing });
+    badges.push({ node, at: response.start, text: onDisk, isDone: true });
 }
 
 /** The newest election that a member remembers. Of several candidates, the one that won. */
-export function ofElection(members: Member[]) {
+export function animateElection(members: Member[]) {
     const candidates = members.flatMap(({ name, activity }) => {
         const term = activity?.votes.findLast((vote) => !vote.pre_vote)?.term;
         if (!activity || term === undefined) return [];
@@ -108,51 +113,60 @@ export function ofElection(members: Member[]) {
     const newest = order.at(-1);
     if (!newest) return undefined;
     const { name, term, votes, granted } = newest;
-    const asked = votes.find((vote) => !vote.pre_vote)!.at_ms;
-    const shown = votes.filter((vote) => asked - vote.at_ms < PRE_VOTE_MAX_MS);
-    const began = Math.min(...shown.map((vote) => vote.at_ms));
-    const story: Story = {
+    const requestedAt = votes.find((vote) => !vote.pre_vote)!.at_ms;
+    const shown = votes.filter((vote) => requestedAt - vote.at_ms < PRE_VOTE_MAX_MS);
+    const startedAt = Math.min(...shown.map((vote) => vote.at_ms));
+    const animation: Animation = {
         id: `election ${term} ${name}`,
         kind: 'election',
         title: () => t(`Election of term ${term}`, `Elección del mandato ${term}`),
         steps: [],
-        flights: [],
-        badges: [{ node: name, at: asked - began, text: () => t('✓ own vote', '✓ su voto') }],
+        messages: [],
+        badges: [
+            { node: name, at: requestedAt - startedAt, text: () => t('✓ own vote', '✓ su voto') },
+        ],
     };
     if (shown.some((vote) => vote.pre_vote)) {
-        const text = () => t(`${name} asks whether it would win`, `${name} pregunta si ganaría`);
-        story.steps.push({ at: 0, text });
+        const text = () => t(`${name} starts a pre-vote`, `${name} pregunta si ganaría`);
+        animation.steps.push({ at: 0, text });
     }
-    const asks = () =>
-        t(`${name} votes for itself and asks the others`, `${name} se vota y pide votos`);
-    story.steps.push({ at: asked - began, text: asks });
-    for (const vote of shown) addVote(story, name, vote, vote.at_ms - began);
+    const requestsVotes = () =>
+        t(`${name} votes for itself and requests votes`, `${name} se vota y pide votos`);
+    animation.steps.push({ at: requestedAt - startedAt, text: requestsVotes });
+    for (const vote of shown) addVote(animation, name, vote, vote.at_ms - startedAt);
     const voters = shown.filter((vote) => !vote.pre_vote).length + 1;
     const needed = Math.floor(voters / 2) + 1;
-    const answers = granted.map((vote) => vote.at_ms - began + vote.ms!).toSorted((a, b) => a - b);
-    const at = answers[needed - 2];
+    const grantTimes = granted
+        .map((vote) => vote.at_ms - startedAt + vote.ms!)
+        .toSorted((a, b) => a - b);
+    const at = grantTimes[needed - 2];
     const won = () =>
         t(
             `${name} wins: ${needed} of ${voters} votes`,
             `${name} gana: ${needed} de ${voters} votos`,
         );
-    const short = () => t(`${name} has no majority`, `${name} no tiene mayoría`);
-    story.steps.push({ at, text: at === undefined ? short : won, isGoal: at !== undefined });
-    return { term, story: inOrder(story) };
+    const lost = () => t(`${name} has no majority`, `${name} no tiene mayoría`);
+    animation.steps.push({ at, text: at === undefined ? lost : won, isGoal: at !== undefined });
+    return { term, animation: sortSteps(animation) };
 }
 
-function addVote({ steps, flights, badges }: Story, candidate: string, vote: Vote, start: number) {
+function addVote(
+    { steps, messages, badges }: Animation,
+    candidate: string,
+    vote: Vote,
+    start: number,
+) {
     const { voter, granted, pre_vote } = vote;
     if (vote.ms === null) {
-        const text = () => t(`${voter} does not answer`, `${voter} no responde`);
+        const text = () => t(`${voter} does not respond`, `${voter} no responde`);
         if (!pre_vote) steps.push({ text });
         return;
     }
     const at = start + vote.ms;
-    const [there, back] = roundTrip(candidate, voter, [start, at]);
-    flights.push(there, back);
+    const [request, response] = roundTrip(candidate, voter, [start, at]);
+    messages.push(request, response);
     const text = () => {
-        if (!granted) return t(`${voter} says no`, `${voter} dice que no`);
+        if (!granted) return t(`${voter} denies its vote`, `${voter} dice que no`);
         if (pre_vote) return t(`${voter} would vote for it`, `${voter} le votaría`);
         return t(`${voter} votes for ${candidate}`, `${voter} vota a ${candidate}`);
     };
@@ -160,19 +174,19 @@ function addVote({ steps, flights, badges }: Story, candidate: string, vote: Vot
     if (granted && !pre_vote) {
         badges.push({
             node: voter,
-            at: back.start,
+            at: response.start,
             text: () => t('✓ voted', '✓ votó'),
             isDone: true,
         });
     }
 }
 
-/** All times at which something happens. The picture needs equally long from each to the next. */
-export function moments({ steps, flights, badges }: Story) {
+/** All times at which something happens. They are played at equal intervals. */
+export function keyframes({ steps, messages, badges }: Animation) {
     const times = [...steps, ...badges].flatMap(({ at }) => at ?? []);
-    const all = new Set([...times, ...flights.flatMap(({ start, end }) => [start, end])]);
+    const all = new Set([...times, ...messages.flatMap(({ start, end }) => [start, end])]);
     return [...all].toSorted((a, b) => a - b);
 }
 
-/** The time on the screen from one moment to the next. */
-export const MOMENT_MS = 350;
+/** The time on the screen from one keyframe to the next. */
+export const KEYFRAME_MS = 350;

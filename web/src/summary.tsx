@@ -1,11 +1,11 @@
-// The cluster in words: three answers, and a table of the nodes.
+// Cluster status: three summary cards and a table of the nodes.
 
-import { faultName, faultsOf, type Frame, type Node } from './frames';
-import { count, listed, ms, size, t } from './words';
+import { faultName, activeFaults, type Frame, type Node } from './frames';
+import { count, formatList, ms, size, t } from './i18n';
 
-type Answer = [mood: 'good' | 'warn' | 'bad', headline: string, why: string];
+type Card = [tone: 'good' | 'warn' | 'bad', headline: string, why: string];
 
-function whoLeads({ leader, nodes, voters, quorum }: Frame): Answer {
+function leaderCard({ leader, nodes, voters, quorum }: Frame): Card {
     if (leader) {
         const { term } = leader.activity!.report;
         const why = t(
@@ -14,25 +14,25 @@ function whoLeads({ leader, nodes, voters, quorum }: Frame): Answer {
         );
         return ['good', leader.name, why];
     }
-    const answering = nodes.filter((it) => it.role === 'voter' && it.activity);
+    const responding = nodes.filter((it) => it.role === 'voter' && it.activity);
     const named = nodes.find(
-        (it) => !it.activity && answering.some((other) => other.activity!.view.leader === it.name),
+        (it) => !it.activity && responding.some((other) => other.activity!.view.leader === it.name),
     )?.name;
     if (named) {
         const why = t(
-            `Its followers name it, but it does not answer this node. If it is dead, they elect another one.`,
+            `Its followers name it, but it does not respond to this node. If it is dead, they elect another one.`,
             `Sus seguidores lo nombran, pero no responde a este nodo. Si ha muerto, elegirán a otro.`,
         );
         return ['warn', t(`Perhaps ${named}`, `Quizá ${named}`), why];
     }
-    if (answering.length < quorum) {
-        const names = listed(nodes.filter((it) => !it.activity).map((it) => it.name));
-        const silent = () => t(`no answer comes from ${names}`, `no llega respuesta de ${names}`);
+    if (responding.length < quorum) {
+        const names = formatList(nodes.filter((it) => !it.activity).map((it) => it.name));
+        const silent = () => t(`no response comes from ${names}`, `no llega respuesta de ${names}`);
         const why = t(
             `A leader needs ${quorum} of ${voters} voters, and ${silent()}. If they are down, start them.`,
             `Un líder necesita ${quorum} de ${voters} votantes, y ${silent()}. Si están caídos, arráncalos.`,
         );
-        return ['bad', t('No leader is in reach', 'No hay líder al alcance'), why];
+        return ['bad', t('No leader is reachable', 'No hay líder al alcance'), why];
     }
     const why = t(
         `The nodes elect one as soon as ${quorum} of them reach each other.`,
@@ -41,18 +41,26 @@ function whoLeads({ leader, nodes, voters, quorum }: Frame): Answer {
     return ['bad', t('None', 'Ninguno'), why];
 }
 
-function isItSafe({ write, mayFail, leader, voters, quorum, isApart, asked }: Frame): Answer {
-    if (isApart) {
+function durabilityCard({
+    write,
+    faultTolerance,
+    leader,
+    voters,
+    quorum,
+    isPartitioned,
+    asked,
+}: Frame): Card {
+    if (isPartitioned) {
         const why = t(
-            `${asked} is not in touch with the leader, so new writes here may fail. Send them to ${leader?.name}.`,
+            `${asked} has no contact with the leader, so new writes here may fail. Send them to ${leader?.name}.`,
             `${asked} no tiene contacto con el líder, así que aquí las nuevas pueden fallar. Envíalas a ${leader?.name}.`,
         );
         return ['warn', t('Only if it has a receipt', 'Solo si ya tiene recibo'), why];
     }
-    if (mayFail === undefined) {
+    if (faultTolerance === undefined) {
         const why = leader
             ? t(
-                  'New writes fail: space is short, or too few nodes keep up. Operate says what to do.',
+                  'New writes fail: space is low, or too few nodes keep up. See Operate.',
                   'Las nuevas fallan: falta espacio, o pocos nodos van al día. Operar dice qué hacer.',
               )
             : t(
@@ -62,10 +70,12 @@ function isItSafe({ write, mayFail, leader, voters, quorum, isApart, asked }: Fr
         return ['bad', t('Only if it has a receipt', 'Solo si ya tiene recibo'), why];
     }
     const rule = t(
-        `The receipt is the answer to a write. It comes when ${quorum} of ${voters} disks have the write.`,
+        `The receipt is the response to a write. It comes when ${quorum} of ${voters} disks have the write.`,
         `El recibo es la respuesta a una escritura. Llega cuando está en ${quorum} de ${voters} discos.`,
     );
-    const on = listed(write?.acks.filter((it) => it.ms !== undefined).map((it) => it.node) ?? []);
+    const on = formatList(
+        write?.acks.filter((it) => it.ms !== undefined).map((it) => it.node) ?? [],
+    );
     const last = write
         ? t(
               ` By now, entry ${write.index} is on ${on}.`,
@@ -76,12 +86,12 @@ function isItSafe({ write, mayFail, leader, voters, quorum, isApart, asked }: Fr
 }
 
 /** What happens if a node dies now. */
-function ifItDies({ leader, mayFail, quorum }: Frame, node: Node): Answer {
+function failureCard({ leader, faultTolerance, quorum }: Frame, node: Node): Card {
     const kept = t(
         'No write with a receipt is lost.',
         'No se pierde ninguna escritura con recibo.',
     );
-    if (mayFail === undefined) {
+    if (faultTolerance === undefined) {
         const why = t(
             `Writes need ${quorum} working nodes.`,
             `Para escribir hacen falta ${quorum} nodos sanos.`,
@@ -103,7 +113,7 @@ function ifItDies({ leader, mayFail, quorum }: Frame, node: Node): Answer {
         );
         return ['warn', t('Writes stop', 'No se puede escribir'), why];
     }
-    if (mayFail === 0) {
+    if (faultTolerance === 0) {
         const why = t(
             `Writes need ${quorum} working nodes, and none is spare. They wait until a node is back. ${kept}`,
             `Hacen falta ${quorum} nodos sanos, y no sobra ninguno. Hay que esperar a que vuelva uno. ${kept}`,
@@ -111,36 +121,39 @@ function ifItDies({ leader, mayFail, quorum }: Frame, node: Node): Answer {
         return ['warn', t('Writes stop', 'No se puede escribir'), why];
     }
     const spare =
-        mayFail === 1
-            ? t('Any one node may fail.', 'Puede fallar un nodo cualquiera.')
-            : t(`Any ${mayFail} nodes may fail.`, `Pueden fallar ${mayFail} nodos cualesquiera.`);
+        faultTolerance === 1
+            ? t('The cluster can tolerate one failure.', 'Puede fallar un nodo cualquiera.')
+            : t(
+                  `The cluster can tolerate ${faultTolerance} failures.`,
+                  `Pueden fallar ${faultTolerance} nodos cualesquiera.`,
+              );
     const what =
         node === leader
             ? t('The others elect a leader', 'Los demás eligen un líder')
-            : t('Writes go on', 'Se sigue escribiendo');
+            : t('Writes continue', 'Se sigue escribiendo');
     return ['good', what, `${kept} ${spare}`];
 }
 
-export function Answers({ frame }: { frame: Frame }) {
+export function Summary({ frame }: { frame: Frame }) {
     const { asked, nodes } = frame;
     const own = nodes.find((it) => it.name === asked && it.activity);
-    const answers: [string, Answer | undefined][] = [
-        [t('Which node leads?', '¿Qué nodo lidera?'), whoLeads(frame)],
-        [t('Is my write safe?', '¿Está a salvo mi escritura?'), isItSafe(frame)],
+    const cards: [string, Card | undefined][] = [
+        [t('Which node leads?', '¿Qué nodo lidera?'), leaderCard(frame)],
+        [t('Is my write safe?', '¿Está a salvo mi escritura?'), durabilityCard(frame)],
         [
             t(`What if this node, ${asked}, dies?`, `¿Y si muere este nodo, ${asked}?`),
-            own && ifItDies(frame, own),
+            own && failureCard(frame, own),
         ],
     ];
     return (
-        <dl class="answers">
-            {answers.map(
-                ([question, answer]) =>
-                    answer && (
-                        <div class={`card ${answer[0]}`}>
+        <dl class="summary">
+            {cards.map(
+                ([question, card]) =>
+                    card && (
+                        <div class={`card ${card[0]}`}>
                             <dt>{question}</dt>
                             <dd>
-                                <strong>{answer[1]}</strong> {answer[2]}
+                                <strong>{card[1]}</strong> {card[2]}
                             </dd>
                         </div>
                     ),
@@ -150,9 +163,10 @@ export function Answers({ frame }: { frame: Frame }) {
 }
 
 /** The role of a node, or what keeps it from having one. */
-export function stateOf(frame: Frame, node: Node): [kind: string, text: string] {
-    if (frame.isBlind && node.name !== frame.asked) return ['unknown', t('unknown', 'desconocido')];
-    if (!node.activity) return ['down', t('no answer', 'no responde')];
+export function nodeState(frame: Frame, node: Node): [kind: string, text: string] {
+    if (frame.isOffline && node.name !== frame.asked)
+        return ['unknown', t('unknown', 'desconocido')];
+    if (!node.activity) return ['down', t('no response', 'no responde')];
     if (node === frame.leader) return ['leader', t('leader', 'líder')];
     const roles = {
         leader: t('lost its majority', 'sin mayoría'),
@@ -162,7 +176,7 @@ export function stateOf(frame: Frame, node: Node): [kind: string, text: string] 
         candidate: t('candidate', 'candidato'),
         learner: t('learner', 'aprendiz'),
     };
-    return [node.isFollowing ? 'follower' : 'alone', roles[node.activity.report.role]];
+    return [node.isFollowing ? 'follower' : 'isolated', roles[node.activity.report.role]];
 }
 
 function Row({ frame, node }: { frame: Frame; node: Node }) {
@@ -172,15 +186,15 @@ function Row({ frame, node }: { frame: Frame; node: Node }) {
         free != null && t(`${size(free)} free`, `${size(free)} libres`),
         report?.disk_full && t('full', 'lleno'),
         report?.sync_usual_ms != null &&
-            `${t('saves in', 'guarda en')}\u00a0${ms(report.sync_usual_ms)}`,
+            `${t('fsync', 'guarda en')}\u00a0${ms(report.sync_usual_ms)}`,
     ];
     const cells = [
-        [stateOf(frame, node)[1], ...faultsOf(node).map(faultName)].join(', '),
+        [nodeState(frame, node)[1], ...activeFaults(node).map(faultName)].join(', '),
         report?.term,
         report?.applied_index,
         node.lagEntries === undefined ? undefined : count(node.lagEntries),
         disk.filter(Boolean).join(', ') || undefined,
-        report && ifItDies(frame, node)[1],
+        report && failureCard(frame, node)[1],
     ];
     return (
         <tr>
@@ -220,33 +234,33 @@ export function Nodes({ frame }: { frame: Frame }) {
     );
 }
 
-/** Offers the other nodes if the node of this page is dead, or may be cut off from them. */
-export function Elsewhere({ frame }: { frame: Frame }) {
-    const { asked, nodes, isBlind, problem, quorum } = frame;
+/** Offers the other nodes if the serving node is down, or may be partitioned from them. */
+export function FailoverNotice({ frame }: { frame: Frame }) {
+    const { asked, nodes, isOffline, problem, quorum } = frame;
     const others = nodes.filter((it) => it.name !== asked);
-    const answering = nodes.filter((it) => it.role === 'voter' && it.activity).length;
-    if (!isBlind && (answering >= quorum || frame.leader)) return null;
+    const responding = nodes.filter((it) => it.role === 'voter' && it.activity).length;
+    if (!isOffline && (responding >= quorum || frame.leader)) return null;
     const headline = () => {
-        if (!isBlind) return t('reaches no majority.', 'no alcanza a una mayoría.');
+        if (!isOffline) return t('reaches no majority.', 'no alcanza a una mayoría.');
         if (problem?.status)
             return t('cannot show the cluster now.', 'no puede mostrar el clúster ahora.');
-        return t('does not answer.', 'no responde.');
+        return t('does not respond.', 'no responde.');
     };
     return (
-        <div class="notice bad gone" role="alert">
+        <div class="notice bad unreachable" role="alert">
             <strong>
                 {t(`${asked}, the node of this page,`, `${asked}, el nodo de esta página,`)}{' '}
                 {headline()}
             </strong>{' '}
             {Boolean(problem?.status) && <span lang="en">{problem?.detail}. </span>}
-            {isBlind &&
+            {isOffline &&
                 t(
-                    'The page goes on when the node is back. ',
+                    'The page resumes when the node is back. ',
                     'La página sigue cuando el nodo vuelva. ',
                 )}
             {others.length > 0 &&
                 t(
-                    'The other nodes may be well. Browsers and other clients can try them:',
+                    'The other nodes may be healthy. Browsers and other clients can try them:',
                     'Los demás nodos pueden estar bien. Los navegadores y otros clientes pueden probarlos:',
                 )}
             <ul>

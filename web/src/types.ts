@@ -1,4 +1,4 @@
-// The members of the node's answers that the page uses. `GET /openapi.json` describes all of them.
+// The response fields that the UI uses. `GET /openapi.json` describes all of them.
 
 export interface Ack {
     node: string;
@@ -102,7 +102,7 @@ export interface History {
     next_before: number | null;
 }
 
-export interface Step extends Pair {
+export interface Op extends Pair {
     op?: string;
     prefix?: string;
     start?: string;
@@ -113,18 +113,18 @@ export interface Step extends Pair {
 }
 
 /** A line of the log, or of a watch. */
-export interface Entry extends Step {
+export interface Entry extends Op {
     index: number;
     time_ms?: number;
     term?: number;
     kind?: string;
     voters?: string[];
-    pairs?: Step[];
-    operations?: Step[];
-    if?: Step[];
-    then?: Step[];
-    else?: Step[];
-    changes?: Step[];
+    pairs?: Op[];
+    operations?: Op[];
+    if?: Op[];
+    then?: Op[];
+    else?: Op[];
+    changes?: Op[];
 }
 
 export interface Finding {
@@ -140,7 +140,7 @@ export interface Diagnosis {
     findings: Finding[];
 }
 
-interface Shape {
+interface Membership {
     voters: string[];
     may_fail: number;
 }
@@ -150,6 +150,6 @@ export interface Plan {
     allowed: boolean;
     objections: { why: string }[];
     notes: string[];
-    before: Shape;
-    after: Shape;
+    before: Membership;
+    after: Membership;
 }

@@ -1,10 +1,10 @@
-// Small parts that several sections use.
+// Components shared by several sections.
 
 import type { ComponentChildren } from 'preact';
 import { useRef, useState } from 'preact/hooks';
 import type { Problem } from './api';
-import { visible } from './bytes';
-import { t } from './words';
+import { sanitize } from './bytes';
+import { t } from './i18n';
 
 const COPIED_MS = 2000;
 
@@ -33,11 +33,11 @@ export function Command({ line }: { line: string }) {
     );
 }
 
-function fate(problem: Problem, isWrite: boolean) {
+function describeOutcome(problem: Problem, isWrite: boolean) {
     const outcome = isWrite && (problem.status ? problem.outcome : 'unknown');
     if (outcome === 'unknown') {
         return t(
-            'It may have happened. Look before you try again.',
+            'It may have been applied. Check before you retry.',
             'Puede haber ocurrido. Compruébalo antes de repetirlo.',
         );
     }
@@ -49,18 +49,24 @@ function fate(problem: Problem, isWrite: boolean) {
     return t('This did not work.', 'Esto no ha funcionado.');
 }
 
-/** An error, and what became of the write. */
-export function Trouble({ problem, isWrite = false }: { problem?: Problem; isWrite?: boolean }) {
+/** An error, and the outcome of the write. */
+export function ErrorNotice({
+    problem,
+    isWrite = false,
+}: {
+    problem?: Problem;
+    isWrite?: boolean;
+}) {
     if (!problem) return null;
     return (
         <p class="notice bad" role="alert">
-            <strong>{fate(problem, isWrite)}</strong>{' '}
+            <strong>{describeOutcome(problem, isWrite)}</strong>{' '}
             {problem.status ? (
                 <span lang="en">
-                    {problem.status} {problem.code}: <bdi>{visible(problem.detail, 600)}</bdi>
+                    {problem.status} {problem.code}: <bdi>{sanitize(problem.detail, 600)}</bdi>
                 </span>
             ) : (
-                t('This node does not answer.', 'Este nodo no responde.')
+                t('This node does not respond.', 'Este nodo no responde.')
             )}
         </p>
     );
