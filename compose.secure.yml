@@ -1,13 +1,13 @@
-# On top of docker-compose.yml: clients need TLS and a token. First make the two files below, as
-# docs/docker.md says.
+# On top of docker-compose.yml: clients need TLS and a token. First create the two files below: see
+# docs/docker.md.
 
-x-closed: &closed
+x-secure: &secure
   environment: { BITACORA_INSECURE: "" }
 
 services:
-  node1: *closed
-  node2: *closed
-  node3: *closed
+  node1: *secure
+  node2: *secure
+  node3: *secure
 
   prometheus:
     volumes: [ "./deploy/prometheus/secure.yml:/etc/prometheus/prometheus.yml:ro" ]

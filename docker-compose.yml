@@ -1,14 +1,15 @@
 # Three nodes and their monitoring: `docker compose up -d --build --wait`.
 # docs/docker.md lists the services and things to try. All ports are published on 127.0.0.1 only,
-# because no service asks for a password. To change a port or the sampling rate, set its variable.
-# With compose.secure.yml, the nodes demand TLS and tokens of their clients.
+# because no service requires a password. To change a port or the sampling rate, set its variable.
+# With compose.secure.yml, the nodes require TLS and tokens from their clients.
 
 x-node: &node
   image: &image "${BITACORA_IMAGE:-bitacora:dev}"
   depends_on:
     secret: { condition: service_completed_successfully }
   restart: unless-stopped
-  # A node transfers its leadership and finishes running requests. This takes a few seconds at most.
+  # A node transfers its leadership and finishes in-flight requests. This takes a few seconds at
+  # most.
   stop_grace_period: 30s
   read_only: true
   tmpfs: [ "/tmp:size=16m" ]
@@ -19,7 +20,7 @@ x-node: &node
   logging: &logging
     driver: json-file
     options: { max-size: 10m, max-file: "3" }
-  # A ready node has caught up and knows a leader with a majority. A node that is cut off becomes
+  # A ready node has caught up and has a leader with a quorum. A partitioned node becomes
   # unhealthy. Docker does not restart it for that.
   healthcheck:
     test: [ "CMD", "/usr/local/bin/bitacora", "probe", "ready" ]
@@ -32,7 +33,7 @@ x-node-environment: &node-environment
   # These names exist only on the network `peers`. A node that is disconnected from it cannot reach
   # the others in any other way.
   BITACORA_PEERS: node1=http://node1.peers:5000,node2=http://node2.peers:5000,node3=http://node3.peers:5000
-  # Nodes prove to each other that they know the secret, and encrypt their messages. Clients need no
+  # Nodes authenticate each other with the secret, and encrypt their messages. Clients need no
   # token and no TLS, because the ports are local.
   BITACORA_CLUSTER_SECRET_FILE: /etc/bitacora/cluster.secret
   BITACORA_INSECURE: "${BITACORA_INSECURE:-clients}"
@@ -50,7 +51,7 @@ x-node-environment: &node-environment
   OTEL_TRACES_SAMPLER_ARG: "${OTEL_TRACES_SAMPLER_ARG:-1.0}"
 
 # Shared settings of the monitoring services.
-x-watcher: &watcher
+x-monitoring: &monitoring
   restart: unless-stopped
   read_only: true
   cap_drop: [ ALL ]
@@ -59,7 +60,7 @@ x-watcher: &watcher
   logging: *logging
 
 services:
-  # Makes the cluster secret, and ends. If there is one, it stays. `down -v` deletes it.
+  # Creates the cluster secret unless it exists, and exits. `down -v` deletes it.
   secret:
     image: *image
     command: [ secret, new, --file, /var/lib/bitacora/cluster.secret ]
@@ -111,7 +112,7 @@ services:
     networks: { clients: {}, peers: { aliases: [ node3.peers ] } }
 
   prometheus:
-    <<: *watcher
+    <<: *monitoring
     image: prom/prometheus:v3.14.0
     command:
       - --config.file=/etc/prometheus/prometheus.yml
@@ -133,7 +134,7 @@ services:
       alertmanager: { condition: service_healthy }
 
   alertmanager:
-    <<: *watcher
+    <<: *monitoring
     image: prom/alertmanager:v0.33.1
     command:
       - --config.file=/etc/alertmanager/alertmanager.yml
@@ -151,10 +152,10 @@ services:
       timeout: 3s
       retries: 20
 
-  # Visitors are viewers without a login. Nobody can log in, because there is no user and no
+  # Anonymous users are viewers. Nobody can log in, because there is no user and no
   # password.
   grafana:
-    <<: *watcher
+    <<: *monitoring
     image: grafana/grafana:13.2.0
     environment:
       GF_AUTH_ANONYMOUS_ENABLED: "true"
@@ -192,7 +193,7 @@ services:
 
   # Keeps traces in memory. Nodes send traces to port 4318 over the network `clients`.
   jaeger:
-    <<: *watcher
+    <<: *monitoring
     image: jaegertracing/jaeger:2.20.0
     environment: { JAEGER_LISTEN_HOST: 0.0.0.0 }
     mem_limit: 1g

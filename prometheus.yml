@@ -1,8 +1,8 @@
-# Prometheus for the three nodes of the compose file; every path is one inside its container.
-# docs/observability.md says what to change elsewhere.
+# Prometheus for the three nodes of the compose file; paths are inside its container.
+# docs/observability.md covers other deployments.
 
 global:
-  # The data source of Grafana says the same (timeInterval), or its rates have holes.
+  # Must match timeInterval of the Grafana data source, or rate graphs have gaps.
   scrape_interval: 5s
   scrape_timeout: 4s
   evaluation_interval: 5s
@@ -26,8 +26,8 @@ scrape_configs:
       - source_labels: [__address__]
         regex: '([^:]+)(?::\d+)?'
         target_label: instance
-    # A node of three has 950 samples, one of five about 1,070. Ten times that is a bug that must not take
-    # Prometheus along.
+    # A node exports 950 samples in a cluster of three, about 1,070 in one of five. The limit
+    # protects Prometheus from a cardinality bug.
     sample_limit: 10000
 
   - job_name: prometheus

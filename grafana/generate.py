@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Writes dashboards/*.json from overview.py, replication.py and node.py. style.py defines the look of panels.
+"""Writes dashboards/*.json from overview.py, replication.py and node.py. style.py styles the panels.
 
 usage: grafana/generate.py [--check]
 
@@ -17,24 +17,27 @@ import overview  # noqa: E402
 import replication  # noqa: E402
 
 DIRECTORY = pathlib.Path(__file__).resolve().parent / "dashboards"
-BOARDS = {"overview": overview, "replication": replication, "node": node}
+DASHBOARDS = {"overview": overview, "replication": replication, "node": node}
 
 
 def main(arguments):
     """Returns the exit code."""
     if arguments not in ([], ["--check"]):
         raise SystemExit(__doc__)
-    made = {
-        f"{name}.json": json.dumps(module.board().json(), indent=2) + "\n" for name, module in BOARDS.items()
+    generated = {
+        f"{name}.json": json.dumps(module.build().json(), indent=2) + "\n"
+        for name, module in DASHBOARDS.items()
     }
     if arguments:
         found = {path.name: path.read_text() for path in DIRECTORY.glob("*.json")}
-        differ = sorted(name for name in made.keys() | found.keys() if made.get(name) != found.get(name))
-        for name in differ:
-            print(f"grafana/dashboards/{name} is not what grafana/generate.py makes: run it", file=sys.stderr)
-        return 1 if differ else 0
+        outdated = sorted(
+            name for name in generated.keys() | found.keys() if generated.get(name) != found.get(name)
+        )
+        for name in outdated:
+            print(f"grafana/dashboards/{name} is out of date: run grafana/generate.py", file=sys.stderr)
+        return 1 if outdated else 0
     DIRECTORY.mkdir(exist_ok=True)
-    for name, text in made.items():
+    for name, text in generated.items():
         (DIRECTORY / name).write_text(text)
     return 0
 

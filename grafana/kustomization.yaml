@@ -1,5 +1,5 @@
-# The boards as ConfigMaps for Grafana's sidecar, one each: deploy/kubernetes/overlays/monitoring takes them
-# from here, so there is no copy that could age.
+# One ConfigMap per dashboard, for Grafana's sidecar. deploy/kubernetes/overlays/monitoring
+# references this directory, so there is no copy to go stale.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 generatorOptions:

@@ -3,52 +3,52 @@
 from style import (
     NODE,
     PER_SECOND,
-    Board,
+    Dashboard,
     Query,
     buckets,
     dashed,
     events,
     failures,
     matching,
-    of_nodes,
+    node_colours,
     override,
     quantile,
     rate,
-    second,
+    secondary,
     fixed,
     steps,
     traces_link,
-    words,
+    value_mappings,
 )
 
 FSYNC = "bitacora_wal_fsync_duration_seconds"
 
 
-def board():
+def build():
     """Returns the dashboard."""
-    it = Board(
+    dashboard = Dashboard(
         "bitacora-node",
         "bitacora / Node",
         "Disk, state, requests and process of one node. Select a node at the top, or select all nodes to "
         "compare them.",
     )
-    now(it)
-    log(it)
-    state(it)
-    requests(it)
-    process(it)
-    return it
+    now(dashboard)
+    log(dashboard)
+    state(dashboard)
+    requests(dashboard)
+    process(dashboard)
+    return dashboard
 
 
-def now(it):
-    it.row("Now")
-    it.timeline(
+def now(dashboard):
+    dashboard.row("Now")
+    dashboard.timeline(
         "Ready to serve",
         "Whether each node is a leader or a follower. A node without a leader cannot serve writes. A gap "
-        "means that the node did not answer Prometheus.",
+        "means that Prometheus could not scrape the node.",
         [
             Query(
-                # A leader that is cut off from the majority counts as "no leader".
+                # A leader that is partitioned from the majority counts as "no leader".
                 f"bitacora_raft_has_leader{{{NODE}}}"
                 f" * on (cluster, job, instance) (1 + bitacora_raft_is_leader{{{NODE}}})",
                 "{{instance}}",
@@ -57,13 +57,15 @@ def now(it):
         "none",
         w=10,
         h=6,
-        mappings=words({0: ("no leader", "red"), 1: ("follower", "dark-blue"), 2: ("leader", "green")}),
+        mappings=value_mappings(
+            {0: ("no leader", "red"), 1: ("follower", "dark-blue"), 2: ("leader", "green")}
+        ),
     )
-    it.table(
+    dashboard.table(
         "Versions and uptime",
         "Version and uptime of each node. Different versions for a long time mean that a rollout has "
-        "stopped. A node with a shorter uptime than the others was restarted. Open to clients: everybody who "
-        "reaches the node can read and change all data.",
+        "stopped. A node with a shorter uptime than the others was restarted. Open to clients: anyone who "
+        "can reach the node can read and change all data.",
         [
             Query(f"max by (instance, version, revision, rustc, profile) (bitacora_build_info{{{NODE}}})"),
             Query(f"max by (instance) (time() - process_start_time_seconds{{{NODE}}})"),
@@ -86,28 +88,28 @@ def now(it):
             override("Uptime", unit="s", decimals=1),
             override(
                 "Access",
-                mappings=words(
-                    {0: ("closed", "green"), 1: ("open to clients", "orange"), 2: ("open to all", "red")}
+                mappings=value_mappings(
+                    {0: ("secure", "green"), 1: ("open to clients", "orange"), 2: ("open to all", "red")}
                 ),
             ),
         ],
     )
 
 
-def log(it):
-    it.row("The log on disk")
-    it.heatmap(
-        "Times of fsync",
+def log(dashboard):
+    dashboard.row("Write-ahead log (WAL)")
+    dashboard.heatmap(
+        "WAL fsync latency distribution",
         "Number of fsync calls by duration. An entry is stored only after fsync. A second, slower band "
         "usually means that another program uses the same disk.",
         [Query(buckets(FSYNC, NODE), "{{le}}")],
         "s",
         w=12,
     )
-    it.graph(
+    dashboard.graph(
         "fsync and write",
-        "Duration of fsync, and of the write to the page cache before it; 1 in 100 takes longer. If writes "
-        "are slow but fsync is fast, the machine has too little memory.",
+        "Duration of fsync, and of the write to the page cache before it (p99). If writes are slow but fsync "
+        "is fast, the machine has too little memory.",
         [
             Query(quantile(0.99, FSYNC, NODE, "instance"), "{{instance}} fsync"),
             Query(
@@ -118,78 +120,78 @@ def log(it):
         w=12,
         h=9,
         legend="table",
-        overrides=second("write"),
+        overrides=secondary("write"),
         line_at=steps("green", (0.1, "red")),
     )
-    it.graph(
-        "Entries in a sync",
-        "Number of entries stored by one fsync. half: the median. 1 in 100: the largest 1 %. The number "
-        "rises with the load; this keeps writes fast.",
+    dashboard.graph(
+        "Entries per fsync",
+        "Number of entries stored by one fsync (p50 and p99). The number rises with the load; this keeps "
+        "writes fast.",
         [
-            Query(quantile(0.99, "bitacora_wal_batch_entries", NODE, "instance"), "{{instance}} 1 in 100"),
-            Query(quantile(0.5, "bitacora_wal_batch_entries", NODE, "instance"), "{{instance}} half"),
+            Query(quantile(0.99, "bitacora_wal_batch_entries", NODE, "instance"), "{{instance}} p99"),
+            Query(quantile(0.5, "bitacora_wal_batch_entries", NODE, "instance"), "{{instance}} p50"),
         ],
         "none",
         w=8,
-        overrides=second("half"),
+        overrides=secondary("p50"),
     )
-    it.graph(
-        "Bytes to the log",
+    dashboard.graph(
+        "WAL bytes written",
         "Bytes per second written to the log, including headers.",
         [Query(rate("bitacora_wal_append_bytes_total", NODE, "instance"), "{{instance}}")],
         "Bps",
         w=8,
-        ceiling=1024,
+        soft_max=1024,
     )
-    it.graph(
-        "Entries to the log",
+    dashboard.graph(
+        "WAL entries written",
         "Entries per second written to the log. Leader and followers write the same entries.",
         [Query(rate("bitacora_wal_append_entries_total", NODE, "instance"), "{{instance}}")],
         PER_SECOND,
         w=8,
-        ceiling=1,
+        soft_max=1,
     )
-    it.graph(
-        "Files of the log",
-        "Number of log files. A file is removed when a snapshot contains all its entries and no follower "
-        "needs them.",
+    dashboard.graph(
+        "WAL segments",
+        "Number of WAL segments. A segment is removed when a snapshot contains all its entries and no "
+        "follower needs them.",
         [Query(f"bitacora_wal_segments{{{NODE}}}", "{{instance}}")],
         "none",
         w=8,
         decimals=0,
-        ceiling=1,
+        soft_max=1,
     )
-    it.graph(
-        "Files filled and retired",
-        "filled: the log file was full and a new one was started. retired (lighter): the log file was no "
+    dashboard.graph(
+        "Segments rolled and retired",
+        "rolled: the segment was full and a new one was started. retired (lighter): the segment was no "
         "longer needed, and was reused or removed.",
         [
-            Query(events("bitacora_wal_segments_rolled_total", NODE, "instance"), "{{instance}} filled"),
+            Query(events("bitacora_wal_segments_rolled_total", NODE, "instance"), "{{instance}} rolled"),
             Query(events("bitacora_wal_segments_retired_total", NODE, "instance"), "{{instance}} retired"),
         ],
         "none",
         w=8,
         bars=True,
-        overrides=of_nodes(" retired", "light-"),
+        overrides=node_colours(" retired", "light-"),
         decimals=0,
-        ceiling=1,
-        empty="none in this time",
+        soft_max=1,
+        empty="none in this range",
     )
-    it.graph(
-        "Errors of the disk",
-        "Failed writes and fsync calls. The first error stops the node, because the data on the disk must "
-        "be checked before it is used again. Check the kernel messages.",
+    dashboard.graph(
+        "WAL errors",
+        "Failed writes and fsync calls. The first error stops the node, because the data on the disk must be "
+        "checked before it is used again. Check the kernel messages.",
         [Query(f"bitacora_wal_errors_total{{{NODE}}} > 0", "{{instance}}")],
         "none",
         w=8,
         decimals=0,
-        ceiling=1,
+        soft_max=1,
         line_at=steps("green", (1, "red")),
         empty="no disk errors",
     )
-    it.table(
-        "Last start",
-        "How long the node took to read its log at the last start, and how many entries it found. Torn end: "
+    dashboard.table(
+        "Last recovery",
+        "How long the node took to read its log at the last start, and how many entries it found. Torn tail: "
         "a crash left an incomplete entry, and the node removed it. No write in it was acknowledged.",
         [
             Query(f"max by (instance) (bitacora_wal_recovery_duration_seconds{{{NODE}}})"),
@@ -199,13 +201,13 @@ def log(it):
         "none",
         w=8,
         h=8,
-        columns={"instance": "Node", "Value #A": "Took", "Value #B": "Entries", "Value #C": "Torn end"},
+        columns={"instance": "Node", "Value #A": "Duration", "Value #B": "Entries", "Value #C": "Torn tail"},
         overrides=[
-            override("Took", unit="s"),
-            override("Torn end", mappings=words({0: ("no", "green"), 1: ("cut", "orange")})),
+            override("Duration", unit="s"),
+            override("Torn tail", mappings=value_mappings({0: ("no", "green"), 1: ("truncated", "orange")})),
         ],
     )
-    it.graph(
+    dashboard.graph(
         "Disk space",
         "Free space on the disk that holds the data. Below the reserve (dashed line), the node refuses "
         "writes.",
@@ -218,28 +220,28 @@ def log(it):
         w=8,
         overrides=[dashed("largest disk"), dashed("reserve")],
     )
-    it.graph(
-        "Used by bitacora",
+    dashboard.graph(
+        "Storage size",
         "Size of the log files and the snapshots.",
         [Query(f"bitacora_storage_size_bytes{{{NODE}}}", "{{instance}} {{component}}")],
         "bytes",
         w=8,
-        overrides=second("snapshots"),
-        ceiling=1048576,
+        overrides=secondary("snapshots"),
+        soft_max=1048576,
     )
 
 
-def state(it):
-    it.row("The state")
-    it.graph(
-        "Time to apply",
-        "Time to apply one batch of committed entries to the state; 1 in 100 takes longer.",
+def state(dashboard):
+    dashboard.row("State machine")
+    dashboard.graph(
+        "Apply latency",
+        "Time to apply one batch of committed entries to the state (p99).",
         [Query(quantile(0.99, "bitacora_apply_duration_seconds", NODE, "instance"), "{{instance}}")],
         "s",
         w=8,
-        empty="nothing applied in this time",
+        empty="nothing applied in this range",
     )
-    it.graph(
+    dashboard.graph(
         "Keys",
         "Number of keys in the state. The number should be equal on all nodes, except for entries that are "
         "still being applied.",
@@ -247,41 +249,41 @@ def state(it):
         "short",
         w=8,
         decimals=0,
-        ceiling=1,
+        soft_max=1,
     )
-    it.graph(
-        "Bytes of keys and values",
+    dashboard.graph(
+        "Key and value size",
         "Size of all keys and values. They are held in memory. The process needs additional memory.",
         [Query(f"bitacora_key_value_bytes{{{NODE}}}", "{{instance}}")],
         "bytes",
         w=8,
-        ceiling=1024,
+        soft_max=1024,
     )
-    it.graph(
-        "Readers of the log",
+    dashboard.graph(
+        "Log readers",
         "Number of clients that follow the log now.",
         [Query(f"bitacora_log_tails{{{NODE}}}", "{{instance}}")],
         "none",
         w=12,
         h=7,
         decimals=0,
-        ceiling=1,
+        soft_max=1,
     )
-    it.graph(
+    dashboard.graph(
         "Entries read from the log",
         "Entries per second read for clients of the log. Clients that follow it share them.",
         [Query(f"{rate('bitacora_log_entries_served_total', NODE, 'instance')} > 0", "{{instance}}")],
         PER_SECOND,
         w=12,
         h=7,
-        ceiling=1,
+        soft_max=1,
         empty="no client reads the log",
     )
 
 
-def requests(it):
-    it.row("Requests")
-    it.graph(
+def requests(dashboard):
+    dashboard.row("Requests")
+    dashboard.graph(
         "Requests by route",
         "Requests per second by route, without the requests between nodes.",
         [
@@ -300,12 +302,12 @@ def requests(it):
         w=12,
         h=9,
         legend="table",
-        ceiling=1,
+        soft_max=1,
     )
-    it.graph(
-        "Time of requests by route",
-        "Time from the request headers to the response headers; 1 in 100 takes longer. Click a dot to see "
-        "the trace of one request.",
+    dashboard.graph(
+        "Request latency by route",
+        "Time from the request headers to the response headers (p99). Click an exemplar to see the trace of "
+        "one request.",
         [
             Query(
                 quantile(0.99, "bitacora_http_request_duration_seconds", NODE, "method, route"),
@@ -319,8 +321,8 @@ def requests(it):
         legend="table",
         links=[traces_link()],
     )
-    it.graph(
-        "Connections and requests now",
+    dashboard.graph(
+        "Connections and in-flight requests",
         "Open connections from clients and nodes, and requests in progress.",
         [
             Query(f"bitacora_http_connections{{{NODE}}}", "{{instance}} connections"),
@@ -328,12 +330,12 @@ def requests(it):
         ],
         "none",
         w=8,
-        overrides=second("requests"),
+        overrides=secondary("requests"),
         decimals=0,
-        ceiling=1,
+        soft_max=1,
     )
-    it.graph(
-        "Bytes on the wire",
+    dashboard.graph(
+        "Network traffic",
         "Bytes per second received and sent, for clients and nodes together.",
         [
             Query(rate("bitacora_http_received_bytes_total", NODE, "instance"), "{{instance}} received"),
@@ -341,13 +343,13 @@ def requests(it):
         ],
         "Bps",
         w=8,
-        overrides=second("sent"),
-        ceiling=1024,
+        overrides=secondary("sent"),
+        soft_max=1024,
     )
-    it.graph(
-        "What a read waits for",
+    dashboard.graph(
+        "Read barrier and staleness",
         "barrier: time of a linearizable read to confirm with a majority that the leader still leads. "
-        "staleness: maximum age of the data that stale reads return. For both, 1 in 100 is higher.",
+        "staleness: maximum age of the data that stale reads return. Both are p99.",
         [
             Query(
                 quantile(0.99, "bitacora_read_barrier_duration_seconds", NODE, "instance"),
@@ -359,58 +361,58 @@ def requests(it):
         ],
         "s",
         w=8,
-        overrides=second("staleness"),
-        empty="no reads in this time",
+        overrides=secondary("staleness"),
+        empty="no reads in this range",
     )
-    it.graph(
-        "Bytes of waiting writes",
+    dashboard.graph(
+        "Pending proposal bytes",
         "Size of the writes that are proposed but not decided yet.",
         [Query(f"bitacora_proposals_pending_bytes{{{NODE}}}", "{{instance}}")],
         "bytes",
         w=12,
         h=7,
-        ceiling=1024,
+        soft_max=1024,
     )
-    it.graph(
-        "Bytes of acknowledged writes",
+    dashboard.graph(
+        "Write throughput",
         "Bytes per second of successful writes, counted on the leader.",
         [Query(f"{rate('bitacora_write_bytes_total', NODE, 'instance')} > 0", "{{instance}}")],
         "Bps",
         w=12,
         h=7,
-        ceiling=1024,
-        empty="no writes in this time",
+        soft_max=1024,
+        empty="no writes in this range",
     )
 
 
-def process(it):
-    it.row("The process")
-    it.graph(
-        "Processor",
+def process(dashboard):
+    dashboard.row("Process")
+    dashboard.graph(
+        "CPU",
         "CPU cores in use. 1 means one full core.",
         [Query(f"rate(process_cpu_seconds_total{{{NODE}}}[$__rate_interval])", "{{instance}}")],
         "none",
         w=8,
         decimals=2,
-        ceiling=0.2,
+        soft_max=0.2,
     )
-    it.graph(
+    dashboard.graph(
         "Memory",
         "Physical memory (RAM) that the process uses.",
         [Query(f"process_resident_memory_bytes{{{NODE}}}", "{{instance}}")],
         "bytes",
         w=8,
     )
-    it.graph(
-        "Address space",
+    dashboard.graph(
+        "Virtual memory",
         "Virtual memory that the process has reserved. Most of it is never used and needs no RAM.",
         [Query(f"process_virtual_memory_bytes{{{NODE}}}", "{{instance}}")],
         "bytes",
         w=8,
     )
-    it.graph(
+    dashboard.graph(
         "File descriptors",
-        "Share of the allowed file descriptors in use. At 100 %, the node accepts no new connections.",
+        "Fraction of the allowed file descriptors in use. At 100 %, the node accepts no new connections.",
         [Query(f"process_open_fds{{{NODE}}} / process_max_fds{{{NODE}}}", "{{instance}}")],
         "percentunit",
         w=8,
@@ -418,7 +420,7 @@ def process(it):
         high=1,
         line_at=steps("green", (0.8, "red")),
     )
-    it.graph(
+    dashboard.graph(
         "Threads",
         "Number of threads: one for requests, one for the log, and some for slow tasks.",
         [Query(f"process_threads{{{NODE}}}", "{{instance}}")],
@@ -426,7 +428,7 @@ def process(it):
         w=8,
         decimals=0,
     )
-    it.graph(
+    dashboard.graph(
         "Tasks",
         "Number of tasks on the main thread, for connections, requests and followers. If the number rises "
         "for hours, there is a leak.",
@@ -435,20 +437,19 @@ def process(it):
         w=8,
         decimals=0,
     )
-    it.graph(
-        "Late timers",
-        "Delay of a 20 ms timer; 1 in 100 is later. Up to 1 ms is normal. Above the heartbeat interval (100 "
-        "ms), heartbeats are late and the node may lose its leadership or start elections. The usual cause "
-        "is a shared or throttled CPU.",
+    dashboard.graph(
+        "Event loop lag",
+        "Delay of a 20 ms timer (p99). Up to 1 ms is normal. Above the heartbeat interval (100 ms), "
+        "heartbeats are late and the node may lose its leadership or start elections. The usual cause is a "
+        "shared or throttled CPU.",
         [Query(quantile(0.99, "bitacora_runtime_loop_lag_seconds", NODE, "instance"), "{{instance}}")],
         "s",
         w=8,
         line_at=steps("green", (0.1, "red")),
     )
-    it.graph(
+    dashboard.graph(
         "Warnings and errors logged",
-        "Number of warnings and errors that the node logged. Read the messages on the node's standard "
-        "error.",
+        "Number of warnings and errors that the node logged. Read the messages on the node's standard error.",
         [
             Query(
                 events("bitacora_log_events_total", NODE, "instance, level", ',level=~"warn|error"'),
@@ -464,28 +465,29 @@ def process(it):
             for node, shade in (("", ""), ("node1", "light-"), ("node3", "dark-"))
         ],
         decimals=0,
-        ceiling=1,
-        empty="none in this time",
+        soft_max=1,
+        empty="none in this range",
     )
-    it.graph(
-        "Traces sent and data lost",
-        "Trace spans per second sent to the collector. lost: spans or log lines that were dropped because "
-        "their reader was too slow.",
+    dashboard.graph(
+        "Telemetry exported and dropped",
+        "Trace spans per second sent to the collector. dropped: spans or log lines discarded because their "
+        "consumer was too slow.",
         [
             Query(
                 f"{rate('bitacora_trace_spans_exported_total', NODE, 'instance')} > 0", "{{instance}} spans"
             ),
             Query(
                 f"{rate('bitacora_trace_spans_dropped_total', NODE, 'instance')} > 0",
-                "{{instance}} spans lost",
+                "{{instance}} spans dropped",
             ),
             Query(
-                f"{rate('bitacora_log_lines_dropped_total', NODE, 'instance')} > 0", "{{instance}} lines lost"
+                f"{rate('bitacora_log_lines_dropped_total', NODE, 'instance')} > 0",
+                "{{instance}} lines dropped",
             ),
         ],
         PER_SECOND,
         w=8,
-        overrides=failures(lost="red"),
-        ceiling=1,
-        empty="no traces sent, nothing lost",
+        overrides=failures(dropped="red"),
+        soft_max=1,
+        empty="no traces sent, nothing dropped",
     )

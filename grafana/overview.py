@@ -6,27 +6,27 @@ from style import (
     NODE,
     NODE_COLOURS,
     PEER,
-    Board,
+    Dashboard,
     Query,
-    board_link,
+    dashboard_link,
     colours,
     column,
     dashed,
     failures,
     fixed,
-    led_rate,
-    led_value,
+    leader_rate,
+    leader_value,
     matching,
     mean,
     node_link,
-    of_nodes,
+    node_colours,
     override,
     quantile,
     rate,
-    second,
+    secondary,
     steps,
     traces_link,
-    words,
+    value_mappings,
 )
 
 ACK = "bitacora_replication_ack_duration_seconds"
@@ -63,39 +63,39 @@ NOT_OK = ',result!="ok"'
 PHASES = {"queue": "yellow", "log": "orange", "replicate": "blue", "apply": "green", "respond": "purple"}
 
 
-def painted(bounds):
+def cell_thresholds(bounds):
     """The same thresholds for table cells; good values have no colour."""
     return [dict(bounds[0], color="transparent"), *bounds[1:]]
 
 
-def board():
+def build():
     """Returns the dashboard."""
-    it = Board(
+    dashboard = Dashboard(
         "bitacora-overview",
         "bitacora / Overview",
         "Shows whether the cluster is healthy, which node leads, how long writes take and which follower is "
         "slow. The first screen shows the current state. The panels below help to find the cause.",
     )
-    at_a_glance(it)
-    heartbeats(it)
-    writes(it)
-    reads(it)
-    machines(it)
-    return it
+    summary(dashboard)
+    heartbeats(dashboard)
+    writes(dashboard)
+    reads(dashboard)
+    machines(dashboard)
+    return dashboard
 
 
-def at_a_glance(it):
-    it.stat(
+def summary(dashboard):
+    dashboard.stat(
         "Safe to lose a node now?",
-        "Writes need a majority of the voters: 2 of 3. This panel counts the additional voters that answer "
-        "the leader and are up to date. NO: do not restart or stop any node; if one more node fails, writes "
-        "stop. If writes are already stopped, start the missing nodes.",
+        "Writes need a majority of the voters: 2 of 3. This panel counts the additional voters that respond "
+        "to the leader and are up to date. NO: do not restart or stop any node; if one more node fails, "
+        "writes stop. If writes are already stopped, start the missing nodes.",
         [Query('cluster:bitacora_spare_voters:count{cluster="$cluster"}')],
         "none",
         w=5,
-        paint="background",
+        colour_mode="background",
         size=None,
-        mappings=words(
+        mappings=value_mappings(
             {
                 (-100, -1): ("NO, writes are stopped", "dark-red"),
                 0: ("NO, 0 spare", "red"),
@@ -104,13 +104,13 @@ def at_a_glance(it):
                 (3, 100): ("yes, 3 or more spare", "green"),
             }
         ),
-        empty="no node answers",
-        links=[board_link("bitacora-replication", "Missing followers")],
+        empty="no node responds",
+        links=[dashboard_link("bitacora-replication", "Missing followers")],
     )
-    it.stat(
+    dashboard.stat(
         "Leader",
         "The node that orders all writes. If the leader hangs, the followers elect a new one in up to about "
-        "2 seconds; if its process ends, in less than 1 second. Two names are an error: there must be only "
+        "2 seconds; if its process exits, in less than 1 second. Two names are an error: there must be only "
         "one leader in a term.",
         [Query('instance:bitacora_leads:bool{cluster="$cluster"} == 1', "{{instance}}")],
         "none",
@@ -119,18 +119,18 @@ def at_a_glance(it):
         size=None,
         overrides=colours(**NODE_COLOURS),
         empty="no leader",
-        links=[board_link("bitacora-replication", "Elections")],
+        links=[dashboard_link("bitacora-replication", "Elections")],
     )
-    it.stat(
+    dashboard.stat(
         "Alerts",
-        "Number of alerts that fire now. For each alert, a page in docs/runbooks says what to do first.",
+        "Number of firing alerts. Each has a runbook in docs/runbooks.",
         [Query('count(ALERTS{alertname=~"Bitacora.+",cluster="$cluster",alertstate="firing"}) or vector(0)')],
         "none",
         w=3,
-        mappings=words({0: ("none", "green")}),
+        mappings=value_mappings({0: ("none", "green")}),
         thresholds=steps("green", (1, "orange")),
     )
-    it.stat(
+    dashboard.stat(
         "Writes",
         "Successful writes per second. A write succeeds when a majority of the voters has it on disk.",
         [Query(f'sum(rate(bitacora_writes_total{{{CLUSTER},result="ok"}}[$__rate_interval]))')],
@@ -139,14 +139,13 @@ def at_a_glance(it):
         decimals=0,
         empty="no writes",
     )
-    it.stat(
-        "A write takes",
-        "Time from when the leader accepts a write until its result is known, over the last 5 minutes. Half "
-        "of the writes are faster than the first number. 1 in 100 is slower than the second. Up to 100 ms "
-        "is good. Above 250 ms, see where a write spends its time.",
+    dashboard.stat(
+        "Write latency",
+        "Time from when the leader accepts a write until its result is known, over the last 5 minutes. Up to "
+        "100 ms is good. Above 250 ms, see Write latency by phase.",
         [
-            Query(quantile(0.5, "bitacora_write_duration_seconds", CLUSTER, window="5m"), "half"),
-            Query(quantile(0.99, "bitacora_write_duration_seconds", CLUSTER, window="5m"), "1 in 100"),
+            Query(quantile(0.5, "bitacora_write_duration_seconds", CLUSTER, window="5m"), "p50"),
+            Query(quantile(0.99, "bitacora_write_duration_seconds", CLUSTER, window="5m"), "p99"),
         ],
         "s",
         w=4,
@@ -156,12 +155,15 @@ def at_a_glance(it):
         empty="no writes",
         links=[traces_link()],
     )
-    it.stat(
+    dashboard.stat(
         "Slowest follower",
-        "The follower with the slowest acknowledgements: 1 in 100 takes at least this long. One slow "
-        "follower does not delay writes while a majority is fast. If the value is red, compare the fsync "
-        "times of the nodes.",
-        [Query(f"topk(1, {quantile(0.99, ACK, CLUSTER, 'peer', lead=True, window='5m')})", "{{peer}}")],
+        "The follower with the slowest acknowledgements (p99). One slow follower does not delay writes while "
+        "a majority is fast. If the value is red, compare the fsync latencies of the nodes.",
+        [
+            Query(
+                f"topk(1, {quantile(0.99, ACK, CLUSTER, 'peer', leader_only=True, window='5m')})", "{{peer}}"
+            )
+        ],
         "s",
         w=3,
         show="value_and_name",
@@ -169,10 +171,10 @@ def at_a_glance(it):
         thresholds=ACK_BOUNDS,
         empty="no writes",
     )
-    it.stat(
+    dashboard.stat(
         "Failed writes",
-        "Share of writes in the last 5 minutes that failed because of the cluster: no leader, no majority, "
-        "overload or timeout. Invalid requests and failed preconditions do not count.",
+        "Fraction of writes in the last 5 minutes that failed because of the cluster: no leader, no "
+        "majority, overload or timeout. Invalid requests and failed preconditions do not count.",
         [Query('cluster:bitacora_write_errors:ratio_rate5m{cluster="$cluster"}')],
         "percentunit",
         w=3,
@@ -181,22 +183,24 @@ def at_a_glance(it):
         empty="no writes",
     )
 
-    it.table(
-        "Followers, as the leader sees them",
-        "Values of the last minute, one row per follower. Acks: acknowledgements per second. Ack time and "
-        "Round trip (of heartbeats): 1 in 100 takes longer. Missing: entries not acknowledged yet. Behind: "
-        "age of the oldest missing entry. Answers: share of heartbeats answered. Coloured cells show a "
+    dashboard.table(
+        "Followers (leader view)",
+        "Values of the last minute, one row per follower. Acks: acknowledgements per second. Ack p99: their "
+        "latency. RTT p99: heartbeat round-trip time. Missing: entries not acknowledged yet. Behind: age of "
+        "the oldest missing entry. Success: fraction of successful heartbeats. Coloured cells show a "
         "problem. Click a name to open the dashboard of that node.",
         [
-            Query(led_rate("bitacora_replication_acks_total", only=',result="success"', window="1m")),
-            Query(quantile(0.99, ACK, PEER, "peer", lead=True, window="1m")),
-            Query(led_value("bitacora_replication_lag_entries")),
-            Query(led_value("bitacora_replication_lag_seconds")),
+            Query(leader_rate("bitacora_replication_acks_total", only=',result="success"', window="1m")),
+            Query(quantile(0.99, ACK, PEER, "peer", leader_only=True, window="1m")),
+            Query(leader_value("bitacora_replication_lag_entries")),
+            Query(leader_value("bitacora_replication_lag_seconds")),
             Query(
-                led_rate("bitacora_heartbeat_rtt_seconds_count", window="1m")
-                + f" / ({led_rate('bitacora_heartbeats_sent_total', window='1m')} > 0)"
+                leader_rate("bitacora_heartbeat_rtt_seconds_count", window="1m")
+                + f" / ({leader_rate('bitacora_heartbeats_sent_total', window='1m')} > 0)"
             ),
-            Query(quantile(0.99, "bitacora_heartbeat_rtt_seconds", PEER, "peer", lead=True, window="1m")),
+            Query(
+                quantile(0.99, "bitacora_heartbeat_rtt_seconds", PEER, "peer", leader_only=True, window="1m")
+            ),
         ],
         "short",
         w=13,
@@ -205,35 +209,35 @@ def at_a_glance(it):
         columns={
             "peer": "Follower",
             "Value #A": "Acks",
-            "Value #B": "Ack time",
+            "Value #B": "Ack p99",
             "Value #C": "Missing",
             "Value #D": "Behind",
-            "Value #E": "Answers",
-            "Value #F": "Round trip",
+            "Value #E": "Success",
+            "Value #F": "RTT p99",
         },
         overrides=[
             override("Follower", links=node_link()),
             column("Acks", PER_SECOND, decimals=0),
-            column("Ack time", "s", painted(ACK_BOUNDS)),
+            column("Ack p99", "s", cell_thresholds(ACK_BOUNDS)),
             column("Missing", "suffix: entries", decimals=0),
             column("Behind", "s", steps("transparent", (1, "orange"), (10, "red"))),
             column(
-                "Answers",
+                "Success",
                 "percentunit",
                 steps("red", (0.5, "orange"), (0.95, "transparent")),
                 decimals=0,
                 max=1,
             ),
-            column("Round trip", "s", painted(ACK_BOUNDS)),
+            column("RTT p99", "s", cell_thresholds(ACK_BOUNDS)),
         ],
         empty="no leader",
     )
-    it.graph(
-        "Where a write spends its time",
-        "Average write time, split into phases. queue: wait for a place in the log. log: write to the "
-        "leader's disk. replicate: wait for a majority (0 if the majority was faster than the leader's "
-        "disk). apply: change the state. respond: return the result, including the wait for acks=all. The "
-        "widest band takes the most time.",
+    dashboard.graph(
+        "Write latency by phase",
+        "Mean write latency, split into phases. queue: wait for a log position. log: write to the leader's "
+        "disk. replicate: wait for a majority (0 if the majority was faster than the leader's disk). apply: "
+        "change the state. respond: return the result, including the wait for acks=all. The widest band "
+        "takes the most time.",
         [
             # One query per phase, because the bands are stacked in the order of the queries.
             Query(mean("bitacora_write_phase_duration_seconds", f'{CLUSTER},phase="{phase}"', "phase"), phase)
@@ -244,97 +248,99 @@ def at_a_glance(it):
         h=7,
         stack=True,
         overrides=colours(**PHASES),
-        empty="no writes in this time",
+        empty="no writes in this range",
         links=[traces_link()],
     )
 
-    it.graph(
+    dashboard.graph(
         "Acknowledgements",
-        "Answers per second from each follower to the leader's entries. Bars show problems. conflict: the "
+        "Responses per second from each follower to the leader's entries. Bars show problems. conflict: the "
         "follower's log differs and is being repaired. higher_vote: the follower knows a newer term. "
-        "timeout: no answer in time. error: the request failed.",
+        "timeout: no response in time. error: the request failed.",
         [
             Query(
-                led_rate("bitacora_replication_acks_total", only=',result="success"'),
+                leader_rate("bitacora_replication_acks_total", only=',result="success"'),
                 "{{peer}}",
             ),
             Query(
-                led_rate("bitacora_replication_acks_total", "peer, result", ',result!="success"') + " > 0",
+                leader_rate("bitacora_replication_acks_total", "peer, result", ',result!="success"') + " > 0",
                 "{{peer}} {{result}}",
             ),
         ],
         PER_SECOND,
         h=8,
         overrides=failures(conflict="yellow", higher_vote="light-red", timeout="red", error="dark-red"),
-        ceiling=1,
+        soft_max=1,
         empty="no leader",
     )
-    it.graph(
-        "Acknowledgement time",
-        "Time from when the leader sends entries until the follower has them on disk. half: the median. 1 "
-        "in 100: the slowest 1 %. With three nodes, a write waits only for the faster follower. Click a dot "
-        "to see the trace of one acknowledgement.",
+    dashboard.graph(
+        "Acknowledgement latency",
+        "Time from when the leader sends entries until the follower has them on disk (p50 and p99). With "
+        "three nodes, a write waits only for the faster follower. Click an exemplar to see the trace of one "
+        "acknowledgement.",
         [
-            Query(quantile(0.99, ACK, PEER, "peer", lead=True), "{{peer}} 1 in 100", exemplar=True),
-            Query(quantile(0.5, ACK, PEER, "peer", lead=True), "{{peer}} half"),
+            Query(quantile(0.99, ACK, PEER, "peer", leader_only=True), "{{peer}} p99", exemplar=True),
+            Query(quantile(0.5, ACK, PEER, "peer", leader_only=True), "{{peer}} p50"),
         ],
         "s",
         h=8,
-        overrides=second("half"),
+        overrides=secondary("p50"),
         line_at=ACK_BOUNDS,
-        empty="no writes in this time",
+        empty="no writes in this range",
         links=[traces_link()],
     )
-    it.graph(
+    dashboard.graph(
         "Follower lag",
         "Entries in the leader's log that each follower has not acknowledged yet. A few are normal during "
         "writes. If the line keeps rising, the follower is too slow. If the line falls, the follower is "
         "catching up.",
-        [Query(led_value("bitacora_replication_lag_entries"), "{{peer}}")],
+        [Query(leader_value("bitacora_replication_lag_entries"), "{{peer}}")],
         "short",
         h=8,
-        ceiling=10,
+        soft_max=10,
         decimals=0,
         empty="no leader",
     )
 
 
-def heartbeats(it):
-    it.row("Heartbeats: can the nodes reach each other?")
-    it.graph(
-        "Missed, as the leader sees it",
-        "Heartbeats per second without a successful answer, by follower and reason. timeout: no answer in "
-        "time. connect: no connection. http: an HTTP error. higher_vote: the follower knows a newer term. "
+def heartbeats(dashboard):
+    dashboard.row("Heartbeats: can the nodes reach each other?")
+    dashboard.graph(
+        "Missed heartbeats (leader view)",
+        "Heartbeats per second without a successful response, by follower and reason. timeout: no response "
+        "in time. connect: no connection. http: an HTTP error. higher_vote: the follower knows a newer term. "
         "The leader sends at least 10 heartbeats per second at an interval of 100 ms.",
         [
             Query(
-                led_rate("bitacora_heartbeat_misses_total", "peer, reason") + " > 0",
+                leader_rate("bitacora_heartbeat_misses_total", "peer, reason") + " > 0",
                 "{{peer}} {{reason}}",
             )
         ],
         PER_SECOND,
         bars=True,
-        overrides=[*of_nodes(" connect", "dark-"), *of_nodes(" (http|higher_vote)", "light-")],
-        ceiling=1,
-        empty="no missed heartbeats in this time",
+        overrides=[*node_colours(" connect", "dark-"), *node_colours(" (http|higher_vote)", "light-")],
+        soft_max=1,
+        empty="no missed heartbeats in this range",
     )
-    it.graph(
-        "Missed, as the followers see it",
+    dashboard.graph(
+        "Missed heartbeats (follower view)",
         "Heartbeat intervals per second in which a follower received no heartbeat. If the heartbeats stop "
         "for the election timeout, the follower starts an election. If one node misses heartbeats, check "
         "that node and its network. If all do, check the leader.",
         [Query(f"{rate('bitacora_leader_heartbeat_misses_total', NODE, 'instance')} > 0", "{{instance}}")],
         PER_SECOND,
         bars=True,
-        ceiling=1,
-        empty="no missed heartbeats in this time",
+        soft_max=1,
+        empty="no missed heartbeats in this range",
     )
-    it.graph(
-        "Round trip of a heartbeat",
-        "Time from sending a heartbeat until its answer arrives; 1 in 100 takes longer. Good values are far "
-        "below the heartbeat interval (dashed line). Near the line, heartbeats begin to time out.",
+    dashboard.graph(
+        "Heartbeat RTT",
+        "Time from sending a heartbeat until its response arrives (p99). Good values are far below the "
+        "heartbeat interval (dashed line). Near the line, heartbeats begin to time out.",
         [
-            Query(quantile(0.99, "bitacora_heartbeat_rtt_seconds", PEER, "peer", lead=True), "{{peer}}"),
+            Query(
+                quantile(0.99, "bitacora_heartbeat_rtt_seconds", PEER, "peer", leader_only=True), "{{peer}}"
+            ),
             Query(f"max(bitacora_config_heartbeat_interval_seconds{{{CLUSTER}}})", "interval"),
         ],
         "s",
@@ -343,9 +349,9 @@ def heartbeats(it):
     )
 
 
-def writes(it):
-    it.row("Writes in detail")
-    it.graph(
+def writes(dashboard):
+    dashboard.row("Writes in detail")
+    dashboard.graph(
         "Writes by result",
         "Writes per second. ok: on the disks of a majority. rejected: a precondition failed. invalid: the "
         "request was wrong. not_leader: redirected to the leader. All other results are failures of the "
@@ -358,25 +364,24 @@ def writes(it):
         w=6,
         stack=True,
         overrides=RESULTS,
-        ceiling=1,
-        empty="no writes in this time",
+        soft_max=1,
+        empty="no writes in this range",
     )
-    it.graph(
-        "Time of a write",
-        "half: the median. 1 in 20 and 1 in 100: the slowest 5 % and 1 % take longer. Click a dot to see "
-        "the trace of one write.",
+    dashboard.graph(
+        "Write latency percentiles",
+        "Median, p95 and p99 write latency. Click an exemplar to see the trace of one write.",
         [
-            Query(quantile(0.99, "bitacora_write_duration_seconds", NODE), "1 in 100", exemplar=True),
-            Query(quantile(0.95, "bitacora_write_duration_seconds", NODE), "1 in 20"),
-            Query(quantile(0.5, "bitacora_write_duration_seconds", NODE), "half"),
+            Query(quantile(0.99, "bitacora_write_duration_seconds", NODE), "p99", exemplar=True),
+            Query(quantile(0.95, "bitacora_write_duration_seconds", NODE), "p95"),
+            Query(quantile(0.5, "bitacora_write_duration_seconds", NODE), "p50"),
         ],
         "s",
         w=6,
         line_at=WRITE_BOUNDS,
-        empty="no writes in this time",
+        empty="no writes in this range",
         links=[traces_link()],
     )
-    it.graph(
+    dashboard.graph(
         "Writes in flight",
         "Writes on each node that are proposed but not decided yet. Above the limit proposals_max, the node "
         "refuses new writes.",
@@ -384,12 +389,12 @@ def writes(it):
         "none",
         w=6,
         decimals=0,
-        ceiling=5,
+        soft_max=5,
     )
-    it.graph(
-        "Passed on to the leader",
+    dashboard.graph(
+        "Forwarded requests",
         "Requests per second that followers forwarded to the leader. Bars show errors: the leader did not "
-        "answer, or was no longer the leader.",
+        "respond, or was no longer the leader.",
         [
             Query(
                 f"{rate('bitacora_forwarded_requests_total', NODE, 'instance', OK)} > 0",
@@ -402,19 +407,19 @@ def writes(it):
         ],
         "reqps",
         w=6,
-        ceiling=1,
+        soft_max=1,
         overrides=failures(error="red"),
         empty="none: clients send requests to the leader",
     )
 
 
-def reads(it):
-    it.row("Reads and requests")
-    it.graph(
+def reads(dashboard):
+    dashboard.row("Reads and requests")
+    dashboard.graph(
         "Reads",
-        "Reads per second. A linearizable read asks a majority and returns the result of every earlier "
-        "successful write. A stale read returns the data of the node that answers. not_found is a normal "
-        "answer, not an error.",
+        "Reads per second. A linearizable read checks with a quorum and returns the result of every earlier "
+        "successful write. A stale read returns the data of the node that serves it. not_found is a normal "
+        "response, not an error.",
         [
             Query(
                 f"{rate('bitacora_reads_total', NODE, 'consistency, result')} > 0",
@@ -425,12 +430,12 @@ def reads(it):
         w=8,
         stack=True,
         overrides=colours(**READS),
-        ceiling=1,
-        empty="no reads in this time",
+        soft_max=1,
+        empty="no reads in this range",
     )
-    it.graph(
-        "Time of a read",
-        "1 in 100 reads takes at least this long. Click a dot to see the trace of one read.",
+    dashboard.graph(
+        "Read latency",
+        "p99 read latency by consistency level. Click an exemplar to see the trace of one read.",
         [
             Query(
                 quantile(0.99, "bitacora_read_duration_seconds", NODE, "consistency"),
@@ -441,10 +446,10 @@ def reads(it):
         "s",
         w=8,
         overrides=colours(**READS),
-        empty="no reads in this time",
+        empty="no reads in this range",
         links=[traces_link()],
     )
-    it.graph(
+    dashboard.graph(
         "Requests by status",
         "All HTTP requests per second, from clients and nodes. 412: a precondition failed. 503: refused and "
         "not applied. 504: may have been applied.",
@@ -453,25 +458,25 @@ def reads(it):
         w=8,
         stack=True,
         overrides=STATUSES,
-        ceiling=1,
+        soft_max=1,
     )
 
 
-def machines(it):
-    it.row("Disks and nodes")
-    it.graph(
-        "Time of fsync",
-        "Time until the disk confirms a write; 1 in 100 takes at least this long. On the leader, every "
-        "write waits for fsync. Above 100 ms, check what else uses the disk.",
+def machines(dashboard):
+    dashboard.row("Disks and nodes")
+    dashboard.graph(
+        "WAL fsync latency",
+        "Time until the disk confirms a write (p99). On the leader, every write waits for fsync. Above 100 "
+        "ms, check what else uses the disk.",
         [Query(quantile(0.99, "bitacora_wal_fsync_duration_seconds", NODE, "instance"), "{{instance}}")],
         "s",
         w=8,
         line_at=steps("green", (0.1, "red")),
-        links=[board_link("bitacora-node", "One node's disk")],
+        links=[dashboard_link("bitacora-node", "One node's disk")],
     )
-    it.graph(
-        "Disk space left",
-        "Free share of the disk that holds the data. A node with too little free space refuses writes.",
+    dashboard.graph(
+        "Free disk space",
+        "Free fraction of the disk that holds the data. A node with too little free space refuses writes.",
         [Query(f"bitacora_disk_free_bytes{{{NODE}}} / bitacora_disk_size_bytes{{{NODE}}}", "{{instance}}")],
         "percentunit",
         w=8,
@@ -479,12 +484,12 @@ def machines(it):
         high=1,
         line_at=steps("red", (0.1, "orange"), (0.25, "green")),
     )
-    it.timeline(
+    dashboard.timeline(
         "Nodes",
-        "Whether each node answers Prometheus. A gap means that Prometheus was not running.",
+        "Whether Prometheus can scrape each node. A gap means that Prometheus was not running.",
         [Query(f"up{{{NODE}}}", "{{instance}}")],
         "none",
         w=8,
         h=8,
-        mappings=words({1: ("up", "green"), 0: ("does not answer", "red")}),
+        mappings=value_mappings({1: ("up", "green"), 0: ("down", "red")}),
     )

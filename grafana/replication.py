@@ -5,25 +5,25 @@ from style import (
     CLUSTER,
     NODE,
     PEER,
-    Board,
+    Dashboard,
     Query,
     buckets,
     colours,
     dashed,
     events,
     failures,
-    led,
-    led_rate,
-    led_value,
+    on_leader,
+    leader_rate,
+    leader_value,
     mean,
-    of_nodes,
+    node_colours,
     override,
     quantile,
     rate,
-    second,
+    secondary,
     steps,
     traces_link,
-    words,
+    value_mappings,
 )
 
 ACK = "bitacora_replication_ack_duration_seconds"
@@ -31,30 +31,30 @@ ACK = "bitacora_replication_ack_duration_seconds"
 FROM_TO = "{{peer}} (leader {{instance}})"
 
 
-def board():
+def build():
     """Returns the dashboard."""
-    it = Board(
+    dashboard = Dashboard(
         "bitacora-replication",
         "bitacora / Replication & consensus",
         "Shows elections and their causes, the growth of the log, and the traffic between the leader and "
         "each follower.",
     )
-    elections(it)
-    log(it)
-    leader_side(it)
-    follower_side(it)
-    heartbeats(it)
-    members(it)
-    return it
+    elections(dashboard)
+    log(dashboard)
+    leader_side(dashboard)
+    follower_side(dashboard)
+    heartbeats(dashboard)
+    members(dashboard)
+    return dashboard
 
 
-def elections(it):
-    it.row("Leader and elections")
-    it.timeline(
+def elections(dashboard):
+    dashboard.row("Leader and elections")
+    dashboard.timeline(
         "Role of each node",
-        "Normally one node is the leader and the others are followers. A candidate has lost contact with "
-        "the leader and asks for votes. An election takes up to about 2 seconds. A gap means that the node "
-        "did not answer Prometheus.",
+        "Normally one node is the leader and the others are followers. A candidate has lost contact with the "
+        "leader and requests votes. An election takes up to about 2 seconds. A gap means that Prometheus "
+        "could not scrape the node.",
         [
             Query(
                 " + ".join(
@@ -67,7 +67,7 @@ def elections(it):
         "none",
         w=16,
         h=7,
-        mappings=words(
+        mappings=value_mappings(
             {
                 1: ("follower", "dark-blue"),
                 2: ("leader", "green"),
@@ -77,13 +77,12 @@ def elections(it):
             }
         ),
     )
-    it.stat(
+    dashboard.stat(
         "Time as leader",
-        "How long the current leader has led. If the time is short again and again, check the missed "
-        "heartbeats.",
+        "How long the current leader has led. If the time keeps resetting, check the missed heartbeats.",
         [
             Query(
-                f"clamp_min(time() - {led(f'bitacora_raft_leader_start_timestamp_seconds{{{CLUSTER}}}')}, 0)",
+                f"clamp_min(time() - {on_leader(f'bitacora_raft_leader_start_timestamp_seconds{{{CLUSTER}}}')}, 0)",
                 "{{instance}}",
             )
         ],
@@ -94,7 +93,7 @@ def elections(it):
         show="value_and_name",
         empty="no leader",
     )
-    it.stat(
+    dashboard.stat(
         "Leader changes, 1 h",
         "Number of leader changes in the last hour. A rolling restart of three nodes causes up to three.",
         [Query(f"round(max(increase(bitacora_raft_leader_changes_total{{{CLUSTER}}}[1h])))")],
@@ -104,18 +103,18 @@ def elections(it):
         decimals=0,
         thresholds=steps("green", (4, "orange"), (10, "red")),
     )
-    it.graph(
+    dashboard.graph(
         "Term",
-        "Number of the current term. Each election starts a new term. A flat line is good. A line that "
-        "keeps rising means repeated elections. If nodes show different terms for long, they cannot reach "
-        "each other.",
+        "Number of the current term. Each election starts a new term. A flat line is good. A line that keeps "
+        "rising means repeated elections. If nodes show different terms for long, they cannot reach each "
+        "other.",
         [Query(f"bitacora_raft_term{{{NODE}}}", "{{instance}}")],
         "none",
         w=5,
         decimals=0,
     )
-    it.graph(
-        "Elections and hand-overs",
+    dashboard.graph(
+        "Elections and leadership transfers",
         "Elections that a node started, won or lost (lighter). Darker bars: a leader stepped down, or "
         "transferred its leadership to another node.",
         [
@@ -132,14 +131,14 @@ def elections(it):
         "none",
         w=8,
         bars=True,
-        overrides=[*of_nodes(" lost", "light-"), *of_nodes(" (stepped down|transfer.*)", "dark-")],
+        overrides=[*node_colours(" lost", "light-"), *node_colours(" (stepped down|transfer.*)", "dark-")],
         decimals=0,
-        ceiling=1,
-        empty="none in this time",
+        soft_max=1,
+        empty="none in this range",
     )
-    it.graph(
+    dashboard.graph(
         "Votes",
-        "Answers to requests for votes. Before an election, a node asks with pre_vote whether it could win. "
+        "Responses to vote requests. Before an election, a node checks with pre_vote whether it could win. "
         "So a node that was only disconnected does not disturb the leader.",
         [
             Query(
@@ -159,10 +158,10 @@ def elections(it):
             }
         ),
         decimals=0,
-        ceiling=1,
-        empty="none in this time",
+        soft_max=1,
+        empty="none in this range",
     )
-    it.graph(
+    dashboard.graph(
         "Time without a leader",
         "Time from the last contact with the old leader to the first contact with the new one. Darker bars: "
         "the node still has no leader. Writes wait during this time. Up to about 2 seconds is normal.",
@@ -174,22 +173,22 @@ def elections(it):
         w=6,
         bars=True,
         stack=None,
-        overrides=of_nodes(" no leader yet", "dark-"),
+        overrides=node_colours(" no leader yet", "dark-"),
         empty="there was always a leader",
     )
 
 
-def log(it):
-    it.row("The log")
-    it.graph(
+def log(dashboard):
+    dashboard.row("Raft log")
+    dashboard.graph(
         "Entries applied",
         "Entries per second that each node applies to its state. The lines should be almost equal.",
         [Query(rate("bitacora_applied_entries_total", NODE, "instance"), "{{instance}}")],
         PER_SECOND,
         w=6,
-        ceiling=1,
+        soft_max=1,
     )
-    it.graph(
+    dashboard.graph(
         "Committed, not applied",
         "Committed entries that the node has not applied yet. If the number is high on the leader, writes "
         "wait. On a follower, stale reads return older data. Check the CPU of the node.",
@@ -202,56 +201,58 @@ def log(it):
         ],
         "short",
         w=6,
-        ceiling=10,
+        soft_max=10,
         decimals=0,
         line_at=steps("green", (5000, "red")),
     )
-    it.graph(
+    dashboard.graph(
         "Not committed yet",
         "Entries in the leader's log that are not committed yet, because no majority has them. If the line "
-        "keeps rising, the followers do not answer.",
+        "keeps rising, the followers do not respond.",
         [
             Query(
-                led(f"bitacora_raft_last_log_index{{{CLUSTER}}} - bitacora_raft_commit_index{{{CLUSTER}}}"),
+                on_leader(
+                    f"bitacora_raft_last_log_index{{{CLUSTER}}} - bitacora_raft_commit_index{{{CLUSTER}}}"
+                ),
                 "{{instance}}",
             )
         ],
         "short",
         w=6,
-        ceiling=10,
+        soft_max=10,
         decimals=0,
         empty="no leader",
     )
-    it.graph(
-        "Time until a majority has an entry",
-        "Time from when an entry is in the leader's log until a majority has it on disk. half: the median. "
-        "1 in 100: the slowest 1 %. If the time is long, check the followers and the network.",
+    dashboard.graph(
+        "Quorum latency",
+        "Time from when an entry is in the leader's log until a majority has it on disk (p50 and p99). If "
+        "the time is long, check the followers and the network.",
         [
-            Query(quantile(0.99, "bitacora_replication_quorum_duration_seconds", NODE), "1 in 100"),
-            Query(quantile(0.5, "bitacora_replication_quorum_duration_seconds", NODE), "half"),
+            Query(quantile(0.99, "bitacora_replication_quorum_duration_seconds", NODE), "p99"),
+            Query(quantile(0.5, "bitacora_replication_quorum_duration_seconds", NODE), "p50"),
         ],
         "s",
         w=6,
-        empty="no writes in this time",
+        empty="no writes in this range",
     )
 
 
-def leader_side(it):
-    it.row("From the leader to each follower")
-    it.heatmap(
-        "Acknowledgement times",
-        "Number of acknowledgements by duration. Two bands usually mean that one follower is slower than "
-        "the other. Click a dot to see the trace of one acknowledgement.",
+def leader_side(dashboard):
+    dashboard.row("Replication (leader view)")
+    dashboard.heatmap(
+        "Acknowledgement latency distribution",
+        "Number of acknowledgements by duration. Two bands usually mean that one follower is slower than the "
+        "other. Click an exemplar to see the trace of one acknowledgement.",
         [Query(buckets(ACK, CLUSTER), "{{le}}", exemplar=True)],
         "s",
         w=12,
         links=[traces_link()],
     )
-    it.graph(
+    dashboard.graph(
         "Acknowledgements by result",
-        "Answers per second from each follower. success: the entries are on disk. conflict: the follower's "
-        "log differs and is being repaired. higher_vote: the follower knows a newer term. timeout, error: "
-        "no answer. An old leader that is cut off has its own lines.",
+        "Responses per second from each follower. success: the entries are on disk. conflict: the follower's "
+        "log differs and is being repaired. higher_vote: the follower knows a newer term. timeout, error: no "
+        "response. An old leader that is partitioned has its own lines.",
         [
             Query(
                 f"{rate('bitacora_replication_acks_total', CLUSTER, 'instance, peer, result')} > 0",
@@ -263,37 +264,37 @@ def leader_side(it):
         h=9,
         legend="table",
         overrides=failures(conflict="yellow", higher_vote="light-red", timeout="red", error="dark-red"),
-        ceiling=1,
-        empty="no writes in this time",
+        soft_max=1,
+        empty="no writes in this range",
     )
-    it.graph(
-        "Lag in time",
-        "Age of the oldest entry that a follower has not acknowledged yet. Above 10 s, the follower does "
-        "not count as up to date, and the cluster tolerates one failure less.",
-        [Query(led_value("bitacora_replication_lag_seconds"), "{{peer}}")],
+    dashboard.graph(
+        "Lag in seconds",
+        "Age of the oldest entry that a follower has not acknowledged yet. Above 10 s, the follower does not "
+        "count as up to date, and the cluster tolerates one failure fewer.",
+        [Query(leader_value("bitacora_replication_lag_seconds"), "{{peer}}")],
         "s",
         w=6,
-        ceiling=1,
+        soft_max=1,
         line_at=steps("green", (10, "red")),
         empty="no leader",
     )
-    it.graph(
+    dashboard.graph(
         "Lag in bytes",
         "Size of the entries that a follower has not acknowledged yet.",
-        [Query(led_value("bitacora_replication_lag_bytes"), "{{peer}}")],
+        [Query(leader_value("bitacora_replication_lag_bytes"), "{{peer}}")],
         "bytes",
         w=6,
-        ceiling=1024,
+        soft_max=1024,
         empty="no leader",
     )
-    it.graph(
+    dashboard.graph(
         "Time since the last acknowledgement",
         "Time since the last acknowledgement of a follower with missing entries. A follower that has all "
         "entries has no line. Above 10 s, check whether the follower runs.",
         [
             Query(
                 "max by (peer) ("
-                + led(
+                + on_leader(
                     f"clamp_min(timestamp(bitacora_replication_last_ack_timestamp_seconds{{{PEER}}})"
                     f" - (bitacora_replication_last_ack_timestamp_seconds{{{PEER}}} > 0), 0)"
                     f" and bitacora_replication_lag_entries{{{PEER}}} > 0"
@@ -304,55 +305,55 @@ def leader_side(it):
         ],
         "s",
         w=6,
-        ceiling=1,
+        soft_max=1,
         line_at=steps("green", (10, "red")),
         empty="no follower has missing entries",
     )
-    it.graph(
-        "Requests under way",
-        "Requests with entries that a follower has not answered yet.",
-        [Query(led_value("bitacora_replication_inflight_requests"), "{{peer}}")],
+    dashboard.graph(
+        "Requests in flight",
+        "Append requests that a follower has not acknowledged yet.",
+        [Query(leader_value("bitacora_replication_inflight_requests"), "{{peer}}")],
         "none",
         w=6,
-        ceiling=1,
+        soft_max=1,
         decimals=0,
         empty="no leader",
     )
-    it.graph(
+    dashboard.graph(
         "Entries sent",
-        "Entries per second that the leader sends to each follower. If the number is higher than the "
-        "writes, the follower is catching up or entries are sent again.",
-        [Query(led_rate("bitacora_replication_entries_total"), "{{peer}}")],
+        "Entries per second that the leader sends to each follower. If the number is higher than the writes, "
+        "the follower is catching up or entries are sent again.",
+        [Query(leader_rate("bitacora_replication_entries_total"), "{{peer}}")],
         PER_SECOND,
         w=8,
-        ceiling=1,
+        soft_max=1,
         empty="no leader",
     )
-    it.graph(
+    dashboard.graph(
         "Bytes sent",
         "Bytes of entries per second that the leader sends to each follower, without HTTP headers.",
-        [Query(led_rate("bitacora_replication_bytes_total"), "{{peer}}")],
+        [Query(leader_rate("bitacora_replication_bytes_total"), "{{peer}}")],
         "Bps",
         w=8,
-        ceiling=1024,
+        soft_max=1024,
         empty="no leader",
     )
-    it.graph(
-        "Entries kept for followers",
-        "kept: number of entries in the leader's log. The other lines show how many entries each follower "
-        "is behind. A follower that is further behind than kept receives a snapshot.",
+    dashboard.graph(
+        "Log retention",
+        "retained: number of entries in the leader's log. The other lines show how many entries each "
+        "follower is behind. A follower that is further behind than retained receives a snapshot.",
         [
             Query(
                 "max("
-                + led(
+                + on_leader(
                     f"bitacora_raft_last_log_index{{{CLUSTER}}} - bitacora_raft_first_log_index{{{CLUSTER}}}"
                 )
                 + ")",
-                "kept",
+                "retained",
             ),
             Query(
                 "max by (peer) ("
-                + led(
+                + on_leader(
                     f"bitacora_raft_last_log_index{{{CLUSTER}}} - on (cluster, job, instance) group_right ()"
                     f" bitacora_replication_match_index{{{PEER}}}"
                 )
@@ -367,12 +368,12 @@ def leader_side(it):
     )
 
 
-def follower_side(it):
-    it.row("Entries on the followers")
-    it.graph(
-        "Received, by result",
-        "Requests with entries that each node answered, per second and by result. If the leader counts "
-        "fewer answers, the network loses some.",
+def follower_side(dashboard):
+    dashboard.row("Replication (follower view)")
+    dashboard.graph(
+        "Append requests by result",
+        "Append requests that each node handled, per second and by result. If the leader counts fewer "
+        "responses, the network loses some.",
         [
             Query(
                 f"{rate('bitacora_append_requests_total', NODE, 'instance, result')} > 0",
@@ -382,19 +383,19 @@ def follower_side(it):
         PER_SECOND,
         w=8,
         overrides=failures(conflict="yellow", higher_vote="light-red", error="dark-red"),
-        ceiling=1,
+        soft_max=1,
         empty="nothing received",
     )
-    it.graph(
-        "Time to handle",
-        "Time that a follower needs to answer a request with entries, without the network; 1 in 100 takes "
-        "longer. If this time is short but acknowledgements are slow, the network is slow.",
+    dashboard.graph(
+        "Append handler latency",
+        "Time that a follower needs to handle an append request, without the network (p99). If this time is "
+        "short but acknowledgements are slow, the network is slow.",
         [Query(quantile(0.99, "bitacora_append_handler_duration_seconds", NODE, "instance"), "{{instance}}")],
         "s",
         w=8,
         empty="nothing received",
     )
-    it.graph(
+    dashboard.graph(
         "Log truncations",
         "Number of times that a node removed entries from the end of its log, because the leader has "
         "different ones. This can happen after a leader change. Committed entries are never removed.",
@@ -403,17 +404,17 @@ def follower_side(it):
         w=8,
         bars=True,
         decimals=0,
-        ceiling=1,
-        empty="none in this time",
+        soft_max=1,
+        empty="none in this range",
     )
 
 
-def heartbeats(it):
-    it.row("Heartbeats")
-    it.graph(
-        "Sent and heard",
-        "Heartbeats per second that the leader sends to each follower, and that each follower receives. "
-        "Both numbers should be equal, and at least 10 per second at an interval of 100 ms.",
+def heartbeats(dashboard):
+    dashboard.row("Heartbeats")
+    dashboard.graph(
+        "Heartbeats sent and received",
+        "Heartbeats per second that the leader sends to each follower, and that each follower receives. Both "
+        "numbers should be equal, and at least 10 per second at an interval of 100 ms.",
         [
             Query(f"{rate('bitacora_heartbeats_sent_total', CLUSTER, 'instance, peer')} > 0", FROM_TO),
             Query(
@@ -423,13 +424,13 @@ def heartbeats(it):
         ],
         PER_SECOND,
         w=8,
-        overrides=second("received"),
-        ceiling=1,
+        overrides=secondary("received"),
+        soft_max=1,
     )
-    it.graph(
-        "Silence between heartbeats",
-        "Time between two heartbeats that a follower receives; 1 in 100 is longer. Above the dashed line "
-        "(the shortest election timeout), the follower may start an election.",
+    dashboard.graph(
+        "Heartbeat gap",
+        "Time between two heartbeats that a follower receives (p99). Above the dashed line (the shortest "
+        "election timeout), the follower may start an election.",
         [
             Query(quantile(0.99, "bitacora_leader_heartbeat_gap_seconds", NODE, "instance"), "{{instance}}"),
             Query(f"min(bitacora_config_election_timeout_min_seconds{{{CLUSTER}}})", "election timeout"),
@@ -438,10 +439,10 @@ def heartbeats(it):
         w=8,
         overrides=[dashed("election timeout")],
     )
-    it.graph(
-        "Last heartbeat heard",
-        "Time since each follower received the last heartbeat. The leader has no line. Above the dashed "
-        "line (the longest election timeout), the follower has lost its leader.",
+    dashboard.graph(
+        "Time since the last heartbeat",
+        "Time since each follower received the last heartbeat. The leader has no line. Above the dashed line "
+        "(the longest election timeout), the follower has lost its leader.",
         [
             Query(
                 f"clamp_min(timestamp(bitacora_leader_last_heartbeat_timestamp_seconds{{{NODE}}})"
@@ -455,28 +456,27 @@ def heartbeats(it):
         w=8,
         overrides=[dashed("election timeout")],
     )
-    it.graph(
-        "Round trip, by leader",
-        "Time from sending a heartbeat until its answer arrives. half: the median. 1 in 100: the slowest 1 "
-        "%.",
+    dashboard.graph(
+        "Heartbeat RTT by leader",
+        "Time from sending a heartbeat until its response arrives (p50 and p99).",
         [
             Query(
                 quantile(0.99, "bitacora_heartbeat_rtt_seconds", CLUSTER, "instance, peer"),
-                FROM_TO + " 1 in 100",
+                FROM_TO + " p99",
             ),
             Query(
-                quantile(0.5, "bitacora_heartbeat_rtt_seconds", CLUSTER, "instance, peer"), FROM_TO + " half"
+                quantile(0.5, "bitacora_heartbeat_rtt_seconds", CLUSTER, "instance, peer"), FROM_TO + " p50"
             ),
         ],
         "s",
         w=12,
-        overrides=second("half"),
+        overrides=secondary("p50"),
         legend="table",
         empty="no leader",
     )
-    it.graph(
+    dashboard.graph(
         "Heartbeats missed or sent late",
-        "Heartbeats per second without a successful answer, by leader, follower and reason. sent late: the "
+        "Heartbeats per second without a successful response, by leader, follower and reason. sent late: the "
         "leader sent the heartbeat more than one interval late. Then the leader is slow, not the follower.",
         [
             Query(
@@ -493,21 +493,21 @@ def heartbeats(it):
         bars=True,
         legend="table",
         overrides=[
-            *of_nodes(".* connect", "dark-"),
-            *of_nodes(".* (http|higher_vote)", "light-"),
-            *of_nodes(" sent late", "super-light-"),
+            *node_colours(".* connect", "dark-"),
+            *node_colours(".* (http|higher_vote)", "light-"),
+            *node_colours(" sent late", "super-light-"),
         ],
-        ceiling=1,
-        empty="no missed or late heartbeats in this time",
+        soft_max=1,
+        empty="no missed or late heartbeats in this range",
     )
 
 
-def members(it):
-    it.row("Members and snapshots")
-    it.graph(
+def members(dashboard):
+    dashboard.row("Members and snapshots")
+    dashboard.graph(
         "Members",
-        "Number of voters and learners, and how many voters are a majority. Learners receive all entries "
-        "but do not vote.",
+        "Number of voters and learners, and how many voters are a majority. Learners receive all entries but "
+        "do not vote.",
         [
             Query(f"max by (role) (bitacora_cluster_members{{{CLUSTER}}})", "{{role}}"),
             Query(f"max(bitacora_cluster_quorum_size{{{CLUSTER}}})", "majority"),
@@ -517,7 +517,7 @@ def members(it):
         decimals=0,
         overrides=[dashed("majority")],
     )
-    it.graph(
+    dashboard.graph(
         "Messages refused",
         "Messages from other nodes that were for another cluster or node, or invalid. Manual requests with "
         "curl can also count as malformed.",
@@ -531,10 +531,10 @@ def members(it):
         w=6,
         bars=True,
         decimals=0,
-        ceiling=1,
-        empty="none in this time",
+        soft_max=1,
+        empty="none in this range",
     )
-    it.graph(
+    dashboard.graph(
         "Snapshots",
         "Snapshots that a node created (create), sent to a follower (send) or received from the leader "
         "(install).",
@@ -548,11 +548,11 @@ def members(it):
         w=6,
         bars=True,
         decimals=0,
-        ceiling=1,
-        empty="none in this time",
+        soft_max=1,
+        empty="none in this range",
     )
-    it.graph(
-        "Time of a snapshot",
+    dashboard.graph(
+        "Snapshot duration",
         "Average duration of each operation in the last hour.",
         [
             Query(
@@ -565,11 +565,11 @@ def members(it):
         w=6,
         empty="no snapshot in the last hour",
     )
-    it.table(
-        "Newest snapshots",
+    dashboard.table(
+        "Latest snapshots",
         "A snapshot contains the whole state. After a restart, a node reads its snapshot and then the newer "
-        "entries of the log. Older entries can be removed. A node without a row has no snapshot yet; this "
-        "is normal while the log is short.",
+        "entries of the log. Older entries can be removed. A node without a row has no snapshot yet; this is "
+        "normal while the log is short.",
         [
             Query(f"max by (instance) (time() - (bitacora_snapshot_timestamp_seconds{{{NODE}}} > 0))"),
             Query(f"max by (instance) (bitacora_snapshot_size_bytes{{{NODE}}})"),
@@ -593,7 +593,7 @@ def members(it):
             override("Size", unit="bytes"),
         ],
     )
-    it.table(
+    dashboard.table(
         "Cluster ids",
         "Cluster id of each node. All ids must be equal. A node with a different id belongs to another "
         "cluster.",
@@ -605,13 +605,13 @@ def members(it):
         hide=("Value",),
         overrides=[override("Node", custom__width=90), override("Node id", custom__width=110)],
     )
-    it.graph(
+    dashboard.graph(
         "Snapshot bytes sent",
         "Bytes of snapshots per second sent to followers that are too far behind for the log.",
         [Query(f"{rate('bitacora_snapshot_sent_bytes_total', NODE, 'instance')} > 0", "{{instance}}")],
         "Bps",
         w=4,
         h=7,
-        ceiling=1024,
-        empty="none in this time",
+        soft_max=1024,
+        empty="none in this range",
     )

@@ -1,4 +1,4 @@
-"""The look of all panels, but not their content.
+"""Panel styles and query helpers.
 
 All dashboards use this file, so a legend, a colour or a unit can be changed in one place.
 The output is classic dashboard JSON, which Grafana 10 to 13 can read from files.
@@ -17,17 +17,17 @@ PER_SECOND = "suffix:/s"
 # Nodes with other names get a colour from Grafana's palette.
 NODE_COLOURS = {"node1": "blue", "node2": "yellow", "node3": "purple"}
 # Quantiles of all writes or reads together. The slowest has the strongest colour.
-QUANTILE_COLOURS = {"1 in 100": "green", "1 in 20": "light-green", "half": "super-light-green"}
+QUANTILE_COLOURS = {"p99": "green", "p95": "light-green", "p50": "super-light-green"}
 # Quantiles have no points without events. Gaps of up to 30 seconds are drawn as a line.
-QUIET_MILLISECONDS = 30_000
+SPAN_NULLS_MS = 30_000
 
 # Selectors. `instance` and `peer` are names of nodes.
 CLUSTER = 'job="bitacora",cluster="$cluster"'
 NODE = CLUSTER + ',instance=~"$instance"'
 PEER = CLUSTER + ',peer=~"$instance"'
 
-# Selects the values of the current leader. An old leader that is cut off may still report values.
-_LED = 'and on (cluster, job, instance) instance:bitacora_leads:bool{cluster="$cluster"}'
+# Selects the values of the current leader. An old leader that is partitioned may still report values.
+_ON_LEADER = 'and on (cluster, job, instance) instance:bitacora_leads:bool{cluster="$cluster"}'
 
 RATE = "$__rate_interval"
 
@@ -35,9 +35,9 @@ RATE = "$__rate_interval"
 # --- expressions ---------------------------------------------------------------------------------
 
 
-def led(expr):
+def on_leader(expr):
     """The value of `expr` on the current leader."""
-    return f"({expr} {_LED})"
+    return f"({expr} {_ON_LEADER})"
 
 
 def rate(metric, selector, by, only=""):
@@ -45,14 +45,14 @@ def rate(metric, selector, by, only=""):
     return f"sum by ({by}) (rate({metric}{{{selector}{only}}}[{RATE}]))"
 
 
-def led_rate(metric, by="peer", only="", window=RATE):
+def leader_rate(metric, by="peer", only="", window=RATE):
     """Events per second for each follower, as counted by the leader."""
-    return f"sum by ({by}) ({led(f'rate({metric}{{{PEER}{only}}}[{window}])')})"
+    return f"sum by ({by}) ({on_leader(f'rate({metric}{{{PEER}{only}}}[{window}])')})"
 
 
-def led_value(metric):
+def leader_value(metric):
     """The leader's value for each follower."""
-    return f"max by (peer) ({led(f'{metric}{{{PEER}}}')})"
+    return f"max by (peer) ({on_leader(f'{metric}{{{PEER}}}')})"
 
 
 def events(metric, selector, by, only=""):
@@ -60,10 +60,10 @@ def events(metric, selector, by, only=""):
     return f"round(sum by ({by}) (increase({metric}{{{selector}{only}}}[{RATE}]))) > 0"
 
 
-def quantile(q, metric, selector, by="", lead=False, window=RATE):
+def quantile(q, metric, selector, by="", leader_only=False, window=RATE):
     """A quantile; no value, instead of NaN, without observations."""
     inner = f"rate({metric}_bucket{{{selector}}}[{window}])"
-    inner = led(inner) if lead else inner
+    inner = on_leader(inner) if leader_only else inner
     groups = f"{by}, le" if by else "le"
     return f"histogram_quantile({q}, sum by ({groups}) ({inner})) >= 0"
 
@@ -76,10 +76,10 @@ def mean(metric, selector, by, window=RATE):
     return f"{total} / ({count} > 0)"
 
 
-def buckets(metric, selector, lead=False):
+def buckets(metric, selector, leader_only=False):
     """The buckets of a histogram, for a heatmap."""
     inner = f"increase({metric}_bucket{{{selector}}}[{RATE}])"
-    return f"sum by (le) ({led(inner) if lead else inner})"
+    return f"sum by (le) ({on_leader(inner) if leader_only else inner})"
 
 
 # --- queries, thresholds, mappings, links ---------------------------------------------------------
@@ -97,7 +97,7 @@ def steps(base, *bounds):
     return [{"color": base, "value": None}] + [{"color": colour, "value": at} for at, colour in bounds]
 
 
-def words(mapping):
+def value_mappings(mapping):
     """Value mappings: {value or (from, to): (text, colour)}."""
     mappings, single = [], {}
     for index, (value, (text, colour)) in enumerate(mapping.items()):
@@ -121,9 +121,9 @@ def override(name, **properties):
 
 def matching(pattern, **properties):
     """Settings of all series whose names match the pattern."""
-    one = override(f"/{pattern}/", **properties)
-    one["matcher"]["id"] = "byRegexp"
-    return one
+    item = override(f"/{pattern}/", **properties)
+    item["matcher"]["id"] = "byRegexp"
+    return item
 
 
 def fixed(colour):
@@ -131,22 +131,22 @@ def fixed(colour):
     return {"mode": "fixed", "fixedColor": colour}
 
 
-def of_nodes(after="", shade=""):
+def node_colours(after="", shade=""):
     """Node colours for series whose names begin with a node; `shade` can be "dark-", for example."""
     return [
         matching(rf"^{node}\b{after}", color=fixed(shade + colour)) for node, colour in NODE_COLOURS.items()
     ]
 
 
-def second(words):
-    """Lighter, dashed lines for the secondary series of a node, whose names contain `words`."""
+def secondary(pattern):
+    """Lighter, dashed lines for the secondary series of a node, whose names contain `pattern`."""
     return [
-        *of_nodes(f".*({words})", "light-"),
-        matching(f"({words})", custom__lineStyle={"fill": "dash", "dash": [4, 4]}, custom__lineWidth=1),
+        *node_colours(f".*({pattern})", "light-"),
+        matching(f"({pattern})", custom__lineStyle={"fill": "dash", "dash": [4, 4]}, custom__lineWidth=1),
     ]
 
 
-def failures(**of):
+def failures(**by_name):
     """Coloured bars for series whose names end with one of the given words."""
     return [
         matching(
@@ -156,19 +156,19 @@ def failures(**of):
             custom__fillOpacity=80,
             custom__lineWidth=0,
         )
-        for word, colour in of.items()
+        for word, colour in by_name.items()
     ]
 
 
-def column(name, unit, bounds=None, **more):
+def column(name, unit, bounds=None, **kwargs):
     """One column of a table. `bounds` sets the cell colours. Cells without a value show a dash."""
-    properties = {"unit": unit, **more}
-    nothing = {"type": "special", "options": {"match": "null", "result": {"text": "–", "index": 0}}}
+    properties = {"unit": unit, **kwargs}
+    null_mapping = {"type": "special", "options": {"match": "null", "result": {"text": "–", "index": 0}}}
     if bounds:
         properties["thresholds"] = {"mode": "absolute", "steps": bounds}
         properties["custom__cellOptions"] = {"type": "color-background", "mode": "basic"}
-        nothing["options"]["result"]["color"] = "transparent"
-    properties.setdefault("mappings", [nothing])
+        null_mapping["options"]["result"]["color"] = "transparent"
+    properties.setdefault("mappings", [null_mapping])
     return override(name, **properties)
 
 
@@ -184,12 +184,12 @@ def dashed(name):
     )
 
 
-def colours(**of):
+def colours(**by_name):
     """Fixed colours for series by name."""
-    return [override(name, color=fixed(colour)) for name, colour in of.items()]
+    return [override(name, color=fixed(colour)) for name, colour in by_name.items()]
 
 
-def _link(title, url, tooltip, kind="link", **more):
+def _link(title, url, tooltip, kind="link", **kwargs):
     return {
         "title": title,
         "type": kind,
@@ -201,11 +201,11 @@ def _link(title, url, tooltip, kind="link", **more):
         "targetBlank": False,
         "includeVars": False,
         "keepTime": False,
-        **more,
+        **kwargs,
     }
 
 
-def board_link(uid, title, tooltip=""):
+def dashboard_link(uid, title, tooltip=""):
     """A link to another dashboard, with the same variables and time range."""
     return _link(title, f"/d/{uid}", tooltip, includeVars=True, keepTime=True)
 
@@ -214,7 +214,7 @@ def node_link():
     """A link from a node's name in a table to the dashboard of that node."""
     return [
         {
-            "title": "${__value.raw} on its own board",
+            "title": "${__value.raw} on the node dashboard",
             "targetBlank": False,
             "url": "/d/bitacora-node?var-datasource=${datasource:queryparam}&var-cluster=${cluster}"
             "&var-instance=${__value.raw}&${__url_time_range}",
@@ -222,7 +222,7 @@ def node_link():
     ]
 
 
-def traces_link(title="Traces of this time"):
+def traces_link(title="Traces in this range"):
     """A link to the traces of the selected time range, in Explore."""
     pane = (
         '{"traces":{"datasource":"%s","queries":[{"refId":"A","datasource":{"type":"jaeger","uid":"%s"},'
@@ -231,13 +231,13 @@ def traces_link(title="Traces of this time"):
     )
     # Grafana replaces ${…}, so these parts must not be percent-encoded.
     url = "/explore?schemaVersion=1&orgId=1&panes=" + urllib.parse.quote(pane, safe="${}_:,")
-    return _link(title, url, "Where each of the slow ones spent its time", targetBlank=True)
+    return _link(title, url, "Latency breakdown of individual requests", targetBlank=True)
 
 
 # --- panels ---------------------------------------------------------------------------------------
 
 
-class Board:
+class Dashboard:
     """One dashboard. Panels are placed from left to right, in rows of equal height."""
 
     def __init__(self, uid, title, description):
@@ -259,10 +259,12 @@ class Board:
         )
         self._y += 1
 
-    def stat(self, title, description, queries, unit, w, h=5, show="value", paint="value", size=36, **more):
+    def stat(
+        self, title, description, queries, unit, w, h=5, show="value", colour_mode="value", size=36, **kwargs
+    ):
         """A large number or a few words. If `size` is None, the text is as large as possible."""
         options = {
-            "colorMode": paint,
+            "colorMode": colour_mode,
             "graphMode": "none",
             "justifyMode": "center",
             "orientation": "vertical",
@@ -285,7 +287,7 @@ class Board:
             options,
             instant=True,
             colour="thresholds",
-            **more,
+            **kwargs,
         )
 
     def graph(
@@ -300,14 +302,14 @@ class Board:
         bars=False,
         legend="list",
         line_at=None,
-        **more,
+        **kwargs,
     ):
         """Series over time. `line_at` draws threshold lines.
 
         Use `bars` for rare events. Bars are stacked, except with stack=None, for values without a useful sum.
         """
         stacked_bars = bars and stack is not None
-        quantiles = not (stack or bars) and any("histogram_quantile" in one.expr for one in queries)
+        quantiles = not (stack or bars) and any("histogram_quantile" in item.expr for item in queries)
         custom = {
             "drawStyle": "bars" if bars else "line",
             # With a line width, an empty band would draw a line on top of the band below.
@@ -318,18 +320,18 @@ class Board:
             # Single points without neighbours would be invisible as a line.
             "showPoints": "auto",
             "pointSize": 4,
-            "spanNulls": QUIET_MILLISECONDS if quantiles else False,
+            "spanNulls": SPAN_NULLS_MS if quantiles else False,
             "stacking": {"mode": "normal" if stack or stacked_bars else "none", "group": "A"},
             "thresholdsStyle": {"mode": "dashed" if line_at else "off"},
             "axisPlacement": "auto",
             "axisLabel": "",
             "axisSoftMin": 0,
         }
-        if "ceiling" in more:
+        if "soft_max" in kwargs:
             # Without this limit, Grafana chooses bad ranges for small values, such as up to 10000 %.
-            custom["axisSoftMax"] = more.pop("ceiling")
+            custom["axisSoftMax"] = kwargs.pop("soft_max")
         table = legend == "table"
-        more["overrides"] = [*of_nodes(), *colours(**QUANTILE_COLOURS), *more.get("overrides", ())]
+        kwargs["overrides"] = [*node_colours(), *colours(**QUANTILE_COLOURS), *kwargs.get("overrides", ())]
         options = {
             "legend": {
                 "displayMode": legend,
@@ -351,10 +353,10 @@ class Board:
             custom=custom,
             colour="palette-classic",
             thresholds=line_at,
-            **more,
+            **kwargs,
         )
 
-    def heatmap(self, title, description, queries, unit, w=12, h=9, **more):
+    def heatmap(self, title, description, queries, unit, w=12, h=9, **kwargs):
         """A distribution over time. Exemplars are dots that can be clicked."""
         options = {
             "calculate": False,
@@ -385,13 +387,13 @@ class Board:
             w,
             h,
             options,
-            form="heatmap",
+            result_format="heatmap",
             colour="thresholds",
             custom={"scaleDistribution": {"type": "linear"}},
-            **more,
+            **kwargs,
         )
 
-    def timeline(self, title, description, queries, unit, w=24, h=6, **more):
+    def timeline(self, title, description, queries, unit, w=24, h=6, **kwargs):
         """States over time, with one band per series."""
         options = {
             "mergeValues": True,
@@ -412,11 +414,11 @@ class Board:
             options,
             colour="thresholds",
             custom={"fillOpacity": 75, "lineWidth": 0, "spanNulls": False},
-            **more,
+            **kwargs,
         )
 
     def table(
-        self, title, description, queries, unit, w, h, columns, hide=(), overrides=(), cells="sm", **more
+        self, title, description, queries, unit, w, h, columns, hide=(), overrides=(), cells="sm", **kwargs
     ):
         """One row for each value of the labels that all queries share."""
         options = {
@@ -426,7 +428,7 @@ class Board:
             "sortBy": [{"displayName": next(iter(columns.values())), "desc": False}],
         }
         hidden = {name: True for name in ("Time", "__name__", "job", "cluster", *hide)}
-        order = {name: place for place, name in enumerate(columns)}
+        order = {name: index for index, name in enumerate(columns)}
         transformations = [
             {"id": "merge", "options": {}},
             {
@@ -443,13 +445,13 @@ class Board:
             w,
             h,
             options,
-            form="table",
+            result_format="table",
             instant=True,
             colour="thresholds",
             custom={"align": "auto", "minWidth": 70, "cellOptions": {"type": "auto"}, "inspect": False},
             overrides=overrides,
             transformations=transformations,
-            **more,
+            **kwargs,
         )
 
     def _add(
@@ -464,7 +466,7 @@ class Board:
         options,
         *,
         instant=False,
-        form="time_series",
+        result_format="time_series",
         colour="thresholds",
         custom=None,
         thresholds=None,
@@ -488,7 +490,7 @@ class Board:
         }
         # Gauges always have values. Quantiles and queries with "> 0" have values only after events.
         always = not any("_bucket{" in query.expr or "> 0" in query.expr for query in queries)
-        empty = empty or ("no node answered in this time" if always else "nothing happened in this time")
+        empty = empty or ("no data in this range" if always else "no events in this range")
         optional = {"custom": custom, "decimals": decimals, "min": low, "max": high, "noValue": empty}
         defaults.update({name: value for name, value in optional.items() if value is not None})
         panel = {
@@ -497,11 +499,12 @@ class Board:
             "title": title,
             "description": description,
             "datasource": PROMETHEUS,
-            "gridPos": self._place(w, h),
+            "gridPos": self._next_position(w, h),
             "fieldConfig": {"defaults": defaults, "overrides": list(overrides)},
             "options": options,
             "targets": [
-                _target(query, chr(ord("A") + place), instant, form) for place, query in enumerate(queries)
+                _target(query, chr(ord("A") + index), instant, result_format)
+                for index, query in enumerate(queries)
             ],
         }
         if links:
@@ -510,12 +513,12 @@ class Board:
             panel["transformations"] = transformations
         self.panels.append(panel)
 
-    def _place(self, w, h):
+    def _next_position(self, w, h):
         if self._x + w > COLUMNS:
             self._break()
-        place = {"x": self._x, "y": self._y, "w": w, "h": h}
+        position = {"x": self._x, "y": self._y, "w": w, "h": h}
         self._x, self._height = self._x + w, max(self._height, h)
-        return place
+        return position
 
     def _break(self):
         self._x, self._y, self._height = 0, self._y + self._height, 0
@@ -545,7 +548,7 @@ class Board:
                 _link(
                     "bitacora",
                     "",
-                    "The other boards, with the same nodes and time",
+                    "The other dashboards, with the same nodes and time",
                     kind="dashboards",
                     tags=[TAG],
                     asDropdown=True,
@@ -558,14 +561,14 @@ class Board:
         }
 
 
-def _target(query, ref, instant, form):
+def _target(query, ref, instant, result_format):
     target = {
         "refId": ref,
         "datasource": PROMETHEUS,
         "editorMode": "code",
         "expr": query.expr,
         "legendFormat": query.legend,
-        "format": form,
+        "format": result_format,
         "instant": instant,
         "range": not instant,
     }
@@ -575,8 +578,8 @@ def _target(query, ref, instant, form):
 
 
 def _variables():
-    def labels(name, label, query, description, everything):
-        current = {"text": "All", "value": "$__all"} if everything else {"text": "", "value": ""}
+    def labels(name, label, query, description, multi):
+        current = {"text": "All", "value": "$__all"} if multi else {"text": "", "value": ""}
         variable = {
             "name": name,
             "label": label,
@@ -589,13 +592,13 @@ def _variables():
             "refresh": 2,
             "sort": 1,
             "hide": 0,
-            "multi": everything,
-            "includeAll": everything,
+            "multi": multi,
+            "includeAll": multi,
             "current": current,
             "options": [],
             "skipUrlSync": False,
         }
-        if everything:
+        if multi:
             variable["allValue"] = ".+"
         return variable
 
@@ -633,7 +636,7 @@ def _annotations():
             f',severity{critical}"critical"}})'
         )
 
-    def mark(name, colour, expr, title, enable=True, **more):
+    def annotation(name, colour, expr, title, enable=True, **kwargs):
         return {
             "name": name,
             "datasource": PROMETHEUS,
@@ -643,7 +646,7 @@ def _annotations():
             "expr": expr,
             "titleFormat": title,
             "step": "5s",
-            **more,
+            **kwargs,
         }
 
     return [
@@ -656,15 +659,15 @@ def _annotations():
             "iconColor": "rgba(0, 211, 255, 1)",
             "datasource": {"type": "grafana", "uid": "-- Grafana --"},
         },
-        # The values are timestamps in milliseconds, which set the exact positions of the marks.
-        mark(
+        # The values are timestamps in milliseconds, which set the exact positions of the annotations.
+        annotation(
             "New leader",
             "green",
             f"bitacora_raft_leader_start_timestamp_seconds{{{CLUSTER}}} * 1000 > 0",
-            "{{instance}} leads",
+            "{{instance}} elected",
             useValueForTime=True,
         ),
-        mark(
+        annotation(
             "Restart",
             "text",
             f"process_start_time_seconds{{{CLUSTER}}} * 1000",
@@ -673,14 +676,14 @@ def _annotations():
         ),
         # Only nodes that were started with fault injection have these metrics. A paused node cannot report
         # its pause, so the start of the pause is known only afterwards.
-        mark("Fault", "purple", f"bitacora_fault_active{{{CLUSTER}}} == 1", "{{instance}}: {{kind}}"),
-        mark(
-            "Fault begins",
+        annotation("Fault", "purple", f"bitacora_fault_active{{{CLUSTER}}} == 1", "{{instance}}: {{kind}}"),
+        annotation(
+            "Fault start",
             "purple",
             f"bitacora_fault_start_timestamp_seconds{{{CLUSTER}}} * 1000 > 0",
-            "{{instance}}: a fault begins",
+            "{{instance}}: fault injected",
             useValueForTime=True,
         ),
-        mark("Critical alert", "red", alerts("="), "{{alertname}}"),
-        mark("Other alert", "orange", alerts("!="), "{{alertname}}", enable=False),
+        annotation("Critical alert", "red", alerts("="), "{{alertname}}"),
+        annotation("Other alert", "orange", alerts("!="), "{{alertname}}", enable=False),
     ]

@@ -12,25 +12,18 @@ receivers:
   - name: nobody
 
 inhibit_rules:
-  # A critical alert hides the warning with the same name.
+  # A critical alert inhibits the warning with the same name.
   - source_matchers: ['severity="critical"']
     target_matchers: ['severity="warning"']
     equal: [alertname, cluster, instance]
-  # Without a leader, no node can be in sync.
-  - source_matchers: ['alertname="BitacoraNoLeader"']
-    target_matchers: ['alertname=~"BitacoraNoQuorum|BitacoraMemberHasNoLeader"']
-    equal: [cluster]
   # Without a majority, these alerts are only consequences.
-  - source_matchers: ['alertname=~"BitacoraInsufficientMembers|BitacoraNoLeader|BitacoraNoQuorum"']
-    target_matchers: ['alertname=~"BitacoraNoFaultTolerance|BitacoraMemberHasNoLeader|BitacoraReplication.*|BitacoraFollower.*|BitacoraHeartbeat.*|BitacoraWrite.*|BitacoraReadErrors"']
+  - source_matchers: ['alertname=~"BitacoraInsufficientMembers|BitacoraNoQuorum"']
+    target_matchers: ['alertname=~"BitacoraNoFaultTolerance|BitacoraMemberHasNoLeader|BitacoraReplication.*|BitacoraFollower.*|BitacoraHeartbeatMisses|BitacoraWrite.*|BitacoraReadErrors"']
     equal: [cluster]
   # With too few nodes, there can be no leader.
   - source_matchers: ['alertname="BitacoraInsufficientMembers"']
-    target_matchers: ['alertname=~"BitacoraNoLeader|BitacoraNoQuorum"']
+    target_matchers: ['alertname="BitacoraNoQuorum"']
     equal: [cluster]
-  - source_matchers: ['alertname="BitacoraDiskLow"']
-    target_matchers: ['alertname="BitacoraDiskFillsIn4h"']
-    equal: [cluster, instance]
   # If a node is down, the leader's alerts about it are only consequences.
   - source_matchers: ['alertname="BitacoraMemberDown"']
     target_matchers: ['alertname=~"BitacoraHeartbeatMisses|BitacoraReplication.*|BitacoraFollowerLagging"']

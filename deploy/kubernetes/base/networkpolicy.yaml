@@ -1,5 +1,5 @@
-# Clients also need a token. But a program that cannot reach a node cannot try a stolen one. Network
-# policies do not block the kubelet's probes, which come from the pod's own machine.
+# Clients also need a token. But an attacker who cannot reach a node cannot try a stolen one.
+# Network policies do not block the kubelet's probes, which come from the pod's own machine.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

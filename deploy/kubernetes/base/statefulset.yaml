@@ -8,7 +8,8 @@ spec:
   serviceName: bitacora-peers
   # To change the number: docs/kubernetes.md. Before you reduce it, run `bitacora cluster remove`.
   replicas: 3
-  # Starts all pods at once. The founders found the cluster together, and none is ready before that.
+  # Starts all pods at once. The initial members bootstrap the cluster together, and none is ready
+  # before that.
   # If pods started one by one, the second would wait for the first to be ready, and the first for
   # the second to start.
   podManagementPolicy: Parallel
@@ -20,7 +21,7 @@ spec:
     type: RollingUpdate
     rollingUpdate:
       maxUnavailable: 1
-  # Volumes are deleted only by hand.
+  # Volumes are deleted only manually.
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: Retain
     whenScaled: Retain
@@ -100,17 +101,18 @@ spec:
               value: /etc/bitacora/cluster.secret
             - name: BITACORA_ADVERTISE
               value: http://$(POD_NAME).bitacora-peers.$(POD_NAMESPACE).svc:5000
-            # The founders of the cluster, used once at the first start. Never change this list, not
-            # even when the cluster grows: pods that are not in it join the cluster.
+            # The initial members of the cluster, used once at the first start. Never change this
+            # list, not even when the cluster grows: pods that are not in it join the cluster.
             - name: BITACORA_PEERS
               value: "\
                 bitacora-0=http://bitacora-0.bitacora-peers.$(POD_NAMESPACE).svc:5000,\
                 bitacora-1=http://bitacora-1.bitacora-peers.$(POD_NAMESPACE).svc:5000,\
                 bitacora-2=http://bitacora-2.bitacora-peers.$(POD_NAMESPACE).svc:5000"
-            # The first address is the service for clients: pods that are not founders ask it to
-            # join. The others are pods 3 and 4, which need not exist. The founders ask them before
-            # they found a cluster. If all founders lost their volumes while these pods still run,
-            # the cluster still exists, and a second one must not be founded.
+            # The first address is the service for clients: pods that are not initial members join
+            # through it. The others are pods 3 and 4, which need not exist. The initial members
+            # query them before they bootstrap a cluster. If all initial members lost their volumes
+            # while these pods still run, the cluster still exists, and a second one must not be
+            # bootstrapped.
             - name: BITACORA_JOIN
               value: "\
                 http://bitacora.$(POD_NAMESPACE).svc:5000,\
@@ -132,9 +134,9 @@ spec:
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
-          # A node does not answer while it reads its log after a start. It has ten minutes for
-          # that, and the other probes start afterwards. A node that waits for other founders does
-          # answer, so it is not restarted. The kubelet checks no certificate.
+          # A node does not respond while it replays its log at startup. It has ten minutes for
+          # that, and the other probes start afterwards. A node that waits for other initial members
+          # does respond, so it is not restarted. The kubelet does not verify certificates.
           startupProbe:
             httpGet:
               path: /livez
@@ -153,7 +155,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # A ready node has caught up and knows a leader with a majority. The service `bitacora`
+          # A ready node has caught up and has a leader with a quorum. The service `bitacora`
           # sends clients only to ready nodes.
           readinessProbe:
             httpGet:
@@ -166,8 +168,9 @@ spec:
           lifecycle:
             # Runs before SIGTERM, while the node still serves requests. First it transfers
             # leadership to another node, with the admin token of the cluster secret. Then the node
-            # keeps serving until every machine knows that this pod is going away. The hook does not
-            # remove the member, because it cannot tell a restart from a permanent removal.
+            # keeps serving until every machine knows that this pod is terminating. The hook does
+            # not remove the member, because it cannot distinguish a restart from a permanent
+            # removal.
             preStop:
               exec:
                 command:
@@ -189,8 +192,8 @@ spec:
               mountPath: /etc/bitacora
               readOnly: true
       volumes:
-        # Made by hand (docs/kubernetes.md), so that no repository contains it. If it changes, the
-        # nodes need no restart.
+        # Created manually (docs/kubernetes.md), so that no repository contains it. If it changes,
+        # the nodes need no restart.
         - name: secret
           secret:
             secretName: bitacora

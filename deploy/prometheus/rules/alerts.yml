@@ -1,15 +1,15 @@
-# Every alert has a page, docs/runbooks/<name>.md, and two tests in ../tests: one where the alert
+# Every alert has a runbook, docs/runbooks/<name>.md, and two tests in ../tests: one where the alert
 # fires and one where it does not.
 # A threshold for a histogram is always a bucket bound, because quantiles between two bounds are
 # estimates. Defaults: the heartbeat interval is 100 ms and the election timeout is 500 to 1000 ms.
-# The rules are made for a scrape interval of 5 to 15 s. All alerts also work at 30 s. At longer
-# intervals, the two alerts with a window of one minute (HeartbeatMisses, HeartbeatsNotHeard) have
-# no data.
+# The rules assume a scrape interval of 5 to 15 s. All alerts also work at 30 s. At longer
+# intervals, BitacoraHeartbeatMisses has no data in its one-minute window.
+# Conditions that call for the same operator action share an alert name.
 
 groups:
   - name: bitacora-availability
     rules:
-      - alert: BitacoraAbsent
+      - alert: BitacoraMemberNotScraped
         expr: |
           absent(up{job="bitacora"})
         for: 5m
@@ -18,20 +18,7 @@ groups:
         annotations:
           summary: "Prometheus has no bitacora node to scrape."
           description: "Prometheus has no targets for the job bitacora, so no other alert can fire. First check the targets page and the scrape configuration of Prometheus."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraAbsent.md
-
-      # The label `peer` matches the leader's alerts about the same node. Alertmanager then shows
-      # only this alert.
-      - alert: BitacoraMemberDown
-        expr: |
-          label_replace(up{job="bitacora"} == 0, "peer", "$1", "instance", "(.+)")
-        for: 2m
-        labels:
-          severity: warning
-        annotations:
-          summary: "Node {{ $labels.instance }} of cluster {{ $labels.cluster }} does not answer."
-          description: "Prometheus has had no answer from this node for 2 minutes. First check that the process runs, and read the end of the node's log. Keep the data directory."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraMemberDown.md
+          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraMemberNotScraped.md
 
       # Compares the targets with the members, to find nodes that disappeared from the service
       # discovery.
@@ -47,6 +34,19 @@ groups:
           description: "Prometheus cannot raise alerts about a node that it does not scrape. First compare the targets of Prometheus with the members in bitacora status."
           runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraMemberNotScraped.md
 
+      # The label `peer` matches the leader's alerts about the same node. Alertmanager then shows
+      # only this alert.
+      - alert: BitacoraMemberDown
+        expr: |
+          label_replace(up{job="bitacora"} == 0, "peer", "$1", "instance", "(.+)")
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Node {{ $labels.instance }} of cluster {{ $labels.cluster }} is down."
+          description: "Prometheus has failed to scrape this node for 2 minutes. First check that the process is running, and read the end of the node's log. Keep the data directory."
+          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraMemberDown.md
+
       # If no node has reported the quorum size for an hour, or Prometheus started after the
       # outage began, the majority is computed from the number of targets.
       - alert: BitacoraInsufficientMembers
@@ -59,32 +59,23 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "Cluster {{ $labels.cluster }} has no majority. Nodes that answer: {{ $value }}."
-          description: "Writes and linearizable reads fail until a majority of the nodes runs again. First start any one of the stopped nodes. Do not delete a data directory."
+          summary: "Cluster {{ $labels.cluster }} has no quorum. Nodes up: {{ $value }}."
+          description: "Writes and linearizable reads fail until a quorum of nodes is up again. First start any one of the stopped nodes. Do not delete a data directory."
           runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraInsufficientMembers.md
 
-      - alert: BitacoraNoLeader
+      - alert: BitacoraNoQuorum
         expr: |
+          cluster:bitacora_spare_voters:count < 0
+            unless on (cluster, job) cluster:bitacora_unseen_leader:bool == 1
+          or
           sum by (cluster, job) (bitacora_raft_is_leader{job="bitacora"}) == 0
             unless on (cluster, job) cluster:bitacora_unseen_leader:bool == 1
         for: 30s
         labels:
           severity: critical
         annotations:
-          summary: "Cluster {{ $labels.cluster }} has no leader."
-          description: "The cluster has had no leader for 30 seconds. An election normally takes at most about 2 seconds. Writes and linearizable reads fail. First check how many nodes run and whether they can reach each other."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraNoLeader.md
-
-      - alert: BitacoraNoQuorum
-        expr: |
-          cluster:bitacora_spare_voters:count < 0
-            unless on (cluster, job) cluster:bitacora_unseen_leader:bool == 1
-        for: 30s
-        labels:
-          severity: critical
-        annotations:
-          summary: "Cluster {{ $labels.cluster }} has no leader that can reach a majority."
-          description: "Writes fail or time out. A leader that is cut off from the other nodes can still report that it is the leader. First check which followers do not answer the leader."
+          summary: "Cluster {{ $labels.cluster }} has no leader that can reach a quorum."
+          description: "For 30 seconds there has been no leader, or only one that is partitioned from the quorum. Writes and linearizable reads fail or time out. First check how many nodes are up and whether they can reach each other."
           runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraNoQuorum.md
 
       - alert: BitacoraMemberHasNoLeader
@@ -120,7 +111,7 @@ groups:
           description: "Nodes with different cluster ids refuse each other's messages. Some nodes have the wrong data directory or the wrong label. First list the cluster id of each node."
           runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraClusterIdMismatch.md
 
-      # Clusters with one or two voters are left out: they can never lose a node.
+      # Clusters with one or two voters are excluded: they can never lose a node.
       - alert: BitacoraNoFaultTolerance
         expr: |
           cluster:bitacora_spare_voters:count == 0
@@ -132,7 +123,7 @@ groups:
           severity: warning
         annotations:
           summary: "Cluster {{ $labels.cluster }}: if one more node fails, all writes stop."
-          description: "Only a bare majority of the voters is up to date. First postpone all restarts and rollouts. Then find the follower that is down or behind."
+          description: "Only a bare quorum of the voters is up to date. First postpone all restarts and rollouts. Then find the follower that is down or behind."
           runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraNoFaultTolerance.md
 
       # A rolling restart causes at most one leader change per node.
@@ -145,11 +136,11 @@ groups:
           severity: warning
         annotations:
           summary: "Cluster {{ $labels.cluster }} had {{ $value | humanize }} leader changes in 15 minutes."
-          description: "Writes wait during each change, for up to about 2 seconds. First check the missed heartbeats, then the fsync time, then the timer delays of the nodes."
+          description: "Writes block during each change, for up to about 2 seconds. First check the missed heartbeats, then the fsync latency, then the timer delays of the nodes."
           runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraFrequentLeaderChanges.md
 
       # A starting node reports term 0 until it has read its term from the disk.
-      - alert: BitacoraElectionStorm
+      - alert: BitacoraFrequentLeaderChanges
         expr: |
           max by (cluster, job) (
             delta(bitacora_raft_term{job="bitacora"}[10m])
@@ -160,8 +151,8 @@ groups:
           severity: critical
         annotations:
           summary: "Cluster {{ $labels.cluster }} had {{ $value | humanize }} new terms in 10 minutes."
-          description: "Elections repeat without a stable leader. First look for nodes that can reach each other in one direction only, and for disks that stall for longer than the election timeout."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraElectionStorm.md
+          description: "Elections repeat without a stable leader. First check for an asymmetric network partition, and for disks that stall for longer than the election timeout."
+          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraFrequentLeaderChanges.md
 
       - alert: BitacoraNodeRestarting
         expr: |
@@ -171,48 +162,29 @@ groups:
           severity: warning
         annotations:
           summary: "Node {{ $labels.instance }} of cluster {{ $labels.cluster }} started {{ $value }} times in 15 minutes."
-          description: "The process probably fails soon after each start. First read the last error in the node's log."
+          description: "The process is probably crash looping. First read the last error in the node's log."
           runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraNodeRestarting.md
 
   - name: bitacora-replication
     rules:
       # Only the current leader's counters matter. A restart of 20 s alone exceeds 5 % of five
       # minutes, so the last minute must exceed the threshold too.
+      # The second operand of `or` is the follower's view, which has no `peer` label.
       - alert: BitacoraHeartbeatMisses
         expr: |
           instance_peer:bitacora_heartbeat_misses:ratio_rate5m > 0.05
             and instance_peer:bitacora_heartbeat_misses:ratio_rate1m > 0.05
             and on (cluster, job, instance) instance:bitacora_leads:bool
-        for: 2m
-        labels:
-          severity: warning
-        annotations:
-          summary: "{{ $value | humanizePercentage }} of the heartbeats from {{ $labels.instance }} to {{ $labels.peer }} fail."
-          description: "The follower is down, slow or unreachable, or the network loses packets. First check whether one follower or all followers are affected. If all are, the leader is the likely cause."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraHeartbeatMisses.md
-
-      - alert: BitacoraHeartbeatsNotHeard
-        expr: |
+          or
           instance:bitacora_leader_heartbeat_misses:ratio_rate5m > 0.05
             and instance:bitacora_leader_heartbeat_misses:ratio_rate1m > 0.05
         for: 2m
         labels:
           severity: warning
         annotations:
-          summary: "Node {{ $labels.instance }} does not receive {{ $value | humanizePercentage }} of the leader's heartbeats in time."
-          description: "If the heartbeats stop for longer than the election timeout, this node starts an election. First check whether the leader also counts missed heartbeats for this node. If not, this node itself is slow."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraHeartbeatsNotHeard.md
-
-      - alert: BitacoraHeartbeatsSentLate
-        expr: |
-          rate(bitacora_heartbeat_send_delays_total{job="bitacora"}[5m]) * bitacora_config_heartbeat_interval_seconds{job="bitacora"} > 0.05
-        for: 5m
-        labels:
-          severity: warning
-        annotations:
-          summary: "Leader {{ $labels.instance }} sends {{ $value | humanizePercentage }} of its heartbeats late."
-          description: "The leader is slow, so its followers may elect another one. First check whether the leader's CPU is throttled or shared."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraHeartbeatsSentLate.md
+          summary: "{{ $value | humanizePercentage }} of the heartbeats from {{ if $labels.peer }}{{ $labels.instance }} to {{ $labels.peer }}{{ else }}the leader to {{ $labels.instance }}{{ end }} fail."
+          description: "The follower is down, slow or unreachable, or the network drops packets. First check whether one follower or all followers are affected. If all are, the leader is the likely cause."
+          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraHeartbeatMisses.md
 
       - alert: BitacoraFollowerLagging
         expr: |
@@ -223,10 +195,10 @@ groups:
           severity: warning
         annotations:
           summary: "Follower {{ $labels.peer }} is {{ $value | humanizeDuration }} behind the leader."
-          description: "The follower is too slow, or is catching up after downtime. Until then, the cluster tolerates one failure less. First check whether the lag grows or shrinks."
+          description: "The follower is too slow, or is catching up after downtime. Until then, the cluster tolerates one failure fewer. First check whether the lag grows or shrinks."
           runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraFollowerLagging.md
 
-      # A follower without waiting entries has nothing to acknowledge. irate() compares the last
+      # A follower without pending entries has nothing to acknowledge. irate() compares the last
       # two scrapes; `for` extends this to two minutes. A follower that installs a snapshot sends
       # no acknowledgements meanwhile.
       - alert: BitacoraReplicationStalled
@@ -240,8 +212,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Follower {{ $labels.peer }} acknowledges no entries, although entries are waiting."
-          description: "The follower is down, unreachable, or rejects the leader's entries. First check that its process runs. Then check the results of its acknowledgements."
+          summary: "Follower {{ $labels.peer }} acknowledges no entries, although entries are pending."
+          description: "The follower is down, unreachable, or rejects the leader's entries. First check that its process is running. Then check the results of its acknowledgements."
           runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraReplicationStalled.md
 
       - alert: BitacoraReplicationAckSlow
@@ -252,11 +224,11 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Follower {{ $labels.peer }} is slow: the p99 of its acknowledgement time is {{ $value | humanizeDuration }}."
-          description: "One slow follower does not delay writes while a majority is fast. First compare the fsync time of this node with that of the other nodes."
+          summary: "Follower {{ $labels.peer }} has a p99 acknowledgement latency of {{ $value | humanizeDuration }}."
+          description: "One slow follower does not delay writes while a majority is fast. First compare the fsync latency of this node with that of the other nodes."
           runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraReplicationAckSlow.md
 
-      # `malformed` is left out: a manual request with curl can cause it.
+      # `malformed` is excluded: a manual request with curl can cause it.
       - alert: BitacoraPeerMessagesRefused
         expr: |
           sum by (cluster, job, instance, reason) (increase(bitacora_peer_messages_refused_total{job="bitacora",reason=~"wrong_cluster|wrong_node"}[5m])) > 0
@@ -282,7 +254,7 @@ groups:
           severity: critical
         annotations:
           summary: "Cluster {{ $labels.cluster }}: {{ $value | humanizePercentage }} of the writes fail."
-          description: "The error rate is more than 14 times the limit of 0.1 %. Two days at this rate use up the errors allowed in a month. First check the results of the writes: they name the cause."
+          description: "The error rate is more than 14 times the error budget of 0.1 %. Two days at this rate exhaust the monthly budget. First check the result label of the failed writes."
           runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraWriteErrorBudgetBurn.md
 
       - alert: BitacoraWriteErrorBudgetBurn
@@ -295,7 +267,7 @@ groups:
           severity: warning
         annotations:
           summary: "Cluster {{ $labels.cluster }}: {{ $value | humanizePercentage }} of the writes have failed for hours."
-          description: "The error rate is more than 6 times the limit of 0.1 %. Five days at this rate use up the errors allowed in a month. First check the results of the writes: they name the cause."
+          description: "The error rate is more than 6 times the error budget of 0.1 %. Five days at this rate exhaust the monthly budget. First check the result label of the failed writes."
           runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraWriteErrorBudgetBurn.md
 
       - alert: BitacoraWriteLatencyHigh
@@ -305,8 +277,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Cluster {{ $labels.cluster }}: writes are slow, with a p99 of {{ $value | humanizeDuration }}."
-          description: "One write in 100 takes at least this long. First check which phase takes the most time: queue, log, replicate, apply or respond."
+          summary: "Cluster {{ $labels.cluster }}: p99 write latency is {{ $value | humanizeDuration }}."
+          description: "1 % of the writes take at least this long. First check which phase takes the most time: queue, log, replicate, apply or respond."
           runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraWriteLatencyHigh.md
 
       - alert: BitacoraReadErrors
@@ -330,7 +302,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Node {{ $labels.instance }}: fsync is slow, with a p99 of {{ $value | humanizeDuration }}."
+          summary: "Node {{ $labels.instance }}: p99 WAL fsync latency is {{ $value | humanizeDuration }}."
           description: "The disk is slow or shared. On the leader, every write waits for fsync. First check what else uses this disk."
           runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraWalFsyncSlow.md
 
@@ -341,7 +313,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "Node {{ $labels.instance }}: fsync is very slow, with a p99 of {{ $value | humanizeDuration }}."
+          summary: "Node {{ $labels.instance }}: p99 WAL fsync latency is {{ $value | humanizeDuration }}."
           description: "The disk stalls for longer than the shortest election timeout. First restart this node if it is the leader, so that another node takes over. Then check the disk."
           runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraWalFsyncSlow.md
 
@@ -353,12 +325,12 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "Node {{ $labels.instance }}: a write or fsync of the log failed."
+          summary: "Node {{ $labels.instance }}: a WAL write or fsync failed."
           description: "The node has stopped, because the data on this disk must be checked before it is used again. First check the kernel messages and the free disk space."
           runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraWalErrors.md
 
       # A prediction needs at least 30 minutes of data.
-      - alert: BitacoraDiskFillsIn4h
+      - alert: BitacoraDiskLow
         expr: |
           predict_linear(bitacora_disk_free_bytes{job="bitacora"}[1h], 4 * 3600) < 0
             and bitacora_disk_free_bytes{job="bitacora"} / bitacora_disk_size_bytes{job="bitacora"} < 0.4
@@ -368,8 +340,8 @@ groups:
           severity: warning
         annotations:
           summary: "Node {{ $labels.instance }}: the disk will be full within 4 hours at the current rate."
-          description: "First check what grows: the log, the snapshots, or files of other programs."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraDiskFillsIn4h.md
+          description: "First check what is growing: the log, the snapshots, or unrelated files."
+          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraDiskLow.md
 
       - alert: BitacoraDiskLow
         expr: |
@@ -380,19 +352,21 @@ groups:
           severity: critical
         annotations:
           summary: "Node {{ $labels.instance }}: only {{ $value | humanizePercentage }} of the disk is free."
-          description: "A node without enough free space refuses writes. First delete or move files of other programs. Never delete files in a data directory."
+          description: "A node without enough free space refuses writes. First delete or move unrelated files. Never delete files in a data directory."
           runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraDiskLow.md
 
-      - alert: BitacoraDiskShort
+      # A separate rule, because it fires immediately. `reason` distinguishes it from the one above.
+      - alert: BitacoraDiskLow
         expr: |
           bitacora_disk_short{job="bitacora"} == 1
         for: 0s
         labels:
           severity: critical
+          reason: below_reserve
         annotations:
-          summary: "Node {{ $labels.instance }} refuses writes: too little disk space is free."
-          description: "If a majority of the nodes is short of disk space, the cluster refuses writes with status 507. First delete or move files of other programs. The node then accepts writes again without a restart."
-          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraDiskShort.md
+          summary: "Node {{ $labels.instance }} refuses writes: free disk space is below the reserve."
+          description: "If a majority of the nodes is low on disk space, the cluster refuses writes with status 507. First delete or move unrelated files. The node then accepts writes again without a restart."
+          runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraDiskLow.md
 
       - alert: BitacoraStateNearlyFull
         expr: |
@@ -406,7 +380,8 @@ groups:
           description: "At the limit, the leader refuses writes with status 507. Deletes always work. First find out which keys grow."
           runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraStateNearlyFull.md
 
-      # The node rejoins by itself in seconds. Its old data stays until an operator removes it.
+      # The node rejoins automatically in seconds. Its old data stays quarantined until an operator
+      # removes it.
       - alert: BitacoraEntriesLost
         expr: |
           bitacora_wal_lost_entries{job="bitacora"} > 0
@@ -416,7 +391,7 @@ groups:
           severity: warning
         annotations:
           summary: "Node {{ $labels.instance }}: the disk lost entries that the node had acknowledged."
-          description: "An older copy of the data was restored, or the disk does not keep synced data. First check with bitacora doctor whether the node votes again. Then check the disk."
+          description: "An older copy of the data was restored, or the disk does not honor fsync. First check with bitacora doctor whether the node votes again. Then check the disk."
           runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraEntriesLost.md
 
       - alert: BitacoraApplyBehindCommit
@@ -449,12 +424,14 @@ groups:
       - alert: BitacoraRuntimeStalls
         expr: |
           instance:bitacora_runtime_loop_lag_seconds:p99_5m > 0.1
+          or
+          rate(bitacora_heartbeat_send_delays_total{job="bitacora"}[5m]) * bitacora_config_heartbeat_interval_seconds{job="bitacora"} > 0.05
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "Node {{ $labels.instance }}: timers fire {{ $value | humanizeDuration }} late."
-          description: "The process does not get enough CPU time, so heartbeats may be late too. First check whether the CPU is throttled or the machine is swapping."
+          summary: "Node {{ $labels.instance }} runs its timers or sends its heartbeats late."
+          description: "The process is starved of CPU. If it is the leader, its followers may elect another one. First check for CPU throttling, CPU contention and swapping."
           runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraRuntimeStalls.md
 
       - alert: BitacoraFileDescriptorsLow
@@ -479,7 +456,7 @@ groups:
           description: "A rollout probably stopped before the end. First check which version each node runs."
           runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraVersionSkew.md
 
-      # A cluster is open for a while when it gets its secret. `insecure=clients` is a choice for
+      # A cluster is insecure while it migrates to a secret. `insecure=clients` is a choice for
       # each network, so only the dashboard shows it.
       - alert: BitacoraInsecure
         expr: |
@@ -488,8 +465,8 @@ groups:
         labels:
           severity: info
         annotations:
-          summary: "Node {{ $labels.instance }} is open: everybody who reaches it can act as a node."
-          description: "The option insecure has the value all, so messages need no proof and no encryption. First check whether somebody is giving the cluster its secret now."
+          summary: "Node {{ $labels.instance }} is insecure: anyone who can reach it can impersonate a peer."
+          description: "With insecure=all, peer messages need no authentication or encryption. First check whether a migration to a cluster secret is in progress."
           runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraInsecure.md
 
       # 0: the node issues its certificates itself, and always in time.
@@ -500,8 +477,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Node {{ $labels.instance }}: the certificate for clients expires in {{ $value | humanizeDuration }}."
-          description: "After that, clients refuse to connect to this node. Other nodes are not affected. First put a new certificate in the place of the old one: the node needs no restart."
+          summary: "Node {{ $labels.instance }}: the client-facing certificate expires in {{ $value | humanizeDuration }}."
+          description: "After that, clients refuse to connect to this node. Other nodes are not affected. First replace the certificate: the node needs no restart."
           runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraCertificateExpires.md
 
       - alert: BitacoraDiagnosticsLost
@@ -513,5 +490,5 @@ groups:
           severity: info
         annotations:
           summary: "Node {{ $labels.instance }} drops log lines or trace spans."
-          description: "Clients are not affected, but logs or traces are incomplete. First check whether the reader of standard error and the trace collector are fast enough."
+          description: "Clients are not affected, but logs or traces are incomplete. First check whether the consumer of stderr and the trace collector are fast enough."
           runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraDiagnosticsLost.md

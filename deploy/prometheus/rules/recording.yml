@@ -5,9 +5,9 @@
 groups:
   - name: bitacora-cluster
     rules:
-      # The current leader. An old leader that is cut off may still report that it is the leader,
-      # but in an older term. So only the leader with the highest term counts. Two leaders in one
-      # term are a bug.
+      # The current leader. An old leader that is partitioned may still report that it is the
+      # leader, but in an older term. So only the leader with the highest term counts. Two leaders
+      # in one term are a bug.
       - record: instance:bitacora_leads:bool
         expr: |
           bitacora_raft_is_leader{job="bitacora"} == 1
@@ -50,7 +50,7 @@ groups:
           max by (cluster, job) (bitacora_cluster_members{job="bitacora",role="voter"} > 0)
             or max by (cluster, job) (last_over_time(bitacora_cluster_members{job="bitacora",role="voter"}[1h]))
 
-      # The number of voters that answer and are up to date, as the leader reports.
+      # The number of voters that respond and are up to date, as the leader reports.
       # `bitacora status` and `bitacora doctor` use the same rule. 0 without a leader.
       - record: cluster:bitacora_voters_in_sync:count
         expr: |
@@ -67,7 +67,7 @@ groups:
 
   - name: bitacora-writes
     rules:
-      # The share of writes that failed because of the cluster. Invalid requests, failed
+      # The fraction of writes that failed because of the cluster. Invalid requests, failed
       # preconditions and redirects do not count. No value without writes.
       - record: cluster:bitacora_write_errors:ratio_rate5m
         expr: |
@@ -104,7 +104,7 @@ groups:
         expr: |
           sum by (cluster, job, instance, peer) (rate(bitacora_heartbeat_misses_total{job="bitacora"}[1m]))
             / (sum by (cluster, job, instance, peer) (rate(bitacora_heartbeats_sent_total{job="bitacora"}[1m])) > 0)
-      # The share of expected heartbeats that a follower did not receive. One is expected in each
+      # The fraction of expected heartbeats that a follower did not receive. One is expected in each
       # interval.
       - record: instance:bitacora_leader_heartbeat_misses:ratio_rate5m
         expr: |

@@ -78,7 +78,7 @@ tests:
         expr: cluster:bitacora_spare_voters:count
         exp_samples: [{labels: 'cluster:bitacora_spare_voters:count{job="bitacora",cluster="c"}', value: 1}]
 
-  - name: a cluster of one has nothing to spare and is silent
+  - name: a cluster of one has no fault tolerance and is silent
     interval: 15s
     input_series:
       - {series: 'up{job="bitacora",cluster="c",instance="node1"}', values: 1x80}
@@ -99,16 +99,16 @@ tests:
       - {eval_time: 4m, expr: 'ALERTS{alertstate="firing"}', exp_samples: []}
       - eval_time: 6m
         expr: max without (alertstate, job, cluster) (ALERTS{alertstate="firing"})
-        exp_samples: [{labels: '{alertname="BitacoraAbsent",severity="critical"}', value: 1}]
+        exp_samples: [{labels: '{alertname="BitacoraMemberNotScraped",severity="critical"}', value: 1}]
     alert_rule_test:
       - eval_time: 6m
-        alertname: BitacoraAbsent
+        alertname: BitacoraMemberNotScraped
         exp_alerts:
           - exp_labels: {job: bitacora, severity: critical}
             exp_annotations:
               summary: Prometheus has no bitacora node to scrape.
               description: Prometheus has no targets for the job bitacora, so no other alert can fire. First check the targets page and the scrape configuration of Prometheus.
-              runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraAbsent.md
+              runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraMemberNotScraped.md
 
   - name: a follower dies
     interval: 5s
@@ -150,19 +150,19 @@ tests:
         exp_alerts:
           - exp_labels: {job: bitacora, cluster: c, instance: node3, peer: node3, severity: warning}
             exp_annotations:
-              summary: Node node3 of cluster c does not answer.
-              description: Prometheus has had no answer from this node for 2 minutes. First check that the process runs, and read the end of the node's log. Keep the data directory.
+              summary: Node node3 of cluster c is down.
+              description: Prometheus has failed to scrape this node for 2 minutes. First check that the process is running, and read the end of the node's log. Keep the data directory.
               runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraMemberDown.md
       - eval_time: 10m
         alertname: BitacoraReplicationStalled
         exp_alerts:
           - exp_labels: {job: bitacora, cluster: c, instance: node1, peer: node3, severity: warning}
             exp_annotations:
-              summary: Follower node3 acknowledges no entries, although entries are waiting.
-              description: The follower is down, unreachable, or rejects the leader's entries. First check that its process runs. Then check the results of its acknowledgements.
+              summary: Follower node3 acknowledges no entries, although entries are pending.
+              description: The follower is down, unreachable, or rejects the leader's entries. First check that its process is running. Then check the results of its acknowledgements.
               runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraReplicationStalled.md
 
-  - name: a follower that takes a snapshot over is not stalled while that goes on
+  - name: a follower that is installing a snapshot is not stalled
     interval: 5s
     input_series:
       - {series: 'up{job="bitacora",cluster="c",instance="node1"}', values: 1x130}
@@ -177,7 +177,7 @@ tests:
       - {eval_time: 5m, expr: 'ALERTS{alertstate="firing"}', exp_samples: []}
       - {eval_time: 10m, expr: 'ALERTS{alertstate="firing"}', exp_samples: []}
 
-  - name: a follower that gets no further with a snapshot is stalled
+  - name: a follower that makes no progress with a snapshot is stalled
     interval: 5s
     input_series:
       - {series: 'up{job="bitacora",cluster="c",instance="node1"}', values: 1x130}
@@ -194,7 +194,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="BitacoraReplicationStalled",severity="warning",instance="node1",peer="node3"}', value: 1}
 
-  - name: a follower that is up but far behind is no spare
+  - name: a follower that is up but far behind adds no fault tolerance
     interval: 5s
     input_series:
       - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x1350}
@@ -258,7 +258,6 @@ tests:
           - {labels: '{alertname="BitacoraMemberDown",severity="warning",instance="node2",peer="node2"}', value: 1}
           - {labels: '{alertname="BitacoraMemberHasNoLeader",severity="warning",instance="node1"}', value: 1}
           - {labels: '{alertname="BitacoraMemberNotScraped",severity="warning"}', value: 1}
-          - {labels: '{alertname="BitacoraNoLeader",severity="critical"}', value: 1}
           - {labels: '{alertname="BitacoraNoQuorum",severity="critical"}', value: 1}
     alert_rule_test:
       - eval_time: 12m
@@ -266,11 +265,11 @@ tests:
         exp_alerts:
           - exp_labels: {job: bitacora, cluster: c, severity: critical}
             exp_annotations:
-              summary: "Cluster c has no majority. Nodes that answer: 1."
-              description: Writes and linearizable reads fail until a majority of the nodes runs again. First start any one of the stopped nodes. Do not delete a data directory.
+              summary: "Cluster c has no quorum. Nodes up: 1."
+              description: Writes and linearizable reads fail until a quorum of nodes is up again. First start any one of the stopped nodes. Do not delete a data directory.
               runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraInsufficientMembers.md
 
-  - name: an election of some seconds calls nobody, one that does not end does
+  - name: a short election does not alert, an endless one does
     interval: 5s
     input_series:
       - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x450}
@@ -283,10 +282,10 @@ tests:
       - eval_time: 7m
         expr: max without (alertstate, job, cluster) (ALERTS{alertstate="firing"})
         exp_samples:
-          - {labels: '{alertname="BitacoraNoLeader",severity="critical"}', value: 1}
+          - {labels: '{alertname="BitacoraNoQuorum",severity="critical"}', value: 1}
           - {labels: '{alertname="BitacoraMemberHasNoLeader",severity="warning",instance="node2"}', value: 1}
 
-  - name: a leader that is cut off from its followers says that it leads, and nobody else does
+  - name: a leader that is partitioned from its followers is the only node that claims leadership
     interval: 5s
     input_series:
       - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x1350}
@@ -315,7 +314,7 @@ tests:
           - {labels: '{alertname="BitacoraReplicationStalled",severity="warning",instance="node1",peer="node2"}', value: 1}
           - {labels: '{alertname="BitacoraReplicationStalled",severity="warning",instance="node1",peer="node3"}', value: 1}
 
-  - name: a former leader that is cut off keeps its frozen series, and none of them counts
+  - name: a former leader that is partitioned keeps its frozen series, and none of them counts
     interval: 5s
     input_series:
       - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x1350}
@@ -340,7 +339,7 @@ tests:
       - {series: 'bitacora_replication_ack_duration_seconds_bucket{job="bitacora",cluster="c",instance="node1",peer="node3",le="0.15"}', values: 0x240}
       - {series: 'bitacora_replication_ack_duration_seconds_bucket{job="bitacora",cluster="c",instance="node1",peer="node3",le="0.5"}', values: 0+33.3333x240}
       - {series: 'bitacora_replication_ack_duration_seconds_bucket{job="bitacora",cluster="c",instance="node1",peer="node3",le="+Inf"}', values: 0+33.3333x240}
-      # Here, node4 still answers the old leader.
+      # Here, node4 still responds to the old leader.
       - {series: 'bitacora_heartbeat_rtt_seconds_count{job="bitacora",cluster="c",instance="node1",peer="node4"}', values: 0+100x240}
       - {series: 'bitacora_heartbeat_misses_total{job="bitacora",cluster="c",instance="node1",peer="node4",reason="connect"}', values: 0x240}
       - {series: 'bitacora_replication_lag_seconds{job="bitacora",cluster="c",instance="node1",peer="node4"}', values: 0x240}
@@ -378,7 +377,7 @@ tests:
         expr: max without (alertstate, job, cluster) (ALERTS{alertstate="firing"})
         exp_samples: [{labels: '{alertname="BitacoraTwoLeadersInOneTerm",severity="critical"}', value: 1}]
 
-  - name: nodes of two clusters share a label; one that is not founded yet does not count
+  - name: nodes of two clusters share a label; one that is not bootstrapped yet does not count
     interval: 15s
     input_series:
       - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x450}
@@ -391,7 +390,7 @@ tests:
         expr: max without (alertstate, job) (ALERTS{alertstate="firing"})
         exp_samples: [{labels: '{alertname="BitacoraClusterIdMismatch",cluster="c",severity="critical"}', value: 1}]
 
-  - name: a rolling restart changes the leader as often as there are nodes, which is no alarm; once more is
+  - name: a rolling restart changes the leader as often as there are nodes, which does not alert; one more change does
     interval: 15s
     input_series:
       - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x450}
@@ -403,14 +402,14 @@ tests:
       - {series: 'bitacora_raft_leader_changes_total{job="bitacora",cluster="rolling-five",instance="node1"}', values: 1x6 2x6 3x6 4x6 5x6 6x60}
       - {series: 'bitacora_cluster_members{job="bitacora",cluster="one",instance="node1",role="voter"}', values: 1x100}
       - {series: 'bitacora_raft_leader_changes_total{job="bitacora",cluster="one",instance="node1"}', values: 1x10 2x10 3x10 4x60}
-      - {series: 'bitacora_cluster_members{job="bitacora",cluster="restless",instance="node1",role="voter"}', values: 3x100}
-      - {series: 'bitacora_raft_leader_changes_total{job="bitacora",cluster="restless",instance="node1"}', values: 1x10 2x10 3x10 4x10 5x50}
+      - {series: 'bitacora_cluster_members{job="bitacora",cluster="flapping",instance="node1",role="voter"}', values: 3x100}
+      - {series: 'bitacora_raft_leader_changes_total{job="bitacora",cluster="flapping",instance="node1"}', values: 1x10 2x10 3x10 4x10 5x50}
     promql_expr_test:
       - eval_time: 12m
         expr: max without (alertstate, job) (ALERTS{alertstate="firing"})
-        exp_samples: [{labels: '{alertname="BitacoraFrequentLeaderChanges",cluster="restless",severity="warning"}', value: 1}]
+        exp_samples: [{labels: '{alertname="BitacoraFrequentLeaderChanges",cluster="flapping",severity="warning"}', value: 1}]
 
-  - name: terms that rise without end
+  - name: the term keeps rising
     interval: 15s
     input_series:
       - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x450}
@@ -422,10 +421,10 @@ tests:
       - {eval_time: 10m, expr: 'ALERTS{alertstate="firing"}', exp_samples: []}
       - eval_time: 14m
         expr: max without (alertstate, job) (ALERTS{alertstate="firing"})
-        exp_samples: [{labels: '{alertname="BitacoraElectionStorm",cluster="storm",severity="critical"}', value: 1}]
+        exp_samples: [{labels: '{alertname="BitacoraFrequentLeaderChanges",cluster="storm",severity="critical"}', value: 1}]
       - {eval_time: 24m, expr: 'count_over_time(ALERTS{alertstate="firing",cluster="old"}[24m])', exp_samples: []}
 
-  - name: a node that starts again and again
+  - name: a node is crash looping
     interval: 15s
     input_series:
       - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x450}
@@ -436,7 +435,7 @@ tests:
         expr: max without (alertstate, job, cluster) (ALERTS{alertstate="firing"})
         exp_samples: [{labels: '{alertname="BitacoraNodeRestarting",instance="node1",severity="warning"}', value: 1}]
 
-  - name: everything is down for hours, and what said how many are a majority is forgotten
+  - name: everything is down for hours, and the quorum size series has expired
     interval: 1m
     input_series:
       - {series: 'up{job="bitacora",cluster="c",instance="node1"}', values: 1x10 0x290}
@@ -448,12 +447,13 @@ tests:
       - {series: 'up{job="bitacora",cluster="younger",instance="node1"}', values: 0x300}
       - {series: 'up{job="bitacora",cluster="younger",instance="node2"}', values: 0x300}
       - {series: 'up{job="bitacora",cluster="younger",instance="node3"}', values: 0x300}
-      # One of two nodes is not a majority. Two of three are, even if no cluster is founded yet.
+      # One of two nodes is not a majority. Two of three are, even if no cluster is bootstrapped
+      # yet.
       - {series: 'up{job="bitacora",cluster="two",instance="node1"}', values: 0x300}
       - {series: 'up{job="bitacora",cluster="two",instance="node2"}', values: 1x300}
-      - {series: 'up{job="bitacora",cluster="well",instance="node1"}', values: 1x300}
-      - {series: 'up{job="bitacora",cluster="well",instance="node2"}', values: 1x300}
-      - {series: 'up{job="bitacora",cluster="well",instance="node3"}', values: 0x300}
+      - {series: 'up{job="bitacora",cluster="healthy",instance="node1"}', values: 1x300}
+      - {series: 'up{job="bitacora",cluster="healthy",instance="node2"}', values: 1x300}
+      - {series: 'up{job="bitacora",cluster="healthy",instance="node3"}', values: 0x300}
       # The quorum size that nodes report has priority over the number of targets. With more targets
       # than voters, two of three voters are still a majority.
       - {series: 'up{job="bitacora",cluster="targets",instance="node1"}', values: 1x300}
@@ -488,21 +488,21 @@ tests:
         exp_alerts:
           - exp_labels: {job: bitacora, cluster: c, severity: critical}
             exp_annotations:
-              summary: "Cluster c has no majority. Nodes that answer: 0."
-              description: Writes and linearizable reads fail until a majority of the nodes runs again. First start any one of the stopped nodes. Do not delete a data directory.
+              summary: "Cluster c has no quorum. Nodes up: 0."
+              description: Writes and linearizable reads fail until a quorum of nodes is up again. First start any one of the stopped nodes. Do not delete a data directory.
               runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraInsufficientMembers.md
           - exp_labels: {job: bitacora, cluster: younger, severity: critical}
             exp_annotations:
-              summary: "Cluster younger has no majority. Nodes that answer: 0."
-              description: Writes and linearizable reads fail until a majority of the nodes runs again. First start any one of the stopped nodes. Do not delete a data directory.
+              summary: "Cluster younger has no quorum. Nodes up: 0."
+              description: Writes and linearizable reads fail until a quorum of nodes is up again. First start any one of the stopped nodes. Do not delete a data directory.
               runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraInsufficientMembers.md
           - exp_labels: {job: bitacora, cluster: two, severity: critical}
             exp_annotations:
-              summary: "Cluster two has no majority. Nodes that answer: 1."
-              description: Writes and linearizable reads fail until a majority of the nodes runs again. First start any one of the stopped nodes. Do not delete a data directory.
+              summary: "Cluster two has no quorum. Nodes up: 1."
+              description: Writes and linearizable reads fail until a quorum of nodes is up again. First start any one of the stopped nodes. Do not delete a data directory.
               runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraInsufficientMembers.md
 
-  - name: only Prometheus does not reach the leader; its followers hear it
+  - name: only Prometheus cannot reach the leader; its followers can
     interval: 5s
     input_series:
       - {series: 'up{job="bitacora",cluster="c",instance="node1"}', values: 1x60 0x180}
@@ -540,7 +540,7 @@ tests:
         expr: cluster:bitacora_unseen_leader:bool
         exp_samples: [{labels: 'cluster:bitacora_unseen_leader:bool{job="bitacora",cluster="c"}', value: 1}]
 
-  - name: of two that lead, Prometheus sees the one that is cut off and not the newer one
+  - name: of two leaders, Prometheus sees the one that is partitioned and not the newer one
     interval: 5s
     input_series:
       - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x240}
@@ -557,7 +557,7 @@ tests:
         expr: max without (alertstate, job, cluster) (ALERTS{alertstate="firing"})
         exp_samples: [{labels: '{alertname="BitacoraMemberHasNoLeader",severity="warning",instance="node1"}', value: 1}]
 
-  - name: a leader of five is left with one follower, which hears it; the other three elect nobody
+  - name: a leader of five is left with one reachable follower; the other three elect nobody
     interval: 5s
     input_series:
       - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x240}
@@ -584,7 +584,7 @@ tests:
           - {labels: '{alertname="BitacoraMemberHasNoLeader",severity="warning",instance="node1"}', value: 1}
           - {labels: '{alertname="BitacoraMemberHasNoLeader",severity="warning",instance="node3"}', value: 1}
 
-  - name: a cluster of two has nothing to spare and is silent, until one of them is gone
+  - name: a cluster of two has no fault tolerance and is silent, until one of them is gone
     interval: 5s
     input_series:
       - {series: 'up{job="bitacora",cluster="c",instance="node1"}', values: 1x240}
@@ -612,7 +612,7 @@ tests:
           - {labels: '{alertname="BitacoraMemberHasNoLeader",severity="warning",instance="node1"}', value: 1}
           - {labels: '{alertname="BitacoraNoQuorum",severity="critical"}', value: 1}
 
-  - name: a scrape every 15 s is enough to see who is in touch, and that one no longer is
+  - name: a scrape every 15 s is enough to count the voters in sync and detect the loss of one
     interval: 15s
     input_series:
       - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x80}
@@ -649,7 +649,7 @@ tests:
           - {labels: '{alertname="BitacoraReplicationStalled",severity="warning",instance="node1",peer="node3"}', value: 1}
           - {labels: '{alertname="BitacoraHeartbeatMisses",severity="warning",instance="node1",peer="node3"}', value: 1}
 
-  - name: a scrape every 30 s is enough to see who is in touch, and that one no longer is
+  - name: a scrape every 30 s is enough to count the voters in sync and detect the loss of one
     interval: 30s
     input_series:
       - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x40}
@@ -686,7 +686,7 @@ tests:
           - {labels: '{alertname="BitacoraReplicationStalled",severity="warning",instance="node1",peer="node3"}', value: 1}
           - {labels: '{alertname="BitacoraHeartbeatMisses",severity="warning",instance="node1",peer="node3"}', value: 1}
 
-  - name: a scrape every 60 s is enough to see who is in touch, and that one no longer is
+  - name: a scrape every 60 s is enough to count the voters in sync and detect the loss of one
     interval: 60s
     input_series:
       - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x20}

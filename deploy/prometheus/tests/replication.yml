@@ -4,7 +4,7 @@ rule_files: [../rules/recording.yml, ../rules/alerts.yml]
 evaluation_interval: 15s
 
 tests:
-  - name: one heartbeat in twenty may miss
+  - name: up to 5 % of missed heartbeats are tolerated
     interval: 15s
     input_series:
       - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x450}
@@ -28,10 +28,10 @@ tests:
           - exp_labels: {job: bitacora, cluster: c, instance: node1, peer: node3, severity: warning}
             exp_annotations:
               summary: 6% of the heartbeats from node1 to node3 fail.
-              description: The follower is down, slow or unreachable, or the network loses packets. First check whether one follower or all followers are affected. If all are, the leader is the likely cause.
+              description: The follower is down, slow or unreachable, or the network drops packets. First check whether one follower or all followers are affected. If all are, the leader is the likely cause.
               runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraHeartbeatMisses.md
 
-  - name: a follower is away for 20 s, as a restart is; nobody is called
+  - name: a follower is down for 20 s, as in a restart; no alert fires
     interval: 5s
     input_series:
       - {series: 'up{job="bitacora",cluster="c",instance="node1"}', values: 1x300}
@@ -69,7 +69,7 @@ tests:
         expr: round(instance_peer:bitacora_heartbeat_misses:ratio_rate5m{peer="node3"}, 0.001)
         exp_samples: [{labels: '{job="bitacora",cluster="c",instance="node1",peer="node3"}', value: 0.067}]
 
-  - name: the leader is away for 15 s, and another one leads; nobody is called
+  - name: the leader is down for 15 s, and another one leads; no alert fires
     interval: 5s
     input_series:
       - {series: 'up{job="bitacora",cluster="c",instance="node1"}', values: 1x60 0x2 1x237}
@@ -115,7 +115,7 @@ tests:
     promql_expr_test:
       - {eval_time: 25m, expr: 'count_over_time(ALERTS{alertstate="firing"}[25m])', exp_samples: []}
 
-  - name: what a follower does not hear, measured in its own interval
+  - name: heartbeats that a follower misses, relative to its own interval
     interval: 15s
     input_series:
       - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x450}
@@ -127,23 +127,32 @@ tests:
     promql_expr_test:
       - eval_time: 10m
         expr: max without (alertstate, job, cluster) (ALERTS{alertstate="firing"})
-        exp_samples: [{labels: '{alertname="BitacoraHeartbeatsNotHeard",severity="warning",instance="node2"}', value: 1}]
+        exp_samples: [{labels: '{alertname="BitacoraHeartbeatMisses",severity="warning",instance="node2"}', value: 1}]
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: BitacoraHeartbeatMisses
+        exp_alerts:
+          - exp_labels: {job: bitacora, cluster: c, instance: node2, severity: warning}
+            exp_annotations:
+              summary: 6% of the heartbeats from the leader to node2 fail.
+              description: The follower is down, slow or unreachable, or the network drops packets. First check whether one follower or all followers are affected. If all are, the leader is the likely cause.
+              runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraHeartbeatMisses.md
 
-  - name: a leader that is late itself
+  - name: a leader sends its heartbeats late
     interval: 15s
     input_series:
       - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x450}
       - {series: 'bitacora_heartbeat_send_delays_total{job="bitacora",cluster="late",instance="node1"}', values: 0+18x60}
       - {series: 'bitacora_config_heartbeat_interval_seconds{job="bitacora",cluster="late",instance="node1"}', values: 0.05x60}
-      - {series: 'bitacora_heartbeat_send_delays_total{job="bitacora",cluster="well",instance="node1"}', values: 0+12x60}
-      - {series: 'bitacora_config_heartbeat_interval_seconds{job="bitacora",cluster="well",instance="node1"}', values: 0.05x60}
+      - {series: 'bitacora_heartbeat_send_delays_total{job="bitacora",cluster="healthy",instance="node1"}', values: 0+12x60}
+      - {series: 'bitacora_config_heartbeat_interval_seconds{job="bitacora",cluster="healthy",instance="node1"}', values: 0.05x60}
     promql_expr_test:
       - {eval_time: 4m, expr: 'ALERTS{alertstate="firing"}', exp_samples: []}
       - eval_time: 10m
         expr: max without (alertstate, job) (ALERTS{alertstate="firing"})
-        exp_samples: [{labels: '{alertname="BitacoraHeartbeatsSentLate",cluster="late",severity="warning",instance="node1"}', value: 1}]
+        exp_samples: [{labels: '{alertname="BitacoraRuntimeStalls",cluster="late",severity="warning",instance="node1"}', value: 1}]
 
-  - name: a follower that is 9 s behind is well, one of 11 s is not, and one that catches up in a minute is well again
+  - name: a follower that is 9 s behind is healthy, one of 11 s is not, and one that catches up in a minute is healthy again
     interval: 15s
     input_series:
       - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x450}
@@ -181,7 +190,7 @@ tests:
         exp_samples: [{labels: '{alertname="BitacoraReplicationAckSlow",severity="warning",instance="node1",peer="node3"}', value: 1}]
       - {eval_time: 20m, expr: 'count(instance_peer:bitacora_replication_ack_duration_seconds:p99_5m)', exp_samples: [{labels: '{}', value: 2}]}
 
-  - name: messages for somebody else; what people try with curl is no alarm
+  - name: misaddressed peer messages alert; malformed requests do not
     interval: 15s
     input_series:
       - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x450}

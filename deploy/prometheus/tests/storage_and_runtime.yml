@@ -4,7 +4,7 @@ rule_files: [../rules/recording.yml, ../rules/alerts.yml]
 evaluation_interval: 15s
 
 tests:
-  - name: an fsync of 100 ms is a warning, one of 500 ms calls somebody
+  - name: an fsync of 100 ms is a warning, one of 500 ms is critical
     interval: 1m
     input_series:
       - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x450}
@@ -28,7 +28,7 @@ tests:
           - {labels: '{alertname="BitacoraWalFsyncSlow",severity="warning",instance="node3"}', value: 1}
           - {labels: '{alertname="BitacoraWalFsyncSlow",severity="critical",instance="node3"}', value: 1}
 
-  - name: the disk refuses once, the node stops, and the alert stays although its series are gone
+  - name: the disk fails once, the node stops, and the alert stays although its series are gone
     interval: 15s
     input_series:
       - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x450}
@@ -55,8 +55,8 @@ tests:
       - {series: 'bitacora_disk_size_bytes{job="bitacora",cluster="c",instance="soon"}', values: 100e9x80}
       - {series: 'bitacora_disk_free_bytes{job="bitacora",cluster="c",instance="new"}', values: _x55 20e9-0.1e9x25}
       - {series: 'bitacora_disk_size_bytes{job="bitacora",cluster="c",instance="new"}', values: _x55 100e9x25}
-      - {series: 'bitacora_disk_free_bytes{job="bitacora",cluster="c",instance="roomy"}', values: 90e9-0.5e9x80}
-      - {series: 'bitacora_disk_size_bytes{job="bitacora",cluster="c",instance="roomy"}', values: 100e9x80}
+      - {series: 'bitacora_disk_free_bytes{job="bitacora",cluster="c",instance="half_full"}', values: 90e9-0.5e9x80}
+      - {series: 'bitacora_disk_size_bytes{job="bitacora",cluster="c",instance="half_full"}', values: 100e9x80}
       - {series: 'bitacora_disk_free_bytes{job="bitacora",cluster="c",instance="little"}', values: 9e9x80}
       - {series: 'bitacora_disk_size_bytes{job="bitacora",cluster="c",instance="little"}', values: 100e9x80}
       - {series: 'bitacora_disk_free_bytes{job="bitacora",cluster="c",instance="large"}', values: 360e9x80}
@@ -67,19 +67,24 @@ tests:
       - eval_time: 75m
         expr: max without (alertstate, job, cluster) (ALERTS{alertstate="firing"})
         exp_samples:
-          - {labels: '{alertname="BitacoraDiskFillsIn4h",severity="warning",instance="soon"}', value: 1}
+          - {labels: '{alertname="BitacoraDiskLow",severity="warning",instance="soon"}', value: 1}
           - {labels: '{alertname="BitacoraDiskLow",severity="critical",instance="little"}', value: 1}
     alert_rule_test:
       - eval_time: 75m
         alertname: BitacoraDiskLow
         exp_alerts:
+          - exp_labels: {job: bitacora, cluster: c, instance: soon, severity: warning}
+            exp_annotations:
+              summary: "Node soon: the disk will be full within 4 hours at the current rate."
+              description: "First check what is growing: the log, the snapshots, or unrelated files."
+              runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraDiskLow.md
           - exp_labels: {job: bitacora, cluster: c, instance: little, severity: critical}
             exp_annotations:
               summary: "Node little: only 9% of the disk is free."
-              description: A node without enough free space refuses writes. First delete or move files of other programs. Never delete files in a data directory.
+              description: A node without enough free space refuses writes. First delete or move unrelated files. Never delete files in a data directory.
               runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraDiskLow.md
 
-  - name: a disk without room for what a node keeps free
+  - name: free space below the reserve
     interval: 15s
     input_series:
       - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x450}
@@ -89,7 +94,7 @@ tests:
       - {eval_time: 2m, expr: 'ALERTS{alertstate="firing"}', exp_samples: []}
       - eval_time: 4m
         expr: max without (alertstate, job, cluster) (ALERTS{alertstate="firing"})
-        exp_samples: [{labels: '{alertname="BitacoraDiskShort",severity="critical",instance="node1"}', value: 1}]
+        exp_samples: [{labels: '{alertname="BitacoraDiskLow",reason="below_reserve",severity="critical",instance="node1"}', value: 1}]
       - {eval_time: 8m, expr: 'ALERTS{alertstate="firing"}', exp_samples: []}
 
   - name: keys and values near their limit, on the leader and on a follower
@@ -108,7 +113,7 @@ tests:
         expr: max without (alertstate, job, cluster) (ALERTS{alertstate="firing"})
         exp_samples: [{labels: '{alertname="BitacoraStateNearlyFull",severity="warning",instance="node1"}', value: 1}]
 
-  - name: a state that does not keep up with the log
+  - name: apply lags behind commit
     interval: 15s
     input_series:
       - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x450}
@@ -183,7 +188,7 @@ tests:
         expr: max without (alertstate, job) (ALERTS{alertstate="firing"})
         exp_samples: [{labels: '{alertname="BitacoraVersionSkew",cluster="stuck",severity="warning"}', value: 1}]
 
-  - name: what was to be told is lost, once or on and on
+  - name: log lines or spans are dropped, once or continuously
     interval: 15s
     input_series:
       - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x450}
@@ -198,7 +203,7 @@ tests:
           - {labels: '{alertname="BitacoraDiagnosticsLost",severity="info",instance="node1"}', value: 1}
           - {labels: '{alertname="BitacoraDiagnosticsLost",severity="info",instance="node3"}', value: 1}
 
-  - name: a node that is open for an hour, and one that is open to clients only
+  - name: a node that is insecure for an hour, and one that is insecure for clients only
     interval: 1m
     input_series:
       - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x450}
@@ -211,7 +216,7 @@ tests:
         expr: max without (alertstate, job, cluster) (ALERTS{alertstate="firing"})
         exp_samples: [{labels: '{alertname="BitacoraInsecure",severity="info",instance="node1"}', value: 1}]
 
-  # The time begins at 0. 14 days are 1209600 s.
+  # Time starts at 0. 14 days are 1209600 s.
   - name: a certificate that expires in 14 days and 10 minutes, one that lasts longer, and none
     interval: 1m
     input_series:

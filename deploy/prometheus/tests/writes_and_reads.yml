@@ -27,7 +27,7 @@ tests:
       # Little traffic at night: a few of the few writes fail.
       - {series: 'bitacora_writes_total{job="bitacora",cluster="night",instance="node1",op="put",result="ok"}', values: 0+0.1x420}
       - {series: 'bitacora_writes_total{job="bitacora",cluster="night",instance="node1",op="put",result="timeout"}', values: 0+0.02x420}
-      # The failures have ended, so the short window ends the alert.
+      # The failures have ended, so the short window resolves the alert.
       - {series: 'bitacora_writes_total{job="bitacora",cluster="over",instance="node1",op="put",result="ok"}', values: 0+90x370 33300+100x50}
       - {series: 'bitacora_writes_total{job="bitacora",cluster="over",instance="node1",op="put",result="timeout"}', values: 0+10x370 3700+0.1x50}
       # The failures have just begun, so the long window does not fire yet.
@@ -59,17 +59,17 @@ tests:
           - exp_labels: {job: bitacora, cluster: bad, severity: critical}
             exp_annotations:
               summary: "Cluster bad: 2% of the writes fail."
-              description: "The error rate is more than 14 times the limit of 0.1 %. Two days at this rate use up the errors allowed in a month. First check the results of the writes: they name the cause."
+              description: "The error rate is more than 14 times the error budget of 0.1 %. Two days at this rate exhaust the monthly budget. First check the result label of the failed writes."
               runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraWriteErrorBudgetBurn.md
           - exp_labels: {job: bitacora, cluster: bad, severity: warning}
             exp_annotations:
               summary: "Cluster bad: 2% of the writes have failed for hours."
-              description: "The error rate is more than 6 times the limit of 0.1 %. Five days at this rate use up the errors allowed in a month. First check the results of the writes: they name the cause."
+              description: "The error rate is more than 6 times the error budget of 0.1 %. Five days at this rate exhaust the monthly budget. First check the result label of the failed writes."
               runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraWriteErrorBudgetBurn.md
           - exp_labels: {job: bitacora, cluster: poor, severity: warning}
             exp_annotations:
               summary: "Cluster poor: 1% of the writes have failed for hours."
-              description: "The error rate is more than 6 times the limit of 0.1 %. Five days at this rate use up the errors allowed in a month. First check the results of the writes: they name the cause."
+              description: "The error rate is more than 6 times the error budget of 0.1 %. Five days at this rate exhaust the monthly budget. First check the result label of the failed writes."
               runbook_url: https://github.com/bitacora/bitacora/blob/main/docs/runbooks/BitacoraWriteErrorBudgetBurn.md
 
   - name: writes on either side of 250 ms
@@ -80,17 +80,17 @@ tests:
       - {series: 'bitacora_write_duration_seconds_bucket{job="bitacora",cluster="slow",instance="node1",op="put",le="0.25"}', values: 0+980x30}
       - {series: 'bitacora_write_duration_seconds_bucket{job="bitacora",cluster="slow",instance="node1",op="put",le="0.5"}', values: 0+1000x30}
       - {series: 'bitacora_write_duration_seconds_bucket{job="bitacora",cluster="slow",instance="node1",op="put",le="+Inf"}', values: 0+1000x30}
-      - {series: 'bitacora_write_duration_seconds_bucket{job="bitacora",cluster="well",instance="node1",op="put",le="0.15"}', values: 0+900x30}
-      - {series: 'bitacora_write_duration_seconds_bucket{job="bitacora",cluster="well",instance="node1",op="put",le="0.25"}', values: 0+995x30}
-      - {series: 'bitacora_write_duration_seconds_bucket{job="bitacora",cluster="well",instance="node1",op="put",le="0.5"}', values: 0+1000x30}
-      - {series: 'bitacora_write_duration_seconds_bucket{job="bitacora",cluster="well",instance="node1",op="put",le="+Inf"}', values: 0+1000x30}
+      - {series: 'bitacora_write_duration_seconds_bucket{job="bitacora",cluster="healthy",instance="node1",op="put",le="0.15"}', values: 0+900x30}
+      - {series: 'bitacora_write_duration_seconds_bucket{job="bitacora",cluster="healthy",instance="node1",op="put",le="0.25"}', values: 0+995x30}
+      - {series: 'bitacora_write_duration_seconds_bucket{job="bitacora",cluster="healthy",instance="node1",op="put",le="0.5"}', values: 0+1000x30}
+      - {series: 'bitacora_write_duration_seconds_bucket{job="bitacora",cluster="healthy",instance="node1",op="put",le="+Inf"}', values: 0+1000x30}
     promql_expr_test:
       - {eval_time: 9m, expr: 'ALERTS{alertstate="firing"}', exp_samples: []}
       - eval_time: 20m
         expr: max without (alertstate, job) (ALERTS{alertstate="firing"})
         exp_samples: [{labels: '{alertname="BitacoraWriteLatencyHigh",cluster="slow",severity="warning"}', value: 1}]
 
-  - name: reads that fail; a key that is not there is no failure
+  - name: reads that fail; a missing key is not a failure
     interval: 1m
     input_series:
       - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x450}

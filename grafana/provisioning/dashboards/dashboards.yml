@@ -5,7 +5,7 @@ providers:
     folder: bitacora
     folderUid: bitacora
     type: file
-    # The boards are made by grafana/generate.py: what is changed by hand in the browser would be lost.
+    # grafana/generate.py generates the dashboards, so edits in the browser would be lost.
     disableDeletion: true
     allowUiUpdates: false
     updateIntervalSeconds: 30

@@ -1,4 +1,4 @@
-# In these files Grafana reads `$name` as an environment variable: a real `$` is written `$$`.
+# In these files Grafana reads `$name` as an environment variable: a literal `$` is written `$$`.
 
 apiVersion: 1
 prune: true
@@ -13,11 +13,11 @@ datasources:
     editable: false
     jsonData:
       httpMethod: POST
-      # The scrape interval in prometheus.yml; the boards' rates are made from it.
+      # The scrape interval in prometheus.yml; the dashboards derive their rate windows from it.
       timeInterval: 5s
       prometheusType: Prometheus
       manageAlerts: false
-      # Dots on the graphs of latencies: a click leads to the trace.
+      # Exemplars on latency graphs link to their traces.
       exemplarTraceIdDestinations:
         - name: trace_id
           datasourceUid: jaeger
@@ -32,7 +32,7 @@ datasources:
     jsonData:
       nodeGraph:
         enabled: true
-      # From a span to what its node did at that time.
+      # Links a span to the metrics of its node at that time.
       tracesToMetrics:
         datasourceUid: prometheus
         spanStartTimeShift: -5m
@@ -41,9 +41,9 @@ datasources:
           - key: service.instance.id
             value: instance
         queries:
-          - name: Time of fsync on this node, 1 in 100
+          - name: WAL fsync latency on this node, p99
             query: histogram_quantile(0.99, sum by (le) (rate(bitacora_wal_fsync_duration_seconds_bucket{$$__tags}[1m])))
-          - name: Late timers on this node, 1 in 100
+          - name: Event loop lag on this node, p99
             query: histogram_quantile(0.99, sum by (le) (rate(bitacora_runtime_loop_lag_seconds_bucket{$$__tags}[1m])))
 
   - name: Alertmanager

@@ -16,7 +16,7 @@ spec:
   podMetricsEndpoints:
     - port: http
       path: /metrics
-      # Made by hand, after the cluster has started: docs/kubernetes.md.
+      # Created manually, after the cluster has started: docs/kubernetes.md.
       scheme: https
       tlsConfig:
         ca:
@@ -27,7 +27,7 @@ spec:
         credentials:
           name: bitacora-metrics
           key: token
-      # The rules are made for 5 to 15 s. Set the same interval in Grafana's data source
+      # The rules assume 5 to 15 s. Set the same interval in Grafana's data source
       # (timeInterval).
       interval: 10s
       scrapeTimeout: 5s
