@@ -2,7 +2,7 @@
 
 usage: python3 examples/run.py configuration|jobs [PORT]
 
-Uses six ports from PORT on (default: 5000): three for nodes, unless one answers there already, and
+Uses six ports from PORT on (default: 5000): three for nodes, unless one responds there already, and
 three for web processes.
 """
 
@@ -28,17 +28,17 @@ HERE = Path(os.path.relpath(Path(__file__).parent))
 HTTP = httpx.Client(timeout=1, trust_env=False)
 
 
-def program() -> str:
-    """Find the program of the nodes."""
+def find_binary() -> str:
+    """Find the binary of the nodes."""
     built = str(HERE.resolve().parent / "target/release/bitacora")
-    for place in (os.environ.get("BITACORA_PROGRAM", ""), "bitacora", built):
-        if found := shutil.which(place):
+    for candidate in (os.environ.get("BITACORA_PROGRAM", ""), "bitacora", built):
+        if found := shutil.which(candidate):
             return found
-    sys.exit("There is no program `bitacora` yet. Build it: cargo build --release")
+    sys.exit("There is no binary `bitacora` yet. Build it: cargo build --release")
 
 
 def start(stack: contextlib.ExitStack, *command: str) -> subprocess.Popen[bytes]:
-    """Start a process that ends with the stack. In a session of its own, it gets no Ctrl-C."""
+    """Start a process that stops with the stack. In a session of its own, it gets no Ctrl-C."""
     process = subprocess.Popen(command, stdout=subprocess.DEVNULL, start_new_session=True)
     stack.callback(process.wait)
     stack.callback(process.terminate)
@@ -46,13 +46,13 @@ def start(stack: contextlib.ExitStack, *command: str) -> subprocess.Popen[bytes]
 
 
 def heartbeats(nodes: list[str]) -> list[dict[str, str]]:
-    """Ask the nodes what they are. Leave out those that do not answer."""
+    """Query the role of each node. Omit those that do not respond."""
     found = []
     for node in nodes:
         with contextlib.suppress(httpx.HTTPError, ValueError):
-            answer = HTTP.get(f"{node}/heartbeat").json()
-            if isinstance(answer, dict) and "role" in answer:  # Another program may answer.
-                found.append(answer)
+            response = HTTP.get(f"{node}/heartbeat").json()
+            if isinstance(response, dict) and "role" in response:  # Another program may respond.
+                found.append(response)
     return found
 
 
@@ -63,7 +63,7 @@ def main(stack: contextlib.ExitStack, example: str, port: int = 5000) -> None:
     os.environ["BITACORA_URL"] = ",".join(nodes)
     if not heartbeats(nodes):
         data = stack.enter_context(tempfile.TemporaryDirectory())
-        up = start(stack, program(), "up", "--base-port", str(port), "--data-dir", data)
+        up = start(stack, find_binary(), "up", "--base-port", str(port), "--data-dir", data)
         while not heartbeats(nodes):
             if up.poll() is not None:
                 sys.exit(f"With other ports: python3 {HERE}/run.py {example} {port + 2000}")
@@ -87,7 +87,7 @@ def main(stack: contextlib.ExitStack, example: str, port: int = 5000) -> None:
             if code is None:
                 continue
             if code >= 0:  # A negative code means that the process was killed.
-                sys.exit(f"{name} has ended with an error")
+                sys.exit(f"{name} has exited with an error")
             running[name] = start(stack, sys.executable, str(HERE / script), *arguments)
             print(f"  kill -9 {running[name].pid}  # {name}", flush=True)
         for node in heartbeats(nodes):
@@ -100,7 +100,7 @@ def main(stack: contextlib.ExitStack, example: str, port: int = 5000) -> None:
 if __name__ == "__main__":
     if sys.argv[1:2] not in (["configuration"], ["jobs"]):
         sys.exit(__doc__)
-    for end in (signal.SIGTERM, signal.SIGHUP):
-        signal.signal(end, signal.default_int_handler)
+    for number in (signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, signal.default_int_handler)
     with contextlib.suppress(KeyboardInterrupt), contextlib.ExitStack() as stack:
         main(stack, sys.argv[1], *map(int, sys.argv[2:]))

@@ -1,8 +1,8 @@
-"""Puts the program `bitacora` into the wheel, if `.ci/dist` makes it.
+"""Puts the binary `bitacora` into the wheel, if `scripts/release/build` builds it.
 
 Without these variables, the wheel has only the client, and fits every system:
 
-BITACORA_WHEEL_PROGRAM   the program
+BITACORA_WHEEL_PROGRAM   the binary
 BITACORA_WHEEL_PLATFORM  the systems that run it, as a platform tag
 """
 
@@ -13,11 +13,11 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 
 class Program(BuildHookInterface[Any]):
-    """Add the program to the scripts of the wheel."""
+    """Add the binary to the scripts of the wheel."""
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         """Change what hatchling is about to build."""
-        if program := os.environ.get("BITACORA_WHEEL_PROGRAM"):
-            build_data["shared_scripts"][program] = "bitacora"
+        if binary := os.environ.get("BITACORA_WHEEL_PROGRAM"):
+            build_data["shared_scripts"][binary] = "bitacora"
             build_data["tag"] = f"py3-none-{os.environ['BITACORA_WHEEL_PLATFORM']}"
             build_data["pure_python"] = False

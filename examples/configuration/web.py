@@ -30,20 +30,20 @@ def follow() -> None:
     """Take each change from whichever node runs."""
     global stored
     while True:
-        # After a long outage, the nodes may have forgotten changes. Then the watch begins again.
+        # After a long outage, the nodes may have forgotten changes. Then the watch restarts.
         with contextlib.suppress(bitacora_kv.NotApplied):
             for item in kv.watch(KEY):
                 stored = item
 
 
 def check() -> None:
-    """Ask a majority of the nodes each second whether there are newer settings."""
+    """Check with a majority of the nodes each second whether there are newer settings."""
     global checked_at
     while True:
-        asked_at = time.monotonic()
+        requested_at = time.monotonic()
         with contextlib.suppress(bitacora_kv.Error):
             if kv.get(KEY) == stored.value:
-                checked_at = asked_at
+                checked_at = requested_at
         time.sleep(1)
 
 

@@ -23,10 +23,10 @@ def work(kv: bitacora_kv.Client) -> bool:
     for job in kv.keys("jobs/waiting/"):
         lock = job.replace("waiting", "taken")
         try:
-            # If this worker dies, the lock ends after 5 s, and another worker does the job again.
+            # If this worker dies, the lock expires after 5 s, and another worker repeats the job.
             with kv.lock(lock, ttl=5, wait=0), kv.transaction() as t:
                 if job in t:
-                    # The job ends and its result is stored together, only once.
+                    # The job is removed and its result is stored together, only once.
                     t[job.replace("waiting", "done")] = factors(t[job])
                     del t[job]
                     return True

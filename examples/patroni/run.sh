@@ -12,7 +12,8 @@ port=${1:-5000}
 fail() { echo "$*" >&2; exit 1; }
 [ "$(id -u)" != 0 ] || fail "PostgreSQL does not run as root: run this as another user"
 bitacora=${BITACORA_PROGRAM:-$(command -v bitacora || echo target/release/bitacora)}
-[ -x "$bitacora" ] || fail "There is no program bitacora yet. Build it: cargo build --release"
+[ -x "$bitacora" ] || fail "There is no binary bitacora yet. Build it: cargo build --release"
+# shellcheck disable=SC2012  # the names are version numbers
 postgres=$(ls -d /usr/lib/postgresql/*/bin 2>/dev/null | sort -V | tail -1 || true)
 [ -n "$postgres" ] || postgres=$(dirname "$(command -v postgres || fail "Install PostgreSQL first")")
 

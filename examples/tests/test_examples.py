@@ -1,17 +1,13 @@
 """Starts each example as a reader does, and kills what its output names."""
 
 import contextlib
-import http.client
 import json
 import math
 import os
-import random
 import re
 import signal
-import socket
 import subprocess
 import sys
-import urllib.request
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TypeAlias
@@ -19,7 +15,7 @@ from typing import TypeAlias
 import httpx
 import pytest
 import run
-from cluster import PROGRAM, SOON, eventually
+from cluster import BINARY, TIMEOUT_S, eventually, fetch, free_ports, wait_until_ready
 
 import bitacora_kv
 
@@ -30,11 +26,11 @@ class Example:
     """An example that runs."""
 
     def __init__(self, name: str, directory: Path) -> None:
-        port = _six_free_ports()
+        port = free_ports(6)[0]
         urls = [f"http://127.0.0.1:{port + at}" for at in range(6)]
         self.nodes, self.pages = urls[:3], urls[3:]
         self._environment = os.environ | {
-            "BITACORA_PROGRAM": PROGRAM,
+            "BITACORA_PROGRAM": BINARY,
             "BITACORA_URL": ",".join(self.nodes),
         }
         self._killed: set[str] = set()
@@ -51,29 +47,29 @@ class Example:
         return process
 
     def stop(self) -> None:
-        """Press Ctrl-C. Nothing may go on."""
+        """Press Ctrl-C. Nothing may keep running."""
         for process in self._processes:
             process.send_signal(signal.SIGINT)
-        codes = [process.wait(SOON) for process in self._processes]
+        codes = [process.wait(TIMEOUT_S) for process in self._processes]
         assert codes[0] == 0, self._output.read_text()
-        assert not any(map(ask, self.nodes + self.pages))
+        assert not any(map(fetch_text, self.nodes + self.pages))
 
     def kill(self, what: str) -> None:
-        """Kill a process as the output says."""
+        """Kill a process as the output shows."""
 
         def last() -> str:
             """Return the last process in the output, unless it is dead."""
             pids = re.findall(rf"kill -9 (\d+)  # .*{what}", self._output.read_text())
             return "" if set(pids[-1:]) <= self._killed else str(pids[-1])
 
-        pid = eventually(f"the output says how to kill a {what}", last)
+        pid = eventually(f"the output shows how to kill a {what}", last)
         self._killed.add(pid)
         os.kill(int(pid), signal.SIGKILL)
 
     @contextlib.contextmanager
     def without_majority(self) -> Iterator[None]:
         """Let two nodes hang."""
-        pids = [json.loads(ask(f"{node}/heartbeat"))["pid"] for node in self.nodes[:2]]
+        pids = [json.loads(fetch_text(f"{node}/heartbeat"))["pid"] for node in self.nodes[:2]]
         for pid in pids:
             os.kill(pid, signal.SIGSTOP)
         try:
@@ -84,25 +80,13 @@ class Example:
 
     def wait_until_ready(self) -> None:
         """Wait until all nodes serve."""
-        eventually("all nodes", lambda: all(ask(f"{node}/readyz") for node in self.nodes))
+        wait_until_ready(*self.nodes)
 
 
-def ask(url: str, body: bytes | None = None) -> str:
-    """Return an answer, which is empty if there is none."""
-    try:
-        with urllib.request.urlopen(url, body, timeout=SOON) as answer:
-            return str(answer.read().decode())
-    except (OSError, http.client.HTTPException):
-        return ""
-
-
-def _six_free_ports() -> int:
-    while True:
-        first = random.randrange(10_000, 30_000)
-        with contextlib.ExitStack() as stack, contextlib.suppress(OSError):
-            for port in range(first, first + 6):
-                stack.enter_context(socket.socket()).bind(("127.0.0.1", port))
-            return first
+def fetch_text(url: str, body: bytes | None = None) -> str:
+    """Return a response, which is empty if there is none."""
+    status, response = fetch(url, "GET" if body is None else "POST", body, TIMEOUT_S)
+    return response.decode() if 200 <= status < 300 else ""
 
 
 Start: TypeAlias = Callable[[str], Example]
@@ -121,7 +105,7 @@ def start(tmp_path: Path) -> Iterator[Start]:
         yield start
 
 
-def test_another_program_that_answers_is_no_node(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_another_program_that_responds_is_no_node(monkeypatch: pytest.MonkeyPatch) -> None:
     program = httpx.MockTransport(lambda _: httpx.Response(200, json={"status": "UP"}))
     monkeypatch.setattr(run, "HTTP", httpx.Client(transport=program))
     assert run.heartbeats(["http://a"]) == []
@@ -131,28 +115,28 @@ def test_web_processes_follow_their_settings_while_leaders_are_killed(start: Sta
     example = start("configuration")
 
     def all_show(text: str) -> None:
-        eventually(text, lambda: all(text in ask(page) for page in example.pages))
+        eventually(text, lambda: all(text in fetch_text(page) for page in example.pages))
 
     def age() -> float:
-        return float(re.findall(r"checked (\S+) s ago", ask(example.pages[0]))[0])
+        return float(re.findall(r"checked (\S+) s ago", fetch_text(example.pages[0]))[0])
 
     all_show("Hello! At most 3")
-    processes = [ask(page).split()[-1] for page in example.pages]
+    processes = [fetch_text(page).split()[-1] for page in example.pages]
     for limit in (4, 5):
         example.wait_until_ready()
         example.kill("leader")
-        assert ask(example.pages[0], json.dumps({"limit": limit}).encode()) == "changed\n"
+        assert fetch_text(example.pages[0], json.dumps({"limit": limit}).encode()) == "changed\n"
         all_show(f"Hello! At most {limit}")
-    assert [ask(page).split()[-1] for page in example.pages] == processes
+    assert [fetch_text(page).split()[-1] for page in example.pages] == processes
 
     example.wait_until_ready()
     with example.without_majority():
-        eventually("the page says that its settings may be old", lambda: age() > 3)
+        eventually("the page shows that its settings may be old", lambda: age() > 3)
         all_show("Hello! At most 5")
     eventually("the page has checked its settings", lambda: age() < 2)
 
     example.kill(example.pages[0])
-    eventually("there is another process", lambda: processes[0] not in ask(example.pages[0]))
+    eventually("there is another process", lambda: processes[0] not in fetch_text(example.pages[0]))
     all_show("Hello! At most 5")
 
 
@@ -163,16 +147,16 @@ def test_each_job_is_done_once_while_workers_and_leaders_are_killed(
     numbers = [99_999_999_999_973, *range(1_000_000, 1_000_020)]
     page = tmp_path / "page"
     example.run("jobs/show.py", output=page)
-    with bitacora_kv.connect(example.nodes, timeout=SOON) as kv, kv.lock("jobs/taken/0"):
-        kv["jobs/taken/0/next"] = "a worker in line"
+    with bitacora_kv.connect(example.nodes, timeout=TIMEOUT_S) as kv, kv.lock("jobs/taken/0"):
+        kv["jobs/taken/0/next"] = "a queued worker"
         kv["jobs/waiting/0"] = 1
         me = f"pid {os.getpid()}: finds the factors of 1\n"
         eventually("the owner of a lock is shown", lambda: me in page.read_text())
         del kv["jobs/waiting/0"], kv["jobs/taken/0/next"]
-    assert "a worker in line" not in page.read_text()
+    assert "a queued worker" not in page.read_text()
 
     add = example.run("jobs/add.py", *map(str, numbers), output=tmp_path / "add")
-    assert add.wait(SOON) == 0
+    assert add.wait(TIMEOUT_S) == 0
 
     first = re.compile(rf"pid (\d+): .* {numbers[0]}\n")
     worker = eventually("a worker has the first job", lambda: first.search(page.read_text()))
@@ -180,7 +164,7 @@ def test_each_job_is_done_once_while_workers_and_leaders_are_killed(
     example.kill("leader")
     end = f"0 to do, {len(numbers)} done\n"
     eventually("all jobs are done", lambda: page.read_text().endswith(end))
-    with bitacora_kv.connect(example.nodes, timeout=SOON) as kv:
+    with bitacora_kv.connect(example.nodes, timeout=TIMEOUT_S) as kv:
         results = [list(kv.history(key)) for key in kv.keys("jobs/done/")]
     assert [[math.prod(item.value) for item in items] for items in results] == [
         [n] for n in numbers

@@ -1,124 +1,246 @@
-"""Real nodes that can be killed and frozen."""
+"""Starts real nodes, for the end-to-end tests, the Python client's tests and the benchmarks.
+
+Uses only the standard library, so that the benchmarks run without a virtualenv.
+"""
 
 import contextlib
 import http.client
+import json
 import os
+import random
 import signal
 import socket
 import subprocess
 import time
+import urllib.error
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, TypeVar
 
 T = TypeVar("T")
 
-REPOSITORY = Path(__file__).parents[3]
-PROGRAM = os.environ.get("BITACORA_PROGRAM", str(REPOSITORY / "target/debug/bitacora"))
-SOON = 30.0
-"""Seconds after which a test fails. Tests never wait for a fixed time."""
+ROOT = Path(__file__).resolve().parents[2]
+BINARY = os.path.abspath(os.environ.get("BITACORA_TEST_PROGRAM", ROOT / "target/release/bitacora"))
+TIMEOUT_S = 30.0
+"""The default limit of a wait. Tests never wait for a fixed time."""
 
 
-def eventually(what: str, look: Callable[[], T | None]) -> T:
-    """Call `look` until it returns something that counts as true."""
-    until = time.monotonic() + SOON
-    while time.monotonic() < until:
-        if found := look():
-            return found
+def eventually(what: str, poll: Callable[[], T | None], timeout_s: float = TIMEOUT_S) -> T:
+    """Calls `poll` until its result is true, and returns the result."""
+    deadline = time.monotonic() + timeout_s
+    while time.monotonic() < deadline:
+        if result := poll():
+            return result
         time.sleep(0.02)
-    raise AssertionError(f"not within {SOON:g} s: {what}")
+    raise AssertionError(f"not within {timeout_s:g} s: {what}")
 
 
-class Node:
-    """A process of the program."""
+def free_ports(count: int) -> list[int]:
+    """Consecutive unused ports, below the ephemeral range: a node gets its port back on restart."""
+    for _ in range(100):
+        first = random.randrange(10_000, 30_000)
+        ports = list(range(first, first + count))
+        with contextlib.ExitStack() as stack, contextlib.suppress(OSError):
+            for port in ports:
+                stack.enter_context(socket.socket()).bind(("127.0.0.1", port))
+            return ports
+    raise OSError(f"found no {count} free ports")
 
-    def __init__(self, name: str, port: int, peers: str, directory: Path, *more: str) -> None:
-        self.url = f"http://127.0.0.1:{port}"
-        self._log = directory / f"{name}.log"
-        self._arguments = [PROGRAM, "serve", "--node-id", name, "--listen", f"127.0.0.1:{port}"]
-        self._arguments += ["--peers", peers, "--data-dir", str(directory / name)]
-        self._arguments += ["--exit-with-parent", str(os.getpid()), *more]
+
+def fetch(
+    url: str,
+    method: str = "GET",
+    body: bytes | None = None,
+    timeout_s: float = 10,
+    headers: Mapping[str, str] | None = None,
+) -> tuple[int, bytes]:
+    """Returns status and body. The status is 0 if there is no response."""
+    request = urllib.request.Request(url, body, dict(headers or {}), method=method)
+    try:
+        with urllib.request.urlopen(request, timeout=timeout_s) as response:
+            return response.status, response.read()
+    except urllib.error.HTTPError as error:
+        return error.code, error.read()
+    except (OSError, http.client.HTTPException):
+        return 0, b""
+
+
+def heartbeat(url: str) -> Any:
+    """A node's response at /heartbeat, or {} without one."""
+    status, body = fetch(f"{url}/heartbeat", timeout_s=2)
+    return json.loads(body) if status == 200 else {}
+
+
+def wait_until_ready(*urls: str) -> None:
+    """Waits until all these nodes serve."""
+    eventually(
+        f"ready: {', '.join(urls)}",
+        lambda: all(fetch(f"{url}/readyz", timeout_s=1)[0] == 200 for url in urls),
+    )
+
+
+def bitacora(*arguments: str | Path) -> str:
+    """Runs a subcommand, which must succeed, and returns its output."""
+    return subprocess.check_output([BINARY, *arguments], text=True)
+
+
+class Process:
+    """A server that runs in the directory of its log. It is killed after a `with` block.
+
+    It inherits only PATH, so that the caller's variables do not configure it.
+    """
+
+    def __init__(
+        self, command: Sequence[str | Path], log: Path, env: Mapping[str, str] | None = None
+    ) -> None:
+        self._command, self._log = command, log
+        self._env = {"PATH": os.environ["PATH"], **(env or {})}
         self.start()
 
+    def __enter__(self: T) -> T:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.kill()
+
     def start(self) -> None:
-        # BITACORA_URL and BITACORA_PROGRAM are not for the nodes.
-        environment = {name: it for name, it in os.environ.items() if "BITACORA" not in name}
+        """Starts the process, with the same arguments each time."""
         with self._log.open("ab") as log:
-            self._process = subprocess.Popen(
-                self._arguments, stdout=log, stderr=log, env=environment
+            self.process = subprocess.Popen(
+                self._command,
+                cwd=self._log.parent,
+                env=self._env,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
             )
 
+    def stop(self) -> None:
+        """Sends SIGINT, as Ctrl-C does. Fails if the process does not exit."""
+        self.process.send_signal(signal.SIGINT)
+        try:
+            self.process.wait(TIMEOUT_S)
+        finally:
+            self.kill()
+
     def kill(self) -> None:
-        """End the process like a power loss, also if it is frozen."""
-        self._process.kill()
-        self._process.wait(SOON)
+        """Sends SIGKILL, which also terminates a frozen process."""
+        self.process.kill()
+        self.process.wait(TIMEOUT_S)
 
     @contextlib.contextmanager
     def frozen(self) -> Iterator[None]:
-        """Let the process hang: it accepts connections and answers nothing."""
-        self._process.send_signal(signal.SIGSTOP)
+        """Pauses the process: it accepts connections and never responds."""
+        self.process.send_signal(signal.SIGSTOP)
         try:
             yield
         finally:
-            self._process.send_signal(signal.SIGCONT)
-
-    def ask(self, path: str) -> bytes:
-        """Return the body of an answer; empty if the node does not serve."""
-        try:
-            with urllib.request.urlopen(self.url + path, timeout=1) as answer:
-                return bytes(answer.read())
-        except (OSError, http.client.HTTPException):
-            return b""
-
-    def leads(self) -> bool:
-        """Whether the node thinks that it leads."""
-        return b'"role":"leader"' in self.ask("/heartbeat")
+            self.process.send_signal(signal.SIGCONT)
 
 
-class Nodes:
-    """A cluster of three nodes."""
+class Node(Process):
+    """`bitacora serve`. Without `--peers` or `--join` in the options, it is a cluster of one."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(
+        self,
+        directory: Path,
+        *options: str | Path,
+        name: str = "node1",
+        port: int | None = None,
+        env: Mapping[str, str] | None = None,
+        binary: str | Path = BINARY,
+    ) -> None:
+        self.name, self.port = name, port or free_ports(1)[0]
+        self.url = f"http://127.0.0.1:{self.port}"
+        command = [binary, "serve", "--node-id", name, "--listen", f"127.0.0.1:{self.port}"]
+        command += ["--data-dir", directory / name, "--exit-with-parent", str(os.getpid())]
+        super().__init__([*command, *options], directory / f"{name}.log", env)
+
+    def request(self, path: str, *arguments: Any, **options: Any) -> tuple[int, bytes]:
+        """Like `fetch`, for a path of this node."""
+        return fetch(self.url + path, *arguments, **options)
+
+    def heartbeat(self) -> Any:
+        return heartbeat(self.url)
+
+    def is_leader(self) -> bool:
+        """Whether the node considers itself the leader."""
+        return bool(self.heartbeat().get("role") == "leader")
+
+
+def peers_option(ports: Sequence[int]) -> tuple[str, str]:
+    """The option that makes node1, node2… at these ports the initial members."""
+    return "--peers", ",".join(
+        f"node{n}=http://127.0.0.1:{port}" for n, port in enumerate(ports, 1)
+    )
+
+
+class Cluster:
+    """Three nodes. They are ready within a `with` block, and killed after it."""
+
+    def __init__(self, directory: Path, env: Mapping[str, str] | None = None) -> None:
         ports = free_ports(3)
-        peers = ",".join(f"node{at}=http://127.0.0.1:{port}" for at, port in enumerate(ports))
-        self.nodes = [Node(f"node{at}", port, peers, directory) for at, port in enumerate(ports)]
-        self.urls = [node.url for node in self.nodes]
-        self.wait_until_ready()
+        with contextlib.ExitStack() as stack:
+            self.nodes = [
+                stack.enter_context(
+                    Node(directory, *peers_option(ports), name=f"node{n}", port=port, env=env)
+                )
+                for n, port in enumerate(ports, 1)
+            ]
+            self.urls = [node.url for node in self.nodes]
+            self.wait_until_ready()
+            self._stack = stack.pop_all()
 
-    def leader(self) -> Node:
-        """Wait until there is a leader."""
-        return eventually("a leader", lambda: next(filter(Node.leads, self.nodes), None))
+    def __enter__(self) -> "Cluster":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._stack.close()
+
+    def leader(self, other_than: Node | None = None) -> Node:
+        """Waits until there is a leader."""
+        nodes = [node for node in self.nodes if node is not other_than]
+        return eventually("a leader", lambda: next(filter(Node.is_leader, nodes), None))
 
     def wait_until_ready(self) -> None:
-        """Wait until all nodes serve."""
-        eventually("all nodes are ready", lambda: all(node.ask("/readyz") for node in self.nodes))
+        wait_until_ready(*self.urls)
 
     def kill_leader(self) -> None:
-        """Kill the leader, wait for the next one, and start the old one again."""
+        """Kills the leader, waits for the next one, and restarts the old one."""
         leader = self.leader()
         leader.kill()
         self.leader()
         leader.start()
         self.wait_until_ready()
 
-    def kill_leaders(self, done: Callable[[], int]) -> None:
-        """Kill two leaders while clients work: what they have done grows before and after each."""
+    def kill_leaders(self, progress: Callable[[], int]) -> None:
+        """Kills two leaders while clients work. `progress` must grow before and after each."""
 
-        def go_on() -> None:
-            enough = done() + 5
-            eventually("the clients go on", lambda: done() >= enough)
+        def wait_for_progress() -> None:
+            target = progress() + 5
+            eventually("the clients make progress", lambda: progress() >= target)
 
-        go_on()
+        wait_for_progress()
         for _ in range(2):
             self.kill_leader()
-            go_on()
+            wait_for_progress()
 
 
-def free_ports(count: int) -> list[int]:
-    """Return ports that no program uses now."""
-    with contextlib.ExitStack() as stack:
-        sockets = [stack.enter_context(socket.socket()) for _ in range(count)]
-        for one in sockets:
-            one.bind(("127.0.0.1", 0))
-        return [one.getsockname()[1] for one in sockets]
+class Up(Process):
+    """`bitacora up`: three supervised nodes on the ports from `base_port`, as users start them."""
+
+    def __init__(
+        self, directory: Path, base_port: int, *options: str, binary: str | Path = BINARY
+    ) -> None:
+        self.urls = [f"http://127.0.0.1:{base_port + n}" for n in range(3)]
+        super().__init__(
+            [binary, "up", "--base-port", str(base_port), *options], directory / "up.log"
+        )
+        with contextlib.ExitStack() as stack:
+            stack.callback(self.stop)
+            wait_until_ready(*self.urls)
+            stack.pop_all()
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()

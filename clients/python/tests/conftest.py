@@ -3,24 +3,22 @@
 from collections.abc import Iterator
 
 import pytest
-from cluster import SOON, Nodes
+from cluster import TIMEOUT_S, Cluster
 
 import bitacora_kv
 
 
 @pytest.fixture(scope="session")
-def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nodes]:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Three nodes."""
-    nodes = Nodes(tmp_path_factory.mktemp("nodes"))
-    yield nodes
-    for node in nodes.nodes:
-        node.kill()
+    with Cluster(tmp_path_factory.mktemp("nodes")) as cluster:
+        yield cluster
 
 
 @pytest.fixture
-def kv(nodes: Nodes) -> Iterator[bitacora_kv.Client]:
+def kv(cluster: Cluster) -> Iterator[bitacora_kv.Client]:
     """Return a client of the nodes. No key exists."""
-    with bitacora_kv.connect(nodes.urls, timeout=SOON) as kv:
+    with bitacora_kv.connect(cluster.urls, timeout=TIMEOUT_S) as kv:
         with kv.transaction() as t:
             for key in kv:
                 del t[key]

@@ -6,7 +6,7 @@ import os
 import urllib.request
 
 import pytest
-from cluster import SOON, Nodes
+from cluster import TIMEOUT_S, Cluster
 
 import bitacora_kv
 from bitacora_kv import Client, Conflict, Item, LockLost, NotApplied, Value
@@ -36,10 +36,10 @@ def test_a_value_comes_back_with_its_type(kv: Client, value: Value) -> None:
 
 
 def test_a_value_that_was_stored_without_a_type_comes_back_as_what_it_looks_like(
-    kv: Client, nodes: Nodes
+    kv: Client, cluster: Cluster
 ) -> None:
     def curl(value: bytes) -> object:
-        put = urllib.request.Request(f"{nodes.urls[0]}/v1/kv/key", value, method="PUT")
+        put = urllib.request.Request(f"{cluster.urls[0]}/v1/kv/key", value, method="PUT")
         urllib.request.urlopen(put, timeout=5).close()
         return kv["key"]
 
@@ -85,7 +85,7 @@ def test_a_write_can_depend_on_the_last_change(kv: Client) -> None:
     assert [found.index for found in kv.history("a")][1:3] == [second, first]
 
 
-def test_a_key_with_a_ttl_ends(kv: Client) -> None:
+def test_a_key_with_a_ttl_expires(kv: Client) -> None:
     changes = kv.watch("session/")
     index = kv.put("session/ana", "here", ttl=1)
     assert next(changes) == Item("session/ana", "here", index)
@@ -93,11 +93,11 @@ def test_a_key_with_a_ttl_ends(kv: Client) -> None:
     assert (ended.key, ended.exists) == ("session/ana", False)
 
 
-def test_a_key_that_is_set_again_and_again_has_one_lease(kv: Client, nodes: Nodes) -> None:
+def test_a_key_that_is_set_again_and_again_has_one_lease(kv: Client, cluster: Cluster) -> None:
     def leases() -> int:
-        url = f"{nodes.urls[0]}/v1/leases?limit=1000"
-        with urllib.request.urlopen(url, timeout=SOON) as answer:
-            return sum(lease["ttl_ms"] == 1234000 for lease in json.load(answer)["leases"])
+        url = f"{cluster.urls[0]}/v1/leases?limit=1000"
+        with urllib.request.urlopen(url, timeout=TIMEOUT_S) as response:
+            return sum(lease["ttl_ms"] == 1234000 for lease in json.load(response)["leases"])
 
     for number in range(50):
         kv.put("session/ana", number, ttl=1234)
@@ -106,7 +106,7 @@ def test_a_key_that_is_set_again_and_again_has_one_lease(kv: Client, nodes: Node
     assert leases() == 0
 
 
-def test_a_watch_and_a_mirror_begin_with_the_keys_and_show_each_change(kv: Client) -> None:
+def test_a_watch_and_a_mirror_start_with_the_keys_and_show_each_change(kv: Client) -> None:
     kv["app/a"] = 1
     with kv.transaction() as t:
         t["app/b"], t["other"], t["app/c"] = 2, 0, 3
@@ -159,7 +159,7 @@ def test_a_function_runs_again_after_a_conflict(kv: Client) -> None:
     assert (runs, kv["a"]) == ([0, 10], 11)
 
 
-def test_a_lock_lets_one_client_in_and_ends_with_its_block(kv: Client) -> None:
+def test_a_lock_lets_one_client_in_and_is_released_with_its_block(kv: Client) -> None:
     with pytest.raises(KeyboardInterrupt), kv.lock("a/lock") as first:
         assert not first.lost
         for wait in (0, 0.2):
@@ -171,15 +171,15 @@ def test_a_lock_lets_one_client_in_and_ends_with_its_block(kv: Client) -> None:
     assert list(kv) == []
 
 
-def test_a_lock_that_was_taken_away_makes_itself_known(kv: Client) -> None:
+def test_a_lock_that_was_revoked_reports_its_loss(kv: Client) -> None:
     with pytest.raises(LockLost, match="check what both have changed"), kv.lock("lock"):
-        [place] = kv.keys("lock/")
-        del kv[place]
+        [lock_key] = kv.keys("lock/")
+        del kv[lock_key]
         with kv.lock("lock", wait=0):
             pass
 
 
-def test_an_error_says_what_is_wrong_and_a_bad_url_is_one(kv: Client) -> None:
+def test_an_error_explains_what_is_wrong_and_a_bad_url_is_one(kv: Client) -> None:
     with pytest.raises(NotApplied, match="4096 bytes") as refused:
         kv["k" * 5000] = 1
     assert refused.value.code == "key_too_large"
@@ -191,7 +191,7 @@ def test_an_error_says_what_is_wrong_and_a_bad_url_is_one(kv: Client) -> None:
             bitacora_kv.connect(url)
 
 
-def test_a_forked_process_gets_no_answers_of_its_parent(kv: Client) -> None:
+def test_a_forked_process_gets_no_responses_of_its_parent(kv: Client) -> None:
     kv["parent"], kv["child"] = "parent", "child"
     child = os.fork()
     name, is_right = ("parent" if child else "child"), False
@@ -204,7 +204,7 @@ def test_a_forked_process_gets_no_answers_of_its_parent(kv: Client) -> None:
     assert os.waitpid(child, 0)[1] == 0
 
 
-def test_the_asynchronous_client_does_the_same(kv: Client, nodes: Nodes) -> None:
+def test_the_asynchronous_client_does_the_same(kv: Client, cluster: Cluster) -> None:
     async def change(t: bitacora_kv.AsyncTransaction) -> str:
         t["a"] = await t.get("a") + 1
         return "done"
@@ -235,7 +235,7 @@ def test_the_asynchronous_client_does_the_same(kv: Client, nodes: Nodes) -> None
                 await other.delete(await anext(other.keys("lock/")))
 
     async def main() -> None:
-        async with bitacora_kv.connect_async(nodes.urls) as other:
+        async with bitacora_kv.connect_async(cluster.urls) as other:
             await use(other)
 
     asyncio.run(main())

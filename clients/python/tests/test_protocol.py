@@ -1,4 +1,4 @@
-"""What the client concludes from answers that real nodes rarely give. Nothing is sent."""
+"""What the client concludes from responses that real nodes rarely give. Nothing is sent."""
 
 import asyncio
 import json
@@ -30,12 +30,12 @@ SILENT = Reply(why="no answer in time")
 UNREACHABLE = Reply(why="connection refused", was_sent=False)
 
 
-def answer(status: int, **members: Any) -> Reply:
-    return Reply(status, json.dumps(members).encode(), is_from_node=True)
+def response(status: int, **fields: Any) -> Reply:
+    return Reply(status, json.dumps(fields).encode(), is_from_node=True)
 
 
-DONE = answer(200, succeeded=True, index=7, results=[{"deleted": 1}])
-NO_LEADER = answer(503, code="no_leader", outcome="not_applied", detail="no leader was found")
+DONE = response(200, succeeded=True, index=7, results=[{"deleted": 1}])
+NO_LEADER = response(503, code="no_leader", outcome="not_applied", detail="no leader was found")
 
 
 class Run:
@@ -86,7 +86,9 @@ def test_a_write_that_no_node_received_is_not_applied(run: Run) -> None:
     assert 8 < run.now < 11
 
 
-def test_an_error_says_how_to_start_nodes_only_if_the_usual_ones_are_not_there(run: Run) -> None:
+def test_an_error_explains_how_to_start_nodes_only_if_the_usual_ones_are_not_there(
+    run: Run,
+) -> None:
     def message(urls: list[str], reply: Callable[[int], Reply]) -> str:
         run.requests.clear()
         with pytest.raises(NotApplied) as error:
@@ -109,22 +111,22 @@ def test_a_write_that_one_silent_node_received_stays_unknown(run: Run) -> None:
 
 
 def test_an_unknown_write_comes_with_the_advice_of_the_client_alone(run: Run) -> None:
-    late = answer(504, outcome="unknown", title="No answer in time", detail="Send it again")
+    late = response(504, outcome="unknown", title="No answer in time", detail="Send it again")
     with pytest.raises(Unknown, match=r"(?s)call kv\.cancel.*a: No answer in time") as unknown:
         run(Cluster(URLS, 10).delete("k"), lambda _: late)
     assert f"kv.cancel({unknown.value.write!r})" in str(unknown.value)
     assert "Send it again" not in str(unknown.value)
 
 
-def test_a_write_can_be_cancelled_and_stays_unknown_if_no_node_answers(run: Run) -> None:
+def test_a_write_can_be_cancelled_and_stays_unknown_if_no_node_responds(run: Run) -> None:
     def cancel(reply: Reply) -> bool:
         return bool(run(Cluster(URLS, 10).cancel("/v1/writes/w"), lambda _: reply))
 
-    assert cancel(answer(200, state="cancelled"))
+    assert cancel(response(200, state="cancelled"))
     assert run.requests[0].url.partition("?")[0].endswith("/v1/writes/w/cancel")
-    assert cancel(answer(200, state="rejected"))
-    assert cancel(answer(200, state="applied", succeeded=False))
-    assert not cancel(answer(200, state="applied"))
+    assert cancel(response(200, state="rejected"))
+    assert cancel(response(200, state="applied", succeeded=False))
+    assert not cancel(response(200, state="applied"))
     with pytest.raises(Unknown, match="may still have been applied") as unknown:
         cancel(UNREACHABLE)
     assert unknown.value.write == "/v1/writes/w"
@@ -146,11 +148,11 @@ def test_the_conflict_of_a_transaction_names_the_function_that_tries_again(run: 
     draft = _sessions.Draft(Cluster(URLS, 10))
     draft["k"] = 1
     with pytest.raises(Conflict, match=r"kv\.transact\(function\)"):
-        run(draft._commit(), lambda _: answer(200, succeeded=False, results=[]))
+        run(draft._commit(), lambda _: response(200, succeeded=False, results=[]))
 
 
 def test_a_refusal_counts_only_if_no_earlier_attempt_may_be_done(run: Run) -> None:
-    full = answer(507, code="disk_full", outcome="not_applied", detail="not enough disk space")
+    full = response(507, code="disk_full", outcome="not_applied", detail="not enough disk space")
     with pytest.raises(NotApplied, match="disk space") as refused:
         run(Cluster(URLS, 10).delete("k"), lambda _: full)
     assert (refused.value.code, len(run.requests)) == ("disk_full", 1)
@@ -159,7 +161,7 @@ def test_a_refusal_counts_only_if_no_earlier_attempt_may_be_done(run: Run) -> No
 
 
 def test_what_a_token_does_not_allow_is_not_tried_again(run: Run) -> None:
-    ended = answer(401, code="token_needed", outcome="not_applied", detail="the token has ended")
+    ended = response(401, code="token_needed", outcome="not_applied", detail="the token has ended")
     with pytest.raises(NotAllowed, match="has ended") as refused:
         run(Cluster(URLS, 10).delete("k"), lambda _: ended)
     assert (refused.value.code, len(run.requests)) == ("token_needed", 1)
@@ -182,7 +184,7 @@ def test_a_token_goes_to_other_machines_only_with_tls() -> None:
         assert kv._cluster.urls == ["http://a:5000", "http://b"]
 
 
-def test_the_page_of_a_proxy_is_no_answer(run: Run) -> None:
+def test_the_page_of_a_proxy_is_no_response(run: Run) -> None:
     page = Reply(200, b"<html>It works!</html>")
     with pytest.raises(NotApplied, match=r"200 is not from bitacora: b'<html>It works!"):
         run(Cluster(URLS, 10).read("k"), lambda _: page)
@@ -196,7 +198,7 @@ def test_the_page_of_a_proxy_is_no_answer(run: Run) -> None:
 
 
 def test_a_slow_cluster_gets_more_time_with_each_attempt(run: Run) -> None:
-    found = answer(200, items=[], index=1)
+    found = response(200, items=[], index=1)
     slow = run(Cluster(URLS, 10).read("k"), lambda _: found if run_time(run) > 3 else SILENT)
     assert slow[1] == 1
 
@@ -221,9 +223,9 @@ def test_a_slow_cluster_does_not_get_each_write_twice(run: Run) -> None:
     assert run_time(run) == _cluster.PATIENCE
 
 
-def test_a_node_is_asked_again_when_it_wants_and_not_by_all_clients_at_once(run: Run) -> None:
+def test_a_node_is_retried_after_its_delay_and_not_by_all_clients_at_once(run: Run) -> None:
     def pauses(code: str) -> list[float]:
-        busy = answer(503, code=code, outcome="not_applied", detail="", retry_after_ms=800)
+        busy = response(503, code=code, outcome="not_applied", detail="", retry_after_ms=800)
         run.requests.clear()
         run(Cluster(URLS, 10).delete("k"), lambda turn: busy if turn < 4 else DONE)
         return [request.delay for request in run.requests]
@@ -234,63 +236,63 @@ def test_a_node_is_asked_again_when_it_wants_and_not_by_all_clients_at_once(run:
     assert 0.79 < first[3] != second[3]
 
 
-def test_a_lock_is_lost_without_keep_alives_and_taken_again_if_its_lease_has_ended(
+def test_a_lock_is_lost_without_keep_alives_and_taken_again_if_its_lease_has_expired(
     run: Run,
 ) -> None:
-    gone = answer(404, code="lease_not_found", detail="no such lease")
+    gone = response(404, code="lease_not_found", detail="no such lease")
     replies = {
-        "/v1/leases?": answer(200, lease="1"),
-        "/v1/locks/": answer(200, token=5),
-        "/keepalive": answer(200),
+        "/v1/leases?": response(200, lease="1"),
+        "/v1/locks/": response(200, token=5),
+        "/keepalive": response(200),
     }
 
     def reply(turn: int) -> Reply:
         url = run.requests[-1].url
         return gone if turn == 2 else next(it for part, it in replies.items() if part in url)
 
-    place = _sessions.Lock(Cluster(URLS, 10), "lock", ttl=10, wait=None)
-    run(place._take(), reply)
+    lock = _sessions.Lock(Cluster(URLS, 10), "lock", ttl=10, wait=None)
+    run(lock._take(), reply)
     assert ["/v1/leases?" in request.url for request in run.requests].count(True) == 2
-    assert (place.token, place.lost) == (5, False)
+    assert (lock.token, lock.lost) == (5, False)
     run.now += 8.9
-    assert not place.lost
+    assert not lock.lost
     run.now += 0.2
-    assert place.lost
-    run(place._keep(), lambda _: gone)
-    assert place.lost
+    assert lock.lost
+    run(lock._keep(), lambda _: gone)
+    assert lock.lost
 
 
 def test_a_lock_is_lost_at_once_after_a_suspend(run: Run) -> None:
-    place = _sessions.Lock(Cluster(URLS, 10), "lock", ttl=10, wait=None)
-    run(place._take(), lambda _: answer(200, lease="1", token=5))
-    assert not place.lost
+    lock = _sessions.Lock(Cluster(URLS, 10), "lock", ttl=10, wait=None)
+    run(lock._take(), lambda _: response(200, lease="1", token=5))
+    assert not lock.lost
     run.suspended = 10
-    assert place.lost
+    assert lock.lost
 
 
-def test_a_lock_is_given_back_if_the_answer_that_grants_it_is_lost(run: Run) -> None:
-    place = _sessions.Lock(Cluster(URLS, 10), "lock", ttl=10, wait=None)
+def test_a_lock_is_released_if_the_response_that_grants_it_is_lost(run: Run) -> None:
+    lock = _sessions.Lock(Cluster(URLS, 10), "lock", ttl=10, wait=None)
     with pytest.raises(NotApplied):
-        run(place._take(), lambda turn: answer(200, lease="1") if turn == 1 else SILENT)
+        run(lock._take(), lambda turn: response(200, lease="1") if turn == 1 else SILENT)
     run.requests.clear()
-    run(place._leave(), lambda _: DONE)
+    run(lock._leave(), lambda _: DONE)
     [request] = run.requests
     assert json.loads(request.body or b"")["then"] == [{"op": "revoke", "lease": "1"}]
 
 
 class Leases:
-    """Grants every lock at once, and notes which leases have ended."""
+    """Grants every lock at once, and records which leases were revoked."""
 
     def __init__(self) -> None:
         self.granted = 0
-        self.ended: list[str] = []
+        self.revoked: list[str] = []
 
     def reply(self, request: Request) -> Reply:
         if "/v1/leases?" in request.url:
             self.granted += 1
         if "/v1/txn" in request.url:
-            self.ended.append(json.loads(request.body or b"")["then"][0]["lease"])
-        return answer(200, **json.loads(DONE.body), lease=str(self.granted), token=self.granted)
+            self.revoked.append(json.loads(request.body or b"")["then"][0]["lease"])
+        return response(200, **json.loads(DONE.body), lease=str(self.granted), token=self.granted)
 
 
 def test_threads_can_use_one_lock_object_again_and_again(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -300,9 +302,9 @@ def test_threads_can_use_one_lock_object_again_and_again(monkeypatch: pytest.Mon
     for number in (1, 2):
         with lock as held:
             assert held.token == number
-    assert leases.ended == ["1", "2"]
+    assert leases.revoked == ["1", "2"]
 
-    # As if the first block had lost the lock: a block ends its own lease, not that of the other.
+    # As if the first block had lost the lock: a block revokes its own lease, not that of the other.
     begun, over = threading.Event(), threading.Event()
 
     def use() -> None:
@@ -314,16 +316,16 @@ def test_threads_can_use_one_lock_object_again_and_again(monkeypatch: pytest.Mon
     with lock:
         other.start()
         assert begun.wait(30)
-    assert leases.ended == ["1", "2", "3"]
+    assert leases.revoked == ["1", "2", "3"]
     over.set()
     other.join()
-    assert leases.ended == ["1", "2", "3", "4"]
+    assert leases.revoked == ["1", "2", "3", "4"]
 
     other = threading.Thread(target=lock.__enter__)
     other.start()
     other.join()
     lock.__exit__(None, None, None)
-    assert leases.ended[4:] == ["5"]
+    assert leases.revoked[4:] == ["5"]
 
 
 def test_tasks_can_use_one_lock_object_again_and_again(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -344,23 +346,23 @@ def test_tasks_can_use_one_lock_object_again_and_again(monkeypatch: pytest.Monke
             async with lock:
                 other = asyncio.create_task(use())
                 await begun.wait()
-            assert leases.ended == ["1"]
+            assert leases.revoked == ["1"]
             over.set()
             await other
             async with lock as held:
                 assert held.token == 3
-        assert leases.ended == ["1", "2", "3"]
+        assert leases.revoked == ["1", "2", "3"]
 
     monkeypatch.setattr(AsyncClient, "_send", send)
     asyncio.run(main())
 
 
-def test_a_task_that_waits_for_a_lock_ends_soon_when_it_is_cancelled(
+def test_a_task_that_waits_for_a_lock_exits_soon_when_it_is_cancelled(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def send(_: AsyncClient, request: Request) -> Reply:
         if "/v1/leases?" in request.url:
-            return answer(200, lease="1")
+            return response(200, lease="1")
         await asyncio.sleep(request.timeout)
         return SILENT
 
@@ -369,28 +371,28 @@ def test_a_task_that_waits_for_a_lock_ends_soon_when_it_is_cancelled(
             await asyncio.wait_for(kv.lock("lock").__aenter__(), 0.1)
 
     monkeypatch.setattr(AsyncClient, "_send", send)
-    began = time.monotonic()
+    started = time.monotonic()
     with pytest.raises(asyncio.TimeoutError):
         asyncio.run(wait())
-    assert time.monotonic() - began < 5
+    assert time.monotonic() - started < 5
 
 
-def test_a_forked_process_does_not_end_the_lock_of_its_parent(
+def test_a_forked_process_does_not_release_the_lock_of_its_parent(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    place = _sessions.Lock(Cluster(URLS, 10), "lock", ttl=10, wait=None)
-    run(place._take(), lambda _: answer(200, lease="1", token=5))
+    lock = _sessions.Lock(Cluster(URLS, 10), "lock", ttl=10, wait=None)
+    run(lock._take(), lambda _: response(200, lease="1", token=5))
     run.requests.clear()
     parent = os.getpid()
     monkeypatch.setattr(os, "getpid", lambda: parent + 1)
-    run(place._leave(), lambda _: DONE)
+    run(lock._leave(), lambda _: DONE)
     assert run.requests == []
 
 
-def test_a_watch_goes_on_after_any_outage_and_ends_if_a_node_refuses_it(
+def test_a_watch_resumes_after_any_outage_and_fails_if_a_node_refuses_it(
     run: Run, caplog: pytest.LogCaptureFixture
 ) -> None:
-    alive = answer(200, items=[], index=1, next_cursor=None)
+    alive = response(200, items=[], index=1, next_cursor=None)
     watch = _sessions.Feed(Cluster(URLS, 10), "app/")
     run(watch.open(), lambda _: alive if run.now > 100 else UNREACHABLE)
     assert 8 <= len(caplog.messages) <= 12
@@ -403,12 +405,12 @@ def test_a_watch_goes_on_after_any_outage_and_ends_if_a_node_refuses_it(
     assert 8 <= len(caplog.messages) <= 12
     assert "no leader was found" in caplog.text
     with pytest.raises(NotApplied, match="too long"):
-        run(watch.open(), lambda _: answer(413, code="key_too_large", detail="too long"))
+        run(watch.open(), lambda _: response(413, code="key_too_large", detail="too long"))
 
 
-def test_forgotten_changes_end_a_watch_and_restart_a_mirror(run: Run) -> None:
-    alive = answer(200, items=[], index=1, next_cursor=None)
-    gone = answer(410, code="changes_forgotten", detail="changes are kept from 100 on")
+def test_forgotten_changes_fail_a_watch_and_restart_a_mirror(run: Run) -> None:
+    alive = response(200, items=[], index=1, next_cursor=None)
+    gone = response(410, code="changes_forgotten", detail="changes are kept from 100 on")
     watch = _sessions.Feed(Cluster(URLS, 10), "app/")
     assert list(watch.read(b'{"index":5,"staleness_ms":1}\n')) == [(True, [])]
     with pytest.raises(NotApplied, match="Watch again"):
@@ -427,7 +429,7 @@ def test_forgotten_changes_end_a_watch_and_restart_a_mirror(run: Run) -> None:
 
 def test_a_transaction_that_took_too_long_is_a_conflict(run: Run) -> None:
     draft = _sessions.Draft(Cluster(URLS, 10))
-    run(draft._item("a"), lambda _: answer(200, items=[], index=1))
-    gone = answer(410, code="changes_forgotten", detail="changes are kept from 100 on")
+    run(draft._item("a"), lambda _: response(200, items=[], index=1))
+    gone = response(410, code="changes_forgotten", detail="changes are kept from 100 on")
     with pytest.raises(Conflict, match="run it again"):
         run(draft._item("b"), lambda _: gone)

@@ -15,7 +15,7 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from cluster import SOON, Nodes, eventually
+from cluster import TIMEOUT_S, Cluster, eventually
 
 import bitacora_kv
 from bitacora_kv import Client, Conflict, Unknown
@@ -26,13 +26,13 @@ QUEUE = next(block for block in BLOCKS if "def work" in block)
 
 
 class Over(Exception):
-    """Ends a recipe that has no end."""
+    """Stops a recipe that runs forever."""
 
 
 @pytest.fixture
-def page(kv: Client, nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> Iterator[dict[str, Any]]:
+def page(kv: Client, cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Iterator[dict[str, Any]]:
     """Run all blocks in order. Check each `# -> result`. Return the names that they define."""
-    monkeypatch.setenv("BITACORA_URL", ",".join(nodes.urls))
+    monkeypatch.setenv("BITACORA_URL", ",".join(cluster.urls))
     names: dict[str, Any] = {}
     for block in BLOCKS:
         lines = block.splitlines()
@@ -52,7 +52,7 @@ def test_the_page_fits_and_each_recipe_has_less_than_15_lines() -> None:
     assert max(len(block.splitlines()) for block in BLOCKS[1:]) < 15
 
 
-def test_one_client_at_a_time_deploys(page: dict[str, Any], nodes: Nodes) -> None:
+def test_one_client_at_a_time_deploys(page: dict[str, Any], cluster: Cluster) -> None:
     deployed: list[tuple[int, int]] = []
     is_over = threading.Event()
 
@@ -62,10 +62,10 @@ def test_one_client_at_a_time_deploys(page: dict[str, Any], nodes: Nodes) -> Non
 
     with ThreadPoolExecutor() as pool:
         clients = [pool.submit(client) for _ in range(3)]
-        nodes.kill_leaders(lambda: len(deployed))
+        cluster.kill_leaders(lambda: len(deployed))
         is_over.set()
         for one in clients:
-            one.result(SOON)
+            one.result(TIMEOUT_S)
     assert [number for number, _ in deployed] == list(range(1, len(deployed) + 1))
     assert deployed == sorted(deployed)
 
@@ -79,8 +79,8 @@ def test_a_client_that_has_lost_the_lock_overwrites_no_deploy(
         deployed.append(number)
         if len(deployed) == 1:
             # The others take the lock while this client does nothing.
-            [place] = kv.keys("deploy/")
-            del kv[place]
+            [lock_key] = kv.keys("deploy/")
+            del kv[lock_key]
             page["deploy"](run)
             page["deploy"](run)
 
@@ -90,7 +90,7 @@ def test_a_client_that_has_lost_the_lock_overwrites_no_deploy(
 
 
 def test_each_job_gets_one_result_although_a_worker_dies(
-    page: dict[str, Any], kv: Client, nodes: Nodes, tmp_path: Path
+    page: dict[str, Any], kv: Client, cluster: Cluster, tmp_path: Path
 ) -> None:
     program = tmp_path / "worker.py"
     program.write_text(
@@ -109,7 +109,7 @@ def test_each_job_gets_one_result_although_a_worker_dies(
         workers += [start("works"), start("works")]
         for number in range(1, 20):
             kv[f"jobs/{number}"] = f"job {number}"
-        nodes.kill_leader()
+        cluster.kill_leader()
         eventually("all jobs are done", lambda: not list(kv.keys("jobs/")))
         assert dict(kv.items("done/")) == {f"done/jobs/{n}": f"JOB {n}" for n in range(20)}
         assert all(len(list(kv.history(key))) == 1 for key in kv.keys("done/"))
@@ -117,10 +117,10 @@ def test_each_job_gets_one_result_although_a_worker_dies(
     finally:
         for worker in workers:
             worker.kill()
-            worker.wait(SOON)
+            worker.wait(TIMEOUT_S)
 
 
-def test_a_worker_goes_on_after_an_outage() -> None:
+def test_a_worker_resumes_after_an_outage() -> None:
     outage = Unknown("no majority")
     keys = Mock(side_effect=[outage, ["jobs/0", "jobs/1"], Over])
     kv = Mock(keys=keys, lock=Mock(side_effect=outage))
@@ -132,7 +132,7 @@ def test_a_worker_goes_on_after_an_outage() -> None:
 
 
 def test_a_service_follows_its_configuration(
-    page: dict[str, Any], kv: Client, nodes: Nodes
+    page: dict[str, Any], kv: Client, cluster: Cluster
 ) -> None:
     seen: list[dict[str, str]] = []
 
@@ -151,12 +151,12 @@ def test_a_service_follows_its_configuration(
             kv["config/colour"] = colour
             eventually(colour, partial(seen.__contains__, {"config/colour": colour}))
             if colour != "over":
-                nodes.kill_leader()
-        service.result(SOON)
+                cluster.kill_leader()
+        service.result(TIMEOUT_S)
     assert seen[-3:] == [{"config/colour": colour} for colour in ("red", "green", "over")]
 
 
-def test_no_money_is_made_or_lost(page: dict[str, Any], kv: Client, nodes: Nodes) -> None:
+def test_no_money_is_created_or_lost(page: dict[str, Any], kv: Client, cluster: Cluster) -> None:
     kv["ana"], kv["luis"] = 100, 100
     moved: list[int] = []
     is_over = threading.Event()
@@ -171,10 +171,10 @@ def test_no_money_is_made_or_lost(page: dict[str, Any], kv: Client, nodes: Nodes
     with ThreadPoolExecutor() as pool:
         pairs = [("ana", "luis"), ("ana", "luis"), ("luis", "ana")]
         clients = [pool.submit(client, *pair) for pair in pairs]
-        nodes.kill_leaders(lambda: len(moved))
+        cluster.kill_leaders(lambda: len(moved))
         is_over.set()
         for one in clients:
-            one.result(SOON)
+            one.result(TIMEOUT_S)
     assert (kv["ana"], kv["luis"]) == (100 - sum(moved), 100 + sum(moved))
     with pytest.raises(ValueError, match="ana does not have 1000"):
         page["transfer"]("ana", "luis", 1000)

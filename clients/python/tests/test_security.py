@@ -1,26 +1,19 @@
 """Clients of a node that demands TLS and a token."""
 
 import asyncio
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import httpx
 import pytest
-from cluster import PROGRAM, SOON, Node, eventually, free_ports
+from cluster import TIMEOUT_S, Node, bitacora, wait_until_ready
 
 import bitacora_kv
 from bitacora_kv import Client, NotAllowed, NotApplied
 
 APP: dict[str, Any] = {"read": ["app/"], "write": ["app/"]}
-"""The rights of a token for the keys that begin with app/."""
-
-
-def bitacora(*arguments: str) -> str:
-    """Return what a command prints."""
-    command = [PROGRAM, *arguments]
-    return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout
+"""The rights of a token for the keys that start with app/."""
 
 
 class SecureNode:
@@ -31,23 +24,21 @@ class SecureNode:
         secret.write_text(bitacora("secret", "new"))
         ca_file.write_text(bitacora("secret", "ca", str(secret)))
         self._admin = bitacora("secret", "admin-token", str(secret)).strip()
-        [port] = free_ports(1)
-        self.url, self.ca_file = f"https://127.0.0.1:{port}", str(ca_file)
-        peers, option = f"node0=http://127.0.0.1:{port}", ("--cluster-secret-file", str(secret))
-        self.node = Node("node0", port, peers, directory, *option)
-        eventually("the node is ready", lambda: self.node.ask("/readyz"))
+        self.node = Node(directory, "--cluster-secret-file", secret)
+        self.url, self.ca_file = f"https://127.0.0.1:{self.node.port}", str(ca_file)
+        wait_until_ready(self.node.url)
 
-    def ask(self, method: str, path: str, body: Any = None) -> Any:
-        """Ask as an administrator."""
+    def request(self, method: str, path: str, body: Any = None) -> Any:
+        """Send a request as an administrator."""
         headers = {"Authorization": f"Bearer {self._admin}"}
-        with httpx.Client(headers=headers, timeout=SOON, trust_env=False) as http:
+        with httpx.Client(headers=headers, timeout=TIMEOUT_S, trust_env=False) as http:
             return http.request(method, self.node.url + path, json=body).raise_for_status().json()
 
     def token(self, name: str) -> str:
-        """Create a token for the keys that begin with app/."""
-        return str(self.ask("POST", "/v1/tokens", {"name": name, **APP})["token"])
+        """Create a token for the keys that start with app/."""
+        return str(self.request("POST", "/v1/tokens", {"name": name, **APP})["token"])
 
-    def connect(self, token: Any, timeout: float = SOON) -> Client:
+    def connect(self, token: Any, timeout: float = TIMEOUT_S) -> Client:
         """Return a client with a token."""
         return bitacora_kv.connect(self.url, timeout, token=token, ca_file=self.ca_file)
 
@@ -93,7 +84,7 @@ def test_a_token_can_be_replaced_while_a_client_runs(secure: SecureNode) -> None
         kv["app/b"] = 1
         changes = kv.watch("app/b")
         assert next(changes).value == 1
-        secure.ask("DELETE", "/v1/tokens/first")
+        secure.request("DELETE", "/v1/tokens/first")
         with pytest.raises(NotAllowed):
             kv["app/b"]
         with pytest.raises(NotAllowed):
@@ -102,7 +93,7 @@ def test_a_token_can_be_replaced_while_a_client_runs(secure: SecureNode) -> None
         assert kv["app/b"] == 1
 
 
-def test_the_environment_can_say_it_all(
+def test_the_environment_can_configure_everything(
     secure: SecureNode, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     token_file = tmp_path / "token"
