@@ -1,22 +1,19 @@
-"""Shared by the checks of deploy/kubernetes: builds overlays and computes a pod's environment.
-
-A module for `.ci/manifests` and `.ci/pods`, not a program.
-"""
+"""Shared by the checks of deploy/kubernetes: builds overlays and computes a pod's environment."""
 
 import re
 import subprocess
 
-import observability as ours
+import yaml
 
-DIRECTORY = ours.ROOT / "deploy/kubernetes"
+from cluster import ROOT
+
+DIRECTORY = ROOT / "deploy/kubernetes"
 OVERLAYS = ["dev", "monitoring", "prod"]
 REFERENCE = re.compile(r"\$(?:\$|\(([A-Za-z_][A-Za-z0-9_.-]*)\))")
 
 
 def build(overlay, environment):
     """The documents that `kustomize build` prints."""
-    import yaml
-
     built = subprocess.run(
         ["kustomize", "build", DIRECTORY / "overlays" / overlay],
         env=environment,
@@ -29,16 +26,17 @@ def build(overlay, environment):
 
 def restore():
     """The documents of restore.yaml, by kind."""
-    import yaml
-
-    return {one["kind"]: one for one in yaml.safe_load_all((DIRECTORY / "restore.yaml").read_text())}
+    return {
+        one["kind"]: one for one in yaml.safe_load_all((DIRECTORY / "restore.yaml").read_text())
+    }
 
 
 def find(documents, kind, name=None):
     """The only document of this kind, and with this name if given."""
-    found = [one for one in documents if one["kind"] == kind and name in (None, one["metadata"]["name"])]
-    if len(found) != 1:
-        raise SystemExit(f"expected one {kind} {name or ''}, found {len(found)}")
+    found = [
+        one for one in documents if one["kind"] == kind and name in (None, one["metadata"]["name"])
+    ]
+    assert len(found) == 1, f"expected one {kind} {name or ''}, found {len(found)}"
     return found[0]
 
 
@@ -55,7 +53,7 @@ def secret(stateful_set):
     return only
 
 
-def expanded(text, known):
+def expand(text, known):
     """Replaces $(NAME) in a value. Unknown names stay as they are, and $$ becomes $."""
 
     def value(found):
@@ -73,25 +71,24 @@ def environment(documents, pod):
         "metadata.name": pod,
         "metadata.namespace": stateful_set["metadata"]["namespace"],
     }
-    made, known = {}, {}
+    env, known = {}, {}
     for source in container(stateful_set).get("envFrom", []):
-        made.update(find(documents, "ConfigMap", source["configMapRef"]["name"])["data"])
+        env.update(find(documents, "ConfigMap", source["configMapRef"]["name"])["data"])
     for one in container(stateful_set)["env"]:
         if "value" in one:
             # The kubelet replaces $(NAME) only by variables above it in `env`, not by those in
             # `envFrom`.
-            known[one["name"]] = expanded(one["value"], known)
+            known[one["name"]] = expand(one["value"], known)
             continue
         (kind,) = one["valueFrom"]
-        if kind != "fieldRef":
-            raise SystemExit(f"{one['name']}: {kind} is not known here")
+        assert kind == "fieldRef", f"{one['name']}: {kind} is not known here"
         known[one["name"]] = fields[one["valueFrom"]["fieldRef"]["fieldPath"]]
-    return made | known
+    return env | known
 
 
-def founders(made):
-    """The founding members in an environment: {name: URL}."""
-    return dict(one.split("=", 1) for one in made["BITACORA_PEERS"].split(","))
+def initial_members(env):
+    """The initial members in an environment: {name: URL}."""
+    return dict(one.split("=", 1) for one in env["BITACORA_PEERS"].split(","))
 
 
 def seconds(text):

@@ -1,31 +1,16 @@
-#!/usr/bin/env python3
-"""Checks the Grafana dashboards without a Prometheus.
-
-usage: .ci/boards
-
-Checks that:
-- grafana/dashboards is what the generator writes, and fits grafana/schema;
-- every panel has a title, a description, a unit and the selectable data source;
-- panels do not overlap, and no panel repeats another one under a new title;
-- rates use $__rate_interval, and no quantile can be NaN;
-- the first screen of the overview shows the most important panels;
-- every metric that dashboards, rules, runbooks or docs name exists;
-- the provisioning files for Grafana agree with prometheus.yml.
-"""
+"""Checks the Grafana dashboards without a Prometheus."""
 
 import json
-import pathlib
+import logging
 import re
 import subprocess
-import sys
 
-sys.dont_write_bytecode = True
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent))
-import observability as ours  # noqa: E402
+import jsonschema
+import pytest
+import yaml
 
-ours.need("yaml", "jsonschema")
-import jsonschema  # noqa: E402
-import yaml  # noqa: E402
+import observability
+from cluster import ROOT
 
 COLUMNS = 24
 # The grid rows that fit below Grafana's own bars on a screen of 1080 lines.
@@ -47,11 +32,25 @@ WITH_EXEMPLARS = [
     "bitacora_read_duration_seconds",
 ]
 COUNTED = re.compile(r"\b(?:rate|increase)\(\s*$")
+METRICS = observability.Metrics()
+DASHBOARDS = observability.dashboards()
+PANELS = [
+    (f"{name}: {panel['title']}", panel)
+    for name, dashboard in DASHBOARDS.items()
+    for panel in dashboard["panels"]
+    if panel["type"] != "row"
+]
+
+each_dashboard = pytest.mark.parametrize("dashboard", DASHBOARDS.values(), ids=list(DASHBOARDS))
 
 
-def schema_faults(board):
-    """Violations of Grafana's own schema."""
-    schema = json.loads((ours.ROOT / "grafana/schema/dashboard.schema.json").read_text())
+def test_dashboards_match_the_generator():
+    subprocess.check_call([ROOT / "grafana/generate.py", "--check"])
+
+
+@each_dashboard
+def test_dashboard_fits_the_grafana_schema(dashboard):
+    schema = json.loads((ROOT / "grafana/schema/dashboard.schema.json").read_text())
 
     def relax(part):
         # The schema writes "any value" as an object without properties.
@@ -65,142 +64,142 @@ def schema_faults(board):
                 relax(value)
 
     relax(schema)
-    for error in jsonschema.Draft7Validator(schema).iter_errors(board):
-        yield f"schema: {'/'.join(str(step) for step in error.absolute_path)}: {error.message[:200]}"
+    jsonschema.Draft7Validator(schema).validate(dashboard)
 
 
-def board_faults(board):
-    """Faults of a dashboard as a whole."""
+@each_dashboard
+def test_dashboard_has_metadata_variables_and_links(dashboard):
     for key in ("uid", "title", "description", "tags", "schemaVersion"):
-        if not board.get(key):
-            yield f"no {key}"
-    if board.get("id") is not None or board["editable"]:
-        yield "a provisioned board has no id and is not editable"
-    variables = {one["name"]: one for one in board["templating"]["list"]}
-    if list(variables) != ["datasource", "cluster", "instance"]:
-        yield "the variables are datasource, cluster, instance"
-    if any(one["refresh"] != 2 for one in variables.values() if one["type"] == "query"):
-        yield "a variable does not load again when the time changes"
-    if len([one for one in board["annotations"]["list"] if "expr" in one]) < 3:
-        yield "wants annotations for leader changes, restarts and alerts"
-    menu = [link for link in board["links"] if link["type"] == "dashboards"]
-    if not menu or not (menu[0]["asDropdown"] and menu[0]["keepTime"] and menu[0]["includeVars"]):
-        yield "wants a menu of the other boards that keeps time and variables"
-    panels = board["panels"]
-    if len({panel["id"] for panel in panels}) != len(panels):
-        yield "panels share an id"
-    titles = [panel["title"] for panel in panels]
-    yield from (
-        f"two panels are called {title}" for title in sorted({one for one in titles if titles.count(one) > 1})
+        assert dashboard.get(key), f"no {key}"
+    assert dashboard.get("id") is None and not dashboard["editable"], (
+        "a provisioned dashboard has no id and is not editable"
     )
+    variables = {one["name"]: one for one in dashboard["templating"]["list"]}
+    assert list(variables) == ["datasource", "cluster", "instance"], (
+        "the variables are datasource, cluster, instance"
+    )
+    assert all(one["refresh"] == 2 for one in variables.values() if one["type"] == "query"), (
+        "a variable does not reload when the time changes"
+    )
+    assert len([one for one in dashboard["annotations"]["list"] if "expr" in one]) >= 3, (
+        "needs annotations for leader changes, restarts and alerts"
+    )
+    menu = [link for link in dashboard["links"] if link["type"] == "dashboards"]
+    assert menu and menu[0]["asDropdown"] and menu[0]["keepTime"] and menu[0]["includeVars"], (
+        "needs a menu of the other dashboards that keeps time and variables"
+    )
+
+
+@each_dashboard
+def test_panels_have_unique_ids_and_titles(dashboard):
+    panels = dashboard["panels"]
+    assert len({panel["id"] for panel in panels}) == len(panels), "panels share an id"
+    titles = [panel["title"] for panel in panels]
+    assert {title for title in titles if titles.count(title) > 1} == set()
+
+
+@each_dashboard
+def test_panels_fit_the_grid(dashboard):
     cells = {}
-    for panel in panels:
-        place = panel["gridPos"]
-        if place["x"] + place["w"] > COLUMNS:
-            yield f"{panel['title']}: too wide"
-        for x in range(place["x"], place["x"] + place["w"]):
-            for y in range(place["y"], place["y"] + place["h"]):
-                if other := cells.setdefault((x, y), panel["title"]) != panel["title"] and cells[x, y]:
-                    yield f"{panel['title']} overlaps {other}"
-                    return
+    for panel in dashboard["panels"]:
+        position = panel["gridPos"]
+        assert position["x"] + position["w"] <= COLUMNS, f"{panel['title']}: too wide"
+        for x in range(position["x"], position["x"] + position["w"]):
+            for y in range(position["y"], position["y"] + position["h"]):
+                assert (x, y) not in cells, f"{panel['title']} overlaps {cells[x, y]}"
+                cells[x, y] = panel["title"]
     for y in range(max(y for _, y in cells) + 1):
-        if not any((x, y) in cells for x in range(COLUMNS)):
-            yield f"nothing in line {y}"
+        assert any((x, y) in cells for x in range(COLUMNS)), f"empty grid row {y}"
 
 
-def panel_faults(panel):
-    """Faults of one panel."""
+@pytest.mark.parametrize("panel", [pytest.param(panel, id=name) for name, panel in PANELS])
+def test_panel_is_complete(panel):
     defaults, kind = panel["fieldConfig"]["defaults"], panel["type"]
-    if not panel["title"] or len(panel.get("description", "")) < 25:
-        yield "wants a title, and a description that says something"
-    if not defaults.get("unit"):
-        yield "no unit"
-    if not defaults.get("noValue"):
-        yield "no words for when there is nothing to show"
-    if any(one["datasource"].get("uid") != "${datasource}" for one in [panel, *panel["targets"]]):
-        yield "a data source that cannot be chosen"
-    if not panel["targets"] or len({target["refId"] for target in panel["targets"]}) != len(panel["targets"]):
-        yield "no queries, or two with one name"
-    if (
-        defaults["unit"] == "percentunit"
-        and kind == "timeseries"
-        and (defaults.get("min"), defaults.get("max")) != (0, 1)
-    ):
-        yield "an axis of per cents without ends"
-    if kind == "timeseries" and panel["gridPos"]["h"] < 7:
-        yield "too low: the legend hides the graph"
-    if (
-        kind == "stat"
-        and panel["options"]["colorMode"] == "background"
-        and not (
+    assert panel["title"] and len(panel.get("description", "")) >= 25, (
+        "needs a title, and a meaningful description"
+    )
+    assert defaults.get("unit"), "no unit"
+    assert defaults.get("noValue"), "no text for an empty result"
+    assert all(
+        one["datasource"].get("uid") == "${datasource}" for one in [panel, *panel["targets"]]
+    ), "a data source that cannot be chosen"
+    assert panel["targets"] and len({target["refId"] for target in panel["targets"]}) == len(
+        panel["targets"]
+    ), "no queries, or two with one name"
+    if defaults["unit"] == "percentunit" and kind == "timeseries":
+        assert (defaults.get("min"), defaults.get("max")) == (0, 1), (
+            "a percent axis without min and max"
+        )
+    if kind == "timeseries":
+        assert panel["gridPos"]["h"] >= 7, "too low: the legend hides the graph"
+    if kind == "stat" and panel["options"]["colorMode"] == "background":
+        assert (
             defaults["mappings"]
             or len(defaults["thresholds"]["steps"]) > 1
             or panel["options"]["textMode"] == "name"
-        )
-    ):
-        yield "painted without a meaning"
-    for target in panel["targets"]:
-        yield from (f"{target['refId']}: {fault}" for fault in query_faults(panel, target))
+        ), "a background colour without a meaning"
 
 
-def query_faults(panel, target):
-    """Faults of one query."""
+@pytest.mark.parametrize(
+    ("panel", "target"),
+    [
+        pytest.param(panel, target, id=f"{name} {target['refId']}")
+        for name, panel in PANELS
+        for target in panel["targets"]
+    ],
+)
+def test_query_follows_the_conventions(panel, target):
     expr, instant = target["expr"], target["instant"]
-    if not target["legendFormat"]:
-        yield "no legend"
-    for found in re.finditer(r"\b(?:bitacora|process)_\w+_(?:total|bucket|sum|count)\b(?=\{)", expr):
-        if not COUNTED.search(expr[: found.start()]) and "errors_total" not in found[0]:
-            yield f"{found[0]} is a counter: it wants rate or increase"
+    assert target["legendFormat"], "no legend"
+    for found in re.finditer(
+        r"\b(?:bitacora|process)_\w+_(?:total|bucket|sum|count)\b(?=\{)", expr
+    ):
+        if "errors_total" not in found[0]:
+            assert COUNTED.search(expr[: found.start()]), (
+                f"{found[0]} is a counter: it needs rate or increase"
+            )
     for window in re.findall(r"\[([^\]]+)\]", expr):
         if window != "$__rate_interval" and not instant:
             # A graph may have a fixed window if its description says so.
-            if window != "1h" or "hour" not in panel["description"]:
-                yield f"window {window}"
-        elif window == "$__rate_interval" and instant and panel["type"] != "stat":
-            yield "an instant query has no interval of its own"
-    if "histogram_quantile" in expr and not re.search(r"by \((?:[a-z_]+, )*le\)", expr):
-        yield "a quantile without le"
-    if "histogram_quantile" in expr and ">= 0" not in expr:
-        yield "a quantile of nothing is NaN"
-    if re.search(r"_(?:sum|count)\{", expr) and "> 0" not in expr:
-        yield "a mean of nothing is NaN"
-    for name, inner in ours.SELECTOR.findall(expr):
-        if 'job="bitacora"' not in inner or 'cluster="$cluster"' not in inner:
-            yield f"{name} without job and cluster"
-    if re.search(r"(?<![\w:])(?:bitacora|process)_\w+(?![\w{:])", expr):
-        yield "a metric without a selector"
-    carries = any(f"{metric}_bucket" in expr for metric in WITH_EXEMPLARS)
-    if target.get("exemplar") and (not carries or instant):
-        yield "exemplars of a metric that has none"
+            assert window == "1h" and "hour" in panel["description"], f"window {window}"
+        elif window == "$__rate_interval" and instant:
+            assert panel["type"] == "stat", "an instant query has no interval of its own"
+    if "histogram_quantile" in expr:
+        assert re.search(r"by \((?:[a-z_]+, )*le\)", expr), "a quantile without le"
+        assert ">= 0" in expr, "a quantile of nothing is NaN"
+    if re.search(r"_(?:sum|count)\{", expr):
+        assert "> 0" in expr, "a mean of nothing is NaN"
+    for name, matchers in observability.SELECTOR.findall(expr):
+        assert 'job="bitacora"' in matchers and 'cluster="$cluster"' in matchers, (
+            f"{name} without job and cluster"
+        )
+    assert not re.search(r"(?<![\w:])(?:bitacora|process)_\w+(?![\w{:])", expr), (
+        "a metric without a selector"
+    )
+    has_exemplars = any(f"{metric}_bucket" in expr for metric in WITH_EXEMPLARS)
+    if target.get("exemplar"):
+        assert has_exemplars and not instant, "exemplars of a metric that has none"
     first = target is panel["targets"][0]
-    if carries and first and panel["type"] in ("timeseries", "heatmap") and not target.get("exemplar"):
-        yield "wants exemplars"
+    if has_exemplars and first and panel["type"] in ("timeseries", "heatmap"):
+        assert target.get("exemplar"), "needs exemplars"
 
 
-def copies(boards):
-    """Panels that have the same queries under different titles."""
+def test_no_panel_repeats_another():
     seen = {}
-    for board in boards:
-        for panel in board["panels"]:
-            if panel["type"] != "row":
-                asks = panel["type"], frozenset(target["expr"] for target in panel["targets"])
-                other = seen.setdefault(asks, (board["title"], panel["title"]))
-                if other != (board["title"], panel["title"]):
-                    yield f"{board['title']} / {panel['title']} asks what {' / '.join(other)} asks"
+    for name, panel in PANELS:
+        queries = panel["type"], frozenset(target["expr"] for target in panel["targets"])
+        assert seen.setdefault(queries, name) == name, "the same queries under two titles"
 
 
-def first_screen(board):
-    """Panels that must be visible without scrolling, but are not."""
-    bottom = {panel["title"]: panel["gridPos"]["y"] + panel["gridPos"]["h"] for panel in board["panels"]}
-    for title in AT_A_GLANCE:
-        if bottom.get(title, FIRST_SCREEN + 1) > FIRST_SCREEN:
-            yield f"{board['title']}: {title!r} is not on the first screen"
+@pytest.mark.parametrize("title", AT_A_GLANCE)
+def test_overview_shows_panel_without_scrolling(title):
+    positions = {panel["title"]: panel["gridPos"] for panel in DASHBOARDS["overview"]["panels"]}
+    assert positions[title]["y"] + positions[title]["h"] <= FIRST_SCREEN
 
 
-def provisioning():
-    """Checks that the provisioning files agree with each other and with prometheus.yml."""
-    scrape = yaml.safe_load((ours.ROOT / "prometheus.yml").read_text())["global"]["scrape_interval"]
-    directory = ours.ROOT / "grafana/provisioning"
+def test_provisioning_matches_the_prometheus_config():
+    scrape = yaml.safe_load((ROOT / "prometheus.yml").read_text())["global"]["scrape_interval"]
+    directory = ROOT / "grafana/provisioning"
     sources = {}
     for path in sorted(directory.glob("*/*.yml")):
         text = path.read_text()
@@ -209,89 +208,53 @@ def provisioning():
             for line in text.splitlines()
             if re.search(r"(?<!\$)\$(?!\$)", line.replace("$$", "")) and "#" not in line
         ]
-        yield from (
-            f"{path.name}: a single $ is a variable of the environment: {line.strip()}" for line in bare
-        )
+        assert not bare, f"{path.name}: a single $ is an environment variable"
         for one in yaml.safe_load(text).get("datasources", []):
             sources[one["uid"]] = one
-    if (
-        set(sources) < {"prometheus", "jaeger"}
-        or sum(bool(one.get("isDefault")) for one in sources.values()) != 1
-    ):
-        yield "data sources: wants prometheus and jaeger, and one default"
-        return
-    if sources["prometheus"]["jsonData"]["timeInterval"] != scrape:
-        yield "timeInterval is not the scrape interval"
-    for one in sources["prometheus"]["jsonData"]["exemplarTraceIdDestinations"]:
-        if one["name"] != "trace_id" or one["datasourceUid"] not in sources or not one.get("urlDisplayLabel"):
-            yield "exemplars lead nowhere"
-
-
-def named(table):
-    """Checks that every metric named in runbooks, docs and provisioning files exists."""
-    paths = [
-        *ours.RUNBOOKS.glob("*.md"),
-        ours.ROOT / "docs/observability.md",
-        ours.ROOT / "README.md",
-        ours.ROOT / "docs/api.md",
-        ours.ROOT / "docs/configuration.md",
-        *(ours.ROOT / "grafana/provisioning").glob("*/*.yml"),
-    ]
-    for path in paths:
-        text = path.read_text() if path.exists() else ""
-        text = re.sub(r"\b\w+_?\*", "", text)  # bitacora_wal_* is not one metric
-        text = re.sub(r"\b\w+=(debug|trace)\b", "", text)  # a log filter names a crate
-        for name in sorted(set(ours.NAME.findall(text))):
-            # In prose, the name of a histogram stands for all of its series.
-            if name not in table.kinds and table.base(name) is None:
-                yield f"{path.relative_to(ours.ROOT)}: {name} is not in {table.path.name}"
-        for name, matchers in ours.SELECTOR.findall(text):
-            yield from (
-                f"{path.relative_to(ours.ROOT)}: {fault}" for fault in table.faults(f"{name}{{{matchers}}}")
-            )
-
-
-def main():
-    faults = []
-    if subprocess.run([ours.ROOT / "grafana/generate.py", "--check"]).returncode:
-        faults.append("grafana/dashboards is not what the generator makes")
-    table = ours.Table()
-    recorded = {rule["record"] for rule in ours.rules() if "record" in rule}
-    boards = [json.loads(path.read_text()) for path in sorted(ours.DASHBOARDS.glob("*.json"))]
-    panels = queries = 0
-    everything = [rule["expr"] for rule in ours.rules()]
-    for board in boards:
-        faults += [f"{board['title']}: {fault}" for fault in [*schema_faults(board), *board_faults(board)]]
-        exprs = [one["expr"] for one in board["annotations"]["list"] if "expr" in one]
-        for panel in board["panels"]:
-            if panel["type"] == "row":
-                continue
-            panels, queries = panels + 1, queries + len(panel["targets"])
-            faults += [f"{board['title']} / {panel['title']}: {fault}" for fault in panel_faults(panel)]
-            exprs += [target["expr"] for target in panel["targets"]]
-        everything += exprs
-        for expr in exprs:
-            faults += [f"{board['title']}: {fault}" for fault in table.faults(expr)]
-            faults += [
-                f"{board['title']}: {one} is not recorded"
-                for one in ours.RECORDED.findall(expr)
-                if one not in recorded
-            ]
-    overview = [board for board in boards if board["uid"] == "bitacora-overview"]
-    faults += [
-        *copies(boards),
-        *provisioning(),
-        *named(table),
-        *(fault for one in overview for fault in first_screen(one)),
-    ]
-    shown = {table.base(name) for expr in everything for name in ours.NAME.findall(expr)}
-    unseen = sorted(set(table.kinds) - shown)
-    print(
-        f"{len(table.kinds) - len(unseen)} of {len(table.kinds)} metrics are on a board or in a rule"
-        + (f"; not: {', '.join(unseen)}" if unseen else "")
+    assert set(sources) >= {"prometheus", "jaeger"}
+    assert sum(bool(source.get("isDefault")) for source in sources.values()) == 1
+    assert sources["prometheus"]["jsonData"]["timeInterval"] == scrape, (
+        "timeInterval is not the scrape interval"
     )
-    return ours.report(f"{len(boards)} boards, {panels} panels, {queries} queries", faults)
+    for one in sources["prometheus"]["jsonData"]["exemplarTraceIdDestinations"]:
+        assert (
+            one["name"] == "trace_id"
+            and one["datasourceUid"] in sources
+            and one.get("urlDisplayLabel")
+        ), "exemplars lead nowhere"
 
 
-if __name__ == "__main__":
-    sys.exit(main())
+@pytest.mark.parametrize(
+    "path",
+    [
+        *sorted(observability.RUNBOOKS.glob("*.md")),
+        ROOT / "docs/observability.md",
+        ROOT / "README.md",
+        ROOT / "docs/api.md",
+        ROOT / "docs/configuration.md",
+        *sorted((ROOT / "grafana/provisioning").glob("*/*.yml")),
+    ],
+    ids=lambda path: str(path.relative_to(ROOT)),
+)
+def test_document_names_only_existing_metrics(path):
+    text = re.sub(r"\b\w+_?\*", "", path.read_text())  # bitacora_wal_* is not one metric
+    text = re.sub(r"\b\w+=(debug|trace)\b", "", text)  # a log filter names a crate
+    # In prose, the name of a histogram stands for all of its series.
+    names = set(observability.NAME.findall(text)) - set(METRICS.kinds)
+    assert {name for name in names if METRICS.base(name) is None} == set()
+    for name, matchers in observability.SELECTOR.findall(text):
+        assert list(METRICS.errors(f"{name}{{{matchers}}}")) == []
+
+
+def test_dashboards_read_only_existing_series():
+    rules = observability.rules()
+    recorded = {rule["record"] for rule in rules if "record" in rule}
+    exprs = [target["expr"] for _, panel in PANELS for target in panel["targets"]]
+    for dashboard in DASHBOARDS.values():
+        exprs += [one["expr"] for one in dashboard["annotations"]["list"] if "expr" in one]
+    for expr in exprs:
+        assert list(METRICS.errors(expr)) == [], expr
+        assert set(observability.RECORDED.findall(expr)) <= recorded, expr
+    exprs += [rule["expr"] for rule in rules]
+    used = {METRICS.base(name) for expr in exprs for name in observability.NAME.findall(expr)}
+    logging.info(f"metrics on no dashboard and in no rule: {sorted(set(METRICS.kinds) - used)}")

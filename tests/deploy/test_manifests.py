@@ -1,79 +1,55 @@
-#!/usr/bin/env python3
 """Checks deploy/kubernetes without a cluster. Reads each overlay as `kustomize build` prints it.
-
-usage: .ci/manifests
 
 Checks that:
 - every field exists and has the right type in Kubernetes 1.33 to 1.37 and in the Prometheus
   operator;
-- checkov finds nothing except the findings in ARGUED;
+- checkov finds nothing except the findings in ACCEPTED;
 - the files agree with each other: selectors, ports, names, variables, probes, the preStop hook, the
   cluster secret, alert rules and dashboards;
 - only `dev` lets clients in without a token.
 
-Then plants faults, and each must be found. Installs its own tools. `.ci/pods` tests running pods.
+Then plants faults, and each must be found. tests/e2e/test_pods.py tests running pods.
 """
 
 import copy
 import functools
 import json
-import os
 import pathlib
 import re
-import shutil
 import subprocess
-import sys
-import tempfile
 
-sys.dont_write_bytecode = True
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent))
-import kustomized  # noqa: E402
-import observability as ours  # noqa: E402
+import jsonschema
+import kubernetes_validate
+import pytest
+import yaml
+from kubernetes_validate import utils
 
-# Installed in a separate directory: the packages are large, and only this check needs them.
-PACKAGES = ["kubernetes-validate==1.37.0", "checkov==3.3.30"]
+import kustomized
+import observability
+from cluster import ROOT
+
 VERSIONS = ["1.33", "1.34", "1.35", "1.36", "1.37"]
-SCHEMAS = ours.ROOT / ".ci/schemas/monitoring.coreos.com_v1.json"
+SCHEMAS = pathlib.Path(__file__).parent / "schemas/monitoring.coreos.com_v1.json"
 # Accepted findings of checkov and the reasons. Key: overlay, check.
-THROTTLED = "a throttled leader looks like a dead one; the request says what a node needs"
-ARGUED = {
+THROTTLED = "a throttled leader looks like a dead one; the request states what a node needs"
+ACCEPTED = {
     ("dev", "CKV_K8S_11"): THROTTLED,
     ("monitoring", "CKV_K8S_11"): THROTTLED,
     ("prod", "CKV_K8S_11"): THROTTLED,
     ("dev", "CKV_K8S_15"): "the image is loaded into the machine, there is nowhere to pull it from",
     ("dev", "CKV_K8S_43"): "the image is built on this machine and has no digest that others know",
     ("monitoring", "CKV_K8S_15"): "the tag is a release's; prod has a digest",
-    ("monitoring", "CKV_K8S_43"): "the registry is a placeholder; prod has a place for the digest",
+    ("monitoring", "CKV_K8S_43"): "the registry is a placeholder; prod has a field for the digest",
 }
 CONFIG_MAP_MAX_BYTES = 1 << 20
 # The part of the grace period that must remain after the preStop hook and the node's drain.
 GRACE_MARGIN_SECONDS = 10
-# The number of pods after the founders that are asked before a cluster is founded. With these pods,
+# The number of pods after the initial members that are queried before a bootstrap. With these pods,
 # the cluster has five members.
 LATER_PODS = 2
 
 
-def python_packages():
-    """Restarts this program in a Python environment with PACKAGES, created in target/."""
-    place = pathlib.Path(os.environ.get("BITACORA_TOOLS", ours.ROOT / "target/tools")) / "manifests"
-    made, wanted = place / ".made", "\n".join(PACKAGES)
-    if not made.exists() or made.read_text() != wanted:
-        print(f"==> pip install {' '.join(PACKAGES)}", flush=True)
-        shutil.rmtree(place, ignore_errors=True)
-        if subprocess.run([sys.executable, "-m", "venv", place]).returncode:
-            raise SystemExit("this Python cannot make environments: apt-get install python3-venv")
-        # A retry does not download finished packages again.
-        for last in (False, False, True):
-            if subprocess.run([place / "bin/pip", "install", "-q", *PACKAGES], check=last).returncode == 0:
-                break
-        made.write_text(wanted)
-    if pathlib.Path(sys.prefix) != place.resolve():
-        python = str(place.resolve() / "bin/python")
-        os.execv(python, [python, *sys.argv])
-    return place / "bin"
-
-
-def named(document):
+def describe(document):
     return f"{document['kind']} {document['metadata']['name']}"
 
 
@@ -81,61 +57,55 @@ class Schemas:
     """The schemas of Kubernetes and the Prometheus operator."""
 
     def __init__(self):
-        import jsonschema
-        import kubernetes_validate
-        from kubernetes_validate import utils
-
         # Each schema has several megabytes and is needed for every document.
         utils.schema_contents = functools.lru_cache(None)(utils.schema_contents)
-        there = {utils.major_minor(version) for version in kubernetes_validate.utils.all_versions()}
-        if missing := set(VERSIONS) - there:
-            raise SystemExit(f"no schemas of Kubernetes {', '.join(sorted(missing))}")
-        self.kubernetes = kubernetes_validate
+        available = {utils.major_minor(version) for version in utils.all_versions()}
+        missing = set(VERSIONS) - available
+        assert not missing, f"no schemas of Kubernetes {', '.join(sorted(missing))}"
         self.operator = {
             kind: jsonschema.Draft202012Validator(schema)
             for kind, schema in json.loads(SCHEMAS.read_text()).items()
         }
 
-    def faults(self, documents):
+    def errors(self, documents):
         for document in documents:
             if document["apiVersion"].startswith("monitoring.coreos.com/"):
                 for error in self.operator[document["kind"]].iter_errors(document):
                     where = "/".join(str(step) for step in error.absolute_path)
-                    yield f"{named(document)}: {where}: {error.message[:200]}"
+                    yield f"{describe(document)}: {where}: {error.message[:200]}"
                 continue
             for version in VERSIONS:
                 try:
-                    self.kubernetes.validate(document, version, strict=True)
-                except self.kubernetes.ValidationError as error:
+                    kubernetes_validate.validate(document, version, strict=True)
+                except kubernetes_validate.ValidationError as error:
                     where = "/".join(str(step) for step in error.absolute_path)
-                    yield f"{named(document)}: {version}: {where}: {error.message[:200]}"
-                except self.kubernetes.SchemaNotFoundError as error:
-                    yield f"{named(document)}: {version}: {error.message}"
+                    yield f"{describe(document)}: {version}: {where}: {error.message[:200]}"
+                except kubernetes_validate.SchemaNotFoundError as error:
+                    yield f"{describe(document)}: {version}: {error.message}"
 
 
 def options():
-    """The environment variables for the program's options."""
-    page = (ours.ROOT / "docs/configuration.md").read_text()
-    return {f"BITACORA_{name.upper()}" for name in re.findall(r"^\| `(\w+)` \|", page, re.M)}
+    """The environment variables for the binary's options."""
+    text = (ROOT / "docs/configuration.md").read_text()
+    return {f"BITACORA_{name.upper()}" for name in re.findall(r"^\| `(\w+)` \|", text, re.M)}
 
 
-def variables(documents):
+def check_variables(documents):
     """Checks that every variable is used, and that every $(NAME) stands below NAME."""
     stateful_set = kustomized.find(documents, "StatefulSet")
     known = options()
-    traces = (ours.ROOT / "crates/telemetry/src/traces/settings.rs").read_text()
-    traces += (ours.ROOT / "crates/telemetry/src/traces/otlp.rs").read_text()
+    traces = (ROOT / "crates/telemetry/src/traces/settings.rs").read_text()
+    traces += (ROOT / "crates/telemetry/src/traces/otlp.rs").read_text()
     used = " ".join(one.get("value", "") for one in kustomized.container(stateful_set)["env"])
-    made = kustomized.environment(documents, "bitacora-0")
-    for name, value in made.items():
-        if name.startswith("BITACORA_") and name not in known:
-            yield f"{name} is no option of bitacora (docs/configuration.md)"
-        elif name.startswith("OTEL_") and not reads(name, traces):
-            yield f"{name} is not read by bitacora"
-        elif not name.startswith(("BITACORA_", "OTEL_")) and f"$({name})" not in used:
-            yield f"{name} is for nobody"
-        if "$(" in value:
-            yield f"{name}: {value} has a name that is not known there"
+    env = kustomized.environment(documents, "bitacora-0")
+    for name, value in env.items():
+        if name.startswith("BITACORA_"):
+            assert name in known, "not an option in docs/configuration.md"
+        elif name.startswith("OTEL_"):
+            assert reads(name, traces), f"{name} is not read by bitacora"
+        else:
+            assert f"$({name})" in used, f"{name} is unused"
+        assert "$(" not in value, f"{name}: {value} has a name that is not known there"
 
 
 def reads(name, source):
@@ -143,37 +113,41 @@ def reads(name, source):
     return f'"{name}"' in source or name in ("OTEL_SERVICE_NAME", "OTEL_RESOURCE_ATTRIBUTES")
 
 
-def members(documents):
-    """Checks that the founders are the first pods, under the names that the services give them."""
+def check_members(documents):
+    """Checks that the initial members are the first pods, under their DNS names."""
     stateful_set = kustomized.find(documents, "StatefulSet")
     name, spec = stateful_set["metadata"]["name"], stateful_set["spec"]
     namespace = stateful_set["metadata"]["namespace"]
     pods = [f"{name}-{ordinal}" for ordinal in range(spec["replicas"])]
     for pod in [*pods, f"{name}-{spec['replicas']}"]:
-        made = kustomized.environment(documents, pod)
-        founders = kustomized.founders(made)
-        port = made["BITACORA_LISTEN"].rpartition(":")[2]
+        env = kustomized.environment(documents, pod)
+        initial_members = kustomized.initial_members(env)
+        port = env["BITACORA_LISTEN"].rpartition(":")[2]
         url = f"http://{pod}.{spec['serviceName']}.{namespace}.svc:{port}"
-        if list(founders) != pods:
-            yield f"{pod}: founded by {', '.join(founders)}, but what starts is {', '.join(pods)}"
-        if made["BITACORA_NODE_ID"] != pod:
-            yield f"{pod}: its node is called {made['BITACORA_NODE_ID']}"
-        if made["BITACORA_ADVERTISE"] != url or founders.get(pod, url) != url:
-            yield f"{pod}: it is reached at {url}; it says {made['BITACORA_ADVERTISE']}, {founders.get(pod)}"
+        assert list(initial_members) == pods, (
+            f"{pod}: the initial members are {', '.join(initial_members)}, but the pods are {', '.join(pods)}"
+        )
+        assert env["BITACORA_NODE_ID"] == pod, (
+            f"{pod}: its node is called {env['BITACORA_NODE_ID']}"
+        )
+        assert env["BITACORA_ADVERTISE"] == url and initial_members.get(pod, url) == url, (
+            f"{pod}: it is reached at {url}; it advertises {env['BITACORA_ADVERTISE']}, {initial_members.get(pod)}"
+        )
         clients = [
             one["metadata"]["name"]
             for one in documents
             if one["kind"] == "Service" and one["spec"].get("clusterIP") != "None"
         ]
-        # The pods after the founders know whether a cluster existed before. The name of the peers'
-        # service is not enough: it may resolve to the pod that asks.
+        # The later pods know whether a cluster existed before. The name of the peers'
+        # service is not enough: it may resolve to the querying pod.
         later = [f"{name}-{len(pods) + more}.{spec['serviceName']}" for more in range(LATER_PODS)]
         hosts = [f"{one}.{namespace}.svc" for one in [*clients, *later]]
-        if made["BITACORA_JOIN"].split(",") != [f"http://{host}:{port}" for host in hosts]:
-            yield f"{pod}: BITACORA_JOIN is not the service for clients and the pods after the founders"
+        assert env["BITACORA_JOIN"].split(",") == [f"http://{host}:{port}" for host in hosts], (
+            f"{pod}: BITACORA_JOIN is not the service for clients and the pods after the initial members"
+        )
 
 
-def services(documents):
+def check_services(documents):
     """Checks that all selectors match the pods, and that all ports are the pods' port."""
     stateful_set = kustomized.find(documents, "StatefulSet")
     template = stateful_set["spec"]["template"]
@@ -181,205 +155,273 @@ def services(documents):
     container = kustomized.container(stateful_set)
     ports = {one["name"]: one["containerPort"] for one in container["ports"]}
     listen = kustomized.environment(documents, "bitacora-0")["BITACORA_LISTEN"]
-    if list(ports.values()) != [int(listen.rpartition(":")[2])]:
-        yield f"ports {ports}, but it listens on {listen}"
+    assert list(ports.values()) == [int(listen.rpartition(":")[2])], (
+        f"ports {ports}, but it listens on {listen}"
+    )
 
-    def means(what, selector):
-        if not selector or not selector.items() <= labels:
-            yield f"{what} does not mean the pods: {selector}"
+    def check_selector(what, selector):
+        assert selector and selector.items() <= labels, (
+            f"{what} does not select the pods: {selector}"
+        )
 
-    def port(what, name):
-        if name not in ports:
-            yield f"{what}: no port is called {name}"
+    def check_port(what, name):
+        assert name in ports, f"{what}: no port is called {name}"
 
-    yield from means("StatefulSet", stateful_set["spec"]["selector"]["matchLabels"])
+    check_selector("StatefulSet", stateful_set["spec"]["selector"]["matchLabels"])
     for spread in template["spec"]["topologySpreadConstraints"]:
-        yield from means(spread["topologyKey"], spread["labelSelector"]["matchLabels"])
+        check_selector(spread["topologyKey"], spread["labelSelector"]["matchLabels"])
     for document in documents:
         spec = document.get("spec", {})
         if document["kind"] == "Service":
-            yield from means(named(document), spec["selector"])
+            check_selector(describe(document), spec["selector"])
             for one in spec["ports"]:
-                yield from port(named(document), one["targetPort"])
-                if one["port"] != ports.get(one["targetPort"]):
-                    yield f"{named(document)}: another port than the pods'"
+                check_port(describe(document), one["targetPort"])
+                assert one["port"] == ports.get(one["targetPort"]), (
+                    f"{describe(document)}: another port than the pods'"
+                )
         elif document["kind"] in ("PodDisruptionBudget", "PodMonitor"):
-            yield from means(named(document), spec["selector"]["matchLabels"])
+            check_selector(describe(document), spec["selector"]["matchLabels"])
         elif document["kind"] == "NetworkPolicy":
-            yield from means(named(document), spec["podSelector"]["matchLabels"])
+            check_selector(describe(document), spec["podSelector"]["matchLabels"])
             for rule in spec["ingress"]:
                 for one in rule["ports"]:
-                    yield from port(named(document), one["port"])
+                    check_port(describe(document), one["port"])
     peers = kustomized.find(documents, "Service", stateful_set["spec"]["serviceName"])["spec"]
-    if peers.get("clusterIP") != "None" or not peers.get("publishNotReadyAddresses"):
-        yield "the peers' service gives no names to pods that are not ready"
+    assert peers.get("clusterIP") == "None" and peers.get("publishNotReadyAddresses"), (
+        "the peers' service gives no names to pods that are not ready"
+    )
     for one in documents:
         if one["kind"] == "Service" and one["spec"] is not peers:
-            if one["spec"].get("publishNotReadyAddresses"):
-                yield f"{named(one)} sends clients to pods that are not ready"
+            assert not one["spec"].get("publishNotReadyAddresses"), (
+                f"{describe(one)} sends clients to pods that are not ready"
+            )
 
 
-def pod(documents):
-    """Checks probes, preStop hook, user and directories against the program and its image."""
+def check_pod(documents):
+    """Checks probes, preStop hook, user and directories against the binary and its image."""
     stateful_set = kustomized.find(documents, "StatefulSet")
     spec, only = stateful_set["spec"]["template"]["spec"], kustomized.container(stateful_set)
-    image = (ours.ROOT / "Dockerfile").read_text()
-    table = (ours.ROOT / "src/api/server/endpoints.rs").read_text()
+    image = (ROOT / "Dockerfile").read_text()
+    table = (ROOT / "src/api/server/endpoints.rs").read_text()
     routes = set(re.findall(r'\bget\(\s*"([^"]+)"', table))
-    early = set(re.findall(r'\.route\("([^"]+)"', (ours.ROOT / "src/api/server/bootstrap_routes.rs").read_text()))
+    early = set(
+        re.findall(r'\.route\("([^"]+)"', (ROOT / "src/api/server/bootstrap_routes.rs").read_text())
+    )
     ports = {one["name"] for one in only["ports"]}
     for kind in ("startupProbe", "livenessProbe", "readinessProbe"):
-        asks = only[kind]["httpGet"]
-        if asks["path"] not in routes or asks["port"] not in ports:
-            yield f"{kind}: {asks['path']} on {asks['port']} is no route"
-        if asks.get("scheme") != "HTTPS":
-            yield f"{kind}: the node answers only over TLS"
-        # Otherwise, a pod that waits for the other founders would be restarted.
-        if kind != "readinessProbe" and asks["path"] not in early:
-            yield f"{kind}: {asks['path']} is not there before the founding"
-    if only["readinessProbe"]["httpGet"]["path"] == only["livenessProbe"]["httpGet"]["path"]:
-        yield "ready is asked as alive is"
+        probe = only[kind]["httpGet"]
+        assert probe["path"] in routes and probe["port"] in ports, (
+            f"{kind}: {probe['path']} on {probe['port']} is no route"
+        )
+        assert probe.get("scheme") == "HTTPS", f"{kind}: the node serves only over TLS"
+        # Otherwise, a pod that waits for the other initial members would be restarted.
+        if kind != "readinessProbe":
+            assert probe["path"] in early, (
+                f"{kind}: {probe['path']} is not served before the bootstrap"
+            )
+    assert only["readinessProbe"]["httpGet"]["path"] != only["livenessProbe"]["httpGet"]["path"], (
+        "readiness and liveness have the same path"
+    )
     startup = only["startupProbe"]
-    if startup["periodSeconds"] * startup["failureThreshold"] < 300:
-        yield "the startup probe leaves no time to read a long log"
+    assert startup["periodSeconds"] * startup["failureThreshold"] >= 300, (
+        "the startup probe leaves no time to read a long log"
+    )
     command = only["lifecycle"]["preStop"]["exec"]["command"]
-    if f"COPY --from=build {command[0]} {command[0]}" not in image:
-        yield f"preStop: {command[0]} is not in the image"
-    if set(command) & {"add", "remove", "replace", "promote"}:
-        yield "preStop changes the members: a hook cannot tell a restart from a farewell"
-    page = (ours.ROOT / "docs/configuration.md").read_text()
-    drain = int(re.search(r"^\| `drain_timeout_ms` \| `(\d+)`", page, re.M)[1]) / 1000
-    hook = sum(kustomized.seconds(command[command.index(one) + 1]) for one in ("--timeout", "--linger"))
-    if spec["terminationGracePeriodSeconds"] < hook + drain + GRACE_MARGIN_SECONDS:
-        yield f"the grace period is shorter than hook ({hook} s), drain ({drain} s) and a margin"
+    assert f"COPY --from=build {command[0]} {command[0]}" in image, (
+        f"preStop: {command[0]} is not in the image"
+    )
+    assert not set(command) & {"add", "remove", "replace", "promote"}, (
+        "preStop changes the members: a hook cannot distinguish a restart from a scale-down"
+    )
+    text = (ROOT / "docs/configuration.md").read_text()
+    drain = int(re.search(r"^\| `drain_timeout_ms` \| `(\d+)`", text, re.M)[1]) / 1000
+    hook = sum(
+        kustomized.seconds(command[command.index(one) + 1]) for one in ("--timeout", "--linger")
+    )
+    assert spec["terminationGracePeriodSeconds"] >= hook + drain + GRACE_MARGIN_SECONDS, (
+        f"the grace period is shorter than hook ({hook} s), drain ({drain} s) and a margin"
+    )
     user = re.search(r"^USER (\d+):(\d+)$", image, re.M)
     security = spec["securityContext"]
-    if [str(security[one]) for one in ("runAsUser", "runAsGroup")] != [user[1], user[2]]:
-        yield "another user than the image's"
-    if spec["enableServiceLinks"] is not False:
-        yield "service links: variables that look like options of a node"
+    assert [str(security[one]) for one in ("runAsUser", "runAsGroup")] == [user[1], user[2]], (
+        "another user than the image's"
+    )
+    assert spec["enableServiceLinks"] is False, (
+        "service links: variables that look like options of a node"
+    )
 
 
-def volumes(documents):
-    """Checks that data and secret are where the node looks, and how the documentation makes secrets."""
+def check_volumes(documents):
+    """Checks the mount paths of data and secret, and how the documentation creates secrets."""
     stateful_set = kustomized.find(documents, "StatefulSet")
-    made = kustomized.environment(documents, "bitacora-0")
-    mounts = {one["name"]: one["mountPath"] for one in kustomized.container(stateful_set)["volumeMounts"]}
-    secret = pathlib.PurePath(made["BITACORA_CLUSTER_SECRET_FILE"])
-    if mounts != {"data": made["BITACORA_DATA_DIR"], "secret": str(secret.parent)}:
-        yield f"mounted is {mounts}, which is not where the node has its data and its secret"
+    env = kustomized.environment(documents, "bitacora-0")
+    mounts = {
+        one["name"]: one["mountPath"] for one in kustomized.container(stateful_set)["volumeMounts"]
+    }
+    secret = pathlib.PurePath(env["BITACORA_CLUSTER_SECRET_FILE"])
+    assert mounts == {"data": env["BITACORA_DATA_DIR"], "secret": str(secret.parent)}, (
+        f"mounted is {mounts}, which is not where the node has its data and its secret"
+    )
     wanted = {kustomized.secret(stateful_set)["secretName"]: {secret.name}}
     for one in documents:
         if one["kind"] == "PodMonitor":
             (endpoint,) = one["spec"]["podMetricsEndpoints"]
-            authority, token = endpoint["tlsConfig"]["ca"]["secret"], endpoint["authorization"]["credentials"]
-            wanted[authority["name"]] = {authority["key"], token["key"]}
-            if endpoint["scheme"] != "https" or token["name"] != authority["name"]:
-                yield "the monitor does not use TLS and a token"
-    page = (ours.ROOT / "docs/kubernetes.md").read_text().replace("\\\n", " ")
+            ca, token = (
+                endpoint["tlsConfig"]["ca"]["secret"],
+                endpoint["authorization"]["credentials"],
+            )
+            wanted[ca["name"]] = {ca["key"], token["key"]}
+            assert endpoint["scheme"] == "https" and token["name"] == ca["name"], (
+                "the monitor does not use TLS and a token"
+            )
+    text = (ROOT / "docs/kubernetes.md").read_text().replace("\\\n", " ")
     for name, keys in wanted.items():
-        command = re.search(rf"create secret generic {name} (.*)", page)
-        if not command or set(re.findall(r"--from-(?:file|literal)=([\w.]+)=", command[1])) != keys:
-            yield f"docs/kubernetes.md does not make the secret {name} with {', '.join(sorted(keys))}"
+        command = re.search(rf"create secret generic {name} (.*)", text)
+        assert (
+            command and set(re.findall(r"--from-(?:file|literal)=([\w.]+)=", command[1])) == keys
+        ), f"docs/kubernetes.md does not create the secret {name} with {', '.join(sorted(keys))}"
 
 
-def closed(overlay, documents):
+def check_authentication(overlay, documents):
     """Checks that clients need a token, except in the overlay for tests."""
     insecure = kustomized.environment(documents, "bitacora-0").get("BITACORA_INSECURE")
-    if insecure != ("clients" if overlay == "dev" else None):
-        yield f"BITACORA_INSECURE is {insecure}"
-    if any(one["kind"] == "Secret" for one in documents):
-        yield "a secret is in the repository"
+    assert insecure == ("clients" if overlay == "dev" else None), f"BITACORA_INSECURE is {insecure}"
+    assert not any(one["kind"] == "Secret" for one in documents), "a secret is in the repository"
 
 
-def watching(documents):
+def check_monitoring(documents):
     """Checks rules and dashboards against the repository, and the labels of the PodMonitor."""
-    import yaml
-
     rules = kustomized.find(documents, "PrometheusRule")["spec"]["groups"]
-    paths = sorted(ours.RULES.glob("*.yml"), reverse=True)
-    if rules != [group for path in paths for group in yaml.safe_load(path.read_text())["groups"]]:
-        yield "the PrometheusRule is not what deploy/prometheus/rules says"
-    boards = {}
+    paths = sorted(observability.RULES.glob("*.yml"), reverse=True)
+    assert rules == [
+        group for path in paths for group in yaml.safe_load(path.read_text())["groups"]
+    ], "the PrometheusRule differs from deploy/prometheus/rules"
+    dashboards = {}
     for one in documents:
         if one["kind"] == "ConfigMap" and one["metadata"]["labels"].get("grafana_dashboard") == "1":
-            boards.update(one["data"])
-            if sum(len(text.encode()) for text in one["data"].values()) > CONFIG_MAP_MAX_BYTES:
-                yield f"{named(one)} is larger than a ConfigMap may be"
-    if boards != {path.name: path.read_text() for path in ours.DASHBOARDS.glob("*.json")}:
-        yield "the ConfigMaps' boards are not grafana/dashboards"
+            dashboards.update(one["data"])
+            assert (
+                sum(len(text.encode()) for text in one["data"].values()) <= CONFIG_MAP_MAX_BYTES
+            ), f"{describe(one)} is larger than a ConfigMap may be"
+    assert dashboards == {
+        path.name: path.read_text() for path in observability.DASHBOARDS.glob("*.json")
+    }, "the ConfigMaps' dashboards are not grafana/dashboards"
     (endpoint,) = kustomized.find(documents, "PodMonitor")["spec"]["podMetricsEndpoints"]
-    gives = {one["targetLabel"]: one for one in endpoint["relabelings"]}
-    if gives.get("job", {}).get("replacement") != "bitacora":
-        yield "the monitor does not say job=bitacora"
-    if gives.get("instance", {}).get("sourceLabels") != ["__meta_kubernetes_pod_name"]:
-        yield "instance is not the pod's name, which is the node's"
-    if "cluster" not in gives:
-        yield "the monitor gives no cluster"
+    relabelings = {one["targetLabel"]: one for one in endpoint["relabelings"]}
+    assert relabelings.get("job", {}).get("replacement") == "bitacora", (
+        "the monitor does not set job=bitacora"
+    )
+    assert relabelings.get("instance", {}).get("sourceLabels") == ["__meta_kubernetes_pod_name"], (
+        "instance is not the pod's name, which is the node's"
+    )
+    assert "cluster" in relabelings, "the monitor sets no cluster label"
 
 
-def faults_in(overlay, documents, schemas):
-    """All faults of an overlay."""
-    yield from schemas.faults(documents)
-    try:
-        for check in (variables, members, services, pod, volumes):
-            yield from check(documents)
-        yield from closed(overlay, documents)
-        if overlay != "dev":
-            yield from watching(documents)
-    except (KeyError, IndexError, ValueError, TypeError) as error:
-        # A missing field is a fault too. The schema reports the details.
-        yield f"a field is missing or not what it should be: {error!r}"
+def consistency_checks(overlay):
+    """The checks of an overlay, by name. Each takes the overlay's documents."""
+    checks = {
+        "variables": check_variables,
+        "members": check_members,
+        "services": check_services,
+        "pod": check_pod,
+        "volumes": check_volumes,
+        "authentication": functools.partial(check_authentication, overlay),
+    }
+    return checks if overlay == "dev" else checks | {"monitoring": check_monitoring}
 
 
-def restoring(documents):
-    """Checks that restore.yaml has the same pod, image and paths as the base."""
+@pytest.fixture(scope="module")
+def schemas():
+    return Schemas()
+
+
+@pytest.fixture(scope="module")
+def overlays(tools_env):
+    return {overlay: kustomized.build(overlay, tools_env) for overlay in kustomized.OVERLAYS}
+
+
+each_overlay = pytest.mark.parametrize("overlay", kustomized.OVERLAYS)
+
+
+def test_prometheus_rule_matches_the_generator():
+    subprocess.check_call([kustomized.DIRECTORY / "generate.py", "--check"])
+
+
+@each_overlay
+def test_overlay_fits_the_schemas(schemas, overlays, overlay):
+    assert list(schemas.errors(overlays[overlay])) == []
+
+
+@pytest.mark.parametrize(
+    ("overlay", "check"),
+    [(overlay, check) for overlay in kustomized.OVERLAYS for check in consistency_checks(overlay)],
+)
+def test_overlay_is_consistent(overlays, overlay, check):
+    consistency_checks(overlay)[check](overlays[overlay])
+
+
+@each_overlay
+def test_kubectl_builds_the_same_manifests(tools_env, overlay):
+    """`kubectl apply -k` uses its own copy of kustomize."""
+    path = kustomized.DIRECTORY / "overlays" / overlay
+    expected = subprocess.check_output(["kustomize", "build", path], env=tools_env)
+    assert subprocess.check_output(["kubectl", "kustomize", path], env=tools_env) == expected
+
+
+def test_restore_fits_the_schemas(schemas):
+    """restore.yaml is in no overlay. It is applied by hand in the namespace of the base."""
+    assert list(schemas.errors(kustomized.restore().values())) == []
+
+
+def test_restore_has_the_pod_image_and_paths_of_the_base(overlays):
+    documents = overlays["monitoring"]
     stateful_set = kustomized.find(documents, "StatefulSet")
     only, base = kustomized.restore()["Pod"]["spec"], kustomized.container(stateful_set)
     (container,) = only["containers"]
     name = f"{stateful_set['metadata']['name']}-0"
-    made = kustomized.environment(documents, name)
+    env = kustomized.environment(documents, name)
     known = {"POD_NAMESPACE": stateful_set["metadata"]["namespace"]}
-    said = {kustomized.expanded(one, known) for one in container["args"]}
+    arguments = {kustomized.expand(one, known) for one in container["args"]}
     wanted = {
         "restore",
-        f"--data-dir={made['BITACORA_DATA_DIR']}",
-        f"--node-id={made['BITACORA_NODE_ID']}",
-        f"--advertise={made['BITACORA_ADVERTISE']}",
+        f"--data-dir={env['BITACORA_DATA_DIR']}",
+        f"--node-id={env['BITACORA_NODE_ID']}",
+        f"--advertise={env['BITACORA_ADVERTISE']}",
     }
-    if missing := wanted - said:
-        yield f"restore.yaml does not say {', '.join(sorted(missing))}"
+    missing = wanted - arguments
+    assert not missing, f"restore.yaml does not set {', '.join(sorted(missing))}"
     claim = kustomized.restore()["PersistentVolumeClaim"]["metadata"]["name"]
-    if claim != f"{stateful_set['spec']['volumeClaimTemplates'][0]['metadata']['name']}-{name}":
-        yield f"restore.yaml fills {claim}, which is not the volume of {name}"
+    assert (
+        claim == f"{stateful_set['spec']['volumeClaimTemplates'][0]['metadata']['name']}-{name}"
+    ), f"restore.yaml fills {claim}, which is not the volume of {name}"
     volumes = {one["name"]: one for one in only["volumes"]}
-    if volumes["data"]["persistentVolumeClaim"]["claimName"] != claim:
-        yield f"restore.yaml: its pod does not fill {claim}"
+    assert volumes["data"]["persistentVolumeClaim"]["claimName"] == claim, (
+        f"restore.yaml: its pod does not fill {claim}"
+    )
     security = stateful_set["spec"]["template"]["spec"]["securityContext"]
-    if container["image"].partition(":")[0] != base["image"].partition(":")[0]:
-        yield "restore.yaml has another image"
-    if any(security[one] != only["securityContext"].get(one) for one in ("runAsUser", "fsGroup")):
-        yield "restore.yaml has another user"
+    assert container["image"].partition(":")[0] == base["image"].partition(":")[0], (
+        "restore.yaml has another image"
+    )
+    assert not any(
+        security[one] != only["securityContext"].get(one) for one in ("runAsUser", "fsGroup")
+    ), "restore.yaml has another user"
 
 
-def checkov(overlay, documents, program):
-    """The findings of checkov for an overlay."""
-    import yaml
-
-    with tempfile.TemporaryDirectory(prefix="bitacora-manifests-") as place:
-        path = pathlib.Path(place) / "all.yaml"
-        path.write_text(yaml.safe_dump_all(documents))
-        # Prevents downloads: the package contains all checks.
-        command = [program / "checkov", "--framework", "kubernetes", "--skip-download", "--quiet"]
-        ran = subprocess.run(
-            [*command, "--compact", "-o", "json", "-f", path], stdout=subprocess.PIPE, text=True
-        )
-        found = json.loads(ran.stdout)
-    if found["summary"]["passed"] < 50 or found["summary"]["parsing_errors"]:
-        yield None, f"{overlay}: checkov looked at too little: {found['summary']}"
-    for one in found["results"]["failed_checks"]:
-        words = f"{overlay}: {one['check_id']} {one['check_name']}: {one['resource']}"
-        yield (overlay, one["check_id"]), words
+@each_overlay
+def test_checkov_reports_exactly_the_accepted_findings(pypi_tool, overlays, tmp_path, overlay):
+    path = tmp_path / "all.yaml"
+    path.write_text(yaml.safe_dump_all(overlays[overlay]))
+    # Prevents downloads: the package contains all checks.
+    command = [pypi_tool("checkov", "3.3.30"), "--framework", "kubernetes", "--skip-download"]
+    command += ["--quiet", "--compact", "-o", "json", "-f", path]
+    report = json.loads(subprocess.run(command, stdout=subprocess.PIPE).stdout)
+    assert report["summary"]["passed"] >= 50
+    assert not report["summary"]["parsing_errors"]
+    findings = {
+        finding["check_id"]: f"{finding['check_name']}: {finding['resource']}"
+        for finding in report["results"]["failed_checks"]
+    }
+    assert set(findings) == {check for name, check in ACCEPTED if name == overlay}, findings
 
 
 # Faults that the checks must find: description, overlay, whether the schemas alone must find the
@@ -389,9 +431,11 @@ def planted():
         return lambda documents: change(kustomized.find(documents, "StatefulSet")["spec"])
 
     def container(change):
-        return lambda documents: change(kustomized.container(kustomized.find(documents, "StatefulSet")))
+        return lambda documents: change(
+            kustomized.container(kustomized.find(documents, "StatefulSet"))
+        )
 
-    def of(kind, change, name=None):
+    def resource(kind, change, name=None):
         return lambda documents: change(kustomized.find(documents, kind, name)["spec"])
 
     def rename(name, other):
@@ -404,10 +448,10 @@ def planted():
         return lambda fields: next(one for one in fields["env"] if one["name"] == which).update(to)
 
     def rule(change):
-        return of("PrometheusRule", lambda spec: change(spec["groups"][-1]["rules"][0]))
+        return resource("PrometheusRule", lambda spec: change(spec["groups"][-1]["rules"][0]))
 
     def endpoint(change):
-        return of("PodMonitor", lambda spec: change(spec["podMetricsEndpoints"][0]))
+        return resource("PodMonitor", lambda spec: change(spec["podMetricsEndpoints"][0]))
 
     # Wrong fields and types. The schemas alone must find these faults.
     yield (
@@ -420,7 +464,9 @@ def planted():
         "misspelt field of a pod",
         "dev",
         True,
-        stateful(lambda spec: rename("enableServiceLinks", "enableServiceLink")(spec["template"]["spec"])),
+        stateful(
+            lambda spec: rename("enableServiceLinks", "enableServiceLink")(spec["template"]["spec"])
+        ),
     )
     yield (
         "misspelt field of a probe",
@@ -435,24 +481,33 @@ def planted():
         True,
         container(lambda one: one["securityContext"].update(readOnlyRootFilesystem=1)),
     )
-    yield "number for a variable's text", "dev", True, container(variable("BITACORA_LISTEN", value=5000))
+    yield (
+        "number for a variable's text",
+        "dev",
+        True,
+        container(variable("BITACORA_LISTEN", value=5000)),
+    )
     yield (
         "misspelt field of a Service",
         "dev",
         True,
-        of("Service", rename("publishNotReadyAddresses", "publishNotReadyAddress"), "bitacora-peers"),
+        resource(
+            "Service",
+            rename("publishNotReadyAddresses", "publishNotReadyAddress"),
+            "bitacora-peers",
+        ),
     )
     yield (
         "misspelt field of a budget",
         "dev",
         True,
-        of("PodDisruptionBudget", rename("maxUnavailable", "maxUnavailble")),
+        resource("PodDisruptionBudget", rename("maxUnavailable", "maxUnavailble")),
     )
     yield (
         "misspelt field of a policy",
         "dev",
         True,
-        of("NetworkPolicy", rename("policyTypes", "policyType"), "bitacora"),
+        resource("NetworkPolicy", rename("policyTypes", "policyType"), "bitacora"),
     )
     yield (
         "misspelt field of a PodMonitor",
@@ -486,9 +541,14 @@ def planted():
         False,
         container(lambda one: one["env"].append(one["env"].pop(0))),
     )
-    yield "founder that is not started", "dev", False, stateful(lambda spec: spec.update(replicas=2))
     yield (
-        "founding without a look at those who came later",
+        "initial member that is not started",
+        "dev",
+        False,
+        stateful(lambda spec: spec.update(replicas=2)),
+    )
+    yield (
+        "bootstrap without querying the later pods",
         "dev",
         False,
         container(variable("BITACORA_JOIN", value="http://bitacora.$(POD_NAMESPACE).svc:5000")),
@@ -497,17 +557,17 @@ def planted():
         "service of other pods",
         "dev",
         False,
-        of(
+        resource(
             "Service",
             lambda spec: spec["selector"].update({"app.kubernetes.io/component": "server"}),
             "bitacora",
         ),
     )
     yield (
-        "clients sent to whom is not ready",
+        "clients sent to pods that are not ready",
         "dev",
         False,
-        of("Service", lambda spec: spec.update(publishNotReadyAddresses=True), "bitacora"),
+        resource("Service", lambda spec: spec.update(publishNotReadyAddresses=True), "bitacora"),
     )
     yield (
         "probe of a route that is not there",
@@ -552,12 +612,17 @@ def planted():
         container(lambda one: one["readinessProbe"]["httpGet"].pop("scheme")),
     )
     yield (
-        "metrics with a secret that nobody makes",
+        "metrics with a secret that is never created",
         "monitoring",
         False,
         endpoint(lambda one: one["authorization"]["credentials"].update(key="password")),
     )
-    yield "rule that the repository has not", "prod", False, rule(lambda one: one.update(expr="vector(1)"))
+    yield (
+        "rule that is not in the repository",
+        "prod",
+        False,
+        rule(lambda one: one.update(expr="vector(1)")),
+    )
     yield (
         "metrics under another job",
         "monitoring",
@@ -566,52 +631,19 @@ def planted():
     )
 
 
-def main():
-    program = python_packages()
-    environment = ours.tools()
-    for tool in ("kustomize", "kubectl"):
-        if not shutil.which(tool, path=environment["PATH"]):
-            raise SystemExit(f"missing: {tool}")
-    faults = []
-    if subprocess.run([kustomized.DIRECTORY / "generate.py", "--check"]).returncode:
-        faults.append("the PrometheusRule is not what the generator makes")
-    schemas = Schemas()
-    overlays = {one: kustomized.build(one, environment) for one in kustomized.OVERLAYS}
-    needless, clean = set(ARGUED), {}
-    for overlay, documents in overlays.items():
-        clean[overlay] = set(faults_in(overlay, documents, schemas))
-        found = [f"{overlay}: {fault}" for fault in sorted(clean[overlay])]
-        for key, words in checkov(overlay, documents, program):
-            needless.discard(key)
-            if key not in ARGUED:
-                found.append(words)
-        print(f"{overlay}: {len(documents)} documents, {len(found)} faults", flush=True)
-        faults += found
-    faults += [f"{overlay}: {check} is argued and not found" for overlay, check in sorted(needless)]
-    # restore.yaml is not part of an overlay. It is applied by hand in the namespace of the base.
-    restore = list(kustomized.restore().values())
-    faults += [f"restore.yaml: {fault}" for fault in schemas.faults(restore)]
-    faults += restoring(overlays["monitoring"])
-    # `kubectl apply -k` uses its own copy of kustomize.
-    for overlay in kustomized.OVERLAYS:
-        path = kustomized.DIRECTORY / "overlays" / overlay
-        made = [
-            subprocess.run([*tool, path], env=environment, check=True, stdout=subprocess.PIPE).stdout
-            for tool in (["kustomize", "build"], ["kubectl", "kustomize"])
-        ]
-        if made[0] != made[1]:
-            faults.append(f"{overlay}: kustomize and kubectl make different manifests")
-    count = 0
-    for what, overlay, by_schema, plant in planted():
-        documents = copy.deepcopy(overlays[overlay])
-        plant(documents)
-        check = schemas.faults(documents) if by_schema else faults_in(overlay, documents, schemas)
-        count += 1
-        if not set(check) - clean[overlay]:
-            faults.append(f"planted and not found: {what}, in {overlay}")
-    versions = f"Kubernetes {VERSIONS[0]} to {VERSIONS[-1]}"
-    return ours.report(f"{len(overlays)} overlays, {versions}, {count} planted faults", faults)
+@pytest.mark.parametrize(
+    ("overlay", "by_schema", "plant"), [pytest.param(*case, id=name) for name, *case in planted()]
+)
+def test_planted_fault_is_detected(schemas, overlays, overlay, by_schema, plant):
+    documents = copy.deepcopy(overlays[overlay])
+    plant(documents)
 
+    def check_consistency():
+        for check in consistency_checks(overlay).values():
+            check(documents)
 
-if __name__ == "__main__":
-    sys.exit(main())
+    if by_schema:
+        assert list(schemas.errors(documents))
+    else:
+        with pytest.raises(AssertionError):
+            check_consistency()
