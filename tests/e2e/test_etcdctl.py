@@ -1,35 +1,25 @@
-#!/usr/bin/env python3
 """Runs the same command lines of etcdctl against etcd and against bitacora, and compares the JSON,
 the exit codes and the errors. Only ids, terms and gaps between revisions may differ.
 
-usage: .ci/etcdctl path/to/bitacora
-
-Starts a node and an etcd, and stops them.
+Each line depends on the earlier ones, so a fixture runs them all, and each test compares one.
 """
 
 import base64
-import contextlib
 import json
-import pathlib
 import re
 import shlex
 import shutil
-import socket
 import subprocess
-import sys
-import tempfile
-import time
-import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
-sys.dont_write_bytecode = True
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent))
-import observability as ours  # noqa: E402
+import pytest
 
-# One command line each. `NAME=` before a line keeps the revision of its answer, or the id of its
+from cluster import Node, Process, eventually, fetch, free_ports
+
+# One command line each. `NAME=` before a line keeps the revision of its response, or the id of its
 # lease, for `$NAME` in later lines. What follows `<` is the standard input, with `;` for line ends;
 # `@N` stands for N bytes.
-# A line that begins with `~` does not end by itself: what it says within a second is compared.
+# A line that starts with `~` does not exit by itself: its output of the first second is compared.
 LINES = r"""
 get nothing
 get ''
@@ -229,7 +219,7 @@ put a b c
 del a b c
 get a --wrong
 get --help
-"""
+""".strip().splitlines()
 
 # A number that orders the changes.
 REVISIONS = {
@@ -237,32 +227,31 @@ REVISIONS = {
     "Revision", "CompactRevision",
 }  # fmt: skip
 LEASES = {"ID", "id", "lease"}
-# What belongs to one server only.
-OWN = {
+# Fields that are specific to a server.
+IGNORED = {
     "cluster_id", "member_id", "raft_term", "raftTerm", "raftIndex", "raftAppliedIndex", "leader",
     "dbSize", "dbSizeInUse", "dbSizeQuota", "version", "storageVersion", "took", "Endpoint", "endpoint",
     "hash", "name", "clientURLs", "peerURLs", "downgradeInfo",
 }  # fmt: skip
-WITHIN_S = 1.0
-READY_WITHIN_S = 30
+STREAM_DURATION_S = 1.0
 
 
 class Server:
     """A server that gets command lines."""
 
     def __init__(self, environment, endpoint):
-        self.environment, self.endpoint = environment, endpoint
+        self.environment, self.endpoint = environment | {"ETCDCTL_API": "3"}, endpoint
         self.names, self.revisions, self.leases = {}, set(), {}
 
     def run(self, line):
         """Runs a line. Returns its exit code, what it printed, and its error."""
-        goes_on, line = line.startswith("~"), line.lstrip("~")
+        is_streaming, line = line.startswith("~"), line.lstrip("~")
         name, _, rest = line.partition("=")
         name, line = (name, rest) if re.fullmatch("[a-z]+", name) else (None, line)
         line = re.sub(r"\$([a-z]+)", lambda found: str(self.names.get(found[1], "0")), line)
-        line, _, given = line.partition(" < ")
-        given = shlex.split(given)[0].replace(";", "\n") if given else ""
-        given = re.sub(r"^@(\d+)$", lambda length: "x" * int(length[1]), given)
+        line, _, stdin = line.partition(" < ")
+        stdin = shlex.split(stdin)[0].replace(";", "\n") if stdin else ""
+        stdin = re.sub(r"^@(\d+)$", lambda length: "x" * int(length[1]), stdin)
         words = shlex.split(line)
         if "-w" not in words:
             # After `--` follows the command of `lock`.
@@ -274,129 +263,113 @@ class Server:
             stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE,
         )  # fmt: skip
         try:
-            out, error = process.communicate(given, timeout=WITHIN_S if goes_on else 30)
+            out, error = process.communicate(
+                stdin, timeout=STREAM_DURATION_S if is_streaming else 30
+            )
             code = process.returncode
         except subprocess.TimeoutExpired:
             process.kill()
             out, error = process.communicate()
-            code = "goes on" if goes_on else "hangs"
-        said = [self.parsed(line) for line in out.splitlines()]
-        if name and said and isinstance(said[0], dict):
-            lease = said[0].get("ID")
-            self.names[name] = f"{lease:x}" if lease else said[0]["header"]["revision"]
+            code = "still running" if is_streaming else "hangs"
+        output = [self.parse(line) for line in out.splitlines()]
+        if name and output and isinstance(output[0], dict):
+            lease = output[0].get("ID")
+            self.names[name] = f"{lease:x}" if lease else output[0]["header"]["revision"]
         errors = [line for line in error.splitlines() if not line.startswith("{")]
-        return code, said, self.plain("\n".join(errors))
+        return code, output, self.mask("\n".join(errors))
 
-    def parsed(self, line):
+    def parse(self, line):
         try:
-            answer = json.loads(line)
+            response = json.loads(line)
         except ValueError:
-            return self.plain(line)
-        self.collect(answer)
-        return answer
+            return self.mask(line)
+        self.collect(response)
+        return response
 
-    def plain(self, text):
+    def mask(self, text):
         """Hides the endpoint, ids, times and revisions in a text."""
         text = text.replace(self.endpoint, "ENDPOINT")
         text = re.sub(r"\b[0-9a-f]{14,16}\b", "ID", text)
-        text = re.sub(r'("ClusterID"|"MemberID"|"RaftTerm"|compacted revision)( :)? \d+', r"\1", text)
+        text = re.sub(
+            r'("ClusterID"|"MemberID"|"RaftTerm"|compacted revision)( :)? \d+', r"\1", text
+        )
         return re.sub(r"took = [0-9.µm]+s", "took", text)
 
-    def collect(self, answer):
-        if isinstance(answer, list):
-            [self.collect(one) for one in answer]
-        elif isinstance(answer, dict):
-            for name, value in answer.items():
+    def collect(self, response):
+        if isinstance(response, list):
+            [self.collect(one) for one in response]
+        elif isinstance(response, dict):
+            for name, value in response.items():
                 if name in REVISIONS and value > 0:
                     self.revisions.add(value)
                 elif name in LEASES and isinstance(value, int):
                     self.leases.setdefault(value, len(self.leases))
                 self.collect(value)
 
-    def compared(self, answer):
-        """The answer, with the place of each revision among all, and without what may differ."""
-        if isinstance(answer, list):
-            return [self.compared(one) for one in answer]
-        if not isinstance(answer, dict):
-            return answer
-        places = {revision: place for place, revision in enumerate(sorted(self.revisions))}
-        compared = {}
-        for name, value in answer.items():
+    def normalize(self, response):
+        """The response, with the rank of each revision among all, and without what may differ."""
+        if isinstance(response, list):
+            return [self.normalize(one) for one in response]
+        if not isinstance(response, dict):
+            return response
+        ranks = {revision: rank for rank, revision in enumerate(sorted(self.revisions))}
+        fields = {}
+        for name, value in response.items():
             if name in REVISIONS:
-                compared[name] = places.get(value, value)
+                fields[name] = ranks.get(value, value)
             elif name in LEASES and isinstance(value, int):
-                compared[name] = self.leases[value]
+                fields[name] = self.leases[value]
             elif name == "key":
-                # Clients of locks stand in line by keys that end with their lease.
+                # Clients of locks queue with keys that end with their lease.
                 key = base64.b64decode(value).decode(errors="replace")
-                compared[name] = re.sub("(jobs|other|leaders)/[0-9a-f]+$", r"\1/LEASE", key)
+                fields[name] = re.sub("(jobs|other|leaders)/[0-9a-f]+$", r"\1/LEASE", key)
             elif name == "ttl" and value > 0:
                 # A second may have passed.
-                compared[name] = value <= answer["granted-ttl"]
+                fields[name] = value <= response["granted-ttl"]
             elif name == "keys":
                 # Those of a lease are in any order.
-                compared[name] = sorted(value or [])
-            elif name not in OWN:
-                compared[name] = self.compared(value)
-        return compared
+                fields[name] = sorted(value or [])
+            elif name not in IGNORED:
+                fields[name] = self.normalize(value)
+        return fields
 
 
-def port():
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return listener.getsockname()[1]
+def wait_until_healthy(url):
+    eventually(f"{url} is healthy", lambda: fetch(f"{url}/health")[0] == 200)
 
 
-@contextlib.contextmanager
-def running(place, name, command, endpoint):
-    """A server that answers at its endpoint."""
-    with open(f"{place}/{name}.log", "wb") as log:
-        process = subprocess.Popen(command, env={}, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-    try:
-        until = time.monotonic() + READY_WITHIN_S
-        while process.poll() is None and time.monotonic() < until:
-            with contextlib.suppress(OSError), urllib.request.urlopen(f"{endpoint}/health", timeout=5):
-                yield
-                return
-            time.sleep(0.05)
-        raise SystemExit(f"{name} does not start:\n{pathlib.Path(log.name).read_text()[-3000:]}")
-    finally:
-        process.terminate()
-        process.wait(30)
+@pytest.fixture(scope="module")
+def etcd(tools_env, workdir):
+    client, peer = (f"http://127.0.0.1:{port}" for port in free_ports(2))
+    command = [
+        shutil.which("etcd", path=tools_env["PATH"]),
+        f"--data-dir={workdir}/etcd",
+        f"--initial-cluster=default={peer}",
+        f"--listen-client-urls={client}",
+        f"--advertise-client-urls={client}",
+        f"--listen-peer-urls={peer}",
+        f"--initial-advertise-peer-urls={peer}",
+    ]
+    with Process(command, workdir / "etcd.log"):
+        wait_until_healthy(client)
+        yield Server(tools_env, client)
 
 
-def answers(servers):
-    """For each line, the answers of all servers."""
+@pytest.fixture(scope="module")
+def bitacora(tools_env, workdir):
+    with Node(workdir) as node:
+        wait_until_healthy(node.url)
+        yield Server(tools_env, node.url)
+
+
+@pytest.fixture(scope="module")
+def results(etcd, bitacora):
+    """For each line, the results of etcd and of bitacora."""
     with ThreadPoolExecutor() as pool:
-        for line in LINES.strip().splitlines():
-            yield line, list(pool.map(lambda server: server.run(line), servers))
+        return [list(pool.map(Server.run, (etcd, bitacora), (line, line))) for line in LINES]
 
 
-def main():
-    if len(sys.argv) != 2:
-        sys.exit(__doc__)
-    environment = {**ours.tools(), "ETCDCTL_API": "3"}
-    etcd, node, peer = (f"http://127.0.0.1:{port()}" for _ in range(3))
-    with tempfile.TemporaryDirectory() as place:
-        program = shutil.which("etcd", path=environment["PATH"])
-        etcd_command = [program, "--data-dir", f"{place}/etcd", "--initial-cluster", f"default={peer}"]
-        for name, url in ("client", etcd), ("peer", peer):
-            advertised = "initial-advertise-peer" if name == "peer" else "advertise-client"
-            etcd_command += [f"--listen-{name}-urls", url, f"--{advertised}-urls", url]
-        address = node.removeprefix("http://")
-        node_command = [sys.argv[1], "serve", "--listen", address, "--data-dir", f"{place}/node"]
-        with running(place, "etcd", etcd_command, etcd), running(place, "node", node_command, node):
-            servers = [Server(environment, endpoint) for endpoint in (etcd, node)]
-            lines = list(answers(servers))
-    different = 0
-    for line, found in lines:
-        theirs, own = (
-            (code, server.compared(said), error) for server, (code, said, error) in zip(servers, found)
-        )
-        if theirs != own:
-            different += 1
-            print(f"etcdctl {line}\n  etcd:     {theirs}\n  bitacora: {own}"[:3000])
-    print(f"{len(lines)} command lines, {different} with different answers")
-    sys.exit(different > 0)
-
-
-main()
+@pytest.mark.parametrize("number", range(len(LINES)), ids=lambda n: f"{n} {LINES[n]}")
+def test_same_result_as_etcd(etcd, bitacora, results, number):
+    expected, actual = results[number]
+    assert bitacora.normalize(list(actual)) == etcd.normalize(list(expected))

@@ -1,63 +1,63 @@
-#!/usr/bin/env bash
-# Compares the HTTP API with `GET /openapi.json`: schemathesis sends valid and invalid requests to
-# three nodes, and fails if the document does not describe an answer. Takes five minutes.
-#
-# usage: .ci/openapi path/to/bitacora [OPTION…]     options of `schemathesis run`
-#        .ci/openapi path/to/bitacora --seed 7      other requests
-#
-# schemathesis comes from PyPI and stays in target/openapi. `.ci/contract.py` has more checks.
-set -euo pipefail
-cd "$(dirname "$0")/.."
+"""Compares the HTTP API with `GET /openapi.json`. Takes five minutes.
 
-program=${1:?usage: .ci/openapi path/to/bitacora [OPTION…]}
-options=(--seed 1 --max-time 120 "${@:2}")
-port=${BITACORA_OPENAPI_PORT:-5490}
-version=4.32.5
-work=$PWD/target/openapi
+schemathesis sends valid and invalid requests, and fails if the document does not describe a
+response. openapi/hooks.py has more checks. BITACORA_OPENAPI_OPTIONS adds options of
+`schemathesis run`: with `--seed 7`, it sends other requests.
+"""
 
-.ci/needs python3 curl
-mkdir -p "$work"
-if [ "$("$work/venv/bin/schemathesis" --version 2>/dev/null)" != "schemathesis, version $version" ]; then
-    echo "==> installing schemathesis $version"
-    python3 -m venv --clear "$work/venv"
-    "$work/venv/bin/pip" install --quiet --disable-pip-version-check "schemathesis==$version"
-fi
+import os
+import shlex
+import subprocess
+from pathlib import Path
 
-rm -rf "$work/data"
-"$program" up --data-dir "$work/data" --base-port "$port" -- --enable-faults >"$work/up.log" 2>&1 &
-cluster=$!
-trap 'kill -INT $cluster 2>/dev/null && wait $cluster || true' EXIT
-echo "==> waiting for three nodes"
-for node in 1 2 3; do
-    curl -s -o "$work/ready" --retry 60 --retry-delay 1 --retry-all-errors --fail \
-        "http://127.0.0.1:$((port + node - 1))/readyz" || { cat "$work/up.log"; exit 1; }
-done
+import pytest
 
-leader=$(curl -s "http://127.0.0.1:$port/heartbeat" | sed 's/.*"leader":"node\([1-3]\)".*/\1/')
-export PYTHONPATH=$PWD/.ci PYTHONDONTWRITEBYTECODE=1 SCHEMATHESIS_HOOKS=contract
-# Followers forward requests, so their answers take another way.
-for node in "$leader" $((leader % 3 + 1)); do
-    echo "==> sending requests to node$node"
-    (cd "$work" && timeout --kill-after=10 290 venv/bin/schemathesis \
-        --config-file "$PYTHONPATH/contract.toml" run \
-        "${options[@]}" "http://127.0.0.1:$((port + node - 1))/openapi.json")
-done
+from cluster import Node, Up, bitacora, eventually, free_ports, heartbeat, wait_until_ready
 
-echo "==> asking a node with a secret, also without a token and with a wrong one"
-secret=$work/cluster.secret guarded=$((port + 10))
-"$program" secret new --file "$secret"
-token=$("$program" secret admin-token "$secret")
-"$program" serve --listen "127.0.0.1:$guarded" --data-dir "$work/data/guarded" \
-    --cluster-secret-file "$secret" >"$work/guarded.log" 2>&1 &
-node=$!
-trap 'kill -INT $cluster $node 2>/dev/null && wait $cluster $node || true' EXIT
-curl -s -o "$work/ready" --retry 60 --retry-delay 1 --retry-all-errors --fail \
-    "http://127.0.0.1:$guarded/readyz" || { cat "$work/guarded.log"; exit 1; }
-# The data of a node alone is never old, so a watch would not end.
-(cd "$work" && timeout --kill-after=10 120 venv/bin/schemathesis \
-    --config-file "$PYTHONPATH/contract.toml" run --seed 1 --max-time 60 --phases coverage \
-    --exclude-path /v1/watch \
-    --checks ignored_auth,not_a_server_error \
-    --header "Authorization: Bearer $token" \
-    "http://127.0.0.1:$guarded/openapi.json")
-echo "==> the document describes all answers, and no endpoint ignores the token"
+CONFIG = Path(__file__).with_name("openapi")
+OPTIONS = shlex.split(os.environ.get("BITACORA_OPENAPI_OPTIONS", ""))
+
+
+@pytest.fixture(scope="module")
+def schemathesis(pypi_tool, workdir):
+    """Runs schemathesis against a node, and returns its exit code."""
+    command = [pypi_tool("schemathesis", "4.32.5"), "--config-file", CONFIG / "schemathesis.toml"]
+    env = os.environ | {"PYTHONPATH": str(CONFIG), "SCHEMATHESIS_HOOKS": "hooks"}
+
+    def run(url, *options, timeout_s):
+        arguments = ["run", "--seed", "1", *options, f"{url}/openapi.json"]
+        return subprocess.call([*command, *arguments], cwd=workdir, env=env, timeout=timeout_s)
+
+    return run
+
+
+@pytest.fixture(scope="module")
+def urls(workdir):
+    with Up(workdir, free_ports(3)[0], "--", "--enable-faults") as up:
+        yield up.urls
+
+
+# Followers forward requests, so their responses take another path.
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_document_describes_every_response(schemathesis, urls, role):
+    url, *_ = eventually(
+        f"a {role}", lambda: [url for url in urls if heartbeat(url).get("role") == role]
+    )
+    assert schemathesis(url, "--max-time", "120", *OPTIONS, timeout_s=290) == 0
+
+
+def test_no_endpoint_accepts_a_missing_or_wrong_token(schemathesis, workdir):
+    secret = workdir / "cluster.secret"
+    bitacora("secret", "new", "--file", secret)
+    token = bitacora("secret", "admin-token", secret).strip()
+    options = [
+        "--max-time=60",
+        "--phases=coverage",
+        # The data of a single node is never stale, so a watch would not terminate.
+        "--exclude-path=/v1/watch",
+        "--checks=ignored_auth,not_a_server_error",
+        f"--header=Authorization: Bearer {token}",
+    ]
+    with Node(workdir, "--cluster-secret-file", secret) as node:
+        wait_until_ready(node.url)
+        assert schemathesis(node.url, *options, timeout_s=120) == 0

@@ -1,9 +1,6 @@
-#!/usr/bin/env python3
 """Runs the pods of deploy/kubernetes as plain processes, without Kubernetes.
 
-usage: .ci/pods path/to/bitacora
-
-Founds a cluster, grows it to five members, shrinks it to three, loses it and restores it.
+Bootstraps a cluster, grows it to five members, shrinks it to three, loses it and restores it.
 
 Builds the overlay `dev` and starts each pod as a kubelet would: with the environment from the
 manifests, its own network namespace and address, user, read-only root, volume, secret, cluster DNS
@@ -32,17 +29,12 @@ import time
 import urllib.error
 import urllib.request
 
-sys.dont_write_bytecode = True
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent))
-import kustomized  # noqa: E402
-import observability as ours  # noqa: E402
-
-ours.need("yaml")
+import kustomized
+from cluster import BINARY, ROOT, bitacora
 
 OVERLAY = "dev"
 MACHINE, DNS, SERVICE = "10.244.0.1", "10.244.0.10", "10.244.0.100"
 DOMAIN = "cluster.local"
-TOOLS = {"ip": "iproute2", "unshare": "util-linux", "nsenter": "util-linux", "setpriv": "util-linux"}
 WAIT_SECONDS_MAX = 60
 # A kubelet increases this delay with every restart. Here, no container fails forever.
 RESTART_SECONDS = 0.5
@@ -74,45 +66,41 @@ exec "$@"
 """
 
 
-class Failed(Exception):
-    """An expected result did not occur."""
+def report(text):
+    print(f"{time.monotonic() - STARTED:6.1f} s  {text}", flush=True)
 
 
-def say(words):
-    print(f"{time.monotonic() - STARTED:6.1f} s  {words}", flush=True)
-
-
-def until(what, holds, seconds=WAIT_SECONDS_MAX):
+def wait_for(what, condition, seconds=WAIT_SECONDS_MAX):
     """Waits until `holds` returns a true value, and returns it."""
     deadline = time.monotonic() + seconds
     while time.monotonic() < deadline:
-        if found := holds():
+        if found := condition():
             return found
         time.sleep(0.05)
-    raise Failed(f"not within {seconds} s: {what}")
+    raise AssertionError(f"not within {seconds} s: {what}")
 
 
 def run(*command):
     subprocess.run(command, check=True)
 
 
-def ask(host, path, method="GET", body=None, timeout=10, scheme="http"):
-    """Returns status and body. The status is 0 if there is no answer."""
+def fetch(host, path, method="GET", body=None, timeout=10, scheme="http"):
+    """Returns status and body. The status is 0 if there is no response."""
     request = urllib.request.Request(f"{scheme}://{host}{path}", data=body, method=method)
     try:
-        with urllib.request.urlopen(request, timeout=timeout, context=KUBELET) as answer:
-            return answer.status, answer.read()
+        with urllib.request.urlopen(request, timeout=timeout, context=KUBELET) as response:
+            return response.status, response.read()
     except urllib.error.HTTPError as error:
         return error.code, error.read()
     except (OSError, ValueError):
         return 0, b""
 
 
-class Names:
+class Dns:
     """The cluster's DNS: the pod names of the headless service, and the service for clients."""
 
     def __init__(self, fixed):
-        self.names, self.asked = dict(fixed), set()
+        self.names, self.queried = dict(fixed), set()
         self.socket = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
         self.socket.bind((DNS, 53))
         threading.Thread(target=self.serve, daemon=True).start()
@@ -121,11 +109,11 @@ class Names:
         while True:
             question, sender = self.socket.recvfrom(1500)
             try:
-                self.socket.sendto(self.answer(question), sender)
+                self.socket.sendto(self.respond(question), sender)
             except (struct.error, IndexError, UnicodeDecodeError, OSError):
                 continue
 
-    def answer(self, question):
+    def respond(self, question):
         at, labels = 12, []
         while length := question[at]:
             labels.append(question[at + 1 : at + 1 + length].decode())
@@ -133,7 +121,7 @@ class Names:
         (kind,) = struct.unpack(">H", question[at + 1 : at + 3])
         address = self.names.get(".".join(labels).lower())
         if address:
-            self.asked.add(labels[0])
+            self.queried.add(labels[0])
         answers = b""
         if address and kind == 1:
             # A TTL of five seconds, as in a cluster's DNS.
@@ -149,11 +137,11 @@ class Balancer:
     def __init__(self, port, ready):
         class Handler(socketserver.BaseRequestHandler):
             def handle(self):
-                there = ready()
-                if not there:
+                present = ready()
+                if not present:
                     return
                 try:
-                    with socket.create_connection((random.choice(there), port), 5) as pod:
+                    with socket.create_connection((random.choice(present), port), 5) as pod:
                         pod.settimeout(None)
                         pump(self.request, pod)
                 except OSError:
@@ -217,7 +205,7 @@ class Pod:
     def sandbox(self):
         self.pause = subprocess.Popen(["unshare", "--net", "sleep", "infinity"])
         mine, its = "/proc/self/ns/net", f"/proc/{self.pause.pid}/ns/net"
-        until("a network namespace", lambda: os.readlink(mine) != os.readlink(its))
+        wait_for("a network namespace", lambda: os.readlink(mine) != os.readlink(its))
         link = f"v{self.address.rpartition('.')[2]}"
         run("ip", "link", "add", link, "type", "veth", "peer", "name", f"{link}p")
         run("ip", "link", "set", link, "master", "br0", "up")
@@ -237,12 +225,18 @@ class Pod:
 
     def start(self):
         mounts = {one["name"]: one["mountPath"] for one in self.container["volumeMounts"]}
-        with open(self.world.place / f"{self.name}.log", "ab") as log:
+        with open(self.world.directory / f"{self.name}.log", "ab") as log:
             self.process = subprocess.Popen(
                 [
                     *("nsenter", "-t", str(self.pause.pid), "-n", "unshare", "--mount"),
                     *("sh", "-c", CONTAINER, "sh", self.world.resolv, self.world.binary),
-                    *(self.volume, mounts["data"], self.world.secret, mounts["secret"], *self.as_user()),
+                    *(
+                        self.volume,
+                        mounts["data"],
+                        self.world.secret,
+                        mounts["secret"],
+                        *self.as_user(),
+                    ),
                     *("/usr/local/bin/bitacora", *self.container["args"]),
                 ],
                 env=self.environment,
@@ -265,15 +259,15 @@ class Pod:
         )
 
     def probe(self, kind):
-        wants = self.container[kind]
-        to, scheme = wants["httpGet"], wants["httpGet"]["scheme"].lower()
-        status, _ = ask(self.host, to["path"], timeout=wants["timeoutSeconds"], scheme=scheme)
+        spec = self.container[kind]
+        to, scheme = spec["httpGet"], spec["httpGet"]["scheme"].lower()
+        status, _ = fetch(self.host, to["path"], timeout=spec["timeoutSeconds"], scheme=scheme)
         passed = 200 <= status < 400
         self.passed[kind] += passed
         return passed
 
     def watch(self):
-        """The kubelet: runs the probes and restarts the container when it ends."""
+        """The kubelet: runs the probes and restarts the container when it exits."""
         while not self.leaving:
             self.life()
             self.ready = False
@@ -284,14 +278,14 @@ class Pod:
             self.start()
 
     def life(self):
-        """Runs the probes from a container's start until the container ends or a probe kills it."""
+        """Runs the probes from a container's start until the container exits or a probe kills it."""
         due = {"startupProbe": time.monotonic()}
         missed = dict.fromkeys(self.passed, 0)
         while not self.leaving and self.process.poll() is None:
             now = time.monotonic()
             for kind in [one for one, at in due.items() if at <= now]:
-                wants = self.container[kind]
-                due[kind] = now + wants["periodSeconds"]
+                spec = self.container[kind]
+                due[kind] = now + spec["periodSeconds"]
                 if self.probe(kind):
                     missed[kind] = 0
                     if kind == "startupProbe":
@@ -299,42 +293,42 @@ class Pod:
                     self.ready |= kind == "readinessProbe" and not self.leaving
                     continue
                 missed[kind] += 1
-                if missed[kind] < wants["failureThreshold"]:
+                if missed[kind] < spec["failureThreshold"]:
                     continue
                 if kind == "readinessProbe":
                     self.ready = False
                 else:
-                    say(f"{self.name}: {kind} failed {missed[kind]} times, ending it")
+                    report(f"{self.name}: {kind} failed {missed[kind]} times, killing it")
                     self.process.kill()
                     return
             time.sleep(0.05)
 
     def heartbeat(self):
-        status, body = ask(self.host, "/heartbeat", timeout=2)
+        status, body = fetch(self.host, "/heartbeat", timeout=2)
         return json.loads(body) if status == 200 else {}
 
     def delete(self):
         """Deletes the pod as Kubernetes does: endpoint, preStop hook, SIGTERM, grace period."""
-        began = time.monotonic()
-        self.left = began if self.ready else None
+        started = time.monotonic()
+        self.left = started if self.ready else None
         self.leaving, self.ready = True, False
         self.world.leaving.append(self)
         self.kubelet.join()
         hook = self.execute(*self.container["lifecycle"]["preStop"]["exec"]["command"])
-        hooked = time.monotonic() - began
+        hooked = time.monotonic() - started
         self.process.send_signal(signal.SIGTERM)
         try:
             code = self.process.wait(self.grace - hooked)
         except subprocess.TimeoutExpired:
-            raise Failed(f"{self.name} has not ended within its grace period") from None
-        say(
+            raise AssertionError(f"{self.name} has not exited within its grace period") from None
+        report(
             f"{self.name}: hook {hooked * 1000:.0f} ms, exit code {hook.returncode} "
-            f"({hook.stdout.strip().splitlines()[:1]}); ended {time.monotonic() - began:.2f} s "
-            f"after the beginning with {code}"
+            f"({hook.stdout.strip().splitlines()[:1]}); exited {time.monotonic() - started:.2f} s "
+            f"after the start with {code}"
         )
         # Keeps the address until the service sends no more connections to it. Late connections are
         # refused at once. Without the address, they would wait for a timeout.
-        time.sleep(max(0.0, began + 2 * ENDPOINT_LAG_SECONDS - time.monotonic()))
+        time.sleep(max(0.0, started + 2 * ENDPOINT_LAG_SECONDS - time.monotonic()))
         self.remove()
         return hook, code
 
@@ -353,8 +347,8 @@ class Pod:
 class World:
     """The environment of the pods: network, DNS, service and volumes."""
 
-    def __init__(self, documents, binary, place):
-        self.documents, self.binary, self.place = documents, binary, place
+    def __init__(self, documents, binary, directory):
+        self.documents, self.binary, self.directory = documents, binary, directory
         self.stateful_set = kustomized.find(documents, "StatefulSet")
         namespace = self.stateful_set["metadata"]["namespace"]
         peers = kustomized.find(documents, "Service", self.stateful_set["spec"]["serviceName"])
@@ -374,22 +368,24 @@ class World:
             *(f"addr add {address}/16 dev br0" for address in (MACHINE, DNS, SERVICE)),
         ):
             run("ip", *command.split())
-        self.secret = self.made_secret()
-        self.resolv = place / "resolv.conf"
+        self.secret = self.create_secret()
+        self.resolv = directory / "resolv.conf"
         search = f"{namespace}.svc.{DOMAIN} svc.{DOMAIN} {DOMAIN}"
         self.resolv.write_text(f"search {search}\nnameserver {DNS}\noptions ndots:5\n")
-        # This program uses the same DNS, because it connects to the names that clients use.
+        # This process uses the same DNS, because it connects to the names that clients use.
         run("mount", "--bind", str(self.resolv), "/etc/resolv.conf")
         service = f"{clients['metadata']['name']}.{namespace}.svc"
-        self.names = Names({f"{service}.{DOMAIN}": SERVICE})
+        self.names = Dns({f"{service}.{DOMAIN}": SERVICE})
         (port,) = clients["spec"]["ports"]
         self.service = f"{service}:{port['port']}"
         self.balancer = Balancer(port["port"], self.endpoints)
 
-    def made_secret(self):
-        """The directory that a kubelet makes of the secret. Returns its path."""
-        wanted = pathlib.Path(kustomized.environment(self.documents, "any")["BITACORA_CLUSTER_SECRET_FILE"])
-        directory, etc = self.place / "secret", self.place / "etc"
+    def create_secret(self):
+        """The directory that a kubelet creates from the secret. Returns its path."""
+        wanted = pathlib.Path(
+            kustomized.environment(self.documents, "any")["BITACORA_CLUSTER_SECRET_FILE"]
+        )
+        directory, etc = self.directory / "secret", self.directory / "etc"
         directory.mkdir()
         file = directory / wanted.name
         run(self.binary, "secret", "new", "--file", file)
@@ -409,7 +405,7 @@ class World:
 
     def volume(self, name):
         """The volume of a pod. Creates it if it does not exist."""
-        path = self.place / self.volumes / name
+        path = self.directory / self.volumes / name
         if not path.exists():
             path.mkdir(parents=True)
             os.chown(path, 0, self.group)
@@ -422,38 +418,40 @@ class World:
             self.pods[name] = Pod(self, name, f"10.244.1.{next(self.addresses)}")
 
     def ready(self, count):
-        def holds():
+        def condition():
             ready = [pod for pod in self.pods.values() if pod.ready]
             return len(ready) == count == len(self.pods)
 
-        until(f"{count} pods are ready; {self.standing()}", holds)
+        wait_for(f"{count} pods are ready; {self.states()}", condition)
 
-    def standing(self):
+    def states(self):
         return {name: (pod.ready, pod.exits) for name, pod in self.pods.items()}
 
     def leader(self):
-        def holds():
+        def condition():
             leads = [
-                pod for pod in self.pods.values() if pod.ready and pod.heartbeat().get("role") == "leader"
+                pod
+                for pod in self.pods.values()
+                if pod.ready and pod.heartbeat().get("role") == "leader"
             ]
             return leads[0] if len(leads) == 1 else None
 
-        return until("one pod leads", holds)
+        return wait_for("one pod leads", condition)
 
     def members(self):
         """The members as the service reports them: {name: role}."""
-        status, body = ask(self.service, "/v1/cluster", timeout=5)
+        status, body = fetch(self.service, "/v1/cluster", timeout=5)
         listed = json.loads(body)["members"] if status == 200 else []
         return {one["name"]: one["role"] for one in listed}
 
     def voters(self, *names):
         try:
-            until(
+            wait_for(
                 f"the voters are {', '.join(names)}",
                 lambda: self.members() == dict.fromkeys(names, "voter"),
             )
-        except Failed as failed:
-            raise Failed(f"{failed}; they are {self.members()}") from None
+        except AssertionError as failed:
+            raise AssertionError(f"{failed}; they are {self.members()}") from None
 
 
 class Writer:
@@ -470,7 +468,7 @@ class Writer:
         while not self.stop:
             number += 1
             path = f"/v1/kv/w/{number:06}?timeout={WRITE_TIMEOUT}"
-            status, body = ask(self.service, path, "PUT", str(number).encode(), timeout=8)
+            status, body = fetch(self.service, path, "PUT", str(number).encode(), timeout=8)
             if status == 200:
                 now = time.monotonic()
                 if self.last:
@@ -482,17 +480,16 @@ class Writer:
             time.sleep(0.005)
 
     def progress(self, count=50):
-        there = len(self.acknowledged)
+        present = len(self.acknowledged)
         try:
-            until(f"{count} more writes", lambda: len(self.acknowledged) >= there + count)
-        except Failed as fault:
-            raise Failed(f"{fault}; the last refusals: {self.refused[-3:]}") from None
+            wait_for(f"{count} more writes", lambda: len(self.acknowledged) >= present + count)
+        except AssertionError as fault:
+            raise AssertionError(f"{fault}; the last refusals: {self.refused[-3:]}") from None
 
     def longest(self):
         """The longest time without an acknowledged write since the last call."""
         gap, self.gap = self.gap, 0.0
-        if gap > kustomized.seconds(WRITE_TIMEOUT):
-            raise Failed(f"nothing was acknowledged for {gap:.1f} s")
+        assert gap <= kustomized.seconds(WRITE_TIMEOUT), f"nothing was acknowledged for {gap:.1f} s"
         return f"{gap * 1000:.0f} ms"
 
     def end(self):
@@ -505,21 +502,20 @@ def keys(host):
     found, cursor = {}, ""
     while cursor is not None:
         tail = f"&cursor={cursor}" if cursor else ""
-        status, body = ask(host, f"/v1/kv?prefix=w/&limit=1000&consistency=stale{tail}")
-        if status != 200:
-            raise Failed(f"{host} does not list its keys: {status} {body[:200]}")
+        status, body = fetch(host, f"/v1/kv?prefix=w/&limit=1000&consistency=stale{tail}")
+        assert status == 200, f"{host} does not list its keys: {status} {body[:200]}"
         page = json.loads(body)
         found.update((one["key"], one["value"]) for one in page["items"])
         cursor = page["next_cursor"]
     return found
 
 
-def confined(world, pod):
+def check_confinement(world, pod):
     """Checks that the process has the restrictions of the security contexts."""
     status = pathlib.Path(f"/proc/{pod.process.pid}/status").read_text()
     has = dict(line.split(":\t", 1) for line in status.splitlines() if ":\t" in line)
     user, group = str(pod.user["runAsUser"]), str(pod.user["runAsGroup"])
-    wants = {
+    spec = {
         "Name": "bitacora",
         "Uid": "\t".join([user] * 4),
         "Gid": "\t".join([group] * 4),
@@ -527,36 +523,41 @@ def confined(world, pod):
         "CapBnd": "0" * 16,
         "NoNewPrivs": "1",
     }
-    if differ := {name: has[name] for name in wants if has[name] != wants[name]}:
-        raise Failed(f"{pod.name} runs with {differ}")
+    differ = {name: has[name] for name in spec if has[name] != spec[name]}
+    assert not differ, f"{pod.name} runs with {differ}"
     data = pod.environment["BITACORA_DATA_DIR"]
     for path, may in (("/etc/x", False), ("/tmp/x", False), (f"{data}/x", True)):
-        if (pod.execute("touch", path).returncode == 0) != may:
-            raise Failed(f"{pod.name}: writing {path}: expected {may}")
+        assert (pod.execute("touch", path).returncode == 0) == may, (
+            f"{pod.name}: writing {path}: expected {may}"
+        )
     (pod.volume / "x").unlink()
 
 
-def founding(world, names):
-    """Without the last founder, the others must wait: alive, but not ready."""
+def bootstrap(world, names):
+    """Without the last initial member, the others must wait: alive, but not ready."""
     *early, late = names
     world.create(*early)
     for pod in list(world.pods.values()):
-        until(f"{pod.name} is alive", lambda: pod.passed["livenessProbe"])
-        if pod.ready or pod.exits or not pod.heartbeat().get("waiting_for"):
-            raise Failed(f"{pod.name} does not wait for {late}: {pod.heartbeat()}")
-        confined(world, pod)
-    say(f"{', '.join(early)} wait to be founded: {world.pods[early[0]].heartbeat()['waiting_for']}")
+        wait_for(f"{pod.name} is alive", lambda pod=pod: pod.passed["livenessProbe"])
+        assert not pod.ready and not pod.exits and pod.heartbeat().get("waiting_for"), (
+            f"{pod.name} does not wait for {late}: {pod.heartbeat()}"
+        )
+        check_confinement(world, pod)
+    report(
+        f"{', '.join(early)} wait for the bootstrap: {world.pods[early[0]].heartbeat()['waiting_for']}"
+    )
     # Waits until the liveness probe has passed a second time.
     for pod in list(world.pods.values()):
-        until(f"{pod.name} is still alive", lambda: pod.passed["livenessProbe"] > 1)
+        wait_for(f"{pod.name} is still alive", lambda pod=pod: pod.passed["livenessProbe"] > 1)
     world.create(late)
     world.ready(len(names))
     world.voters(*names)
-    if any(pod.exits for pod in world.pods.values()):
-        raise Failed(f"a pod was restarted during the founding: {world.standing()}")
-    if missing := set(names) - world.names.asked:
-        raise Failed(f"nobody asked the DNS for {missing}")
-    say("founded and ready, nobody was restarted")
+    assert not any(pod.exits for pod in world.pods.values()), (
+        f"a pod was restarted during the bootstrap: {world.states()}"
+    )
+    missing = set(names) - world.names.queried
+    assert not missing, f"no node queried the DNS for {missing}"
+    report("bootstrapped and ready, nobody was restarted")
 
 
 def crash(world, writer):
@@ -565,10 +566,10 @@ def crash(world, writer):
     writer.progress()
     writer.longest()
     leader.process.kill()
-    until("it was started again", lambda: leader.exits and leader.heartbeat())
+    wait_for("it was started again", lambda: leader.exits and leader.heartbeat())
     world.ready(len(world.pods))
     writer.progress()
-    say(f"{leader.name} (leader) killed and back; without writes for {writer.longest()} at most")
+    report(f"{leader.name} (leader) killed and back; without writes for {writer.longest()} at most")
 
 
 def replace(world, writer, name, wiped=False):
@@ -578,30 +579,34 @@ def replace(world, writer, name, wiped=False):
     writer.longest()
     refused = len(writer.refused)
     hook, code = pod.delete()
-    if hook.returncode or code:
-        raise Failed(f"{name}: hook {hook.returncode}, exit code {code}: {hook.stdout}")
+    assert not hook.returncode and not code, (
+        f"{name}: hook {hook.returncode}, exit code {code}: {hook.stdout}"
+    )
     writer.progress(10)
-    said = writer.longest()
+    gap = writer.longest()
     if wiped:
         shutil.rmtree(pod.volume)
     world.create(name)
     world.ready(len(world.pods))
     writer.progress()
     # The service still sends clients to a deleted pod for a while, and the pod must serve them.
-    if len(writer.refused) > refused:
-        raise Failed(f"{name} was replaced and writes failed: {writer.refused[refused:][:5]}")
-    words = "deleted, its volume too" if wiped else "deleted"
-    say(f"{name}{' (leader)' if led else ''} {words} and made again; without writes for {said} at most")
+    assert len(writer.refused) <= refused, (
+        f"{name} was replaced and writes failed: {writer.refused[refused:][:5]}"
+    )
+    text = "deleted, its volume too" if wiped else "deleted"
+    report(
+        f"{name}{' (leader)' if led else ''} {text} and recreated; without writes for {gap} at most"
+    )
 
 
 def scale_up(world, writer, names):
-    """Adds replicas: pods that are not founders join and become voters by themselves."""
-    there = list(world.pods)
+    """Adds replicas: pods that are not initial members join and become voters by themselves."""
+    present = list(world.pods)
     world.create(*names)
-    world.voters(*there, *names)
-    world.ready(len(there) + len(names))
+    world.voters(*present, *names)
+    world.ready(len(present) + len(names))
     writer.progress()
-    say(f"{', '.join(names)} joined and vote")
+    report(f"{', '.join(names)} joined and vote")
 
 
 def scale_down(world, writer, name):
@@ -611,40 +616,41 @@ def scale_down(world, writer, name):
     # The pod may have been the leader that `crash` killed.
     before = len(pod.exits)
     removed = other.execute("/usr/local/bin/bitacora", "cluster", "remove", name)
-    if removed.returncode:
-        raise Failed(f"cluster remove {name}: {removed.returncode}: {removed.stdout}")
+    assert not removed.returncode, f"cluster remove {name}: {removed.returncode}: {removed.stdout}"
     world.voters(*(one for one in world.pods if one != name))
-    # The pod of a removed member ends with an error after every restart, until it is scaled down.
-    until(f"{name} is told", lambda: len(pod.exits) > before)
-    if pod.exits[before] != REMOVED_EXIT_CODE:
-        raise Failed(f"{name} ended with {pod.exits[before]}, not {REMOVED_EXIT_CODE}")
+    # The pod of a removed member exits with an error after every restart, until it is scaled down.
+    wait_for(f"{name} is notified", lambda: len(pod.exits) > before)
+    assert pod.exits[before] == REMOVED_EXIT_CODE, (
+        f"{name} exited with {pod.exits[before]}, not {REMOVED_EXIT_CODE}"
+    )
     pod.leaving = True
     pod.kubelet.join()
     pod.remove()
     writer.progress()
-    say(f"{name} removed, told so (exit code {pod.exits[-1]}), and scaled away")
+    report(f"{name} removed, notified (exit code {pod.exits[-1]}), and scaled away")
 
 
 def return_removed(world, writer, name):
     """Starts a removed member with its old volume. It is refused until the volume is deleted."""
-    there = list(world.pods)
+    present = list(world.pods)
     world.create(name)
     pod = world.pods[name]
-    until(f"{name} is refused twice", lambda: len(pod.exits) > 1)
-    if set(pod.exits) != {REMOVED_EXIT_CODE} or name in world.members():
-        raise Failed(f"{name} came back from its removal: {pod.exits}, {world.members()}")
+    wait_for(f"{name} is refused twice", lambda: len(pod.exits) > 1)
+    assert set(pod.exits) == {REMOVED_EXIT_CODE} and name not in world.members(), (
+        f"{name} came back from its removal: {pod.exits}, {world.members()}"
+    )
     pod.leaving = True
     pod.kubelet.join()
     pod.remove()
     shutil.rmtree(pod.volume)
     world.create(name)
-    world.voters(*there, name)
-    world.ready(len(there) + 1)
+    world.voters(*present, name)
+    world.ready(len(present) + 1)
     writer.progress()
-    say(f"{name} came back with its old volume and was refused; with a new one it joined")
+    report(f"{name} came back with its old volume and was refused; with a new one it joined")
 
 
-def kept(world, writer):
+def check_writes(world, writer):
     """Checks that every node has every acknowledged write, with its value."""
     writer.end()
     wanted = {f"w/{number:06}": str(number) for number in writer.acknowledged}
@@ -654,17 +660,17 @@ def kept(world, writer):
             has = keys(pod.host)
             return {key for key, value in wanted.items() if has.get(key) != value}
 
-        until(f"{pod.name} has every acknowledged write", lambda: not lost())
-    answers = sorted({answer for answer in writer.refused})
-    say(f"{len(wanted)} acknowledged writes, each on all {len(world.pods)} nodes")
-    say(f"{len(writer.refused)} attempts without a success, of these kinds: {answers[:5]}")
+        wait_for(f"{pod.name} has every acknowledged write", lambda: not lost())
+    answers = sorted(set(writer.refused))
+    report(f"{len(wanted)} acknowledged writes, each on all {len(world.pods)} nodes")
+    report(f"{len(writer.refused)} attempts without a success, of these kinds: {answers[:5]}")
 
 
-def backed_up(world):
-    """Makes a backup, as with `kubectl exec`."""
+def back_up(world):
+    """Takes a backup, as with `kubectl exec`."""
     (pod, *_) = world.pods.values()
     inside = ["nsenter", "-t", str(pod.process.pid), "-n", "-m", *pod.as_user()]
-    path = world.place / "backup"
+    path = world.directory / "backup"
     with open(path, "wb") as file:
         command = [*inside, "/usr/local/bin/bitacora", "backup", "-"]
         subprocess.run(command, env=pod.environment, stdout=file, check=True)
@@ -673,99 +679,99 @@ def backed_up(world):
     return path
 
 
-def lose_the_founders(world, founders, joiners):
-    """Deletes the three founders' volumes of five. The founders must not found a second cluster."""
+def lose_initial_members(world, initial, joiners):
+    """Deletes the volumes of the three initial members of five. They must not bootstrap again."""
     for name in joiners:
         shutil.rmtree(world.volume(name))
     world.create(*joiners)
-    world.voters(*founders, *joiners)
+    world.voters(*initial, *joiners)
     cluster = world.pods[joiners[0]].heartbeat()["cluster_id"]
-    backup = backed_up(world)
-    for name in founders:
+    backup = back_up(world)
+    for name in initial:
         pod = world.pods[name]
         pod.remove()
         shutil.rmtree(pod.volume)
-    world.create(*founders)
+    world.create(*initial)
     waits = f"joining cluster {cluster}"
-    for name in founders:
+    for name in initial:
         pod = world.pods[name]
-        until(f"{name} is {waits}", lambda: (pod.heartbeat().get("waiting_for") or "").startswith(waits))
+        wait_for(
+            f"{name} is {waits}",
+            lambda pod=pod: (pod.heartbeat().get("waiting_for") or "").startswith(waits),
+        )
         # Waits until the liveness probe has passed a second time.
-        until(f"{name} is still alive", lambda: pod.passed["livenessProbe"] > 1)
-        if pod.heartbeat()["cluster_id"] or pod.ready or pod.exits:
-            raise Failed(f"{name} does not wait for the cluster that lost it: {pod.heartbeat()}")
-    say(f"the volumes of {', '.join(founders)} lost at once: they wait for the cluster and found none")
+        wait_for(f"{name} is still alive", lambda pod=pod: pod.passed["livenessProbe"] > 1)
+        assert not pod.heartbeat()["cluster_id"] and not pod.ready and not pod.exits, (
+            f"{name} does not wait for the cluster that lost it: {pod.heartbeat()}"
+        )
+    report(
+        f"the volumes of {', '.join(initial)} lost at once: they wait for the cluster and do not bootstrap"
+    )
     for pod in list(world.pods.values()):
         pod.remove()
     return cluster, backup
 
 
-def restore(world, writer, founders, lost):
+def restore(world, writer, initial, lost):
     """Restores a backup as the volume of the first pod, in a new environment. The others join."""
     cluster, backup = lost
     world.volumes = "restored"
-    name = founders[0]
-    if world.restore["PersistentVolumeClaim"]["metadata"]["name"] != f"data-{name}":
-        raise Failed(f"restored is another volume than that of {name}")
+    name = initial[0]
+    assert world.restore["PersistentVolumeClaim"]["metadata"]["name"] == f"data-{name}", (
+        f"restored is another volume than that of {name}"
+    )
     (container,) = world.restore["Pod"]["spec"]["containers"]
     mounts = {one["name"]: one["mountPath"] for one in container["volumeMounts"]}
-    there = {mounts["data"]: str(world.volume(name)), f"{mounts['backup']}/file": str(backup)}
+    present = {mounts["data"]: str(world.volume(name)), f"{mounts['backup']}/file": str(backup)}
     known = {"POD_NAMESPACE": world.stateful_set["metadata"]["namespace"]}
-    arguments = [kustomized.expanded(one, known) for one in container["args"]]
-    for meant, real in there.items():
+    arguments = [kustomized.expand(one, known) for one in container["args"]]
+    for meant, real in present.items():
         arguments = [one.replace(meant, real) for one in arguments]
     user = world.restore["Pod"]["spec"]["securityContext"]
     ids = (str(user[one]) for one in ("runAsUser", "runAsGroup", "fsGroup"))
-    flags = zip(("--reuid", "--regid", "--groups"), ids)
+    flags = zip(("--reuid", "--regid", "--groups"), ids, strict=True)
     as_user = ["setpriv", *(word for pair in flags for word in pair), "--no-new-privs"]
     run(*as_user, world.binary, *arguments)
-    world.create(*founders)
-    world.voters(*founders)
-    world.ready(len(founders))
+    world.create(*initial)
+    world.voters(*initial)
+    world.ready(len(initial))
     for pod in world.pods.values():
-        if pod.heartbeat()["cluster_id"] == cluster:
-            raise Failed(f"{pod.name} says that it belongs to the cluster that was lost")
-    kept(world, writer)
-    say("restored from the backup under a new cluster id; the other two joined")
+        assert pod.heartbeat()["cluster_id"] != cluster, (
+            f"{pod.name} reports that it belongs to the cluster that was lost"
+        )
+    check_writes(world, writer)
+    report("restored from the backup under a new cluster id; the other two joined")
 
 
-def story(world):
+def scenario(world):
     """The whole test."""
     name = world.stateful_set["metadata"]["name"]
-    founders = [f"{name}-{one}" for one in range(world.stateful_set["spec"]["replicas"])]
-    joiners = [f"{name}-{len(founders)}", f"{name}-{len(founders) + 1}"]
-    founding(world, founders)
+    initial = [f"{name}-{one}" for one in range(world.stateful_set["spec"]["replicas"])]
+    joiners = [f"{name}-{len(initial)}", f"{name}-{len(initial) + 1}"]
+    bootstrap(world, initial)
     writer = Writer(world.service)
     writer.progress()
     crash(world, writer)
-    for one in reversed(founders):
+    for one in reversed(initial):
         replace(world, writer, one)
     scale_up(world, writer, joiners)
     crash(world, writer)
     replace(world, writer, world.leader().name)
-    replace(world, writer, next(one for one in founders if one != world.leader().name), wiped=True)
-    world.voters(*founders, *joiners)
+    replace(world, writer, next(one for one in initial if one != world.leader().name), wiped=True)
+    world.voters(*initial, *joiners)
     scale_down(world, writer, joiners[-1])
     return_removed(world, writer, joiners[-1])
     for one in reversed(joiners):
         scale_down(world, writer, one)
-    world.voters(*founders)
-    kept(world, writer)
-    restore(world, writer, founders, lose_the_founders(world, founders, joiners))
+    world.voters(*initial)
+    check_writes(world, writer)
+    restore(world, writer, initial, lose_initial_members(world, initial, joiners))
 
 
-def outside(arguments):
-    """Builds the manifests, then continues in new namespaces."""
-    if len(arguments) != 1:
-        raise SystemExit(__doc__)
-    if os.geteuid() != 0:
-        raise SystemExit("namespaces need root")
-    binary = pathlib.Path(arguments[0]).resolve()
-    missing = sorted({package for tool, package in TOOLS.items() if not shutil.which(tool)})
-    if missing:
-        print(f"==> apt-get install {' '.join(missing)}", flush=True)
-        run("apt-get", "update", "-qq")
-        run("apt-get", "install", "-y", "-qq", "--no-install-recommends", *missing)
+def test_cluster_lifecycle(tools_env):
+    """Builds the manifests, then runs this file as a script in new namespaces."""
+    assert os.geteuid() == 0, "namespaces need root"
+    run(ROOT / ".ci/needs", "ip", "unshare", "nsenter", "setpriv")
     needed = (
         ("serve", "--join"),
         ("cluster transfer", "--linger"),
@@ -773,45 +779,40 @@ def outside(arguments):
         ("restore", "-"),
         ("secret new", "--file"),
     )
-    for verb, word in needed:
-        said = subprocess.run([binary, *verb.split(), "--help"], stdout=subprocess.PIPE, text=True).stdout
-        if word not in said:
-            raise SystemExit(f"{binary}: {verb} has no {word}; the manifests need it")
-    documents = kustomized.build(OVERLAY, ours.tools())
-    with tempfile.TemporaryDirectory(prefix="bitacora-pods-") as place:
+    for subcommand, word in needed:
+        assert word in bitacora(*subcommand.split(), "--help"), "the manifests need it"
+    documents = kustomized.build(OVERLAY, tools_env)
+    with tempfile.TemporaryDirectory(prefix="bitacora-pods-") as directory:
         # The pods' user must be able to enter this directory.
-        os.chmod(place, 0o755)
-        path = pathlib.Path(place)
+        os.chmod(directory, 0o755)
+        path = pathlib.Path(directory)
         (path / "documents.json").write_text(json.dumps(documents))
         namespaces = ["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
-        inner = [sys.executable, __file__, "--inside", binary, place]
-        # The processes in the namespaces must end with this program, however it ends.
-        signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
+        inner = [sys.executable, __file__, BINARY, directory]
+        # The processes in the namespaces must end with this process, however it ends.
         tied = ["setpriv", "--pdeathsig", "KILL", "unshare", *namespaces]
-        return subprocess.run([*tied, *inner]).returncode
+        env = os.environ | {"PYTHONPATH": str(ROOT / "tests/deploy")}
+        assert subprocess.call([*tied, *inner], env=env) == 0
 
 
-def inside(binary, place):
+def inside(binary, directory):
     """Runs the test inside the namespaces and returns the exit code."""
-    path = pathlib.Path(place)
+    path = pathlib.Path(directory)
     world = World(json.loads((path / "documents.json").read_text()), binary, path)
     try:
-        story(world)
-    except Failed as failed:
-        print(f"FAULT {failed}")
+        scenario(world)
+    except AssertionError as failed:
+        print(f"FAILED: {failed}")
         for log in sorted(path.glob("*.log")):
             print(f"--- the end of {log.name}")
             print("\n".join(log.read_text(errors="replace").splitlines()[-8:]))
         return 1
-    print("pods from the manifests: all is well")
     return 0
 
 
 STARTED = time.monotonic()
 if __name__ == "__main__":
-    if sys.argv[1:2] == ["--inside"]:
-        # Does not wait for threads and processes: they end with the namespaces.
-        code = inside(*sys.argv[2:])
-        sys.stdout.flush()
-        os._exit(code)
-    sys.exit(outside(sys.argv[1:]))
+    # Does not wait for threads and processes: they exit with the namespaces.
+    code = inside(*sys.argv[1:])
+    sys.stdout.flush()
+    os._exit(code)

@@ -1,55 +1,124 @@
-#!/usr/bin/env bash
-# Installs and uses the files of `.ci/dist` as users do. Each part starts three nodes, writes a key,
-# and reads it from another node:
-#
-# - the wheel and the archive for x86-64, in a Debian with nothing but Python
-# - the programs for x86-64 and arm64, each alone in an empty root, without /proc, /etc and /tmp
-# - the image, in Docker
-#
-# The program for macOS cannot run here. Its wheel, its signature and the macOS that it needs are
-# checked.
-#
-# usage: .ci/dist-test [DIR]       target/assets by default
-#
-# Needs root. DEBIAN_MIRROR names a mirror of Debian; without it, debootstrap chooses one.
-set -euo pipefail
-files=$(realpath "${1:-$(dirname "$0")/../target/assets}")
-cd "$(dirname "$0")/.."
+"""Installs and uses the files of `scripts/release/build` as users do. Starts three nodes, writes a
+key, and reads it from another node, with:
 
-part_seconds_max=120
-wheel_seconds_max=60
-peers=node1=http://127.0.0.1:5000,node2=http://127.0.0.1:5001,node3=http://127.0.0.1:5002
+- the wheel and the archive for x86-64, in a Debian with nothing but Python
+- the binaries for x86-64 and arm64, each alone in an empty root, without /proc, /etc and /tmp
+- the image, in Docker
 
-.ci/needs debootstrap ip python3 qemu-aarch64-static unshare
-work=$(mktemp -d)
-containers=() image=
-clean() {
-    [ ${#containers[@]} -eq 0 ] || docker rm --force --volumes "${containers[@]}" >/dev/null
-    [ -z "$image" ] || docker image rm "$image" >/dev/null
-    rm -rf --one-file-system "$work"
-}
-trap clean EXIT
+The binary for macOS cannot run here. Its wheel, its signature and its minimum macOS are checked.
 
-say() { printf '\n==> %s\n' "$*"; }
+Needs root. BITACORA_TEST_ASSETS is the directory of the files, by default target/assets.
+DEBIAN_MIRROR names a mirror of Debian; without it, debootstrap chooses one.
+"""
 
-# alone SCRIPT ARGUMENT…: runs a script that has no network but loopback. Its processes and mounts
-# end with it.
-alone() {
-    timeout --kill-after=10 "$part_seconds_max" unshare --net --pid --fork --kill-child --mount \
-        bash -euc "ip link set lo up; $1" "$0" "${@:2}"
-}
+import contextlib
+import filecmp
+import hashlib
+import logging
+import os
+import re
+import shutil
+import struct
+import subprocess
+import time
+from pathlib import Path
 
-say "the checksums"
-(cd "$files" && sha256sum --check SHA256SUMS)
-for target in x86_64-unknown-linux-musl aarch64-unknown-linux-musl aarch64-apple-darwin; do
-    mkdir "$work/$target"
-    tar -xzf "$(echo "$files"/bitacora-*-$target.tar.gz)" --strip-components=1 -C "$work/$target"
-done
+import pytest
 
-# three_nodes COMMAND…: COMMAND runs the program in an empty root with the directory /data.
-three_nodes() {
-    # shellcheck disable=SC2016  # another shell expands it
-    alone '
+from cluster import ROOT, eventually, peers_option
+
+ASSETS = Path(os.environ.get("BITACORA_TEST_ASSETS", ROOT / "target/assets")).resolve()
+X86_64 = "x86_64-unknown-linux-musl"
+ARM64 = "aarch64-unknown-linux-musl"
+MACOS = "aarch64-apple-darwin"
+TIMEOUT_S = 120
+WHEEL_TO_WRITE_MAX_S = 60
+PORTS = [5000, 5001, 5002]
+_, PEERS = peers_option(PORTS)
+
+
+def run(*command, **options):
+    subprocess.run(command, check=True, **options)
+
+
+def run_isolated(script, *arguments):
+    """Runs a script that has no network but loopback. Its processes and mounts go away with it."""
+    unshare = ["unshare", "--net", "--pid", "--fork", "--kill-child", "--mount"]
+    run(
+        *unshare,
+        "bash",
+        "-euc",
+        f"ip link set lo up; {script}",
+        "bash",
+        *arguments,
+        timeout=TIMEOUT_S,
+    )
+
+
+def find_asset(pattern):
+    paths = list(ASSETS.glob(pattern))
+    assert len(paths) == 1, f"expected one {pattern} in {ASSETS}: run scripts/release/build"
+    return paths[0]
+
+
+@pytest.fixture(scope="module", autouse=True)
+def prerequisites():
+    assert os.geteuid() == 0, "chroot and namespaces need root"
+    find_asset("SHA256SUMS")
+    run(ROOT / ".ci/needs", "debootstrap", "ip", "qemu-aarch64-static", "unshare")
+
+
+@pytest.fixture(scope="module")
+def archives(workdir):
+    """The unpacked archives, by target."""
+    directories = {target: workdir / target for target in (X86_64, ARM64, MACOS)}
+    for target, directory in directories.items():
+        directory.mkdir()
+        archive = find_asset(f"bitacora-*-{target}.tar.gz")
+        run("tar", "-xzf", archive, "--strip-components=1", "-C", directory)
+    return directories
+
+
+@pytest.fixture(scope="module")
+def debian(workdir):
+    """The root of a Debian with nothing but Python, and with the wheels in /srv."""
+    root = workdir / "debian"
+    mirror = os.environ.get("DEBIAN_MIRROR", "").split()
+    try:
+        run("debootstrap", "--variant=minbase", "--include=python3-pip", "bookworm", root, *mirror)
+        # It finds PyPI, and trusts it, as this machine does.
+        shutil.copy("/etc/resolv.conf", root / "etc")
+        shutil.copy("/etc/ssl/certs/ca-certificates.crt", root / "etc/ssl/certs")
+        for wheel in ASSETS.glob("*.whl"):
+            shutil.copy(wheel, root / "srv")
+        yield root
+    finally:
+        run("rm", "-rf", "--one-file-system", root)
+
+
+@pytest.fixture(scope="module")
+def wheel_install_s(debian):
+    """Installs the wheel in `debian`, and returns the elapsed time."""
+    wheel = find_asset("bitacora_kv-*manylinux*_x86_64*.whl")
+    started = time.monotonic()
+    install = ["pip", "install", "--break-system-packages", f"/srv/{wheel.name}"]
+    run("chroot", debian, *install, timeout=TIMEOUT_S)
+    return time.monotonic() - started
+
+
+def test_checksums_match():
+    run("sha256sum", "--check", "SHA256SUMS", cwd=ASSETS)
+
+
+@pytest.mark.parametrize("target", [X86_64, ARM64])
+def test_binary_runs_in_an_empty_root(archives, tmp_path, target):
+    (tmp_path / "data").mkdir()
+    shutil.copy(archives[target] / "bitacora", tmp_path)
+    command = ["/bitacora"]
+    if target == ARM64:
+        shutil.copy(shutil.which("qemu-aarch64-static"), tmp_path / "qemu")
+        command.insert(0, "/qemu")
+    script = r"""
         peers=$1; shift
         for n in 1 2 3; do
             "$@" serve --node-id "node$n" --listen "127.0.0.1:$((4999 + n))" \
@@ -58,128 +127,132 @@ three_nodes() {
         until "$@" status >/dev/null 2>&1; do sleep 0.2; done
         "$@" status
         "$@" put colour blue --url 127.0.0.1:5000
-        [ "$("$@" get colour --url 127.0.0.1:5002)" = blue ]' "$peers" "$@"
-}
+        [ "$("$@" get colour --url 127.0.0.1:5002)" = blue ]
+    """
+    run_isolated(script, PEERS, "chroot", tmp_path, *command)
 
-say "x86-64, in an empty root"
-mkdir -p "$work"/empty/{x86_64,aarch64}/data
-cp "$work/x86_64-unknown-linux-musl/bitacora" "$work/empty/x86_64/"
-three_nodes chroot "$work/empty/x86_64" /bitacora
 
-say "arm64, in an empty root, with an emulated processor"
-cp "$work/aarch64-unknown-linux-musl/bitacora" "$work/empty/aarch64/"
-cp "$(command -v qemu-aarch64-static)" "$work/empty/aarch64/qemu"
-three_nodes chroot "$work/empty/aarch64" /qemu /bitacora
+def test_two_commands_lead_from_the_wheel_to_a_replicated_write(debian, wheel_install_s):
+    script = r"""
+        mount -t proc proc "$1/proc"
+        awk "{ print } /are a majority/ { found = 1; exit } END { exit !found }" \
+            < <(chroot "$1" bitacora demo)
+    """
+    started = time.monotonic()
+    run_isolated(script, debian)
+    elapsed_s = wheel_install_s + time.monotonic() - started
+    logging.info(f"{elapsed_s:.1f} s from the wheel to a replicated write")
+    assert elapsed_s < WHEEL_TO_WRITE_MAX_S
 
-say "a Debian with nothing but Python"
-debian=$work/debian
-debootstrap --variant=minbase --include=python3-pip bookworm "$debian" \
-    ${DEBIAN_MIRROR:+"$DEBIAN_MIRROR"} >"$work/debootstrap" ||
-    { tail "$work/debootstrap" >&2; exit 1; }
-# It finds PyPI, and trusts it, as this machine does.
-cp /etc/resolv.conf "$debian/etc/"
-cp /etc/ssl/certs/ca-certificates.crt "$debian/etc/ssl/certs/"
-cp "$files"/*.whl "$debian/srv/"
 
-say "from the wheel to a replicated write, with two commands"
-began=$(date +%s%3N)
-timeout "$part_seconds_max" chroot "$debian" \
-    bash -c 'pip install --break-system-packages /srv/bitacora_kv-*manylinux*_x86_64*.whl'
-# shellcheck disable=SC2016
-alone '
-    mount -t proc proc "$1/proc"
-    awk "{ print } /are a majority/ { found = 1; exit } END { exit !found }" \
-        < <(chroot "$1" bitacora demo)' "$debian"
-took=$(($(date +%s%3N) - began))
-printf '%s ms from the wheel to a replicated write\n' "$took"
-[ "$took" -lt $((wheel_seconds_max * 1000)) ]
+@pytest.mark.usefixtures("wheel_install_s")
+def test_archive_works_with_python_client_and_completions(archives, debian):
+    shutil.copytree(archives[X86_64], debian / "srv/bitacora")
+    script = """
+        cd /srv/bitacora
+        ./bitacora up &
+        until ./bitacora status >/dev/null 2>&1; do sleep 0.2; done
+        ./bitacora put colour blue
+        python3 -c 'import bitacora_kv; assert bitacora_kv.connect()["colour"] == "blue"'
+        . completions/bitacora.bash
+        COMP_WORDS=(bitacora stat) COMP_CWORD=1
+        _bitacora bitacora stat bitacora
+        [ "${COMPREPLY[*]}" = status ]
+        ls man/man1/bitacora.1 man/man1/bitacora-status.1
+    """
+    run_isolated('mount -t proc proc "$1/proc"; chroot "$1" bash -ec "$2"', debian, script)
 
-say "the archive, the Python client and the completions"
-cp -r "$work/x86_64-unknown-linux-musl" "$debian/srv/bitacora"
-# shellcheck disable=SC2016
-alone 'mount -t proc proc "$1/proc"; chroot "$1" bash -ec "$2"' "$debian" '
-    cd /srv/bitacora
-    ./bitacora up &
-    until ./bitacora status >/dev/null 2>&1; do sleep 0.2; done
-    ./bitacora put colour blue
-    python3 -c "import bitacora_kv; assert bitacora_kv.connect()[\"colour\"] == \"blue\""
-    . completions/bitacora.bash
-    COMP_WORDS=(bitacora stat) COMP_CWORD=1
-    _bitacora bitacora stat bitacora
-    [ "${COMPREPLY[*]}" = status ]
-    ls man/man1/bitacora.1 man/man1/bitacora-status.1'
 
-say "the wheels for other systems"
-while read -r platform target; do
-    # shellcheck disable=SC2016
-    chroot "$debian" bash -c 'pip install --quiet --no-deps --only-binary=:all: --platform "$1" \
-        --target "/srv/$1" /srv/bitacora_kv-*"$1"*.whl' bash "$platform"
-    cmp "$debian/srv/$platform/bin/bitacora" "$work/$target/bitacora"
-    printf '%s has the program of %s\n' "$platform" "$target"
-done <<END
-manylinux2014_aarch64 aarch64-unknown-linux-musl
-macosx_11_0_arm64 aarch64-apple-darwin
-END
+@pytest.mark.parametrize(
+    ("platform", "target"), [("manylinux2014_aarch64", ARM64), ("macosx_11_0_arm64", MACOS)]
+)
+def test_wheel_has_the_binary_of_its_platform(archives, debian, platform, target):
+    wheel = find_asset(f"bitacora_kv-*{platform}*.whl")
+    install = ["pip", "install", "--no-deps", "--only-binary=:all:", "--platform", platform]
+    run("chroot", debian, *install, "--target", f"/srv/{platform}", f"/srv/{wheel.name}")
+    installed = debian / "srv" / platform / "bin/bitacora"
+    assert filecmp.cmp(installed, archives[target] / "bitacora", shallow=False)
 
-say "the program for macOS"
-python3 - "$work/aarch64-apple-darwin/bitacora" <<'END'
-import hashlib
-import pathlib
-import struct
-import sys
 
-program = pathlib.Path(sys.argv[1]).read_bytes()
-magic, processor, _, _, commands = struct.unpack_from("<5I", program)
-assert (magic, processor) == (0xFEEDFACF, 0x0100000C), "it is no program for arm64"
-oldest = signature = None
-at = 32
-for _ in range(commands):
-    command, length, first, second = struct.unpack_from("<4I", program, at)
-    if command == 0x32:  # LC_BUILD_VERSION
-        oldest = second >> 16
-    elif command == 0x1D:  # LC_CODE_SIGNATURE
-        signature = first
-    at += length
-assert oldest == 11, f"it needs macOS {oldest}"
-# macOS kills a program if the hash of one of its pages is wrong.
-assert signature, "it is not signed"
-(directory,) = struct.unpack_from(">I", program, signature + 16)
-directory += signature
-hashes, _, _, pages, end = struct.unpack_from(">5I", program, directory + 16)
-size = 1 << program[directory + 39]
-for page in range(pages):
-    found = hashlib.sha256(program[page * size : min(end, (page + 1) * size)]).digest()
-    place = directory + hashes + 32 * page
-    assert found == program[place : place + 32], f"page {page} does not match the signature"
-print(f"it runs on macOS {oldest}, and its signature fits its {pages} pages")
-END
+def test_macos_binary_is_signed_and_needs_macos_11(archives):
+    binary = (archives[MACOS] / "bitacora").read_bytes()
+    magic, processor, _, _, commands = struct.unpack_from("<5I", binary)
+    assert (magic, processor) == (0xFEEDFACF, 0x0100000C), "it is not a binary for arm64"
+    oldest = signature = None
+    offset = 32
+    for _ in range(commands):
+        command, length, first, second = struct.unpack_from("<4I", binary, offset)
+        if command == 0x32:  # LC_BUILD_VERSION
+            oldest = second >> 16
+        elif command == 0x1D:  # LC_CODE_SIGNATURE
+            signature = first
+        offset += length
+    assert oldest == 11, f"it needs macOS {oldest}"
+    # macOS kills a binary if the hash of one of its pages is wrong.
+    assert signature, "it is not offset signed"
+    (directory,) = struct.unpack_from(">I", binary, signature + 16)
+    directory += signature
+    hashes, _, _, pages, end = struct.unpack_from(">5I", binary, directory + 16)
+    size = 1 << binary[directory + 39]
+    for page in range(pages):
+        found = hashlib.sha256(binary[page * size : min(end, (page + 1) * size)]).digest()
+        position = directory + hashes + 32 * page
+        assert found == binary[position : position + 32], (
+            f"page {page} does not match the signature"
+        )
 
-say "the image"
-.ci/engine
-# load ARCHITECTURE: prints the name of the image.
-load() {
-    docker load --input "$(echo "$files"/bitacora-*-image-"$1".tar)" | sed -n 's/^Loaded image: //p'
-}
-image=$(load arm64)
-[ "$(docker image inspect --format '{{.Architecture}}' "$image")" = arm64 ]
-docker image rm "$image" >/dev/null
-image=$(load amd64)
-network=none
-for n in 1 2 3; do
-    url=http://127.0.0.1:$((4999 + n))
-    containers+=("$(docker run --detach --network "$network" --read-only --cap-drop ALL \
-        --env "BITACORA_NODE_ID=node$n" --env "BITACORA_LISTEN=${url#http://}" \
-        --env "BITACORA_PEERS=$peers" --env "BITACORA_URL=$url" "$image")")
-    network=container:${containers[0]}
-done
-deadline=$((SECONDS + part_seconds_max))
-for container in "${containers[@]}"; do
-    until [ "$(docker inspect --format '{{.State.Health.Status}}' "$container")" = healthy ]; do
-        [ "$SECONDS" -lt "$deadline" ] || { docker logs "$container"; exit 1; }
-        sleep 0.5
-    done
-done
-docker exec "${containers[0]}" bitacora put colour blue
-[ "$(docker exec "${containers[2]}" bitacora get colour)" = blue ]
 
-say "all files work, $SECONDS s"
+def docker(*arguments):
+    return subprocess.check_output(["docker", *arguments], text=True).rstrip("\n")
+
+
+@pytest.fixture
+def image(request):
+    """Loads the image of the architecture in the parameter, and returns its name."""
+    run(ROOT / ".ci/engine")
+    output = docker("load", "--input", find_asset(f"bitacora-*-image-{request.param}.tar"))
+    (name,) = re.findall(r"^Loaded image: (.+)", output, re.M)
+    yield name
+    docker("image", "rm", name)
+
+
+@pytest.fixture
+def containers(image):
+    """Three nodes that share the network namespace of the first one."""
+    with contextlib.ExitStack() as stack:
+        ids = []
+        for number, port in enumerate(PORTS, 1):
+            network = f"container:{ids[0]}" if ids else "none"
+            container = docker(
+                "run",
+                "--detach",
+                f"--network={network}",
+                "--read-only",
+                "--cap-drop=ALL",
+                f"--env=BITACORA_NODE_ID=node{number}",
+                f"--env=BITACORA_LISTEN=127.0.0.1:{port}",
+                f"--env=BITACORA_PEERS={PEERS}",
+                f"--env=BITACORA_URL=http://127.0.0.1:{port}",
+                image,
+            )
+            stack.callback(docker, "rm", "--force", "--volumes", container)
+            # pytest shows this output after a failure.
+            stack.callback(run, "docker", "logs", container)
+            ids.append(container)
+        yield ids
+
+
+@pytest.mark.parametrize("image", ["arm64"], indirect=True)
+def test_image_declares_its_architecture(image):
+    assert docker("image", "inspect", "--format", "{{.Architecture}}", image) == "arm64"
+
+
+@pytest.mark.parametrize("image", ["amd64"], indirect=True)
+def test_image_runs_a_cluster(containers):
+    def all_healthy():
+        states = docker("inspect", "--format", "{{.State.Health.Status}}", *containers)
+        return states.split() == ["healthy"] * len(containers)
+
+    eventually("all containers are healthy", all_healthy, TIMEOUT_S)
+    docker("exec", containers[0], "bitacora", "put", "colour", "blue")
+    assert docker("exec", containers[2], "bitacora", "get", "colour") == "blue"

@@ -1,7 +1,4 @@
-#!/usr/bin/env python3
 """Runs the commands of the tour (README.md, docs/tour.md) and of the Spanish guide on real nodes.
-
-usage: .ci/tour path/to/bitacora
 
 Reads the ```sh blocks between `<!-- tour: begin -->` and `<!-- tour: end -->`. Runs all lines in
 one bash, one line at a time, with other ports in place of 5000 to 5003. The tour fails if a line
@@ -22,22 +19,20 @@ import pathlib
 import re
 import signal
 import subprocess
-import sys
-import tempfile
-import time
-import urllib.request
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent
-BASE_PORT = int(os.environ.get("BITACORA_TOUR_PORT", "5390"))
-LINE_SECONDS_MAX = 60
-READY_SECONDS_MAX = 30
-STOP_SECONDS_MAX = 30
+import pytest
+
+from cluster import BINARY, ROOT, Up, eventually, free_ports
+
+LINE_TIMEOUT_S = 60
 
 
-def steps(pages):
+def steps(documents, base_port):
     """Yields (kind, text, terminal) in order. The kinds are the marks, "block" and "line"."""
     inside, fence, before = False, "", (None, None)
-    for line in re.sub(r"\b500([0-3])\b", lambda port: str(BASE_PORT + int(port[1])), pages).splitlines():
+    for line in re.sub(
+        r"\b500([0-3])\b", lambda port: str(base_port + int(port[1])), documents
+    ).splitlines():
         mark = re.fullmatch(r"<!-- ([a-z-]+): (.*) -->", line.strip())
         if mark and mark[1] == "tour":
             inside = mark[2] != "end"
@@ -61,14 +56,6 @@ def steps(pages):
             yield "line", line, None
 
 
-def wait_for(what, condition):
-    deadline = time.monotonic() + LINE_SECONDS_MAX
-    while not condition():
-        if time.monotonic() > deadline:
-            raise SystemExit(f"tour: waited {LINE_SECONDS_MAX} s for {what}")
-        time.sleep(0.05)
-
-
 class Shell:
     """A bash process that gets one line at a time."""
 
@@ -76,22 +63,29 @@ class Shell:
 
     def __init__(self, directory, output=subprocess.PIPE):
         self.bash = subprocess.Popen(
-            ["bash", "--noprofile", "--norc"], cwd=directory, text=True, bufsize=1, start_new_session=True,
-            stdin=subprocess.PIPE, stdout=output, stderr=subprocess.STDOUT)
+            ["bash", "--noprofile", "--norc"],
+            cwd=directory,
+            text=True,
+            bufsize=1,
+            start_new_session=True,
+            stdin=subprocess.PIPE,
+            stdout=output,
+            stderr=subprocess.STDOUT,
+        )
 
     def run(self, line):
         """Runs a line and returns its exit status and output."""
-        signal.alarm(LINE_SECONDS_MAX)
+        signal.alarm(LINE_TIMEOUT_S)
         self.bash.stdin.write(f'{line}\nprintf "\\n{self.END}%s\\n" "$?"\n')
         printed = []
-        for answer in self.bash.stdout:
-            if answer.startswith(self.END):
+        for output in self.bash.stdout:
+            if output.startswith(self.END):
                 signal.alarm(0)
-                return int(answer[len(self.END):]), "".join(printed)
-            printed.append(answer)
-        raise SystemExit(f"tour: the shell ended at: {line}")
+                return int(output[len(self.END) :]), "".join(printed)
+            printed.append(output)
+        pytest.fail(f"the shell exited at: {line}")
 
-    def end(self):
+    def kill(self):
         """Kills the shell and everything that it started: they share a session."""
         with contextlib.suppress(ProcessLookupError):
             os.killpg(self.bash.pid, signal.SIGKILL)
@@ -102,70 +96,52 @@ class Terminal(Shell):
     """A shell that runs a node in the foreground."""
 
     def __init__(self, directory, name):
-        self.path = pathlib.Path(directory, f"terminal-{name}.txt")
+        self.path = pathlib.Path(directory, f"terminal-{name}.log")
         super().__init__(directory, self.path.open("w"))
         self.type("trap : INT")
-        self.forget()
+        self.clear()
 
     def type(self, line):
         self.bash.stdin.write(f"{line}\n")
 
-    def forget(self):
+    def clear(self):
         self.start = self.path.stat().st_size
 
     def wait_for(self, line):
         pattern = ".*".join(re.escape(part) for part in line.split("…"))
-        wait_for(line, lambda: re.search(pattern, self.path.read_bytes()[self.start:].decode(errors="replace")))
+        eventually(
+            line,
+            lambda: re.search(
+                pattern, self.path.read_bytes()[self.start :].decode(errors="replace")
+            ),
+            LINE_TIMEOUT_S,
+        )
 
     def ctrl_c(self):
-        self.forget()
+        self.clear()
         os.killpg(self.bash.pid, signal.SIGINT)
         self.type(f"echo {self.END}")
         self.wait_for(self.END)
 
 
-def wait_until_ready():
-    deadline = time.monotonic() + READY_SECONDS_MAX
-    waiting = {BASE_PORT, BASE_PORT + 1, BASE_PORT + 2}
-    while waiting:
-        for port in sorted(waiting):
-            try:
-                with urllib.request.urlopen(f"http://127.0.0.1:{port}/readyz", timeout=1):
-                    waiting.discard(port)
-            except OSError:
-                pass
-        if time.monotonic() > deadline:
-            raise SystemExit(f"tour: not ready after {READY_SECONDS_MAX} s: ports {sorted(waiting)}")
-        time.sleep(0.05)
-
-
-def stop(cluster):
-    if cluster.poll() is None:
-        cluster.send_signal(signal.SIGINT)
-        try:
-            cluster.wait(STOP_SECONDS_MAX)
-        except subprocess.TimeoutExpired:
-            cluster.kill()
-            raise SystemExit("tour: the cluster did not stop") from None
-
-
-def follow(pages, binary, directory, cluster=None):
-    """Does what the pages say."""
-    text = "\n".join((ROOT / page).read_text() for page in pages).replace("target/release/bitacora", binary)
+def follow(documents, base_port, directory, cluster=None):
+    """Runs the commands of the documents, and checks their output."""
+    markdown = "\n".join((ROOT / document).read_text() for document in documents).replace(
+        "target/release/bitacora", BINARY
+    )
     shell, terminals, printed, lines = Shell(directory), {}, "", 0
     try:
-        for kind, text, name in steps(text):
+        for kind, text, name in steps(markdown, base_port):
             if kind == "block":
                 printed = ""
                 for terminal in terminals.values():
-                    terminal.forget()
+                    terminal.clear()
             elif kind == "stop":
-                stop(cluster)
+                cluster.stop()
             elif kind == "expect":
-                if text not in printed:
-                    raise SystemExit(f"tour: expected {text!r}, found:\n{printed}")
+                assert text in printed, f"expected {text!r}, found:\n{printed}"
             elif kind == "wait":
-                wait_for(text, lambda: shell.run(f"({text})")[0] == 0)
+                eventually(text, lambda text=text: shell.run(f"({text})")[0] == 0, LINE_TIMEOUT_S)
             elif kind == "terminal":
                 print(f"{name}$ {text}", flush=True)
                 if name not in terminals:
@@ -177,63 +153,54 @@ def follow(pages, binary, directory, cluster=None):
                 terminals[name].wait_for(text)
             elif kind == "line":
                 print(f"$ {text}", flush=True)
-                status, answer = shell.run(text)
-                print(answer, end="", flush=True)
-                printed, lines = printed + answer, lines + 1
-                if status != 0 and not (status == 28 and "--max-time" in text):
-                    raise SystemExit(f"tour: status {status} of: {text}")
+                status, output = shell.run(text)
+                print(output, end="", flush=True)
+                printed, lines = printed + output, lines + 1
+                if status != 0:
+                    assert status == 28 and "--max-time" in text, f"status {status} of: {text}"
             else:
-                raise SystemExit(f"tour: unknown mark {kind}")
-        if lines == 0:
-            raise SystemExit("tour: the pages have no tour")
-        print(f"tour: {lines} lines of {', '.join(pages)}, all as the pages say")
-    except SystemExit:
-        for output in sorted(pathlib.Path(directory).glob("*.txt")):
-            print(f"--- {output.name}\n{output.read_text()}", file=sys.stderr)
-        raise
+                pytest.fail(f"unknown mark {kind}")
+        assert lines != 0, "the documents have no tour"
     finally:
         for one in (shell, *terminals.values()):
-            one.end()
+            one.kill()
 
 
-def tour(binary, directory):
-    cluster = subprocess.Popen(
-        [binary, "up", "--base-port", str(BASE_PORT)], cwd=directory, stdin=subprocess.DEVNULL,
-        stdout=open(f"{directory}/up.txt", "w"), stderr=subprocess.STDOUT)
-    try:
-        wait_until_ready()
-        follow(["README.md", "docs/tour.md"], binary, directory, cluster)
-    finally:
-        stop(cluster)
+@pytest.fixture(autouse=True)
+def reader_environment(monkeypatch):
+    monkeypatch.delenv("BITACORA_URL", raising=False)
+    monkeypatch.delenv("BITACORA_TEST_PROGRAM", raising=False)
+    monkeypatch.setenv("PATH", os.path.dirname(BINARY), prepend=os.pathsep)
 
 
-def spanish_guide(binary, directory):
-    follow(["docs/es/README.md"], binary, directory)
-
-
-def told_to_end(number, _):
-    """Ends the program through every `finally` block. Ignores further signals."""
-    for other in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
-        signal.signal(other, signal.SIG_IGN)
+@pytest.fixture(autouse=True)
+def line_timeout():
+    """Fails the test at the alarm that `Shell.run` sets."""
+    previous = signal.signal(
+        signal.SIGALRM, lambda *_: pytest.fail(f"a line took more than {LINE_TIMEOUT_S} s")
+    )
+    yield
     signal.alarm(0)
-    raise SystemExit(f"tour: ended by {signal.Signals(number).name}")
+    signal.signal(signal.SIGALRM, previous)
 
 
-def too_late(*_):
-    raise SystemExit(f"tour: a line took more than {LINE_SECONDS_MAX} s")
+@pytest.fixture(autouse=True)
+def print_terminals(tmp_path):
+    """pytest shows this output after a failure."""
+    yield
+    for log in sorted(tmp_path.glob("*.log")):
+        print(f"--- {log.name}\n{log.read_text(errors='replace')}")
 
 
-if __name__ == "__main__":
-    if len(sys.argv) != 2:
-        raise SystemExit(__doc__)
-    signal.signal(signal.SIGALRM, too_late)
-    for end in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
-        # A signal that the caller has ignored, as nohup does, stays ignored.
-        if signal.getsignal(end) != signal.SIG_IGN:
-            signal.signal(end, told_to_end)
-    program = pathlib.Path(sys.argv[1]).resolve()
-    os.environ.pop("BITACORA_URL", None)
-    os.environ["PATH"] = f"{program.parent}{os.pathsep}{os.environ['PATH']}"
-    for part in (tour, spanish_guide):
-        with tempfile.TemporaryDirectory(prefix="bitacora-tour-") as place:
-            part(str(program), place)
+@pytest.fixture
+def base_port():
+    return free_ports(4)[0]
+
+
+def test_readme_and_tour(tmp_path, base_port):
+    with Up(tmp_path, base_port) as cluster:
+        follow(["README.md", "docs/tour.md"], base_port, tmp_path, cluster)
+
+
+def test_spanish_guide(tmp_path, base_port):
+    follow(["docs/es/README.md"], base_port, tmp_path)

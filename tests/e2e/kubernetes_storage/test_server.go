@@ -1,5 +1,5 @@
 // Package testserver gives the storage tests of Kubernetes a cluster of bitacora instead of an etcd.
-// `.ci/kubernetes` puts this file in the place of theirs.
+// test_kubernetes_storage.py replaces their file with this one.
 package testserver
 
 import (
@@ -24,11 +24,11 @@ import (
 	"google.golang.org/grpc"
 )
 
-const readyWithin = 30 * time.Second
+const readyTimeout = 30 * time.Second
 
 type cluster struct {
 	t         testing.TB
-	folder    string
+	directory string
 	addresses []string
 	processes []*exec.Cmd
 	calls     atomic.Int64
@@ -39,11 +39,11 @@ type cluster struct {
 // NewTestConfig returns options of etcd, which are ignored.
 func NewTestConfig(t testing.TB) *embed.Config { return embed.NewConfig() }
 
-// RunEtcd starts BITACORA_NODES nodes of BITACORA_PROGRAM, and returns a client that uses them all.
+// RunEtcd starts BITACORA_NODES nodes of BITACORA_TEST_PROGRAM, and returns a client for them.
 func RunEtcd(t testing.TB, _ *embed.Config) *kubernetes.Client {
 	nodes, err := strconv.Atoi(os.Getenv("BITACORA_NODES"))
 	check(t, err)
-	c := &cluster{t: t, folder: t.TempDir(), addresses: freeAddresses(t, nodes)}
+	c := &cluster{t: t, directory: t.TempDir(), addresses: freeAddresses(t, nodes)}
 	c.processes = make([]*exec.Cmd, nodes)
 	for node := range c.addresses {
 		c.start(node)
@@ -96,9 +96,9 @@ func (c *cluster) start(node int) {
 	for number, address := range c.addresses {
 		peers = append(peers, fmt.Sprintf("node%d=http://%s", number, address))
 	}
-	process := exec.Command(os.Getenv("BITACORA_PROGRAM"), "serve",
+	process := exec.Command(os.Getenv("BITACORA_TEST_PROGRAM"), "serve",
 		"--node-id", fmt.Sprintf("node%d", node), "--listen", c.addresses[node],
-		"--data-dir", fmt.Sprintf("%s/node%d", c.folder, node), "--peers", strings.Join(peers, ","))
+		"--data-dir", fmt.Sprintf("%s/node%d", c.directory, node), "--peers", strings.Join(peers, ","))
 	process.Env = []string{}
 	process.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	check(c.t, process.Start())
@@ -112,10 +112,10 @@ func (c *cluster) kill(node int) {
 
 // awaitLeader waits until all nodes are ready and follow the same leader.
 func (c *cluster) awaitLeader() int {
-	for until := time.Now().Add(readyWithin); time.Now().Before(until); time.Sleep(10 * time.Millisecond) {
+	for deadline := time.Now().Add(readyTimeout); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
 		leaders := map[string]bool{}
 		for _, address := range c.addresses {
-			leaders[leaderOf(address)] = true
+			leaders[queryLeader(address)] = true
 		}
 		for node := range c.addresses {
 			if len(leaders) == 1 && leaders[fmt.Sprintf("node%d", node)] {
@@ -126,17 +126,17 @@ func (c *cluster) awaitLeader() int {
 	panic("the nodes are not ready")
 }
 
-// leaderOf returns the name of the node's leader, or nothing if the node is not ready.
-func leaderOf(address string) string {
+// queryLeader returns the name of the node's leader, or nothing if the node is not ready.
+func queryLeader(address string) string {
 	var status struct{ Leader string }
 	for _, path := range []string{"/readyz", "/heartbeat"} {
-		answer, err := (&http.Client{Timeout: readyWithin}).Get("http://" + address + path)
+		response, err := (&http.Client{Timeout: readyTimeout}).Get("http://" + address + path)
 		if err != nil {
 			return ""
 		}
-		json.NewDecoder(answer.Body).Decode(&status)
-		answer.Body.Close()
-		if answer.StatusCode != http.StatusOK {
+		json.NewDecoder(response.Body).Decode(&status)
+		response.Body.Close()
+		if response.StatusCode != http.StatusOK {
 			return ""
 		}
 	}

@@ -1,7 +1,4 @@
-"""Hooks for schemathesis: what `.ci/openapi` changes in its requests and adds to its checks.
-
-A module, not a program.
-"""
+"""Hooks for schemathesis: what test_openapi.py changes in its requests and adds to its checks."""
 
 import json
 import re
@@ -12,7 +9,11 @@ from hypothesis import strategies
 from schemathesis.core.failures import AcceptedNegativeData
 
 LINES = "application/x-ndjson"
-OPERATIONS = [b'{"key":"a","value":1}', b'{"op":"delete","key":"b"}', b'{"key":"c","value_base64":"/w=="}']
+OPERATIONS = [
+    b'{"key":"a","value":1}',
+    b'{"op":"delete","key":"b"}',
+    b'{"key":"c","value_base64":"/w=="}',
+]
 # Why valid requests may be refused: rules of the API that a JSON schema cannot express.
 RULES = [
     "use if-match or if-none-match, not both",
@@ -37,7 +38,7 @@ RULES = [
     "must be * or an ETag like",
 ]
 # Valid parameters that would take long or harm the cluster, and what is sent instead.
-INSTEAD = {
+REPLACEMENTS = {
     "acks": (r"\d+", "all"),
     "at": (r"\d+", "1"),
     "dry_run": (r"false|", "true"),
@@ -48,17 +49,22 @@ INSTEAD = {
     "wait": (r"\d+(ms|s|m)", "1s"),
 }
 # Calls of etcd's API that wait for other clients, also as they stand in a URL.
-WAITING = {call.replace("/", slash) for call in ("lock/lock", "election/campaign", "election/observe") for slash in ("/", "%2F")}
+WAITING = {
+    call.replace("/", slash)
+    for call in ("lock/lock", "election/campaign", "election/observe")
+    for slash in ("/", "%2F")
+}
 FAULTS = ["disconnect", "drop", "slow-peer", "slow-disk", "pause", "crash", "panic"]
 
 document = {}
 schemathesis.openapi.media_type(
-    LINES, strategies.lists(strategies.sampled_from(OPERATIONS), min_size=1, unique=True).map(b"\n".join)
+    LINES,
+    strategies.lists(strategies.sampled_from(OPERATIONS), min_size=1, unique=True).map(b"\n".join),
 )
 
 
 def close(schema):
-    """Forbids members that the document does not describe. Clients must expect such members."""
+    """Forbids fields that the document does not describe. Clients must expect such fields."""
     if isinstance(schema, dict):
         if schema.get("type") == "object" and "properties" in schema:
             schema.setdefault("additionalProperties", False)
@@ -68,16 +74,16 @@ def close(schema):
             close(one)
 
 
-def harmless(body):
+def sanitize(body):
     """Replaces parts of a body that would harm the cluster or somebody else."""
     if isinstance(body, float) and body.is_integer() and abs(body) < 2**63:
         # An integer for a JSON schema, but not for bitacora.
         return int(body)
     if isinstance(body, list):
-        return [harmless(one) for one in body]
+        return [sanitize(one) for one in body]
     if not isinstance(body, dict):
         return body
-    body = {name: harmless(value) for name, value in body.items()}
+    body = {name: sanitize(value) for name, value in body.items()}
     if str(body.get("url")).lower().startswith("http:"):
         # The node sends requests to this address.
         body["url"] = "http://127.0.0.1:1"
@@ -97,21 +103,21 @@ def before_call(context, case, kwargs):
     if case.path.startswith("/v1/cluster/") and case.method != "GET":
         case.query = {"dry_run": "false", **(case.query or {})}
     if case.path == "/v1/watch":
-        # Otherwise the answer would not end.
+        # Otherwise the response would not end.
         case.query = {"max_staleness": "1ms", **(case.query or {})}
     if (case.path_parameters or {}).get("call") in WAITING:
         case.path_parameters["call"] = "election/leader"
-    for name, (valid, instead) in INSTEAD.items():
+    for name, (valid, replacement) in REPLACEMENTS.items():
         if name in (case.query or {}) and re.fullmatch(valid, str(case.query[name]).lower()):
-            case.query[name] = instead
+            case.query[name] = replacement
     if isinstance(case.body, dict | list):
-        case.body = harmless(case.body)
+        case.body = sanitize(case.body)
 
 
 @schemathesis.hook
 def filter_failure(context, failure, case, response):
     if isinstance(failure, AcceptedNegativeData):
-        # For most optional members of a request, null is the same as no member.
+        # For most optional fields of a request, null is the same as no field.
         has_null = "null" in json.dumps(case.body, default=str)
         # Every server ignores unknown headers.
         has_unknown = any("unknown" in name.lower() for name in case.headers or {})
@@ -121,7 +127,7 @@ def filter_failure(context, failure, case, response):
 
 @schemathesis.check
 def each_line_is_described(context, response, case):
-    """Validates each line of an answer. schemathesis itself validates only whole documents."""
+    """Validates each line of a response. schemathesis itself validates only whole documents."""
     if response.status_code != 200 or LINES not in response.headers.get("content-type", [""])[0]:
         return
     operation = document["paths"][case.path][case.method.lower()]

@@ -64,7 +64,10 @@ def configurations(kind):
     for path in sorted(glob.glob(f"{PROVISIONING}/{kind}/*.y*ml")):
         with open(path, encoding="utf-8") as file:
             content = yaml.safe_load(file)
-        check(isinstance(content, dict) and content.get("apiVersion") == 1, f"{path}: apiVersion is not 1")
+        check(
+            isinstance(content, dict) and content.get("apiVersion") == 1,
+            f"{path}: apiVersion is not 1",
+        )
         yield path, content
 
 
@@ -107,28 +110,40 @@ def read_dashboards(sources):
             check(os.path.isdir(directory), f"{path}: {directory} is not a directory")
             folder = provider.get("folder", "")
             for file in sorted(glob.glob(f"{directory}/**/*.json", recursive=True)):
-                board = read_dashboard(file, sources)
-                check(board["uid"] not in dashboards, f"{file}: uid {board['uid']} twice")
-                check((folder, board["title"]) not in titles, f"{file}: title {board['title']} twice")
-                titles.add((folder, board["title"]))
-                dashboards[board["uid"]] = {"board": board, "folder": folder, "file": file}
+                dashboard = read_dashboard(file, sources)
+                check(dashboard["uid"] not in dashboards, f"{file}: uid {dashboard['uid']} twice")
+                check(
+                    (folder, dashboard["title"]) not in titles,
+                    f"{file}: title {dashboard['title']} twice",
+                )
+                titles.add((folder, dashboard["title"]))
+                dashboards[dashboard["uid"]] = {
+                    "dashboard": dashboard,
+                    "folder": folder,
+                    "file": file,
+                }
     check(dashboards, "no dashboard is provisioned")
     return dashboards
 
 
 def read_dashboard(file, sources):
     with open(file, encoding="utf-8") as text:
-        board = json.load(text)
-    check(board.get("title"), f"{file}: no title")
-    check(board.get("uid"), f"{file}: no uid: its address would change with every start")
-    check(re.fullmatch(r"[A-Za-z0-9_-]{1,40}", board["uid"]), f"{file}: {board['uid']!r} cannot be a uid")
-    check("__inputs" not in board, f"{file}: exported for sharing: its inputs are never asked for")
-    variables = {item["name"] for item in (board.get("templating") or {}).get("list", [])}
-    for uid in references(board):
+        dashboard = json.load(text)
+    check(dashboard.get("title"), f"{file}: no title")
+    check(dashboard.get("uid"), f"{file}: no uid: its address would change with every start")
+    check(
+        re.fullmatch(r"[A-Za-z0-9_-]{1,40}", dashboard["uid"]),
+        f"{file}: {dashboard['uid']!r} cannot be a uid",
+    )
+    check(
+        "__inputs" not in dashboard, f"{file}: exported for sharing: its inputs are never requested"
+    )
+    variables = {item["name"] for item in (dashboard.get("templating") or {}).get("list", [])}
+    for uid in references(dashboard):
         variable = re.fullmatch(r"\$\{?(\w+)\}?", uid)
         known = variable[1] in variables if variable else uid in sources or uid in BUILT_IN
         check(known, f"{file}: data source {uid} is not there")
-    return board
+    return dashboard
 
 
 def references(value):
@@ -151,7 +166,7 @@ class Grafana(http.server.BaseHTTPRequestHandler):
     def log_message(self, *_):
         pass
 
-    def answer(self, status, body, kind="application/json"):
+    def respond(self, status, body, kind="application/json"):
         data = body if isinstance(body, bytes) else json.dumps(body).encode()
         self.send_response(status)
         self.send_header("Content-Type", kind)
@@ -169,50 +184,64 @@ class Grafana(http.server.BaseHTTPRequestHandler):
     def route(self, body):
         url = urllib.parse.urlparse(self.path)
         if url.path == "/api/health":
-            return self.answer(200, {"database": "ok", "version": "stand-in"})
+            return self.respond(200, {"database": "ok", "version": "stand-in"})
         if url.path == "/login" and body is not None:
-            return self.answer(401, {"message": "no login: the form is off, and there are no users"})
+            return self.respond(
+                401, {"message": "no login: the form is off, and there are no users"}
+            )
         if self.headers.get("Authorization"):
-            return self.answer(401, {"message": "invalid username or password"})
+            return self.respond(401, {"message": "invalid username or password"})
         if os.environ.get("GF_AUTH_ANONYMOUS_ENABLED") != "true":
-            return self.answer(401, {"message": "unauthorized"})
+            return self.respond(401, {"message": "unauthorized"})
         if match := re.fullmatch(r"/api/datasources/proxy/uid/([\w-]+)(/.*)", url.path):
             return self.proxy(match[1], match[2], url.query, body)
         if body is not None:
-            return self.answer(403, {"message": "a viewer changes nothing"})
+            return self.respond(403, {"message": "a viewer changes nothing"})
         if url.path == "/":
             text = "A stand-in for Grafana: it reads and checks what is provisioned, and draws nothing.\n\n"
-            text += "".join(f"{item['board']['title']}\n" for item in self.dashboards.values())
-            return self.answer(200, text.encode(), "text/plain; charset=utf-8")
+            text += "".join(f"{item['dashboard']['title']}\n" for item in self.dashboards.values())
+            return self.respond(200, text.encode(), "text/plain; charset=utf-8")
         if url.path == "/api/search":
-            return self.answer(200, [
-                {"uid": uid, "title": item["board"]["title"], "type": "dash-db", "folderTitle": item["folder"],
-                 "url": f"/d/{uid}", "tags": item["board"].get("tags", [])}
-                for uid, item in self.dashboards.items()])
+            return self.respond(
+                200,
+                [
+                    {
+                        "uid": uid,
+                        "title": item["dashboard"]["title"],
+                        "type": "dash-db",
+                        "folderTitle": item["folder"],
+                        "url": f"/d/{uid}",
+                        "tags": item["dashboard"].get("tags", []),
+                    }
+                    for uid, item in self.dashboards.items()
+                ],
+            )
         if url.path == "/api/dashboards/home":
-            return self.answer(200, {"dashboard": self.home, "meta": {"isHome": True, "canSave": False}})
+            return self.respond(
+                200, {"dashboard": self.home, "meta": {"isHome": True, "canSave": False}}
+            )
         if match := re.fullmatch(r"/api/dashboards/uid/([\w-]+)", url.path):
             if item := self.dashboards.get(match[1]):
                 meta = {"provisioned": True, "canSave": False, "folderTitle": item["folder"]}
-                return self.answer(200, {"dashboard": item["board"], "meta": meta})
-            return self.answer(404, {"message": "Dashboard not found"})
-        return self.answer(404, {"message": "not in this stand-in"})
+                return self.respond(200, {"dashboard": item["dashboard"], "meta": meta})
+            return self.respond(404, {"message": "Dashboard not found"})
+        return self.respond(404, {"message": "not in this stand-in"})
 
     def proxy(self, uid, path, query, body):
         if uid not in self.sources:
-            return self.answer(404, {"message": "Unable to find datasource"})
+            return self.respond(404, {"message": "Unable to find datasource"})
         address = self.sources[uid]["url"].rstrip("/") + path + (f"?{query}" if query else "")
         request = urllib.request.Request(address, data=body)
         if kind := self.headers.get("Content-Type"):
             request.add_header("Content-Type", kind)
         try:
-            with urllib.request.urlopen(request, timeout=QUERY_SECONDS_MAX) as answer:
-                kind = answer.headers.get("Content-Type", "application/json")
-                return self.answer(answer.status, answer.read(), kind)
+            with urllib.request.urlopen(request, timeout=QUERY_SECONDS_MAX) as response:
+                kind = response.headers.get("Content-Type", "application/json")
+                return self.respond(response.status, response.read(), kind)
         except urllib.error.HTTPError as error:
-            return self.answer(error.code, error.read())
+            return self.respond(error.code, error.read())
         except OSError as error:
-            return self.answer(502, {"message": f"{address}: {error}"})
+            return self.respond(502, {"message": f"{address}: {error}"})
 
 
 def main():
@@ -227,8 +256,11 @@ def main():
                 Grafana.home = json.load(file)
     except (Refused, KeyError, ValueError, OSError, yaml.YAMLError) as error:
         sys.exit(f"stand-in for grafana: {type(error).__name__}: {error}")
-    print(f"stand-in for grafana: data sources {sorted(Grafana.sources)}, "
-          f"dashboards {sorted(Grafana.dashboards)}", flush=True)
+    print(
+        f"stand-in for grafana: data sources {sorted(Grafana.sources)}, "
+        f"dashboards {sorted(Grafana.dashboards)}",
+        flush=True,
+    )
     http.server.ThreadingHTTPServer(("0.0.0.0", 3000), Grafana).serve_forever()
 
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""A stand-in for Jaeger: stores the spans that it receives and answers the queries of the tests.
+"""A stand-in for Jaeger: stores the spans that it receives and serves the queries of the tests.
 
 Supported: OTLP over HTTP on port 4318, as protobuf or JSON, with or without gzip. Spans of
 different senders are combined into traces by their ids. Jaeger's JSON on port 16686 at
@@ -48,7 +48,10 @@ def plain(value):
 
 
 def tags(attributes):
-    return [dict(zip(("key", "type", "value"), (item.key, *plain(item.value)))) for item in attributes]
+    return [
+        dict(zip(("key", "type", "value"), (item.key, *plain(item.value)), strict=False))
+        for item in attributes
+    ]
 
 
 def tag(key, value):
@@ -64,12 +67,19 @@ def as_jaeger(span, scope, process):
         references.append({"refType": "CHILD_OF", "traceID": trace_id, "spanID": parent})
     for link in span.links:
         references.append(
-            {"refType": "FOLLOWS_FROM", "traceID": link.trace_id.hex(), "spanID": link.span_id.hex()})
+            {
+                "refType": "FOLLOWS_FROM",
+                "traceID": link.trace_id.hex(),
+                "spanID": link.span_id.hex(),
+            }
+        )
     more = []
     if scope.name:
         more.append(tag("otel.scope.name", scope.name))
     if span.kind:
-        more.append(tag("span.kind", trace_pb2.Span.SpanKind.Name(span.kind)[len("SPAN_KIND_"):].lower()))
+        more.append(
+            tag("span.kind", trace_pb2.Span.SpanKind.Name(span.kind)[len("SPAN_KIND_") :].lower())
+        )
     if span.status.code == trace_pb2.Status.STATUS_CODE_ERROR:
         more += [tag("otel.status_code", "ERROR"), tag("error", True)]
     elif span.status.code == trace_pb2.Status.STATUS_CODE_OK:
@@ -77,14 +87,24 @@ def as_jaeger(span, scope, process):
     if span.status.message:
         more.append(tag("otel.status_description", span.status.message))
     logs = [
-        {"timestamp": event.time_unix_nano // 1000,
-         "fields": [tag("event", event.name), *tags(event.attributes)]}
-        for event in span.events]
+        {
+            "timestamp": event.time_unix_nano // 1000,
+            "fields": [tag("event", event.name), *tags(event.attributes)],
+        }
+        for event in span.events
+    ]
     return {
-        "traceID": trace_id, "spanID": span_id, "operationName": span.name, "references": references,
+        "traceID": trace_id,
+        "spanID": span_id,
+        "operationName": span.name,
+        "references": references,
         "startTime": span.start_time_unix_nano // 1000,
         "duration": max(0, span.end_time_unix_nano - span.start_time_unix_nano) // 1000,
-        "tags": tags(span.attributes) + more, "logs": logs, "process": process, "warnings": None}
+        "tags": tags(span.attributes) + more,
+        "logs": logs,
+        "process": process,
+        "warnings": None,
+    }
 
 
 def keep(request):
@@ -97,14 +117,15 @@ def keep(request):
             names = [item["value"] for item in attributes if item["key"] == "service.name"]
             process = {
                 "serviceName": names[0] if names else "unknown_service",
-                "tags": [item for item in attributes if item["key"] != "service.name"]}
+                "tags": [item for item in attributes if item["key"] != "service.name"],
+            }
             for scoped in resource.scope_spans:
                 for span in scoped.spans:
                     if len(span.trace_id) != 16 or len(span.span_id) != 8:
                         refused += 1
                         continue
-                    made = as_jaeger(span, scoped.scope, process)
-                    traces.setdefault(made["traceID"], {})[made["spanID"]] = made
+                    converted = as_jaeger(span, scoped.scope, process)
+                    traces.setdefault(converted["traceID"], {})[converted["spanID"]] = converted
                     received["spans"] += 1
         while len(traces) > TRACES_MAX:
             traces.popitem(last=False)
@@ -118,12 +139,15 @@ def trace_as_jaeger(trace_id, spans):
         known = [name for name, other in processes.items() if other == process]
         name = known[0] if known else f"p{len(processes) + 1}"
         processes[name] = process
-        shown.append({**{key: value for key, value in span.items() if key != "process"}, "processID": name})
+        shown.append(
+            {**{key: value for key, value in span.items() if key != "process"}, "processID": name}
+        )
     return {"traceID": trace_id, "spans": shown, "processes": processes, "warnings": None}
 
 
 def search(query):
     """The newest traces with at least one span that matches the whole query."""
+
     def one(name, default=None):
         return query.get(name, [default])[0]
 
@@ -141,14 +165,20 @@ def search(query):
         if not start <= span["startTime"] <= end:
             return False
         has = {item["key"]: item["value"] for item in span["tags"] + span["process"]["tags"]}
-        text = {key: json.dumps(value) if isinstance(value, bool) else str(value) for key, value in has.items()}
+        text = {
+            key: json.dumps(value) if isinstance(value, bool) else str(value)
+            for key, value in has.items()
+        }
         return all(text.get(key) == value for key, value in wanted.items())
 
     with lock:
-        found = [(trace_id, dict(spans)) for trace_id, spans in traces.items()
-                 if any(fits(span) for span in spans.values())]
+        found = [
+            (trace_id, dict(spans))
+            for trace_id, spans in traces.items()
+            if any(fits(span) for span in spans.values())
+        ]
     found.sort(key=lambda item: -min(span["startTime"] for span in item[1].values()))
-    return [trace_as_jaeger(*item) for item in found[:int(one("limit", str(LIMIT_DEFAULT)))]]
+    return [trace_as_jaeger(*item) for item in found[: int(one("limit", str(LIMIT_DEFAULT)))]]
 
 
 class Handler(http.server.BaseHTTPRequestHandler):
@@ -157,7 +187,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
     def log_message(self, *_):
         pass
 
-    def answer(self, status, body, kind="application/json"):
+    def respond(self, status, body, kind="application/json"):
         data = body if isinstance(body, bytes) else json.dumps(body).encode()
         self.send_response(status)
         self.send_header("Content-Type", kind)
@@ -188,7 +218,7 @@ class Receiver(Handler):
         kind = self.headers.get("Content-Type", "").split(";")[0].strip()
         data = self.body()
         if self.path != "/v1/traces":
-            return self.answer(404, {"message": "only /v1/traces is here"})
+            return self.respond(404, {"message": "only /v1/traces is here"})
         request = trace_service_pb2.ExportTraceServiceRequest()
         response = trace_service_pb2.ExportTraceServiceResponse()
         try:
@@ -197,26 +227,30 @@ class Receiver(Handler):
             elif kind == "application/json":
                 request = from_json(data)
             else:
-                return self.answer(415, {"message": f"unknown content type {kind!r}"})
+                return self.respond(415, {"message": f"unknown content type {kind!r}"})
         except Exception as error:  # every parser error is the sender's fault
             print(f"a request that is not OTLP: {error}", flush=True)
-            return self.answer(400, {"message": str(error)})
+            return self.respond(400, {"message": str(error)})
         refused = keep(request)
         if refused:
             response.partial_success.rejected_spans = refused
             response.partial_success.error_message = "ids of the wrong length"
         if kind == "application/json":
-            return self.answer(200, json_format.MessageToDict(response))
-        return self.answer(200, response.SerializeToString(), kind)
+            return self.respond(200, json_format.MessageToDict(response))
+        return self.respond(200, response.SerializeToString(), kind)
 
 
 def from_json(data):
     """Parses OTLP's JSON, where ids are hexadecimal. Protobuf's own JSON uses base64."""
+
     def walk(value):
         if isinstance(value, dict):
-            return {key: base64.b64encode(bytes.fromhex(item)).decode()
-                    if key in ("traceId", "spanId", "parentSpanId") else walk(item)
-                    for key, item in value.items()}
+            return {
+                key: base64.b64encode(bytes.fromhex(item)).decode()
+                if key in ("traceId", "spanId", "parentSpanId")
+                else walk(item)
+                for key, item in value.items()
+            }
         return [walk(item) for item in value] if isinstance(value, list) else value
 
     request = trace_service_pb2.ExportTraceServiceRequest()
@@ -229,7 +263,9 @@ class Questions(Handler):
     def data(self, data, status=200):
         errors = None if status == 200 else [{"code": status, "msg": "trace not found"}]
         count = len(data) if data else 0
-        self.answer(status, {"data": data, "total": count, "limit": 0, "offset": 0, "errors": errors})
+        self.respond(
+            status, {"data": data, "total": count, "limit": 0, "offset": 0, "errors": errors}
+        )
 
     def do_GET(self):
         url = urllib.parse.urlparse(self.path)
@@ -237,24 +273,38 @@ class Questions(Handler):
         if url.path == "/":
             with lock:
                 state = {"stand-in for": "jaeger", "traces": len(traces), **received}
-            return self.answer(200, state)
+            return self.respond(200, state)
         if url.path == "/api/services":
             return self.data(sorted({span["process"]["serviceName"] for span in all_spans()}))
         if match := re.fullmatch(r"/api/services/([^/]+)/operations", url.path):
             service = urllib.parse.unquote(match[1])
-            return self.data(sorted({span["operationName"] for span in all_spans()
-                                     if span["process"]["serviceName"] == service}))
+            return self.data(
+                sorted(
+                    {
+                        span["operationName"]
+                        for span in all_spans()
+                        if span["process"]["serviceName"] == service
+                    }
+                )
+            )
         if url.path == "/api/traces":
             if "service" not in query:
-                return self.answer(400, {"data": None, "errors": [
-                    {"code": 400, "msg": "parameter 'service' is required"}]})
+                return self.respond(
+                    400,
+                    {
+                        "data": None,
+                        "errors": [{"code": 400, "msg": "parameter 'service' is required"}],
+                    },
+                )
             return self.data(search(query))
         if match := re.fullmatch(r"/api/traces/([0-9a-fA-F]{1,32})", url.path):
             trace_id = match[1].lower().zfill(32)
             with lock:
                 spans = dict(traces.get(trace_id, {}))
-            return self.data([trace_as_jaeger(trace_id, spans)] if spans else None, 200 if spans else 404)
-        return self.answer(404, {"errors": [{"code": 404, "msg": "not in this stand-in"}]})
+            return self.data(
+                [trace_as_jaeger(trace_id, spans)] if spans else None, 200 if spans else 404
+            )
+        return self.respond(404, {"errors": [{"code": 404, "msg": "not in this stand-in"}]})
 
 
 def all_spans():

@@ -1,5 +1,5 @@
 # The machine's Rust toolchain on Debian, with the same extra packages as the slim image. .ci/images
-# makes `toolchain.tar` and `cargo` (the machine's cargo settings for registries, if any).
+# creates `toolchain.tar` and `cargo` (the machine's cargo settings for registries, if any).
 FROM debian:bookworm-slim
 RUN apt-get update \
     && apt-get install -y --no-install-recommends ca-certificates gcc libc6-dev \
