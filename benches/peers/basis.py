@@ -13,11 +13,13 @@ from statistics import median
 ROOT = Path(__file__).resolve().parent.parent.parent
 
 
-def some_of(known):
+def subset_parser(known):
     def parse_names(text):
         names = text.split(",")
         if unknown := set(names) - set(known):
-            raise argparse.ArgumentTypeError(f"{', '.join(sorted(unknown))}: expected some of {','.join(known)}")
+            raise argparse.ArgumentTypeError(
+                f"{', '.join(sorted(unknown))}: expected some of {','.join(known)}"
+            )
         return names
 
     return parse_names
@@ -33,15 +35,24 @@ def numbers(text):
     return [positive(part) for part in text.split(",")]
 
 
-def say(text):
+def log_progress(text):
     print(text, file=sys.stderr, flush=True)
 
 
-def build(manifest, program, target):
-    say(f"building {program}")
-    command = ["cargo", "build", "--release", "--locked", "--manifest-path", manifest, "--target-dir", target]
+def build(manifest, binary, target):
+    log_progress(f"building {binary}")
+    command = [
+        "cargo",
+        "build",
+        "--release",
+        "--locked",
+        "--manifest-path",
+        manifest,
+        "--target-dir",
+        target,
+    ]
     subprocess.run(command, check=True)
-    return target / "release" / program
+    return target / "release" / binary
 
 
 def build_bitacora():
@@ -50,15 +61,26 @@ def build_bitacora():
 
 def describe_machine(data):
     data.mkdir(parents=True, exist_ok=True)
-    kind = subprocess.run(["stat", "--file-system", "--format=%T", data], capture_output=True, text=True, check=True)
+    kind = subprocess.run(
+        ["stat", "--file-system", "--format=%T", data], capture_output=True, text=True, check=True
+    )
     kind = kind.stdout.strip()
     if kind in ("tmpfs", "ramfs"):
-        sys.exit(f"{data} is in memory, where a sync costs nothing: name a directory on a disk with --data")
+        sys.exit(
+            f"{data} is in memory, where a sync costs nothing: name a directory on a disk with --data"
+        )
     model = re.search(r"^model name\s*: (.+)$", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
-    return {"cores": len(os.sched_getaffinity(0)), "cpu": model.group(1) if model else os.uname().machine,
-            "memory_gib": round(os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") / (1 << 30), 1),
-            "kernel": os.uname().release, "file_system": kind, "sync_ms": round(sync_ms(data), 3),
-            "load_average": os.getloadavg()[0]}
+    return {
+        "cores": len(os.sched_getaffinity(0)),
+        "cpu": model.group(1) if model else os.uname().machine,
+        "memory_gib": round(
+            os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") / (1 << 30), 1
+        ),
+        "kernel": os.uname().release,
+        "file_system": kind,
+        "sync_ms": round(sync_ms(data), 3),
+        "load_average": os.getloadavg()[0],
+    }
 
 
 def sync_ms(data):
@@ -66,10 +88,10 @@ def sync_ms(data):
     path, times = data / "sync", []
     with open(path, "wb", buffering=0) as file:
         for _ in range(200):
-            began = time.perf_counter()
+            started = time.perf_counter()
             file.write(bytes(4096))
             os.fdatasync(file.fileno())
-            times.append(time.perf_counter() - began)
+            times.append(time.perf_counter() - started)
     path.unlink()
     return median(times) * 1000
 
@@ -80,7 +102,15 @@ def print_all(results, machine, versions, options):
     for failure in results.failures:
         print(f"void: {failure}")
     if options.json:
-        asked = {name: str(value) if isinstance(value, Path) else value for name, value in vars(options).items()}
-        everything = {"machine": machine, "versions": versions, "options": asked,
-                      "failures": results.failures, "results": results.as_json()}
+        settings = {
+            name: str(value) if isinstance(value, Path) else value
+            for name, value in vars(options).items()
+        }
+        everything = {
+            "machine": machine,
+            "versions": versions,
+            "options": settings,
+            "failures": results.failures,
+            "results": results.as_json(),
+        }
         options.json.write_text(json.dumps(everything, indent=1) + "\n")

@@ -46,8 +46,14 @@ class Results:
 
     def as_json(self):
         return [
-            {"measure": measure, "clients": clients, "system": system, **summary(list(rounds.values())),
-             "rounds": rounds, "ratio": summary(ratios(by_system, system))}
+            {
+                "measure": measure,
+                "clients": clients,
+                "system": system,
+                **summary(list(rounds.values())),
+                "rounds": rounds,
+                "ratio": summary(ratios(by_system, system)),
+            }
             for (measure, clients), by_system in self.rows()
             for system, rounds in by_system.items()
         ]

@@ -9,10 +9,15 @@ import shutil
 import signal
 import socket
 import subprocess
+import sys
 import time
 import urllib.request
 from http.client import HTTPException
 from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/e2e"))
+
+from cluster import Node, Process, free_ports, peers_option
 
 NODES = 3
 START_TIMEOUT_S = 60
@@ -20,28 +25,19 @@ STOP_TIMEOUT_S = 60
 BUCKET = "peers"  # Also in load/src/nats.rs.
 
 
-class Broken(Exception):
+class MeasurementError(Exception):
     """A system failed. Its measurement does not count."""
 
 
-class NodeEnded(Exception):
-    """A node has ended, so the rest of this turn cannot be measured."""
-
-
-def free_ports(count):
-    """Opens all ports at the same time, so that they differ."""
-    sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    ports = [taken.getsockname()[1] for taken in sockets]
-    for taken in sockets:
-        taken.close()
-    return ports
+class NodeExited(Exception):
+    """A node has exited, so the rest of this turn cannot be measured."""
 
 
 def http(method, port, path, body=None):
     data = None if body is None else json.dumps(body).encode()
     request = urllib.request.Request(f"http://127.0.0.1:{port}{path}", data=data, method=method)
-    with urllib.request.urlopen(request, timeout=5) as answer:
-        return answer.read().decode()
+    with urllib.request.urlopen(request, timeout=5) as response:
+        return response.read().decode()
 
 
 def wait_for(what, condition, timeout_s=START_TIMEOUT_S):
@@ -54,7 +50,9 @@ def wait_for(what, condition, timeout_s=START_TIMEOUT_S):
         except (OSError, HTTPException, KeyError, ValueError) as error:
             last = repr(error)
         time.sleep(0.02)
-    raise Broken(f"{what}: not within {timeout_s} s" + (f"; last: {last}" if last else ""))
+    raise MeasurementError(
+        f"{what}: not within {timeout_s} s" + (f"; last: {last}" if last else "")
+    )
 
 
 def memory_mib(pid, which="VmRSS"):
@@ -68,23 +66,23 @@ class System:
     name = ""
     nodes = NODES
     # Ports of each node: one for clients, and one for other nodes if that is separate.
-    ports_of_node = 2
+    ports_per_node = 2
 
     @property
     def protocol(self):
         """The protocol that the load generator uses."""
         return self.name
 
-    def __init__(self, command, folder):
+    def __init__(self, command, directory):
         self.command = command
-        self.folder = Path(folder)
-        shutil.rmtree(self.folder, ignore_errors=True)
-        ports = free_ports(self.nodes * self.ports_of_node)
+        self.directory = Path(directory)
+        shutil.rmtree(self.directory, ignore_errors=True)
+        ports = free_ports(self.nodes * self.ports_per_node)
         self.ports, self.peer_ports = ports[: self.nodes], ports[self.nodes :]
         self.processes = []
 
     def data(self, node):
-        return self.folder / f"node{node + 1}"
+        return self.directory / f"node{node + 1}"
 
     def start(self):
         self.processes = []
@@ -93,9 +91,11 @@ class System:
 
     def start_node(self, node):
         self.data(node).mkdir(parents=True, exist_ok=True)
-        with open(self.folder / f"node{node + 1}.log", "ab") as log:
-            started = subprocess.Popen([*self.command, *self.arguments(node)], stdout=log, stderr=log, cwd=self.folder)
-        self.processes.append(started)
+        self.processes.append(self.spawn(node).process)
+
+    def spawn(self, node):
+        log = self.directory / f"node{node + 1}.log"
+        return Process([*self.command, *self.arguments(node)], log, os.environ)
 
     def stop(self):
         """Stops the nodes with SIGTERM. Keeps their data."""
@@ -107,20 +107,29 @@ class System:
             except subprocess.TimeoutExpired:
                 process.kill()
                 process.wait()
-                raise Broken(f"{self.name} did not stop within {STOP_TIMEOUT_S} s of SIGTERM") from None
+                raise MeasurementError(
+                    f"{self.name} did not stop within {STOP_TIMEOUT_S} s of SIGTERM"
+                ) from None
 
     def remove(self):
         """Kills the nodes and removes their data. Also called after a failure."""
         for process in self.processes:
             process.kill()
             process.wait()
-        shutil.rmtree(self.folder, ignore_errors=True)
+        shutil.rmtree(self.directory, ignore_errors=True)
 
     def check_alive(self):
         for node, process in enumerate(self.processes, 1):
             if process.poll() is not None:
-                log = (self.folder / f"node{node}.log").read_text(errors="replace").splitlines()
-                raise NodeEnded("\n".join([f"node {node} ended with {process.returncode}; its last lines:", *log[-5:]]))
+                log = (self.directory / f"node{node}.log").read_text(errors="replace").splitlines()
+                raise NodeExited(
+                    "\n".join(
+                        [
+                            f"node {node} exited with {process.returncode}; its last lines:",
+                            *log[-5:],
+                        ]
+                    )
+                )
 
     def prepare(self):
         """Creates what the first put needs."""
@@ -138,7 +147,9 @@ class System:
 
     def memory_mib(self, which="VmRSS"):
         """Mean resident memory of the nodes. With `VmHWM`: its maximum so far."""
-        return sum(memory_mib(process.pid, which) for process in self.processes) / len(self.processes)
+        return sum(memory_mib(process.pid, which) for process in self.processes) / len(
+            self.processes
+        )
 
     def disk_mib(self):
         """Mean disk usage of the nodes, in allocated blocks.
@@ -147,10 +158,10 @@ class System:
         """
         blocks = 0
         for node in range(self.nodes):
-            for folder, _, files in os.walk(self.data(node)):
+            for directory, _, files in os.walk(self.data(node)):
                 for file in files:
                     try:
-                        blocks += os.lstat(Path(folder) / file).st_blocks
+                        blocks += os.lstat(Path(directory) / file).st_blocks
                     except FileNotFoundError:
                         continue
         return blocks * 512 / self.nodes / (1 << 20)
@@ -158,35 +169,69 @@ class System:
 
 class Bitacora(System):
     name = "bitacora"
-    ports_of_node = 1
+    ports_per_node = 1
     # With 1024 clients, the default limit of 1024 connections would leave none for other requests.
     options = ("--connections-max", "4096")
 
-    def arguments(self, node):
-        return ["serve", "--node-id", f"node{node + 1}", "--listen", f"127.0.0.1:{self.ports[node]}",
-                "--data-dir", self.data(node), *self.place(node), *self.options]
+    def spawn(self, node):
+        (binary,) = self.command
+        return Node(
+            self.directory,
+            *self.membership_options(node),
+            *self.options,
+            name=f"node{node + 1}",
+            port=self.ports[node],
+            env=os.environ,
+            binary=binary,
+        )
 
-    def place(self, node):
+    def membership_options(self, node):
         """The options with which a node finds its cluster."""
-        peers = (f"node{number}=http://127.0.0.1:{port}" for number, port in enumerate(self.ports, 1))
-        return "--peers", ",".join(peers)
+        return peers_option(self.ports)
 
     def find_leader(self):
-        return next((port for port in self.ports if json.loads(http("GET", port, "/heartbeat"))["role"] == "leader"), None)
+        return next(
+            (
+                port
+                for port in self.ports
+                if json.loads(http("GET", port, "/heartbeat"))["role"] == "leader"
+            ),
+            None,
+        )
 
     def has_keys(self, count):
-        return all(f"\nbitacora_keys {count}\n" in http("GET", port, "/metrics") for port in self.ports)
+        return all(
+            f"\nbitacora_keys {count}\n" in http("GET", port, "/metrics") for port in self.ports
+        )
 
 
 class Etcd(System):
     name = "etcd"
 
     def arguments(self, node):
-        client, peer = (f"http://127.0.0.1:{ports[node]}" for ports in (self.ports, self.peer_ports))
-        members = ",".join(f"node{number}=http://127.0.0.1:{port}" for number, port in enumerate(self.peer_ports, 1))
-        return ["--name", f"node{node + 1}", "--data-dir", self.data(node),
-                "--listen-client-urls", client, "--advertise-client-urls", client,
-                "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, "--initial-cluster", members]
+        client, peer = (
+            f"http://127.0.0.1:{ports[node]}" for ports in (self.ports, self.peer_ports)
+        )
+        members = ",".join(
+            f"node{number}=http://127.0.0.1:{port}"
+            for number, port in enumerate(self.peer_ports, 1)
+        )
+        return [
+            "--name",
+            f"node{node + 1}",
+            "--data-dir",
+            self.data(node),
+            "--listen-client-urls",
+            client,
+            "--advertise-client-urls",
+            client,
+            "--listen-peer-urls",
+            peer,
+            "--initial-advertise-peer-urls",
+            peer,
+            "--initial-cluster",
+            members,
+        ]
 
     def find_leader(self):
         for port in self.ports:
@@ -199,7 +244,10 @@ class Etcd(System):
         # A range from a zero byte to a zero byte means all keys. `serializable` counts the keys of
         # this node.
         every = {"key": "AA==", "range_end": "AA==", "count_only": True, "serializable": True}
-        return all(int(json.loads(http("POST", port, "/v3/kv/range", every))["count"]) == count for port in self.ports)
+        return all(
+            int(json.loads(http("POST", port, "/v3/kv/range", every))["count"]) == count
+            for port in self.ports
+        )
 
 
 class Nats(System):
@@ -207,7 +255,7 @@ class Nats(System):
 
     def arguments(self, node):
         routes = ", ".join(f'"nats://127.0.0.1:{port}"' for port in self.peer_ports)
-        file = self.folder / f"node{node + 1}.conf"
+        file = self.directory / f"node{node + 1}.conf"
         file.write_text(
             f'server_name: "node{node + 1}"\n'
             f'listen: "127.0.0.1:{self.ports[node]}"\n'
@@ -218,30 +266,45 @@ class Nats(System):
 
     def prepare(self):
         """Creates the same stream as `nats kv add --replicas 3`."""
-        stream = {"name": f"KV_{BUCKET}", "subjects": [f"$KV.{BUCKET}.>"], "storage": "file", "num_replicas": NODES,
-                  "max_msgs_per_subject": 1, "discard": "new", "allow_rollup_hdrs": True, "deny_delete": True,
-                  "allow_direct": True}
-        wait_for("NATS's bucket", lambda: "error" not in self.ask("CREATE", stream))
+        stream = {
+            "name": f"KV_{BUCKET}",
+            "subjects": [f"$KV.{BUCKET}.>"],
+            "storage": "file",
+            "num_replicas": NODES,
+            "max_msgs_per_subject": 1,
+            "discard": "new",
+            "allow_rollup_hdrs": True,
+            "deny_delete": True,
+            "allow_direct": True,
+        }
+        wait_for("NATS's bucket", lambda: "error" not in self.request("CREATE", stream))
 
     def find_leader(self):
-        leader = self.ask("INFO", {})["cluster"]["leader"]
+        leader = self.request("INFO", {})["cluster"]["leader"]
         return self.ports[int(leader.removeprefix("node")) - 1]
 
     def has_keys(self, count):
-        answer = self.ask("INFO", {})
-        replicas = answer["cluster"].get("replicas") or []
+        response = self.request("INFO", {})
+        replicas = response["cluster"].get("replicas") or []
         are_current = len(replicas) == NODES - 1 and all(replica["current"] for replica in replicas)
-        return are_current and answer["state"]["messages"] == count
+        return are_current and response["state"]["messages"] == count
 
-    def ask(self, what, body):
+    def request(self, what, body):
         """Sends one request to the API of JetStream.
 
         Implements only the necessary part of the NATS protocol.
         """
         payload = json.dumps(body).encode()
-        with socket.create_connection(("127.0.0.1", self.ports[0]), timeout=5) as connection, connection.makefile("rwb") as wire:
+        with (
+            socket.create_connection(("127.0.0.1", self.ports[0]), timeout=5) as connection,
+            connection.makefile("rwb") as wire,
+        ):
             wire.write(b'CONNECT {"verbose":false,"pedantic":false}\r\nSUB _INBOX.run 1\r\n')
-            wire.write(f"PUB $JS.API.STREAM.{what}.KV_{BUCKET} _INBOX.run {len(payload)}\r\n".encode() + payload + b"\r\n")
+            wire.write(
+                f"PUB $JS.API.STREAM.{what}.KV_{BUCKET} _INBOX.run {len(payload)}\r\n".encode()
+                + payload
+                + b"\r\n"
+            )
             wire.flush()
             for line in wire:
                 if line.startswith(b"MSG "):
@@ -251,25 +314,42 @@ class Nats(System):
 
 class Redis(System):
     name = "redis"
-    ports_of_node = 1
+    ports_per_node = 1
 
     def arguments(self, node):
         replica = [] if node == 0 else ["--replicaof", f"127.0.0.1 {self.ports[0]}"]
         # `save ""` disables dumps, because the log contains all data. By default, a primary waits 5
         # s before it sends its data to a returning replica, in case other replicas need it too.
-        return ["--port", str(self.ports[node]), "--bind", "127.0.0.1", "--dir", self.data(node),
-                "--appendonly", "yes", "--appendfsync", "always", "--save", "",
-                "--repl-diskless-sync-delay", "0", *replica]
+        return [
+            "--port",
+            str(self.ports[node]),
+            "--bind",
+            "127.0.0.1",
+            "--dir",
+            self.data(node),
+            "--appendonly",
+            "yes",
+            "--appendfsync",
+            "always",
+            "--save",
+            "",
+            "--repl-diskless-sync-delay",
+            "0",
+            *replica,
+        ]
 
     def find_leader(self):
         return self.ports[0]
 
     def has_keys(self, count):
-        return all(self.ask(port, "DBSIZE") == f":{count}" for port in self.ports)
+        return all(self.request(port, "DBSIZE") == f":{count}" for port in self.ports)
 
     @staticmethod
-    def ask(port, command):
-        with socket.create_connection(("127.0.0.1", port), timeout=5) as connection, connection.makefile("rwb") as wire:
+    def request(port, command):
+        with (
+            socket.create_connection(("127.0.0.1", port), timeout=5) as connection,
+            connection.makefile("rwb") as wire,
+        ):
             wire.write(f"{command}\r\n".encode())
             wire.flush()
             return wire.readline().decode().strip()
@@ -281,7 +361,7 @@ class Floor(System):
     name = "floor"
     protocol = "bitacora"
     nodes = 1
-    ports_of_node = 1
+    ports_per_node = 1
 
     def arguments(self, node):
         return ["floor", f"127.0.0.1:{self.ports[node]}"]

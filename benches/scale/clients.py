@@ -10,15 +10,15 @@ import struct
 import time
 from http.client import HTTPConnection
 
-from systems import Broken, http
+from systems import MeasurementError, http
 
 # The node's default limits for the body of a request and for its number of operations.
 BODY_MAX_BYTES, OPERATIONS_MAX = 1 << 20, 4096
-BATCHES_UNDER_WAY = 8
+BATCHES_IN_FLIGHT = 8
 LEASES_IN_TXN = 1000
 # Number of connections that are opened and used at the same time.
 GROUP = 100
-ANSWER_TIMEOUT_S = 60
+RESPONSE_TIMEOUT_S = 60
 # A line of a log or a watch. A bookmark has other fields.
 ENTRY = re.compile(rb'^\{"index":(\d+),"(?!staleness)', re.MULTILINE)
 
@@ -28,12 +28,15 @@ def fill(port, keys, value_size):
 
     `bitacora bench --keys` uses the same key names.
     """
-    connections = [HTTPConnection("127.0.0.1", port, timeout=ANSWER_TIMEOUT_S) for _ in range(BATCHES_UNDER_WAY)]
+    connections = [
+        HTTPConnection("127.0.0.1", port, timeout=RESPONSE_TIMEOUT_S)
+        for _ in range(BATCHES_IN_FLIGHT)
+    ]
     waiting = []
     for number, body in enumerate(batches(keys, value_size)):
-        if len(waiting) == BATCHES_UNDER_WAY:
+        if len(waiting) == BATCHES_IN_FLIGHT:
             expect_success(waiting.pop(0))
-        connection = connections[number % BATCHES_UNDER_WAY]
+        connection = connections[number % BATCHES_IN_FLIGHT]
         connection.request("POST", "/v1/batch?timeout=60s", body, {"Prefer": "return=minimal"})
         waiting.append(connection)
     for connection in waiting:
@@ -50,25 +53,25 @@ def batches(keys, value_size):
 
 
 def grant_leases(port, count, first_s, last_s):
-    """Grants leases that end one after the other, each with one key."""
+    """Grants leases that expire one after the other, each with one key."""
     for first in range(0, count, LEASES_IN_TXN):
-        steps = []
+        ops = []
         for number in range(first, min(first + LEASES_IN_TXN, count)):
             lease = f"{number + 1:016x}"
             ttl_ms = 1000 * first_s + 1000 * (last_s - first_s) * number // count
-            steps.append({"op": "grant", "lease": lease, "ttl": f"{ttl_ms}ms"})
-            steps.append({"op": "put", "key": f"worker-{number:08d}", "value": "", "lease": lease})
-        http("POST", port, "/v1/txn", {"then": steps})
+            ops.append({"op": "grant", "lease": lease, "ttl": f"{ttl_ms}ms"})
+            ops.append({"op": "put", "key": f"worker-{number:08d}", "value": "", "lease": lease})
+        http("POST", port, "/v1/txn", {"then": ops})
 
 
 def expect_success(connection):
-    answer = connection.getresponse()
-    text = answer.read()
-    if answer.status not in (200, 204):
-        raise Broken(f"a batch was answered with {answer.status}: {text.decode()}")
+    response = connection.getresponse()
+    text = response.read()
+    if response.status not in (200, 204):
+        raise MeasurementError(f"a batch failed with {response.status}: {text.decode()}")
 
 
-class Crowd:
+class ClientGroup:
     """Many clients.
 
     They are opened in groups, and closed also after an error. A subclass defines how.
@@ -89,7 +92,7 @@ class Crowd:
         self.close()
 
 
-class Connections(Crowd):
+class Connections(ClientGroup):
     """Idle connections. Each one stays open after one put."""
 
     def __init__(self, port, count):
@@ -97,14 +100,20 @@ class Connections(Crowd):
         super().__init__(port, count)
 
     def open(self, port, count):
-        opened = [socket.create_connection(("127.0.0.1", port), timeout=ANSWER_TIMEOUT_S) for _ in range(count)]
+        opened = [
+            socket.create_connection(("127.0.0.1", port), timeout=RESPONSE_TIMEOUT_S)
+            for _ in range(count)
+        ]
         self.sockets += opened
         for connection in opened:
-            connection.sendall(b"PUT /v1/kv/idle HTTP/1.1\r\nHost: node\r\nContent-Length: 256\r\n\r\n" + b"x" * 256)
+            connection.sendall(
+                b"PUT /v1/kv/idle HTTP/1.1\r\nHost: node\r\nContent-Length: 256\r\n\r\n"
+                + b"x" * 256
+            )
         for connection in opened:
-            answer = connection.recv(4096)
-            if not answer.startswith(b"HTTP/1.1 200 "):
-                raise Broken(f"a put was answered with {answer[:200]}")
+            response = connection.recv(4096)
+            if not response.startswith(b"HTTP/1.1 200 "):
+                raise MeasurementError(f"a put failed with {response[:200]}")
 
     def check_open(self):
         """Checks that no connection was closed.
@@ -115,7 +124,9 @@ class Connections(Crowd):
         for connection in self.sockets:
             poll.register(connection, select.POLLIN)
         if closed := poll.poll(0):
-            raise Broken(f"{len(closed)} of {len(self.sockets)} idle connections were closed")
+            raise MeasurementError(
+                f"{len(closed)} of {len(self.sockets)} idle connections were closed"
+            )
 
     def close(self):
         for connection in self.sockets:
@@ -131,8 +142,8 @@ class Tail:
     def __init__(self, port, path, first):
         self.next = first
         self.rest = b""
-        self.news_at = 0.0
-        self.socket = socket.create_connection(("127.0.0.1", port), timeout=ANSWER_TIMEOUT_S)
+        self.received_at = 0.0
+        self.socket = socket.create_connection(("127.0.0.1", port), timeout=RESPONSE_TIMEOUT_S)
         # With HTTP/1.0, the entries arrive without chunked encoding.
         self.socket.sendall(f"GET {path}&from={first} HTTP/1.0\r\nHost: node\r\n\r\n".encode())
 
@@ -144,27 +155,27 @@ class Tail:
                 break
             head += more
         if not head.startswith((b"HTTP/1.0 200 ", b"HTTP/1.1 200 ")):
-            raise Broken(f"a tail was answered with {head[:500]}")
-        self.take(head.partition(b"\r\n\r\n")[2])
+            raise MeasurementError(f"a tail failed with {head[:500]}")
+        self.consume(head.partition(b"\r\n\r\n")[2])
 
     def read(self):
         data = self.socket.recv(1 << 14)
         if not data:
-            raise Broken(f"a tail ended before entry {self.next}: {self.rest[-500:]}")
-        self.take(data)
+            raise MeasurementError(f"a tail ended before entry {self.next}: {self.rest[-500:]}")
+        self.consume(data)
 
-    def take(self, data):
-        self.news_at = time.time()
+    def consume(self, data):
+        self.received_at = time.time()
         text = self.rest + data
         end = text.rfind(b"\n") + 1
         self.rest = text[end:]
         for index in ENTRY.findall(text, 0, end):
             if int(index) != self.next:
-                raise Broken(f"a tail got entry {int(index)} when {self.next} was due")
+                raise MeasurementError(f"a tail got entry {int(index)} when {self.next} was due")
             self.next += 1
 
 
-class Tails(Crowd):
+class Tails(ClientGroup):
     """Clients that follow `path` from the entry `first` on. Each must get every entry, in order."""
 
     def __init__(self, port, count, path, first):
@@ -186,15 +197,17 @@ class Tails(Crowd):
             self.by_file[file].read()
 
     def read_until(self, last):
-        deadline = time.monotonic() + ANSWER_TIMEOUT_S
+        deadline = time.monotonic() + RESPONSE_TIMEOUT_S
         while missing := sum(tail.next <= last for tail in self.by_file.values()):
             if time.monotonic() > deadline:
-                raise Broken(f"{missing} tails lack entries up to {last} after {ANSWER_TIMEOUT_S} s")
+                raise MeasurementError(
+                    f"{missing} tails lack entries up to {last} after {RESPONSE_TIMEOUT_S} s"
+                )
             self.read()
 
-    def news_at(self):
+    def received_at(self):
         """When the slowest client received its last entry, by the clock that dates the entries."""
-        return max(tail.news_at for tail in self.by_file.values())
+        return max(tail.received_at for tail in self.by_file.values())
 
     def close(self):
         for tail in self.by_file.values():

@@ -9,7 +9,7 @@ from http.client import HTTPException
 from clients import Connections, Tails, fill, grant_leases
 from nodes import Bench, Nodes, Pair
 from results import WITH, WITHOUT
-from systems import Broken, NodeEnded, http, memory_mib, wait_for
+from systems import MeasurementError, NodeExited, http, memory_mib, wait_for
 
 CLIENTS = 64
 VALUE_SIZE = 256
@@ -33,8 +33,13 @@ class Part:
     name = ""
     nodes = Nodes
 
-    def __init__(self, program, options, results, say):
-        self.program, self.options, self.results, self.say = program, options, results, say
+    def __init__(self, binary, options, results, log_progress):
+        self.binary, self.options, self.results, self.log_progress = (
+            binary,
+            options,
+            results,
+            log_progress,
+        )
         results.titles[self.name] = self.title()
 
     def rounds(self):
@@ -54,15 +59,18 @@ class Part:
         """
         # Write earlier data to disk now, not during this measurement.
         os.sync()
-        nodes = self.nodes(self.program, self.options.data / self.name, limits)
+        nodes = self.nodes(self.binary, self.options.data / self.name, limits)
         try:
             nodes.start()
             nodes.await_put()
             measure(nodes, *turn)
-        except (Broken, NodeEnded, OSError, HTTPException) as error:
-            what, text = ", ".join(str(part) for part in (self.name, *turn)), str(error) or repr(error)
+        except (MeasurementError, NodeExited, OSError, HTTPException) as error:
+            what, text = (
+                ", ".join(str(part) for part in (self.name, *turn)),
+                str(error) or repr(error),
+            )
             self.results.failures.append(f"{what}: {text}")
-            self.say(f"{what}: FAILED: {text}")
+            self.log_progress(f"{what}: FAILED: {text}")
         finally:
             nodes.remove()
 
@@ -71,7 +79,7 @@ class Part:
 
     def add(self, measure, column, value, number=1):
         self.results.add(self.name, measure, column, number, value)
-        self.say(f"{self.name}, round {number}, {column}: {measure} {value:,.2f}")
+        self.log_progress(f"{self.name}, round {number}, {column}: {measure} {value:,.2f}")
 
     def add_all(self, column, figures, number=1):
         for measure, value in figures.items():
@@ -97,16 +105,26 @@ class Keys(Part):
         column = f"{count:,} keys"
         time.sleep(IDLE_S)
         empty_mib = nodes.memory_mib()
-        began = time.monotonic()
+        started = time.monotonic()
         fill(nodes.leader(), count, self.options.value_size)
-        self.add("filled_keys_per_s", column, count / (time.monotonic() - began))
+        self.add("filled_keys_per_s", column, count / (time.monotonic() - started))
         nodes.await_keys(count)
-        self.weigh(nodes, count, column, empty_mib)
-        self.add_all(column, nodes.measure("--clients", CLIENTS, "--keys", count,
-                                           "--value-size", self.options.value_size, *self.timing()))
+        self.measure_size(nodes, count, column, empty_mib)
+        self.add_all(
+            column,
+            nodes.measure(
+                "--clients",
+                CLIENTS,
+                "--keys",
+                count,
+                "--value-size",
+                self.options.value_size,
+                *self.timing(),
+            ),
+        )
         self.restart(nodes, count, column)
 
-    def weigh(self, nodes, count, column, empty_mib):
+    def measure_size(self, nodes, count, column, empty_mib):
         memory_mib, disk_mib = nodes.memory_mib(), nodes.disk_mib()
         self.add("memory_mib", column, memory_mib)
         self.add("memory_bytes_per_key", column, (memory_mib - empty_mib) * MIB / count)
@@ -115,10 +133,10 @@ class Keys(Part):
 
     def restart(self, nodes, count, column):
         nodes.stop()
-        began = time.monotonic()
+        started = time.monotonic()
         nodes.start()
         nodes.await_put(RESTART_TIMEOUT_S)
-        self.add("restart_s", column, time.monotonic() - began)
+        self.add("restart_s", column, time.monotonic() - started)
         nodes.await_keys(count)
         self.add("start_memory_mib", column, nodes.memory_mib("VmHWM"))
 
@@ -130,7 +148,9 @@ class Values(Part):
     size, count, clients = 64 << 10, 1000, 16
 
     def title(self):
-        return f"Large values, {self.size >> 10} KiB, of {self.count:,} keys; {self.clients} clients:"
+        return (
+            f"Large values, {self.size >> 10} KiB, of {self.count:,} keys; {self.clients} clients:"
+        )
 
     def estimate_s(self):
         return self.options.rounds * (START_S + 2 * self.bench_s())
@@ -142,8 +162,17 @@ class Values(Part):
     def measure(self, nodes, number):
         fill(nodes.leader(), self.count, self.size)
         for column, operation in (("puts", ["put"]), ("gets", ["get", "--no-fill"])):
-            figures = nodes.measure("--op", *operation, "--clients", self.clients, "--keys", self.count,
-                                    "--value-size", self.size, *self.timing())
+            figures = nodes.measure(
+                "--op",
+                *operation,
+                "--clients",
+                self.clients,
+                "--keys",
+                self.count,
+                "--value-size",
+                self.size,
+                *self.timing(),
+            )
             self.add_all(column, figures, number)
             self.add("mib_per_s", column, figures["per_s"] * self.size / MIB, number)
 
@@ -155,12 +184,17 @@ class IdleConnections(Part):
         return f"{self.options.connections:,} idle connections at the leader; puts of {CLIENTS} clients:"
 
     def estimate_s(self):
-        return START_S + (self.options.rounds * 2 + 1) * (self.bench_s() + self.options.connections / 10_000)
+        return START_S + (self.options.rounds * 2 + 1) * (
+            self.bench_s() + self.options.connections / 10_000
+        )
 
     def run(self):
         # By default, a node closes new connections that send nothing for 10 s.
-        self.on_new_nodes(self.measure, connections_max=self.options.connections + OTHER_CONNECTIONS,
-                          header_timeout_ms=3_600_000)
+        self.on_new_nodes(
+            self.measure,
+            connections_max=self.options.connections + OTHER_CONNECTIONS,
+            header_timeout_ms=3_600_000,
+        )
 
     def measure(self, nodes):
         leader = nodes.leader()
@@ -173,7 +207,9 @@ class IdleConnections(Part):
             with Connections(leader, self.options.connections) as connections:
                 # Only in the first round: later connections reuse the memory of the first ones.
                 if number == 1:
-                    each_kib = (nodes.leader_memory_mib() - before_mib) * 1024 / self.options.connections
+                    each_kib = (
+                        (nodes.leader_memory_mib() - before_mib) * 1024 / self.options.connections
+                    )
                     self.add("memory_kib_per_connection", WITH, each_kib)
                 self.add_all(WITH, self.puts(nodes), number)
                 connections.check_open()
@@ -183,10 +219,10 @@ class IdleConnections(Part):
         return nodes.measure("--clients", CLIENTS, *self.timing())
 
 
-class DuePuts(Part):
+class ScheduledPuts(Part):
     """Measures puts that are due on a schedule, without and with something else.
 
-    A subclass says in `meanwhile` what that is.
+    A subclass describes in `meanwhile` what that is.
     """
 
     def title(self):
@@ -196,7 +232,7 @@ class DuePuts(Part):
         return "--clients", CLIENTS, "--rate", self.options.rate, *self.timing()
 
 
-class LogTails(DuePuts):
+class LogTails(ScheduledPuts):
     name = "tails"
     path = "/v1/log?follow=true"
 
@@ -230,7 +266,7 @@ class LogTails(DuePuts):
             tails.read_until(last)
             # Both times come from the same clock, because everything runs on one machine.
             entry = json.loads(http("GET", leader, f"/v1/log?from={last}&limit=1"))
-            self.add("behind_ms", WITH, tails.news_at() * 1000 - entry["time_ms"], number)
+            self.add("behind_ms", WITH, tails.received_at() * 1000 - entry["time_ms"], number)
 
 
 class Watchers(LogTails):
@@ -241,15 +277,15 @@ class Watchers(LogTails):
         return f"{self.options.tails:,} clients that watch the same keys at the leader"
 
 
-class Leases(DuePuts):
-    """Leases that all end during the measurement, one after the other."""
+class Leases(ScheduledPuts):
+    """Leases that all expire during the measurement, one after the other."""
 
     name = "leases"
     # Longer than it takes to grant all of them.
     granted_s = 20
 
     def meanwhile(self):
-        return f"{self.options.leases:,} leases that end within {self.seconds()} s"
+        return f"{self.options.leases:,} leases that expire within {self.seconds()} s"
 
     def seconds(self):
         return 60
@@ -262,15 +298,21 @@ class Leases(DuePuts):
 
     def measure(self, nodes):
         self.add_all(WITHOUT, nodes.measure(*self.puts()))
-        leader, began = nodes.leader(), time.monotonic()
+        leader, started = nodes.leader(), time.monotonic()
         grant_leases(leader, self.options.leases, self.granted_s, self.granted_s + self.seconds())
-        granting_s = time.monotonic() - began
+        granting_s = time.monotonic() - started
         if granting_s > self.granted_s or not is_held(leader, self.options.leases):
-            raise Broken(f"the first leases ended before all were granted, which took {granting_s:.0f} s")
+            raise MeasurementError(
+                f"the first leases expired before all were granted, which took {granting_s:.0f} s"
+            )
         time.sleep(self.granted_s - granting_s)
         self.add_all(WITH, nodes.measure(*self.puts()))
         # The last leases may have been granted later than the first ones by `granting_s`.
-        wait_for("the end of the last lease", lambda: not is_held(leader, self.options.leases), self.granted_s)
+        wait_for(
+            "the expiry of the last lease",
+            lambda: not is_held(leader, self.options.leases),
+            self.granted_s,
+        )
         nodes.expect_leader(leader)
 
 
@@ -282,7 +324,7 @@ def read_while(tails, is_running):
 
 
 def is_held(port, number):
-    """Whether the key of this lease is there. The last lease ends last."""
+    """Whether the key of this lease is there. The last lease expires last."""
     return bool(json.loads(http("GET", port, f"/v1/kv?prefix=worker-{number - 1:08d}"))["items"])
 
 
@@ -292,12 +334,16 @@ class Snapshots(Part):
     name = "snapshots"
     clients, keys = 256, 100_000
     log_bytes, never = 32 << 20, 10**12
-    counted = {"snapshots": 'bitacora_snapshots_total{op="create",result="ok"}',
-               "log_files_removed": "bitacora_wal_segments_retired_total"}
+    counted = {
+        "snapshots": 'bitacora_snapshots_total{op="create",result="ok"}',
+        "log_files_removed": "bitacora_wal_segments_retired_total",
+    }
 
     def title(self):
-        return (f"A snapshot of {self.keys:,} keys after each {self.log_bytes >> 20} MiB of log, which then goes, "
-                f"against none; puts of {self.clients} clients. The goal is a p99.9 of at most 3 times:")
+        return (
+            f"A snapshot of {self.keys:,} keys after each {self.log_bytes >> 20} MiB of log, which then goes, "
+            f"against none; puts of {self.clients} clients. The goal is a p99.9 of at most 3 times:"
+        )
 
     def estimate_s(self):
         return self.options.rounds * 2 * (START_S + self.keys / FILLED_PER_S + self.bench_s())
@@ -305,8 +351,15 @@ class Snapshots(Part):
     def run(self):
         for number in self.rounds():
             for column, log_bytes in ((WITHOUT, self.never), (WITH, self.log_bytes)):
-                self.on_new_nodes(self.measure, number, column, segment_size_bytes=self.log_bytes,
-                                  snapshot_log_bytes=log_bytes, snapshot_entries=self.never, log_keep_entries=1000)
+                self.on_new_nodes(
+                    self.measure,
+                    number,
+                    column,
+                    segment_size_bytes=self.log_bytes,
+                    snapshot_log_bytes=log_bytes,
+                    snapshot_entries=self.never,
+                    log_keep_entries=1000,
+                )
 
     def measure(self, nodes, number, column):
         fill(nodes.leader(), self.keys, VALUE_SIZE)
@@ -317,7 +370,7 @@ class Snapshots(Part):
             figures = bench.figures()
         meanwhile = {name: count - before[name] for name, count in self.counts(nodes).items()}
         if any((count > 0) != (column == WITH) for count in meanwhile.values()):
-            raise Broken(f"{meanwhile} meanwhile, which is not what was to be measured")
+            raise MeasurementError(f"{meanwhile} meanwhile, which is not what was to be measured")
         self.add_all(column, figures | meanwhile, number)
 
     def counts(self, nodes):
@@ -351,30 +404,45 @@ class State(Part):
     def measure(self, nodes):
         column, leader = f"{self.options.state_mib:,} MiB", nodes.leader()
         keys = self.options.state_mib * MIB // self.value_size
-        # A snapshot is made after writes of its own size. Write all keys again until one contains
+        # A snapshot is taken after writes of its own size. Write all keys again until one contains
         # all of them.
         for _ in range(3):
             fill(leader, keys, self.value_size)
             if nodes.count("bitacora_snapshot_size_bytes", [leader]) >= keys * self.value_size:
                 break
-        began = time.monotonic()
+        started = time.monotonic()
         nodes.join()
-        wait_for("every key on both nodes", lambda: self.look(leader) or nodes.has_keys(keys), JOIN_TIMEOUT_S)
-        self.add("joined_s", column, time.monotonic() - began)
-        self.add("attempts_failed", column, nodes.count('bitacora_snapshots_total{op="send",result="error"}'))
-        for measure, process in zip(("leader_most_mib", "joined_most_mib"), nodes.processes):
+        wait_for(
+            "every key on both nodes",
+            lambda: self.log_snapshot_progress(leader) or nodes.has_keys(keys),
+            JOIN_TIMEOUT_S,
+        )
+        self.add("joined_s", column, time.monotonic() - started)
+        self.add(
+            "attempts_failed",
+            column,
+            nodes.count('bitacora_snapshots_total{op="send",result="error"}'),
+        )
+        for measure, process in zip(
+            ("leader_most_mib", "joined_most_mib"), nodes.processes, strict=True
+        ):
             self.add(measure, column, memory_mib(process.pid, "VmHWM"))
 
-    def look(self, leader):
+    def log_snapshot_progress(self, leader):
         """Prints the progress of the snapshot once a second."""
         time.sleep(1)
         for member in json.loads(http("GET", leader, "/v1/cluster"))["members"]:
             if member["snapshot"]:
-                self.say(", ".join(f"{name} {value:,}" for name, value in member["snapshot"].items()))
+                self.log_progress(
+                    ", ".join(f"{name} {value:,}" for name, value in member["snapshot"].items())
+                )
 
 
 def applied(port):
     return json.loads(http("GET", port, "/heartbeat"))["applied_index"]
 
 
-PARTS = {part.name: part for part in (Keys, Values, IdleConnections, LogTails, Watchers, Leases, Snapshots, State)}
+PARTS = {
+    part.name: part
+    for part in (Keys, Values, IdleConnections, LogTails, Watchers, Leases, Snapshots, State)
+}

@@ -15,15 +15,18 @@ MEASURES = {
     "p99_ms": ("p99, ms", 2),
     "p999_ms": ("p99.9, ms", 2),
     "restart_s": ("restart of all nodes, until a put is acknowledged, s", 2),
-    "start_memory_mib": ("most memory that a node took to start, MiB", 0),
+    "start_memory_mib": ("peak memory of a node at startup, MiB", 0),
     "memory_kib_per_connection": ("memory of the leader per idle connection, KiB", 1),
-    "behind_ms": ("from the last write until the one thread that reads all tails had it from each, ms", 0),
-    "snapshots": ("snapshots made meanwhile, all nodes", 0),
+    "behind_ms": (
+        "from the last write until the one thread that reads all tails had it from each, ms",
+        0,
+    ),
+    "snapshots": ("snapshots taken meanwhile, all nodes", 0),
     "joined_s": ("from the start of the second node until it has every key, s", 1),
     "attempts_failed": ("attempts to send it that failed", 0),
-    "leader_most_mib": ("most memory of the first node, MiB", 0),
-    "joined_most_mib": ("most memory of the second node, MiB", 0),
-    "log_files_removed": ("log files given up meanwhile, all nodes", 0),
+    "leader_most_mib": ("peak memory of the first node, MiB", 0),
+    "joined_most_mib": ("peak memory of the second node, MiB", 0),
+    "log_files_removed": ("log files removed meanwhile, all nodes", 0),
 }
 
 
@@ -40,11 +43,19 @@ class Results:
         rows.setdefault(measure, {}).setdefault(column, {})[number] = value
 
     def tables(self):
-        return "\n".join(f"{self.titles[part]}\n\n{table(rows)}" for part, rows in self.values.items())
+        return "\n".join(
+            f"{self.titles[part]}\n\n{table(rows)}" for part, rows in self.values.items()
+        )
 
     def as_json(self):
         return [
-            {"part": part, "measure": measure, "column": column, **summary(list(rounds.values())), "rounds": rounds}
+            {
+                "part": part,
+                "measure": measure,
+                "column": column,
+                **summary(list(rounds.values())),
+                "rounds": rounds,
+            }
             for part, rows in self.values.items()
             for measure, columns in rows.items()
             for column, rounds in columns.items()
@@ -58,8 +69,12 @@ def table(rows):
     lines = [["", *heads], ["---", *("--:" for _ in heads)]]
     for measure in sorted(rows, key=list(MEASURES).index):
         text, digits = MEASURES[measure]
-        cells = [cell_text(list(rows[measure].get(column, {}).values()), digits) for column in columns]
-        lines.append([text, *cells, *([cell_text(ratios(rows[measure]), 2, "×")] if compares else [])])
+        cells = [
+            cell_text(list(rows[measure].get(column, {}).values()), digits) for column in columns
+        ]
+        lines.append(
+            [text, *cells, *([cell_text(ratios(rows[measure]), 2, "×")] if compares else [])]
+        )
     return "".join(f"| {' | '.join(line)} |\n" for line in lines)
 
 
