@@ -28,30 +28,30 @@ partitions *ARGS:
 catch-up:
     cargo test --release --locked --test nodes catch_up:: -- --ignored --nocapture
 
-# Tests real nodes with power loss, kills, network cuts and bad disks. Checks all answers. As root.
+# Tests real nodes with power loss, kills, network cuts and bad disks. Needs root.
 torture:
     cargo test --locked --test nodes torture:: -- --ignored --test-threads=1 --nocapture
 
 # Checks the Python client and the examples.
 python *ARGS:
     cargo build --locked
-    .ci/python target/debug/bitacora {{ARGS}}
+    scripts/test-python target/debug/bitacora {{ARGS}}
 
 # Runs the checks that must pass before a merge into main. Takes at most 20 minutes.
 ci:
     .ci/run
 
-# Runs the slow tests, or only some legs (`--list` names them). At most 90 minutes. Needs root.
-night *LEGS:
-    .ci/night {{LEGS}}
+# Runs the slow tests, or only some jobs (`--list` names them). At most 90 minutes. Needs root.
+nightly *JOBS:
+    .ci/night {{JOBS}}
 
-# Simulates clusters with 240 seeds, or one seed again with `seed=7`. All options: .ci/sim.
+# Simulates clusters with 240 seeds, or one seed again with `seed=7`. All options: scripts/sim.
 sim *ARGS:
-    .ci/sim {{ARGS}}
+    scripts/sim {{ARGS}}
 
 # Plants classic bugs, one at a time, and checks that the tests find them: all, or the named ones.
-museum *ARGS:
-    .ci/museum {{ARGS}}
+planted-bugs *ARGS:
+    scripts/planted-bugs {{ARGS}}
 
 # Tests full and failing disks. Needs root, mkfs.ext4, mount and strace.
 disk-full:
@@ -59,7 +59,7 @@ disk-full:
 
 # Fuzzes the parsers. Arguments: seconds per target, then target names. Needs a C++ compiler.
 fuzz *ARGS:
-    .ci/fuzz {{ARGS}}
+    scripts/fuzz {{ARGS}}
 
 # Starts a cluster on this machine. Ctrl-C stops it; the next `just up` resumes it.
 up *ARGS:
@@ -85,9 +85,9 @@ scale *ARGS:
 micro *ARGS:
     CARGO_TARGET_DIR="$PWD/target/micro" cargo bench --manifest-path benches/micro/Cargo.toml -- {{ARGS}}
 
-# Makes the files of a release in target/assets. `.ci/dist-test` installs and uses them, as root.
+# Builds the files of a release in target/assets. tests/e2e/test_release.py tests them, as root.
 dist:
-    .ci/dist
+    scripts/release/build
 
 # Builds the source documentation and opens it in a browser.
 doc:

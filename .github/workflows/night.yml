@@ -1,5 +1,5 @@
 # The slow tests, and the check of the dependencies against the advisories of RustSec.
-name: night
+name: nightly
 
 on:
   schedule:
@@ -10,11 +10,11 @@ permissions:
   contents: read
 
 jobs:
-  night:
+  nightly:
     runs-on: ubuntu-24.04
     container:
       image: rust:1.95-bookworm
-      # The tests make network namespaces and loop devices, and start a Docker engine.
+      # The tests create network namespaces and loop devices, and start a Docker engine.
       options: --init --privileged
       volumes:
         - /dev:/dev
@@ -27,7 +27,7 @@ jobs:
       - uses: actions/upload-artifact@v6
         if: failure()
         with:
-          name: night-logs
+          name: nightly-logs
           path: target/night/*.log
 
   deny:

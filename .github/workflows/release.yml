@@ -1,4 +1,4 @@
-# A tag such as v0.1.0 makes a draft of a release with all its files. A person looks at it and
+# A tag such as v0.1.0 creates a draft release with all its files. A person reviews it and
 # publishes it. Nothing is sent to PyPI, npm or a registry of images.
 name: release
 
@@ -21,10 +21,10 @@ jobs:
       - uses: actions/checkout@v6
       - name: The tag is the version in Cargo.toml
         run: grep -qxF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
-      - name: Make the files
-        run: .ci/dist
+      - name: Build the files
+        run: scripts/release/build
       - name: Install and use the files
-        run: sudo .ci/dist-test
+        run: sudo scripts/pytest tests/e2e/test_release.py
       - name: Attach the files to the release
         run: gh release create "$GITHUB_REF_NAME" --verify-tag --draft target/assets/*
         env:
