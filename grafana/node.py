@@ -292,7 +292,7 @@ def requests(dashboard):
                     "bitacora_http_requests_total",
                     NODE,
                     "method, route",
-                    ',route!~"/replicate|/replicar|/vote|/pre-vote|/snapshot|/transfer-leader|/found"',
+                    ',route!~"/replicate|/replicar|/vote|/pre-vote|/snapshot|/transfer-leader|/control"',
                 )
                 + " > 0",
                 "{{method}} {{route}}",

@@ -179,7 +179,7 @@ impl Node {
     ) -> Self {
         if config.enable_faults {
             tracing::warn!(
-                event = "fault_lab",
+                event = "fault_injection",
                 "fault injection is enabled: anyone who can reach this node can disturb it; start \
                  it without enable_faults if its data matters"
             );
@@ -385,7 +385,7 @@ impl Node {
         }
         quarantine::schedule(disk, dir, &identity, plan).map_err(BootstrapError::from)?;
         tracing::warn!(
-            event = "set_aside",
+            event = "quarantine",
             folder = %dir.join(quarantine::DIRECTORY).display(),
             "this node has lost data that the cluster still has; what is left is quarantined, and \
              the node rejoins with an empty disk"
@@ -514,7 +514,7 @@ impl RunningNode {
         let has_failed =
             |error: &TransferError| leads && !matches!(error, TransferError::NotLeader);
         if let Some(error) = transfer_error.filter(has_failed) {
-            tracing::warn!(event = "hand_over_failed", %error, "the node stops while it leads");
+            tracing::warn!(event = "transfer_failed", %error, "the node stops while it leads");
         }
         // A write that waits for disk space would keep consensus from stopping.
         self.log.stop_waiting_for_space();

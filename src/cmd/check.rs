@@ -92,14 +92,14 @@ pub fn check(args: &CheckArgs) -> Result<Exit, CliError> {
                 output::print_line(&part.text);
             }
             let end =
-                if is_intact { "ok".to_owned() } else { format!("DAMAGED. {CORRUPTION_ADVICE}") };
+                if is_intact { "ok".to_owned() } else { format!("CORRUPT. {CORRUPTION_ADVICE}") };
             output::print_message(&format!("\n{end}"));
         }
         OutputFormat::Json => {
             let [identity, snapshot, log] = parts.map(|part| part.json);
             let mut report = json!({
                 "dir": args.dir.display().to_string(),
-                "code": if is_intact { "ok" } else { "damaged" },
+                "code": if is_intact { "ok" } else { "corrupt" },
                 "identity": identity, "snapshot": snapshot, "log": log,
             });
             if let (false, Some(fields)) = (is_intact, report.as_object_mut()) {

@@ -123,7 +123,7 @@ fn report_node_error(error: &NodeError) -> Exit {
     tracing::error!(event = "node_failed", %error, "the node failed and is shutting down");
     if error.is_corruption() && !error.includes_advice() {
         tracing::error!(
-            event = "damaged",
+            event = "corrupt",
             "this node's copy of the data is corrupt. {CORRUPTION_ADVICE}"
         );
     }

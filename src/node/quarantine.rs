@@ -6,8 +6,8 @@
 //! ```text
 //! data directory
 //!   return                    how the node rejoins; exists until the node has a new identity
-//!   set-aside/raft-id-3/      the old data; `bitacora check` can read it
-//!   set-aside/raft-id-3.txt   explains this directory to the operator
+//!   quarantine/raft-id-3/      the old data; `bitacora check` can read it
+//!   quarantine/raft-id-3.txt   explains this directory to the operator
 //! ```
 //!
 //! # Invariants
@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use super::LOG_DIR;
 
 /// The subdirectory of the data directory for quarantined data.
-pub const DIRECTORY: &str = "set-aside";
+pub const DIRECTORY: &str = "quarantine";
 /// The file that records how the node rejoins.
 const MARKER_FILE: &str = "return";
 const VERSION: u8 = 1;
@@ -246,13 +246,13 @@ mod tests {
 
     #[test]
     fn a_crash_at_any_moment_loses_nothing_and_the_next_start_resumes_sa1() {
-        let set_aside = |disk: &MemDisk| {
+        let quarantine = |disk: &MemDisk| {
             schedule(disk, Path::new(DIR), &identity(3), &plan())?;
             resume(disk, &mut config())
         };
         let whole = disk();
         let before = whole.calls();
-        set_aside(&whole).unwrap();
+        quarantine(&whole).unwrap();
         assert_eq!(kept(&whole, "raft-id-3"), ALL);
         let mut decided = 0;
         for call in before..whole.calls() {
@@ -264,7 +264,7 @@ mod tests {
             ] {
                 let broken = disk();
                 broken.crash_at(call);
-                assert!(set_aside(&broken).is_err());
+                assert!(quarantine(&broken).is_err());
                 let left = broken.after_crash(tear, call);
                 let mut config = config();
                 resume(&left, &mut config).unwrap();

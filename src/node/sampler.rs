@@ -193,13 +193,13 @@ mod tests {
         put("snapshots", "00000000000000000001-00000000000000000001.snap", 7);
         put("snapshots", "00000000000000000002-00000000000000000001.snap", 9);
         put("snapshots", "incoming-1.tmp", 30);
-        put("set-aside", "raft-id-3.txt", 5);
-        put("set-aside/raft-id-3/log", "three", 1000);
+        put("quarantine", "raft-id-3.txt", 5);
+        put("quarantine/raft-id-3/log", "three", 1000);
         sampler.sample();
         let size = |component| format!("bitacora_storage_size_bytes{{component=\"{component}\"}} ");
         assert_eq!(text(&sampler, &size("log")), "120");
         assert_eq!(text(&sampler, &size("snapshots")), "46");
-        assert_eq!(text(&sampler, &size("set_aside")), "1000");
+        assert_eq!(text(&sampler, &size("quarantine")), "1000");
         assert_eq!(text(&sampler, "bitacora_snapshot_size_bytes "), "9");
         assert!(value(&sampler, "bitacora_snapshot_timestamp_seconds ") > 1.6e9);
         assert!(value(&sampler, "bitacora_disk_size_bytes ") > 0.0);

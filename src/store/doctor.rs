@@ -38,7 +38,7 @@ pub struct Report {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lost_entries: Option<String>,
     /// Size of the data that it has quarantined after such a loss.
-    pub set_aside_bytes: u64,
+    pub quarantined_bytes: u64,
     /// What it waits for while it belongs to no cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub waiting_for: Option<String>,
@@ -227,7 +227,7 @@ pub fn diagnose(cluster: &str, leader: Option<&NodeName>, members: &[MemberRepor
 /// The diagnosis of a node that knows no members yet.
 pub fn not_bootstrapped(waits_for: &str) -> Diagnosis {
     let finding = Severity::Critical.finding(
-        "not_founded",
+        "not_bootstrapped",
         format!("this node takes part in no cluster yet: {waits_for}"),
         "start every node that `peers` names; GET /readyz of each one says what it waits for. If \
          the cluster already works, correct this node's advertise",
@@ -575,7 +575,7 @@ mod tests {
     #[test]
     fn before_bootstrap_the_doctor_reports_what_is_missing_and_suggests_no_backup() {
         let found = not_bootstrapped("n3 at http://n3:5000 has no identity yet");
-        assert_eq!(summarize(&found.findings), [("not_founded", Severity::Critical)]);
+        assert_eq!(summarize(&found.findings), [("not_bootstrapped", Severity::Critical)]);
         assert!(found.findings[0].what.ends_with("n3 at http://n3:5000 has no identity yet"));
         assert!(!found.findings[0].next.contains("backup"));
     }
@@ -712,7 +712,7 @@ mod tests {
             texts.join("\n")
         };
         let mut members = three();
-        members[0].report.as_mut().unwrap().set_aside_bytes = 1;
+        members[0].report.as_mut().unwrap().quarantined_bytes = 1;
         members[2].report = silent();
         assert!(advice(&diagnosis(&members)).contains("empty data directory"));
         let leaderless = diagnose(CLUSTER, None, &members);
@@ -815,7 +815,7 @@ mod tests {
         );
         assert!(with_report(|said| said.clock_unix_ms = None).contains(&warned("unexamined")));
         let lab = with_report(|said| said.faults = Some(Vec::new()));
-        assert!(lab.contains(&("fault_lab", Severity::Note)), "{lab:?}");
+        assert!(lab.contains(&("fault_injection", Severity::Note)), "{lab:?}");
     }
 
     #[test]

@@ -623,7 +623,7 @@ def stop_leader(stack, writer):
     )
     assert code == "0", f"{gone} exited with {code}"
     logs = stack.compose("logs", "--no-color", gone)
-    transferred = '"event":"hand_over"' in logs and '"event":"hand_over_failed"' not in logs
+    transferred = '"event":"hand_over"' in logs and '"event":"transfer_failed"' not in logs
     assert transferred, f"{gone} did not transfer its leadership"
     check_failover(writer, gone, term)
     wait_for_alert(gone, {"BitacoraReplicationStalled", "BitacoraMemberDown"})

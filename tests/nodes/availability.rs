@@ -630,7 +630,7 @@ fn a_leader_that_must_replicate_a_corrupt_entry_exits_and_the_cluster_continues(
     // A client that reads the corrupt entry gets an error. The node keeps running.
     let read = cluster.nodes[leader].send(&get(format!("/v1/log?from={index}")));
     assert_eq!((read.status, read.code().as_str()), (500, "internal"), "{read}");
-    assert!(read.text().contains("damaged"), "{read}");
+    assert!(read.text().contains("corrupt"), "{read}");
     cluster.nodes[leader].send(&get("/v1/kv/marked")).expect_status(200);
 
     // A new node needs the whole log. A returning follower would not do: the leader may have read
@@ -677,7 +677,7 @@ fn a_leader_rebuilds_a_corrupt_snapshot_for_a_new_node() {
     let read = cluster.nodes[newcomer].send(&get("/v1/kv/marked?consistency=stale"));
     assert_eq!(read.expect_status(200).text(), marker);
     let output = cluster.nodes[leader].log_text();
-    assert!(output.contains("\"event\":\"snapshot_rotten\""), "{output}");
+    assert!(output.contains("\"event\":\"snapshot_corrupt\""), "{output}");
 }
 
 #[test]
@@ -698,7 +698,7 @@ fn check_detects_a_corrupt_log_and_a_single_node_refuses_to_start_with_it() {
     corrupt_log_entry(&node.data_dir, marker);
     let (code, output) = check(&node.data_dir, &scratch);
     assert_eq!(code, 74, "{output}");
-    assert!(output.contains("DAMAGED") && output.contains("doctor`"), "{output}");
+    assert!(output.contains("CORRUPT") && output.contains("doctor`"), "{output}");
     node.start();
     assert_eq!(node.wait_for_exit(WAIT_TIMEOUT), 74);
     let output = node.log_text();

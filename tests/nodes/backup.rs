@@ -304,10 +304,10 @@ fn a_backup_is_verified_and_restored_from_stdin_with_json_output() {
     fs::write(&file, &good[..good.len() - 1]).unwrap();
     let refused =
         json(&expect_exit(&piped(&["backup", "verify", "-", "-o", "json"]), EXIT_CORRUPT).0);
-    assert_eq!(refused["code"], "damaged");
+    assert_eq!(refused["code"], "corrupt");
     let again = cluster.path().join("again");
     let arguments = ["restore", "-", "--data-dir", path(&again), "-o", "json"];
-    assert_eq!(json(&expect_exit(&piped(&arguments), EXIT_CORRUPT).0)["code"], "damaged");
+    assert_eq!(json(&expect_exit(&piped(&arguments), EXIT_CORRUPT).0)["code"], "corrupt");
     assert!(!again.exists());
     cluster.nodes[0].kill();
 }

@@ -654,7 +654,7 @@ fn garbage_and_truncated_envelopes_are_refused_on_every_peer_route() {
                 }
             }
             for garbage in garbage() {
-                let response = connection.exchange(&post("/found", garbage)).unwrap();
+                let response = connection.exchange(&post("/control", garbage)).unwrap();
                 assert_problem(&response, 400, "bad_peer_message");
             }
         }
@@ -871,7 +871,7 @@ fn cross_origin_writes_are_refused_on_every_route() {
             post("/v1/cluster/transfer", ""),
             delete("/v1/cluster/members/node1"),
             post("/v1/faults", r#"{"kind":"crash"}"#),
-            post("/found", "{}"),
+            post("/control", "{}"),
         ];
         for node in &cluster.nodes {
             for request in &requests {
@@ -898,8 +898,8 @@ fn a_waiting_node_refuses_a_cross_origin_invitation() {
     cluster.nodes[at].start();
     let node = &cluster.nodes[at];
     eventually("it waits", WAIT_TIMEOUT, || node.try_heartbeat());
-    let page = post("/found", "{}").header("Origin", "http://evil.example");
+    let page = post("/control", "{}").header("Origin", "http://evil.example");
     assert_eq!(node.send(&page).expect_status(403).code(), "cross_origin");
-    let without_origin = node.send(&post("/found", "{}"));
+    let without_origin = node.send(&post("/control", "{}"));
     assert_ne!(without_origin.status, 403, "{without_origin}");
 }

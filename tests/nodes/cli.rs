@@ -164,7 +164,7 @@ fn up_reports_data_loss_and_the_quarantine_directory() {
     let lost = dir.path().join("data/node2");
     std::fs::remove_dir_all(lost.join("log")).unwrap();
     let up = UpCluster::start(dir.path(), ports.at(0));
-    up.wait_for(&format!("The old data is in {}. ", lost.join("set-aside").display()));
+    up.wait_for(&format!("The old data is in {}. ", lost.join("quarantine").display()));
     up.stop();
 }
 

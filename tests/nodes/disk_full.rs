@@ -306,7 +306,7 @@ fn a_leader_refuses_writes_only_while_both_followers_are_low_on_space() {
     assert_eq!(refused.field("short").as_array().unwrap().len(), 2, "{refused}");
     assert!(!is_low_on_space(node), "it is not its own disk");
     fixture.disks[followers[1]].remove_ballast();
-    fixture.wait_for_event(leader, "majority_has_room");
+    fixture.wait_for_event(leader, "majority_space_recovered");
     load.wait_for_acks(100);
     assert_eq!(fixture.cluster.leader(), leader, "the leader is unchanged");
     fixture.disks[followers[0]].remove_ballast();
@@ -331,7 +331,7 @@ fn a_node_low_on_space_trims_its_log_and_accepts_writes_again() {
                 let _ = http::send_request(port, &put("/v1/kv/again", value.clone()));
             }
         });
-        for event in ["disk_short", "disk_has_room"] {
+        for event in ["disk_short", "disk_space_recovered"] {
             (0..3).for_each(|node| fixture.wait_for_event(node, event));
         }
         stop.store(true, Ordering::Relaxed);

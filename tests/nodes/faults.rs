@@ -81,7 +81,7 @@ fn fault_injection_is_refused_unless_enabled_and_the_error_names_the_flag() {
     assert_eq!(node.heartbeat()["faults"], Json::Null);
     assert!(!node.send(&get("/metrics")).text().contains("bitacora_fault"));
     assert!(!status(node).contains("fault injection"));
-    assert!(!node.log_text().contains("fault_lab"));
+    assert!(!node.log_text().contains("fault_injection"));
     let (code, output) = fault(node, &["crash", "leader"]);
     assert_eq!(code, 1, "{output}");
     assert!(output.contains("faults_disabled") && !output.contains("write"), "{output}");
@@ -95,7 +95,7 @@ fn an_invalid_fault_is_refused_with_all_its_problems_and_not_injected() {
     cluster.nodes[0].start();
     cluster.wait_until_ready();
     let node = &cluster.nodes[0];
-    assert!(node.log_text().contains("fault_lab"), "a warning at the start");
+    assert!(node.log_text().contains("fault_injection"), "a warning at the start");
     let wrong = json!({ "kind": "disconect", "for": "1h", "peer": "node9", "until": "noon" });
     let refused = inject(node, wrong).expect_status(400);
     assert_eq!(refused.code(), "bad_fault");

@@ -49,7 +49,7 @@ fn ports(cluster: &Cluster) -> Vec<u16> {
 #[test]
 #[ignore = "the load needs an optimised binary: run .ci/night load"]
 fn sigterm_under_load_transfers_leadership_and_no_request_fails() {
-    let rounds = count_from_environment("BITACORA_TEST_HANDOVERS", 3);
+    let rounds = count_from_environment("BITACORA_TEST_TRANSFERS", 3);
     let mut cluster = Cluster::start(3, &KEEP_ALL);
     let load = WriteLoad::with_timeout("20s", "handover", &ports(&cluster), CLIENTS);
     let (mut pauses, mut baseline, mut shutdowns) = (Vec::new(), Vec::new(), Vec::new());
@@ -207,7 +207,7 @@ fn followers_replace_a_crashed_leader_early_even_on_a_slow_network() {
 
 #[test]
 fn a_crashed_leader_is_replaced_before_the_election_timeout() {
-    let rounds = count_from_environment("BITACORA_TEST_HANDOVERS", 2);
+    let rounds = count_from_environment("BITACORA_TEST_TRANSFERS", 2);
     let what = "kill -9 to the next acknowledged write";
     // The measurement times out before these timers would fire.
     let timers = ["--election-timeout-min-ms", "60000", "--election-timeout-max-ms", "120000"];
@@ -248,7 +248,7 @@ fn failover_times_after_pause(flags: &[&str], rounds: usize) -> Vec<Duration> {
 
 #[test]
 fn a_hung_leader_with_open_connections_is_replaced_after_the_election_timeout() {
-    let rounds = count_from_environment("BITACORA_TEST_HANDOVERS", 1);
+    let rounds = count_from_environment("BITACORA_TEST_TRANSFERS", 1);
     let what = "SIGSTOP to the next acknowledged write";
     let median = report(
         &format!("{what}, defaults"),
@@ -290,7 +290,7 @@ fn a_voter_that_hangs_is_not_the_first_choice_for_a_successor() {
     });
     assert_eq!(cluster.nodes[leader].wait_for_exit(WAIT_TIMEOUT), 0);
     let log = cluster.nodes[leader].log_text();
-    assert!(!log.contains("hand_over_failed"), "{log}");
+    assert!(!log.contains("transfer_failed"), "{log}");
     let to = |node: usize| format!(r#""event":"hand_over","peer":"{}""#, cluster.nodes[node].name);
     assert!(log.contains(&to(other)) && !log.contains(&to(hung)), "{log}");
     cluster.nodes[hung].resume();
@@ -328,7 +328,7 @@ fn a_slow_successor_can_take_over_while_the_old_leader_drains() {
     assert_eq!(cluster.nodes[leader].wait_for_exit(WAIT_TIMEOUT), 0);
     let log = cluster.nodes[leader].log_text();
     assert!(log.contains("\"event\":\"hand_over\""), "{log}");
-    assert!(!log.contains("hand_over_failed"), "{log}");
+    assert!(!log.contains("transfer_failed"), "{log}");
 }
 
 #[test]
@@ -353,7 +353,7 @@ fn a_leader_closing_an_idle_connection_starts_no_election() {
 #[test]
 #[ignore = "a busy machine may need a second election: run .ci/night load"]
 fn a_new_cluster_elects_its_first_leader_in_its_first_term() {
-    for _ in 0..count_from_environment("BITACORA_TEST_HANDOVERS", 3) {
+    for _ in 0..count_from_environment("BITACORA_TEST_TRANSFERS", 3) {
         let cluster = Cluster::start(3, &LONG_TIMEOUTS);
         let beats: Vec<_> = cluster.nodes.iter().map(|node| node.heartbeat()).collect();
         assert!(beats.iter().all(|beat| beat["term"] == 1), "{beats:#?}");

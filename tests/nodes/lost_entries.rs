@@ -80,7 +80,7 @@ fn tolerates_one_failure(cluster: &Cluster) -> Option<()> {
 
 /// Whether the node's old data was quarantined under this name.
 fn is_quarantined(node: &Node, name: &str) -> bool {
-    let quarantine = node.data_dir.join("set-aside");
+    let quarantine = node.data_dir.join("quarantine");
     let parts = ["/identity", "/log/00000000000000000001.wal", ".txt"];
     parts.iter().all(|part| quarantine.join(format!("{name}{part}")).exists())
 }
@@ -93,12 +93,12 @@ fn assert_rejoins(cluster: &mut Cluster, victim: usize) {
     });
     eventually("a failure is tolerated", WAIT_TIMEOUT, || tolerates_one_failure(cluster));
     let text = cluster.nodes[victim].log_text();
-    let is_logged = ["entries_lost", "damaged"].iter().any(|event| text.contains(event));
+    let is_logged = ["entries_lost", "corrupt"].iter().any(|event| text.contains(event));
     assert!(is_logged, "the cause is logged");
     assert!(is_quarantined(&cluster.nodes[victim], &format!("raft-id-{}", victim + 1)));
     eventually("the doctor still names the disk", WAIT_TIMEOUT, || {
         let report = cluster.nodes[victim].try_send(&get("/v1/cluster/doctor")).ok()?.json();
-        report["findings"].as_array()?.iter().any(|it| it["code"] == "set_aside").then_some(())
+        report["findings"].as_array()?.iter().any(|it| it["code"] == "quarantine").then_some(())
     });
     cluster.wait_all_caught_up();
     write(cluster, "after");
@@ -318,7 +318,7 @@ fn nothing_is_quarantined_when_a_majority_is_corrupt() {
     }
     consistently("there is no leader", Duration::from_secs(3), || cluster.find_leader().is_none());
     for at in corrupt {
-        assert!(!cluster.nodes[at].data_dir.join("set-aside").exists());
+        assert!(!cluster.nodes[at].data_dir.join("quarantine").exists());
         assert_eq!(cluster.nodes[at].stop(), 0, "a node that waits can be stopped");
     }
 }
@@ -362,7 +362,7 @@ fn when_a_majority_has_lost_entries_there_is_no_leader_and_all_data_is_kept() {
     let report = cluster.nodes[one].send(&get("/v1/cluster/doctor")).expect_status(200).text();
     assert!(report.contains("the disks of 2 have lost entries"), "{report}");
     for (at, _) in &old {
-        assert!(!cluster.nodes[*at].data_dir.join("set-aside").exists(), "nothing is repaired");
+        assert!(!cluster.nodes[*at].data_dir.join("quarantine").exists(), "nothing is repaired");
     }
     // An operator finds the right data directories.
     for (at, newest) in &newest {

@@ -213,7 +213,7 @@ fn a_key_with_dot_segments_or_backslashes_is_that_key_on_every_node() {
 }
 
 fn hello() -> Request {
-    post("/found", r#"{"type":"hello"}"#)
+    post("/control", r#"{"type":"hello"}"#)
 }
 
 /// Builds an invitation to another cluster that lists the right members.
@@ -230,7 +230,7 @@ fn join(cluster: &Cluster, you: usize) -> Request {
         "members": members,
         "assigned_id": you + 1,
     });
-    post("/found", body.to_string())
+    post("/control", body.to_string())
 }
 
 #[test]
@@ -394,7 +394,7 @@ fn uncommitted_entries_are_discarded_when_a_snapshot_extends_past_them() {
     cluster.nodes[follower].start();
     let node = &cluster.nodes[follower];
     eventually("it is told what it has acknowledged", WAIT_TIMEOUT, || {
-        node.try_send(&post("/found", third.acknowledged_report()))
+        node.try_send(&post("/control", third.acknowledged_report()))
             .ok()
             .filter(|it| it.status == 200)
     });
@@ -564,7 +564,7 @@ fn assert_stops_promptly(node: &mut Node) {
     let log = node.log_text();
     assert_eq!(code, 0, "{log}");
     assert!(elapsed < Duration::from_secs(5), "the stop took {elapsed:?}: {log}");
-    assert!(log.contains("\"event\":\"stopped\"") && !log.contains("hand_over_failed"), "{log}");
+    assert!(log.contains("\"event\":\"stopped\"") && !log.contains("transfer_failed"), "{log}");
 }
 
 // macOS has no `/proc`.

@@ -108,7 +108,7 @@ fn an_uncommitted_write_is_reported_as_in_flight() {
     // The leader knows that it has no majority, so only a stale read is served.
     let found = get("/v1/writes/late?consistency=stale");
     let found = cluster.nodes[leader].send(&found).expect_status(200);
-    assert_eq!(found.json(), json!({"state": "under_way"}));
+    assert_eq!(found.json(), json!({"state": "pending"}));
     // `bitacora put` names the command that shows this.
     let url = cluster.nodes[leader].url();
     let mut cli = command(BITACORA);
@@ -118,7 +118,7 @@ fn an_uncommitted_write_is_reported_as_in_flight() {
     let lookup = format!("{}?consistency=stale", stderr.rsplit('`').nth(1).unwrap());
     let lookup_output = command("sh").args(["-c", &lookup]).output().unwrap();
     assert!(
-        String::from_utf8_lossy(&lookup_output.stdout).contains("under_way"),
+        String::from_utf8_lossy(&lookup_output.stdout).contains("pending"),
         "{stderr}{lookup_output:?}"
     );
     followers.iter().for_each(|at| cluster.nodes[*at].resume());

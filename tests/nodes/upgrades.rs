@@ -43,7 +43,7 @@ fn a_directory_in_an_unsupported_format_is_refused_and_left_untouched() {
         assert_eq!(check.status.code(), Some(1));
         for output in [node.log_text(), String::from_utf8(check.stderr).unwrap()] {
             let output = output.split_whitespace().collect::<Vec<_>>().join(" ");
-            assert!(output.contains(advice) && !output.contains("damaged"), "{output}");
+            assert!(output.contains(advice) && !output.contains("corrupt"), "{output}");
         }
         assert_eq!(checksums(&node.data_dir), before);
     }

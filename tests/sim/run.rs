@@ -301,7 +301,10 @@ impl Simulation {
         self.handle_exits().await;
         let now = Instant::now();
         let crashed: Vec<_> = self.hosts.iter().map(|host| host.disk.has_crashed()).collect();
-        let is_due = |event: &ScheduledEvent| matches!(event, ScheduledEvent::CrashedMidWrite(at, _) if crashed[*at]);
+        let is_due = |event: &ScheduledEvent| match event {
+            ScheduledEvent::CrashedMidWrite(at, _) => crashed[*at],
+            _ => false,
+        };
         let (due, pending) =
             self.scheduled.drain(..).partition(|(at, event)| *at <= now || is_due(event));
         self.scheduled = pending;

@@ -219,7 +219,7 @@ impl<'a> Client<'a> {
 
     fn send(&mut self, node: usize, action: &Action) -> Outcome {
         let reused = self.connections[node].take().filter(|connection| !connection.is_closed());
-        let lost = if reused.is_some() { "no answer" } else { "no first answer" };
+        let lost = if reused.is_some() { "no response" } else { "no first answer" };
         let connection = reused.map_or_else(|| Connection::open(self.shared.ports[node]), Ok);
         let Ok(mut connection) = connection else {
             std::thread::sleep(PAUSE_AFTER_REFUSAL);

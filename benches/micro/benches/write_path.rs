@@ -14,7 +14,7 @@ use bitacora_state::command::{
 use bitacora_state::{State, snapshot};
 use bitacora_types::{ClusterId, Index, Key, Position, RaftId, Term, Value};
 use bitacora_wal::thread::{Limits, LogThread};
-use bitacora_wal::{Handle, NoObserver, Options, Presence};
+use bitacora_wal::{Handle, NoopObserver, Options, CreatePolicy};
 use bytes::Bytes;
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 
@@ -86,9 +86,9 @@ impl Log {
             cluster: ClusterId::from_bytes([1; 16]),
             node: RaftId::new(1),
             salt_seed: 1,
-            presence: Presence::MayBeNew,
+            presence: CreatePolicy::CreateIfMissing,
         };
-        let opened = bitacora_wal::open(disk, clock, dir.path(), &options, Arc::new(NoObserver));
+        let opened = bitacora_wal::open(disk, clock, dir.path(), &options, Arc::new(NoopObserver));
         let opened = opened.expect("a log");
         let (handle, thread) =
             bitacora_wal::thread::spawn(opened, Limits::default()).expect("threads");

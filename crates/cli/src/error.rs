@@ -73,13 +73,13 @@ impl CliError {
                 }
                 Error::Refused { problem, .. } => &problem.code,
                 Error::Unreachable { .. } => "unreachable",
-                Error::ConnectionLost { .. } => "no_answer",
-                Error::InvalidResponse { .. } => "bad_answer",
+                Error::ConnectionLost { .. } => "no_response",
+                Error::InvalidResponse { .. } => "bad_response",
                 Error::NotSent(_) => "usage",
                 Error::LockLost(_) => "not_run",
             },
             Self::Usage(_) => "usage",
-            Self::CorruptBackup { .. } => "damaged",
+            Self::CorruptBackup { .. } => "corrupt",
             Self::Io { .. } => "machine",
             Self::NotRun(_) => "not_run",
             Self::Other(_) => "failed",
@@ -173,7 +173,7 @@ mod tests {
         let lost = lost(RequestKind::Write);
         assert_eq!(
             (&read(&lost)["code"], &read(&lost)["outcome"]),
-            (&"no_answer".into(), &"unknown".into())
+            (&"no_response".into(), &"unknown".into())
         );
         let usage = CliError::Usage("say which".into());
         assert_eq!(read(&usage), json!({"code": "usage", "detail": "say which"}));

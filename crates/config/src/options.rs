@@ -164,10 +164,12 @@ pub const OPTIONS: &[OptionSpec] = &[
          all data, and nodes still need the secret. all: nodes need no secret either, so every \
          client can also act as a node. For tests, and for rolling out a secret to a running \
          cluster."),
-    row("tls_cert", "\"\"", "FILE", Text(|draft, text| { draft.tls_cert = optional_path(text); Ok(()) }),
+    row("tls_cert", "\"\"", "FILE",
+        Text(|draft, text| { draft.tls_cert = optional_path(text); Ok(()) }),
         "Client-facing TLS certificate chain, as PEM. Empty: a certificate issued by the cluster \
          CA. Reloaded when it changes."),
-    row("tls_key", "\"\"", "FILE", Text(|draft, text| { draft.tls_key = optional_path(text); Ok(()) }),
+    row("tls_key", "\"\"", "FILE",
+        Text(|draft, text| { draft.tls_key = optional_path(text); Ok(()) }),
         "Private key of tls_cert, as PEM."),
     row("heartbeat_interval_ms", "100", "milliseconds",
         Number(1, HOUR_MS, |draft, n| draft.timing.heartbeat_interval = ms(n)),

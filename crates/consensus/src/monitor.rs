@@ -92,11 +92,14 @@ impl Consensus {
         let (metrics, followers) = (&self.raft.context().metrics, self.raft.followers());
         if status.role != Role::Leader {
             metrics.set_visible_peers(&[]);
-            metrics.raft.voters_well.set(0);
+            metrics.raft.voters_healthy.set(0);
             return;
         }
         let statuses = self.leadership.member_statuses(status, self.raft.leader_lease());
-        metrics.raft.voters_well.set(ClusterHealth::from_members(&statuses).healthy_voters as u64);
+        metrics
+            .raft
+            .voters_healthy
+            .set(ClusterHealth::from_members(&statuses).healthy_voters as u64);
         let others = statuses.iter().filter(|member| !member.is_leader);
         let index = |index: Option<Index>| index.map_or(0, Index::get);
         for member in others.clone() {

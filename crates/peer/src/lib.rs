@@ -89,7 +89,7 @@ impl Rpc {
             Self::PreVote => "/pre-vote",
             Self::Snapshot => "/snapshot",
             Self::TransferLeader => "/transfer-leader",
-            Self::Control => "/found",
+            Self::Control => "/control",
         }
     }
 

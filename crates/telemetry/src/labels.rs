@@ -65,7 +65,7 @@ label! { /// The role of a member.
 "role" MemberRole { Voter = "voter", Learner = "learner", } }
 label! { /// A group of files of a node.
 "component" StorageComponent {
-    Log = "log", Snapshots = "snapshots", Quarantine = "set_aside",
+    Log = "log", Snapshots = "snapshots", Quarantine = "quarantine",
 } }
 label! { /// The level of a diagnostic event.
 "level" EventLevel { Error = "error", Warn = "warn", Info = "info", } }

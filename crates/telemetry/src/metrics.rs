@@ -187,7 +187,7 @@ table! {
             "Members of the cluster by role, as this node knows them.";
         quorum_size: Gauge [] = "bitacora_cluster_quorum_size"
             "Number of voters that form a majority.";
-        voters_well: Gauge [] = "bitacora_cluster_voters_well"
+        voters_healthy: Gauge [] = "bitacora_cluster_voters_healthy"
             "Voters that can acknowledge writes now: in contact, not far behind, and with enough \
              disk space. Includes the leader; 0 on other nodes.";
     }

@@ -385,7 +385,7 @@ groups:
       - alert: BitacoraEntriesLost
         expr: |
           bitacora_wal_lost_entries{job="bitacora"} > 0
-            or bitacora_storage_size_bytes{job="bitacora",component="set_aside"} > 0
+            or bitacora_storage_size_bytes{job="bitacora",component="quarantine"} > 0
         for: 0s
         labels:
           severity: warning

@@ -55,7 +55,7 @@ groups:
       - record: cluster:bitacora_voters_in_sync:count
         expr: |
           max by (cluster, job) (
-            bitacora_cluster_voters_well{job="bitacora"}
+            bitacora_cluster_voters_healthy{job="bitacora"}
               and on (cluster, job, instance) instance:bitacora_leads:bool
           )
           or cluster:bitacora_quorum_size:max * 0

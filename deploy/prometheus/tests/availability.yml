@@ -12,7 +12,7 @@ tests:
       - {series: 'up{job="bitacora",cluster="c",instance="node2"}', values: 1x540}
       - {series: 'up{job="bitacora",cluster="c",instance="node3"}', values: 1x540}
       - {series: 'bitacora_cluster_quorum_size{job="bitacora",cluster="c",instance="node1"}', values: 2x540}
-      - {series: 'bitacora_cluster_voters_well{job="bitacora",cluster="c",instance="node1"}', values: 3x540}
+      - {series: 'bitacora_cluster_voters_healthy{job="bitacora",cluster="c",instance="node1"}', values: 3x540}
       - {series: 'bitacora_cluster_members{job="bitacora",cluster="c",instance="node1",role="voter"}', values: 3x540}
       - {series: 'bitacora_cluster_info{job="bitacora",cluster="c",instance="node1",cluster_id="one",node_id="node1"}', values: 1x540}
       - {series: 'bitacora_cluster_info{job="bitacora",cluster="c",instance="node2",cluster_id="one",node_id="node2"}', values: 1x540}
@@ -83,7 +83,7 @@ tests:
     input_series:
       - {series: 'up{job="bitacora",cluster="c",instance="node1"}', values: 1x80}
       - {series: 'bitacora_cluster_quorum_size{job="bitacora",cluster="c",instance="node1"}', values: 1x80}
-      - {series: 'bitacora_cluster_voters_well{job="bitacora",cluster="c",instance="node1"}', values: 1x80}
+      - {series: 'bitacora_cluster_voters_healthy{job="bitacora",cluster="c",instance="node1"}', values: 1x80}
       - {series: 'bitacora_cluster_members{job="bitacora",cluster="c",instance="node1",role="voter"}', values: 1x80}
       - {series: 'bitacora_raft_is_leader{job="bitacora",cluster="c",instance="node1"}', values: 1x80}
       - {series: 'bitacora_raft_term{job="bitacora",cluster="c",instance="node1"}', values: 1x80}
@@ -117,7 +117,7 @@ tests:
       - {series: 'up{job="bitacora",cluster="c",instance="node2"}', values: 1x240}
       - {series: 'up{job="bitacora",cluster="c",instance="node3"}', values: 1x60 0x180}
       - {series: 'bitacora_cluster_quorum_size{job="bitacora",cluster="c",instance="node1"}', values: 2x240}
-      - {series: 'bitacora_cluster_voters_well{job="bitacora",cluster="c",instance="node1"}', values: 3x60 2x180}
+      - {series: 'bitacora_cluster_voters_healthy{job="bitacora",cluster="c",instance="node1"}', values: 3x60 2x180}
       - {series: 'bitacora_cluster_members{job="bitacora",cluster="c",instance="node1",role="voter"}', values: 3x240}
       - {series: 'bitacora_raft_is_leader{job="bitacora",cluster="c",instance="node1"}', values: 1x240}
       - {series: 'bitacora_raft_term{job="bitacora",cluster="c",instance="node1"}', values: 5x240}
@@ -199,7 +199,7 @@ tests:
     input_series:
       - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x1350}
       - {series: 'bitacora_cluster_quorum_size{job="bitacora",cluster="c",instance="node1"}', values: 2x180}
-      - {series: 'bitacora_cluster_voters_well{job="bitacora",cluster="c",instance="node1"}', values: 2x180}
+      - {series: 'bitacora_cluster_voters_healthy{job="bitacora",cluster="c",instance="node1"}', values: 2x180}
       - {series: 'bitacora_cluster_members{job="bitacora",cluster="c",instance="node1",role="voter"}', values: 4x180}
       - {series: 'bitacora_raft_is_leader{job="bitacora",cluster="c",instance="node1"}', values: 1x180}
       - {series: 'bitacora_raft_term{job="bitacora",cluster="c",instance="node1"}', values: 5x180}
@@ -238,7 +238,7 @@ tests:
       - {series: 'up{job="bitacora",cluster="c",instance="node2"}', values: 1x30 0x330}
       - {series: 'up{job="bitacora",cluster="c",instance="node3"}', values: 1x30 stale}
       - {series: 'bitacora_cluster_quorum_size{job="bitacora",cluster="c",instance="node2"}', values: 2x30 stale}
-      - {series: 'bitacora_cluster_voters_well{job="bitacora",cluster="c",instance="node2"}', values: 3x30 stale}
+      - {series: 'bitacora_cluster_voters_healthy{job="bitacora",cluster="c",instance="node2"}', values: 3x30 stale}
       - {series: 'bitacora_cluster_members{job="bitacora",cluster="c",instance="node2",role="voter"}', values: 3x30 stale}
       - {series: 'bitacora_raft_is_leader{job="bitacora",cluster="c",instance="node1"}', values: 0x360}
       - {series: 'bitacora_raft_has_leader{job="bitacora",cluster="c",instance="node1"}', values: 1x30 0x330}
@@ -290,7 +290,7 @@ tests:
     input_series:
       - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x1350}
       - {series: 'bitacora_cluster_quorum_size{job="bitacora",cluster="c",instance="node1"}', values: 2x180}
-      - {series: 'bitacora_cluster_voters_well{job="bitacora",cluster="c",instance="node1"}', values: 3x30 1x150}
+      - {series: 'bitacora_cluster_voters_healthy{job="bitacora",cluster="c",instance="node1"}', values: 3x30 1x150}
       - {series: 'bitacora_raft_is_leader{job="bitacora",cluster="c",instance="node1"}', values: 1x180}
       - {series: 'bitacora_raft_has_leader{job="bitacora",cluster="c",instance="node1"}', values: 1x30 0x150}
       - {series: 'bitacora_raft_term{job="bitacora",cluster="c",instance="node1"}', values: 5x180}
@@ -319,8 +319,8 @@ tests:
     input_series:
       - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x1350}
       - {series: 'bitacora_cluster_quorum_size{job="bitacora",cluster="c",instance="node2"}', values: 2x240}
-      - {series: 'bitacora_cluster_voters_well{job="bitacora",cluster="c",instance="node1"}', values: 3x30 1x210}
-      - {series: 'bitacora_cluster_voters_well{job="bitacora",cluster="c",instance="node2"}', values: 0x30 3x210}
+      - {series: 'bitacora_cluster_voters_healthy{job="bitacora",cluster="c",instance="node1"}', values: 3x30 1x210}
+      - {series: 'bitacora_cluster_voters_healthy{job="bitacora",cluster="c",instance="node2"}', values: 0x30 3x210}
       - {series: 'bitacora_raft_is_leader{job="bitacora",cluster="c",instance="node1"}', values: 1x240}
       - {series: 'bitacora_raft_term{job="bitacora",cluster="c",instance="node1"}', values: 5x240}
       - {series: 'bitacora_raft_is_leader{job="bitacora",cluster="c",instance="node2"}', values: 0x30 1x210}
@@ -509,7 +509,7 @@ tests:
       - {series: 'up{job="bitacora",cluster="c",instance="node2"}', values: 1x240}
       - {series: 'up{job="bitacora",cluster="c",instance="node3"}', values: 1x240}
       - {series: 'bitacora_cluster_quorum_size{job="bitacora",cluster="c",instance="node2"}', values: 2x240}
-      - {series: 'bitacora_cluster_voters_well{job="bitacora",cluster="c",instance="node1"}', values: 3x60 stale}
+      - {series: 'bitacora_cluster_voters_healthy{job="bitacora",cluster="c",instance="node1"}', values: 3x60 stale}
       - {series: 'bitacora_cluster_members{job="bitacora",cluster="c",instance="node2",role="voter"}', values: 3x240}
       - {series: 'bitacora_raft_is_leader{job="bitacora",cluster="c",instance="node1"}', values: 1x60 stale}
       - {series: 'bitacora_raft_is_leader{job="bitacora",cluster="c",instance="node2"}', values: 0x240}
@@ -545,7 +545,7 @@ tests:
     input_series:
       - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x240}
       - {series: 'bitacora_cluster_quorum_size{job="bitacora",cluster="c",instance="node1"}', values: 2x240}
-      - {series: 'bitacora_cluster_voters_well{job="bitacora",cluster="c",instance="node1"}', values: 1x240}
+      - {series: 'bitacora_cluster_voters_healthy{job="bitacora",cluster="c",instance="node1"}', values: 1x240}
       - {series: 'bitacora_raft_is_leader{job="bitacora",cluster="c",instance="node1"}', values: 1x240}
       - {series: 'bitacora_raft_has_leader{job="bitacora",cluster="c",instance="node1"}', values: 0x240}
       - {series: 'bitacora_raft_term{job="bitacora",cluster="c",instance="node1"}', values: 5x240}
@@ -562,7 +562,7 @@ tests:
     input_series:
       - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x240}
       - {series: 'bitacora_cluster_quorum_size{job="bitacora",cluster="c",instance="node1"}', values: 3x240}
-      - {series: 'bitacora_cluster_voters_well{job="bitacora",cluster="c",instance="node1"}', values: 2x240}
+      - {series: 'bitacora_cluster_voters_healthy{job="bitacora",cluster="c",instance="node1"}', values: 2x240}
       - {series: 'bitacora_raft_is_leader{job="bitacora",cluster="c",instance="node1"}', values: 1x240}
       - {series: 'bitacora_raft_has_leader{job="bitacora",cluster="c",instance="node1"}', values: 0x240}
       - {series: 'bitacora_raft_term{job="bitacora",cluster="c",instance="node1"}', values: 5x240}
@@ -590,7 +590,7 @@ tests:
       - {series: 'up{job="bitacora",cluster="c",instance="node1"}', values: 1x240}
       - {series: 'up{job="bitacora",cluster="c",instance="node2"}', values: 1x120 0x120}
       - {series: 'bitacora_cluster_quorum_size{job="bitacora",cluster="c",instance="node1"}', values: 2x240}
-      - {series: 'bitacora_cluster_voters_well{job="bitacora",cluster="c",instance="node1"}', values: 2x120 1x120}
+      - {series: 'bitacora_cluster_voters_healthy{job="bitacora",cluster="c",instance="node1"}', values: 2x120 1x120}
       - {series: 'bitacora_cluster_members{job="bitacora",cluster="c",instance="node1",role="voter"}', values: 2x240}
       - {series: 'bitacora_raft_is_leader{job="bitacora",cluster="c",instance="node1"}', values: 1x240}
       - {series: 'bitacora_raft_has_leader{job="bitacora",cluster="c",instance="node1"}', values: 1x120 0x120}
@@ -617,7 +617,7 @@ tests:
     input_series:
       - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x80}
       - {series: 'bitacora_cluster_quorum_size{job="bitacora",cluster="c",instance="node1"}', values: 2x80}
-      - {series: 'bitacora_cluster_voters_well{job="bitacora",cluster="c",instance="node1"}', values: 3x40 2x40}
+      - {series: 'bitacora_cluster_voters_healthy{job="bitacora",cluster="c",instance="node1"}', values: 3x40 2x40}
       - {series: 'bitacora_cluster_members{job="bitacora",cluster="c",instance="node1",role="voter"}', values: 3x80}
       - {series: 'bitacora_raft_is_leader{job="bitacora",cluster="c",instance="node1"}', values: 1x80}
       - {series: 'bitacora_raft_has_leader{job="bitacora",cluster="c",instance="node1"}', values: 1x80}
@@ -654,7 +654,7 @@ tests:
     input_series:
       - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x40}
       - {series: 'bitacora_cluster_quorum_size{job="bitacora",cluster="c",instance="node1"}', values: 2x40}
-      - {series: 'bitacora_cluster_voters_well{job="bitacora",cluster="c",instance="node1"}', values: 3x20 2x20}
+      - {series: 'bitacora_cluster_voters_healthy{job="bitacora",cluster="c",instance="node1"}', values: 3x20 2x20}
       - {series: 'bitacora_cluster_members{job="bitacora",cluster="c",instance="node1",role="voter"}', values: 3x40}
       - {series: 'bitacora_raft_is_leader{job="bitacora",cluster="c",instance="node1"}', values: 1x40}
       - {series: 'bitacora_raft_has_leader{job="bitacora",cluster="c",instance="node1"}', values: 1x40}
@@ -691,7 +691,7 @@ tests:
     input_series:
       - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x20}
       - {series: 'bitacora_cluster_quorum_size{job="bitacora",cluster="c",instance="node1"}', values: 2x20}
-      - {series: 'bitacora_cluster_voters_well{job="bitacora",cluster="c",instance="node1"}', values: 3x10 2x10}
+      - {series: 'bitacora_cluster_voters_healthy{job="bitacora",cluster="c",instance="node1"}', values: 3x10 2x10}
       - {series: 'bitacora_cluster_members{job="bitacora",cluster="c",instance="node1",role="voter"}', values: 3x20}
       - {series: 'bitacora_raft_is_leader{job="bitacora",cluster="c",instance="node1"}', values: 1x20}
       - {series: 'bitacora_raft_has_leader{job="bitacora",cluster="c",instance="node1"}', values: 1x20}

@@ -38,7 +38,7 @@ tests:
       - {series: 'up{job="bitacora",cluster="c",instance="node2"}', values: 1x300}
       - {series: 'up{job="bitacora",cluster="c",instance="node3"}', values: 1x60 0x3 1x236}
       - {series: 'bitacora_cluster_quorum_size{job="bitacora",cluster="c",instance="node1"}', values: 2x300}
-      - {series: 'bitacora_cluster_voters_well{job="bitacora",cluster="c",instance="node1"}', values: 3x60 2x3 3x236}
+      - {series: 'bitacora_cluster_voters_healthy{job="bitacora",cluster="c",instance="node1"}', values: 3x60 2x3 3x236}
       - {series: 'bitacora_cluster_members{job="bitacora",cluster="c",instance="node1",role="voter"}', values: 3x300}
       - {series: 'bitacora_raft_is_leader{job="bitacora",cluster="c",instance="node1"}', values: 1x300}
       - {series: 'bitacora_raft_has_leader{job="bitacora",cluster="c",instance="node1"}', values: 1x300}
@@ -76,8 +76,8 @@ tests:
       - {series: 'up{job="bitacora",cluster="c",instance="node2"}', values: 1x300}
       - {series: 'up{job="bitacora",cluster="c",instance="node3"}', values: 1x300}
       - {series: 'bitacora_cluster_quorum_size{job="bitacora",cluster="c",instance="node2"}', values: 2x300}
-      - {series: 'bitacora_cluster_voters_well{job="bitacora",cluster="c",instance="node1"}', values: 3x60 stale _x2 0x237}
-      - {series: 'bitacora_cluster_voters_well{job="bitacora",cluster="c",instance="node2"}', values: 0x60 2x2 3x237}
+      - {series: 'bitacora_cluster_voters_healthy{job="bitacora",cluster="c",instance="node1"}', values: 3x60 stale _x2 0x237}
+      - {series: 'bitacora_cluster_voters_healthy{job="bitacora",cluster="c",instance="node2"}', values: 0x60 2x2 3x237}
       - {series: 'bitacora_cluster_members{job="bitacora",cluster="c",instance="node2",role="voter"}', values: 3x300}
       - {series: 'bitacora_raft_is_leader{job="bitacora",cluster="c",instance="node1"}', values: 1x60 stale _x2 0x237}
       - {series: 'bitacora_raft_is_leader{job="bitacora",cluster="c",instance="node2"}', values: 0x60 1x240}

@@ -235,9 +235,9 @@ tests:
     input_series:
       - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x450}
       - {series: 'bitacora_wal_lost_entries{job="bitacora",cluster="c",instance="node1"}', values: 0x40}
-      - {series: 'bitacora_storage_size_bytes{job="bitacora",cluster="c",instance="node1",component="set_aside"}', values: 0x40}
+      - {series: 'bitacora_storage_size_bytes{job="bitacora",cluster="c",instance="node1",component="quarantine"}', values: 0x40}
       - {series: 'bitacora_wal_lost_entries{job="bitacora",cluster="c",instance="node2"}', values: 0x10 30x2 0x27}
-      - {series: 'bitacora_storage_size_bytes{job="bitacora",cluster="c",instance="node2",component="set_aside"}', values: 0x12 67108864x10 0x17}
+      - {series: 'bitacora_storage_size_bytes{job="bitacora",cluster="c",instance="node2",component="quarantine"}', values: 0x12 67108864x10 0x17}
     promql_expr_test:
       - {eval_time: 2m, expr: 'ALERTS{alertstate="firing"}', exp_samples: []}
       - eval_time: 165s

@@ -3,7 +3,7 @@
 use serde_json::{Map, Value as Json, json};
 
 /// A reference to a schema by its name.
-pub(crate) fn schema_ref(name: &str) -> Json {
+pub(crate) fn ref_to(name: &str) -> Json {
     json!({"$ref": format!("#/components/schemas/{name}")})
 }
 

@@ -22,6 +22,6 @@ pub(in crate::api) fn schemas(generator: &mut SchemaGenerator) -> Json {
             "type": "object", "description": "The request of the call. Bytes are in base64.",
             "examples": [{"key": "YQ=="}],
         },
-        "EtcdAnswer": any("The response of the call, or one for each line."),
+        "EtcdResponse": any("The response of the call, or one for each line."),
     })
 }

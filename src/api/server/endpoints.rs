@@ -80,7 +80,7 @@ const RECEIPT: &[ResponseRow] = &[(200, JSON, "Receipt")];
 
 /// All responses of etcd's API.
 const ETCD_RESPONSES: &[ResponseRow] = &[
-    (200, JSON, "EtcdAnswer"),
+    (200, JSON, "EtcdResponse"),
     (400, JSON, "EtcdError"),
     (401, JSON, "EtcdError"),
     (403, JSON, "EtcdError"),
@@ -360,7 +360,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         "Adds a node that is waiting to join",
     )
     .query(members::CHANGE_PARAMS)
-    .required_body(&[(JSON, "Newcomer")])
+    .required_body(&[(JSON, "NewMember")])
     .responses(PLAN)
     .errors(&[LEADER_ERRORS, MEMBERSHIP_ERRORS, JSON_ERRORS]),
     delete("/v1/cluster/members/{name}", Admin, |m| on(m, members::remove), "Removes a member")
@@ -393,7 +393,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         "Transfers leadership to another voter",
     )
     .query(members::CHANGE_PARAMS)
-    .optional_body(&[(JSON, "Heir")])
+    .optional_body(&[(JSON, "TransferRequest")])
     .responses(&[(200, JSON, "PlanOrHandOver")])
     .errors(&[LEADER_ERRORS, MEMBERSHIP_ERRORS, JSON_ERRORS]),
     // Tokens.

@@ -488,7 +488,8 @@ impl ConnectionGuard {
                 // Notifies again, because `serve` waits for this too.
                 self.connection.close.notify_one();
                 // A client that has just connected may be about to send a request.
-                timeout(LINGER, threads::peek_preface(stream)).await.unwrap_or(Ok(Preface::PeerMessage))
+                let preface = timeout(LINGER, threads::peek_preface(stream)).await;
+                preface.unwrap_or(Ok(Preface::PeerMessage))
             }
         }
     }

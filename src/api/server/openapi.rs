@@ -11,7 +11,7 @@ use serde_json::{Map, Value as Json, json};
 use super::endpoint::{Content, EVENT_STREAM, Endpoint, NDJSON};
 use super::schemas;
 use crate::api::common::auth::access::Permission;
-use crate::api::common::json_schema::schema_ref;
+use crate::api::common::json_schema::ref_to;
 use crate::api::common::params::{Param, ParamKind, TRACEPARENT};
 use crate::store::ErrorCode;
 
@@ -24,17 +24,17 @@ const API_DESCRIPTION: &str = "A replicated key-value store and log. docs/api.md
 const RESPONSE_HEADERS: &[(&str, &str, &str)] = &[
     ("Bitacora-Node", "Name", "The node that served the request."),
     ("Bitacora-Leader", "Name", "The leader, if known."),
-    ("Bitacora-Term", "Whole", "The term of the written entry, else of the node."),
+    ("Bitacora-Term", "Unsigned", "The term of the written entry, else of the node."),
     ("Trace-Id", "Text", "The trace of the request."),
-    ("Bitacora-Index", "Whole", "The index of the write, or of the state that was read."),
+    ("Bitacora-Index", "Unsigned", "The index of the write, or of the state that was read."),
     ("Bitacora-Consistency", "Consistency", "The consistency of the read."),
-    ("Bitacora-Staleness-Ms", "Whole", "The age of the state, without network delay."),
-    ("Bitacora-Next-Index", "Whole", "The `from` of the next page."),
+    ("Bitacora-Staleness-Ms", "Unsigned", "The age of the state, without network delay."),
+    ("Bitacora-Next-Index", "Unsigned", "The `from` of the next page."),
     ("Bitacora-Next-Cursor", "Text", "The `cursor` of the next page, percent-encoded."),
     ("Bitacora-Current", "Boolean", "Whether the node was in contact with a majority."),
     ("Bitacora-Error-Code", "Text", "The `code` of the error."),
     ("ETag", "Text", "The index of the key's last change, in quotes. Of a list: of any key."),
-    ("Retry-After", "Whole", "Seconds to wait before the next try."),
+    ("Retry-After", "Unsigned", "Seconds to wait before the next try."),
     ("Location", "Text", "The same request at the leader."),
     ("Vary", "Text", "`accept`: the format of the response depends on this header."),
     ("Preference-Applied", "Text", "`return=minimal`, if the request asked for it."),
@@ -66,12 +66,13 @@ pub(super) fn document(endpoints: &[Endpoint], is_auth_optional: bool) -> Json {
         }
     }
     let header = |(name, schema, description): &(&str, &str, &str)| {
-        ((*name).to_owned(), json!({"description": description, "schema": schema_ref(schema)}))
+        ((*name).to_owned(), json!({"description": description, "schema": ref_to(schema)}))
     };
     json!({
         "openapi": "3.1.0",
         "info": {
-            "title": "bitacora", "version": env!("CARGO_PKG_VERSION"), "description": API_DESCRIPTION,
+            "title": "bitacora", "version": env!("CARGO_PKG_VERSION"),
+            "description": API_DESCRIPTION,
             "license": {"name": "Apache-2.0", "identifier": "Apache-2.0"},
         },
         "servers": [{"url": "/"}],
@@ -118,7 +119,7 @@ fn parameter(param: &Param, location: &str) -> Json {
         ParamKind::Number(min, max, default) => {
             (json!({"type": "integer", "minimum": min, "maximum": max}), json!(default))
         }
-        ParamKind::Text(schema, default) => (schema_ref(schema), json!(default)),
+        ParamKind::Text(schema, default) => (ref_to(schema), json!(default)),
     };
     if let (Json::Object(schema), false) = (&mut schema, default.is_null()) {
         schema.insert("default".to_owned(), default);
@@ -135,13 +136,13 @@ fn content((media, schema): &Content) -> (String, Json) {
     let documents = |description: &str| {
         json!({
             "type": "string", "description": description,
-            "contentMediaType": "application/json", "contentSchema": schema_ref(schema),
+            "contentMediaType": "application/json", "contentSchema": ref_to(schema),
         })
     };
     let schema = match *media {
         NDJSON => documents("One JSON document per line."),
         EVENT_STREAM => documents("Server-sent events. The `data` of each is one JSON document."),
-        _ => schema_ref(schema),
+        _ => ref_to(schema),
     };
     ((*media).to_owned(), json!({"schema": schema}))
 }
@@ -165,7 +166,7 @@ fn responses(endpoint: &Endpoint) -> Json {
         let codes: Vec<_> = codes.iter().map(|code| code.as_str()).collect();
         let (media, _) = PROBLEM;
         let schema =
-            json!({"allOf": [schema_ref(PROBLEM.1), {"properties": {"code": {"enum": codes}}}]});
+            json!({"allOf": [ref_to(PROBLEM.1), {"properties": {"code": {"enum": codes}}}]});
         contents.insert(media.to_owned(), json!({"schema": schema}));
     }
     let response =

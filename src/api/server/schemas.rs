@@ -11,7 +11,7 @@ use serde_json::{Map, Value as Json, json};
 
 use crate::api::common::error::{InlineError, Problem};
 use crate::api::common::json_schema::{
-    array_of, boolean, nullable, object, one_of, schema_ref, strict_object, string, string_enum,
+    array_of, boolean, nullable, object, one_of, ref_to, strict_object, string, string_enum,
     unsigned, with_keywords,
 };
 use crate::api::etcd;
@@ -67,7 +67,9 @@ fn responses(generator: &mut SchemaGenerator) -> Json {
     json!({
         "LogLine": {"oneOf": [generator.subschema_for::<log_entry::LogEntryJson>(), error]},
         "Changes": {"oneOf": [generator.subschema_for::<watch::WatchLine>(), error]},
-        "PlanOrHandOver": {"anyOf": [schema_ref("Plan"), generator.subschema_for::<members::HandOver>()]},
+        "PlanOrHandOver": {"anyOf": [
+            ref_to("Plan"), generator.subschema_for::<members::HandOver>(),
+        ]},
     })
 }
 
@@ -80,7 +82,7 @@ fn scalars() -> Json {
     let url = "^http://([A-Za-z0-9._-]+|\\[[0-9A-Fa-f:.]+\\])(:[1-9][0-9]{0,4})?/?$";
     json!({
         "Text": string(),
-        "Whole": unsigned(),
+        "Unsigned": unsigned(),
         "Boolean": boolean(),
         "Document": {"type": "object"},
         "Bytes": {"type": "string", "format": "binary"},
@@ -118,14 +120,14 @@ fn keys() -> Json {
             "description": "A string is stored as its text, another value as compact JSON.",
         },
         "Pairs": {
-            "type": "object", "minProperties": 1, "propertyNames": schema_ref("Key"),
+            "type": "object", "minProperties": 1, "propertyNames": ref_to("Key"),
             "description": "Each field becomes a key.", "examples": [{"clave": "valor"}],
         },
         "Operation": with_keywords(strict_object(json!({
             "op?": with_keywords(string_enum(&["put", "delete"]), json!({"default": "put"})),
-            "key?": schema_ref("Key"), "key_base64?": schema_ref("KeyBase64"), "value?": schema_ref("Value"),
-            "value_base64?": schema_ref("Base64"), "content_type?": schema_ref("ContentType"),
-            "if_match?": {"anyOf": [schema_ref("Any"), unsigned()]}, "if_none_match?": schema_ref("Any"),
+            "key?": ref_to("Key"), "key_base64?": ref_to("KeyBase64"), "value?": ref_to("Value"),
+            "value_base64?": ref_to("Base64"), "content_type?": ref_to("ContentType"),
+            "if_match?": {"anyOf": [ref_to("Any"), unsigned()]}, "if_none_match?": ref_to("Any"),
             "create_index?": true, "modify_index?": true, "version?": true,
         })), json!({
             "allOf": [one_of(KEY)],
@@ -137,7 +139,7 @@ fn keys() -> Json {
             ]}},
             "else": one_of(VALUE),
         })),
-        "Batch": with_keywords(array_of(schema_ref("Operation")), json!({
+        "Batch": with_keywords(array_of(ref_to("Operation")), json!({
             "minItems": 1, "maxItems": 4096, "description": "Each key at most once.",
             "examples": [[{"key": "a", "value": "1"}]],
         })),
@@ -155,9 +157,9 @@ fn range() -> Json {
 /// `update` of a transaction; `key` are the fields that name its key.
 fn update(key: Json) -> Json {
     let fields = json!({
-        "op": {"const": "update"}, "value?": schema_ref("Value"), "value_base64?": schema_ref("Base64"),
-        "content_type?": schema_ref("ContentType"),
-        "lease?": {"anyOf": [schema_ref("LeaseId"), {"const": "0"}]},
+        "op": {"const": "update"}, "value?": ref_to("Value"), "value_base64?": ref_to("Base64"),
+        "content_type?": ref_to("ContentType"),
+        "lease?": {"anyOf": [ref_to("LeaseId"), {"const": "0"}]},
     });
     // All of the value, or nothing of it.
     let given = ["value", "value_base64", "content_type"].map(|name| json!({"required": [name]}));
@@ -166,10 +168,10 @@ fn update(key: Json) -> Json {
 }
 
 fn txns() -> Json {
-    let key = json!({"key?": schema_ref("Key"), "key_base64?": schema_ref("KeyBase64")});
+    let key = json!({"key?": ref_to("Key"), "key_base64?": ref_to("KeyBase64")});
     let bounds = json!({
-        "prefix?": string(), "prefix_base64?": schema_ref("Base64"), "start?": string(),
-        "start_base64?": schema_ref("Base64"), "end?": string(), "end_base64?": schema_ref("Base64"),
+        "prefix?": string(), "prefix_base64?": ref_to("Base64"), "start?": string(),
+        "start_base64?": ref_to("Base64"), "end?": string(), "end_base64?": ref_to("Base64"),
     });
     let keys = with_keywords(key.clone(), bounds);
     let key_op = |op: &str, more: Json| {
@@ -181,26 +183,26 @@ fn txns() -> Json {
         with_keywords(strict_object(fields), range())
     };
     let put = json!({
-        "op?": {"const": "put"}, "value?": schema_ref("Value"), "value_base64?": schema_ref("Base64"),
-        "content_type?": schema_ref("ContentType"), "lease?": schema_ref("LeaseId"),
+        "op?": {"const": "put"}, "value?": ref_to("Value"), "value_base64?": ref_to("Base64"),
+        "content_type?": ref_to("ContentType"), "lease?": ref_to("LeaseId"),
     });
     let put = strict_object(with_keywords(key.clone(), put));
-    let (ttl, lease) = (schema_ref("Duration"), schema_ref("LeaseId"));
+    let (ttl, lease) = (ref_to("Duration"), ref_to("LeaseId"));
     let amount = json!({"type": "integer", "minimum": i64::MIN, "maximum": i64::MAX, "default": 1});
     let limit = json!({"type": "integer", "minimum": 1, "maximum": 1000, "default": 1000});
     let condition = with_keywords(
         keys.clone(),
         json!({
             "op?": with_keywords(string_enum(&["=", "!=", "<", ">"]), json!({"default": "="})),
-            "exists?": boolean(), "value?": schema_ref("Value"), "value_base64?": schema_ref("Base64"),
+            "exists?": boolean(), "value?": ref_to("Value"), "value_base64?": ref_to("Base64"),
             "number?": {"type": "integer"}, "version?": unsigned(), "create_index?": unsigned(),
-            "modify_index?": unsigned(), "lease?": {"anyOf": [schema_ref("LeaseId"), {"const": "0"}]},
+            "modify_index?": unsigned(), "lease?": {"anyOf": [ref_to("LeaseId"), {"const": "0"}]},
         }),
     );
     json!({
         "Txn": with_keywords(strict_object(json!({
-            "if?": array_of(schema_ref("Condition")), "then?": array_of(schema_ref("Step")),
-            "else?": array_of(schema_ref("Step")),
+            "if?": array_of(ref_to("Condition")), "then?": array_of(ref_to("TxnOp")),
+            "else?": array_of(ref_to("TxnOp")),
         })), json!({
             "description": "Not all lists may be empty, except inside of another transaction.",
             "examples": [
@@ -210,7 +212,7 @@ fn txns() -> Json {
         "Condition": with_keywords(strict_object(condition), json!({
             "allOf": [range(), one_of(OPERAND)], "not": {"required": ["exists", "op"]},
         })),
-        "Step": {"oneOf": [
+        "TxnOp": {"oneOf": [
             with_keywords(put, json!({"allOf": [one_of(KEY), one_of(VALUE)]})),
             key_op("add", json!({"amount?": amount})), key_op("get", json!({})),
             range_op("delete", json!({})),
@@ -219,7 +221,7 @@ fn txns() -> Json {
             strict_object(json!({"op": {"const": "revoke"}, "lease": lease})),
             strict_object(json!({"op": {"const": "compact"}, "index": unsigned()})),
             {"allOf": [update(key), one_of(KEY)]},
-            strict_object(json!({"op": {"const": "txn"}, "txn": schema_ref("Txn")})),
+            strict_object(json!({"op": {"const": "txn"}, "txn": ref_to("Txn")})),
         ]},
     })
 }
@@ -227,32 +229,33 @@ fn txns() -> Json {
 fn leases() -> Json {
     json!({
         "NewLease": with_keywords(
-            strict_object(json!({"ttl": schema_ref("Duration"), "lease?": schema_ref("LeaseId")})),
+            strict_object(json!({"ttl": ref_to("Duration"), "lease?": ref_to("LeaseId")})),
             json!({"examples": [{"ttl": "10s"}]}),
         ),
     })
 }
 
 fn tokens() -> Json {
-    let prefix = json!({"anyOf": [string(), object(json!({"base64": schema_ref("Base64")}))]});
+    let prefix = json!({"anyOf": [string(), object(json!({"base64": ref_to("Base64")}))]});
     json!({
         "Prefix": with_keywords(prefix, json!({
             "description": "A key prefix; an empty string means all keys.",
         })),
         "NewToken": with_keywords(strict_object(json!({
-            "name": schema_ref("Name"), "read?": array_of(schema_ref("Prefix")), "write?": array_of(schema_ref("Prefix")),
-            "metrics?": boolean(), "admin?": boolean(), "ttl?": schema_ref("Duration"),
+            "name": ref_to("Name"), "read?": array_of(ref_to("Prefix")),
+            "write?": array_of(ref_to("Prefix")),
+            "metrics?": boolean(), "admin?": boolean(), "ttl?": ref_to("Duration"),
         })), json!({"examples": [{"name": "ci", "write": ["app/"], "read": ["shared/"]}]})),
     })
 }
 
 fn members() -> Json {
     json!({
-        "Newcomer": strict_object(json!({
-            "url": schema_ref("Url"), "learner?": {"type": "boolean", "default": false},
+        "NewMember": strict_object(json!({
+            "url": ref_to("Url"), "learner?": {"type": "boolean", "default": false},
         })),
-        "Replacement": strict_object(json!({"with": schema_ref("Name")})),
-        "Heir": strict_object(json!({"to?": nullable(schema_ref("Name"))})),
+        "Replacement": strict_object(json!({"with": ref_to("Name")})),
+        "TransferRequest": strict_object(json!({"to?": nullable(ref_to("Name"))})),
     })
 }
 
@@ -261,14 +264,15 @@ fn faults() -> Json {
     let sites: Vec<_> = PanicSite::ALL.iter().map(|one| one.as_str()).collect();
     let directions: Vec<_> = Direction::ALL.iter().map(|one| one.as_str()).collect();
     let duration = |default, limits| {
-        with_keywords(schema_ref("Duration"), json!({"default": default, "description": limits}))
+        with_keywords(ref_to("Duration"), json!({"default": default, "description": limits}))
     };
     let percent = json!({"type": "integer", "minimum": 1, "maximum": 100, "default": 30});
     json!({
         "NewFault": strict_object(json!({
             "kind": string_enum(&kinds), "for?": duration("10s", "`100ms` to `10m`"),
             "delay?": duration("200ms", "`1ms` to `10s`"), "percent?": percent,
-            "peer?": schema_ref("Name"), "in?": with_keywords(string_enum(&sites), json!({"default": "request"})),
+            "peer?": ref_to("Name"),
+            "in?": with_keywords(string_enum(&sites), json!({"default": "request"})),
             "direction?": with_keywords(string_enum(&directions), json!({"default": "both"})),
         })),
     })

@@ -143,7 +143,7 @@ fn not_in_cluster(input: &DiagnosisInput<'_>, waits: &str) -> Finding {
             "start the other missing nodes: the node rejoins when the cluster works without \
              it. If their data is corrupt too, follow the first finding's advice about lost disks"
         };
-        return Warning.finding("data_damaged", waits.to_owned(), next);
+        return Warning.finding("data_corrupt", waits.to_owned(), next);
     }
     let next = if input.accepts_writes {
         "wait: the node joins automatically, under a new id, as soon as it reaches a member. If it \
@@ -167,11 +167,11 @@ fn lost_entries(_: &MemberReport, report: &Report) -> CheckResult {
 
 /// A node rejoins within seconds, so the operator seldom sees [`lost_entries`].
 fn quarantined_data(_: &MemberReport, report: &Report) -> CheckResult {
-    (report.set_aside_bytes > 0).then(|| {
+    (report.quarantined_bytes > 0).then(|| {
         Severity::Note.finding(
-            "set_aside",
+            "quarantine",
             "its disk lost entries earlier; the node has quarantined its old data and rejoined",
-            "read the .txt files in set-aside/ of its data directory. If nobody restored an older \
+            "read the .txt files in quarantine/ of its data directory. If nobody restored an older \
              copy of its data, replace the disk, but only while all other nodes are healthy",
         )
     })
@@ -220,7 +220,7 @@ fn faults(member_report: &MemberReport, report: &Report) -> CheckResult {
 fn fault_injection_enabled(_: &MemberReport, report: &Report) -> CheckResult {
     report.faults.as_ref()?;
     Some(Severity::Note.finding(
-        "fault_lab",
+        "fault_injection",
         "fault injection is enabled: anyone who can reach the node can cut it off or kill it",
         "if the data matters, start the node without --enable-faults",
     ))

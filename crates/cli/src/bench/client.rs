@@ -52,7 +52,7 @@ fn record_response(
         }
         Err(ConnectionError::Io(error)) => {
             shared.counters().record_connection_lost(error.to_string());
-            shared.record_failure("no answer", finished);
+            shared.record_failure("no response", finished);
             return Ok(ConnectionState::Lost);
         }
     };

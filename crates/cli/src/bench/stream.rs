@@ -211,7 +211,7 @@ impl StreamClient<'_> {
             return ConnectionState::Good;
         }
         self.shared.counters().record_connection_lost(error.to_string());
-        self.fail_in_flight("no answer");
+        self.fail_in_flight("no response");
         ConnectionState::Lost
     }
 

@@ -29,7 +29,8 @@ pub struct VerifyArgs {
     #[arg(long, value_name = "FILE", conflicts_with_all = ["faults", "history", "keep"])]
     pub(super) judge: Option<PathBuf>,
     /// Duration of the workload, from 1s to 60m. Extended up to four times for a slow cluster
-    #[arg(long = "for", value_name = "DURATION", default_value = "30s", value_parser = parse_run_duration)]
+    #[arg(long = "for", value_name = "DURATION", default_value = "30s")]
+    #[arg(value_parser = parse_run_duration)]
     pub(super) duration: Duration,
     /// Number of concurrent clients, each sending sequential requests to random nodes
     #[arg(long, value_name = "NUMBER", default_value = "10",

@@ -273,7 +273,7 @@ fn log_quorum_capacity(now: &WriteCapacity) {
     let short: Vec<&str> = now.low_space_voters.iter().map(|(name, _)| name.as_str()).collect();
     if now.level == SpaceLevel::Enough {
         tracing::info!(
-            event = "majority_has_room",
+            event = "majority_space_recovered",
             "a majority of the voters has enough space again: writes are accepted"
         );
     } else {
@@ -289,7 +289,7 @@ fn log_level_change(before: DiskSpace, now: DiskSpace) {
     let (free_bytes, reserve_bytes) = (now.free, now.reserve);
     match (before.level, now.level) {
         (_, SpaceLevel::Enough) => tracing::info!(
-            event = "disk_has_room",
+            event = "disk_space_recovered",
             free_bytes,
             reserve_bytes,
             "the disk has enough space again: writes are accepted"

@@ -108,7 +108,7 @@ impl Leadership {
                 let deadline = Instant::now() + SLOW_DISK_TRANSFER_TIMEOUT;
                 if let Err(error) = self.transfer(Some(to), deadline).await {
                     tracing::warn!(
-                        event = "hand_over_failed",
+                        event = "transfer_failed",
                         %error,
                         "still leading with a slow disk"
                     );
@@ -117,14 +117,14 @@ impl Leadership {
             DiskAction::TransferForLowSpace { to } => {
                 for to in to {
                     tracing::warn!(
-                        event = "disk_hand_over",
+                        event = "slow_disk_transfer",
                         "another voter's disk has more space than that of this leader"
                     );
                     let deadline = Instant::now() + LOW_SPACE_TRANSFER_TIMEOUT;
                     match self.transfer(Some(to), deadline).await {
                         Ok(_) => return,
                         Err(error) => tracing::warn!(
-                            event = "hand_over_failed",
+                            event = "transfer_failed",
                             %error,
                             "still leading with a disk that is low on space"
                         ),

@@ -23,7 +23,10 @@ pub enum Denied {
     #[error("the token may write no key; use one that may write")]
     NoWriteRight,
     /// The token lacks a right.
-    #[error("the token has no right to {} {}; use one that has it", .right.as_str(), describe_range(.keys))]
+    #[error(
+        "the token has no right to {} {}; use one that has it",
+        .right.as_str(), describe_range(.keys)
+    )]
     Keys {
         /// The first right that it lacks.
         right: Right,

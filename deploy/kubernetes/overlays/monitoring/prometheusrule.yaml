@@ -59,7 +59,7 @@ spec:
         - record: cluster:bitacora_voters_in_sync:count
           expr: |
             max by (cluster, job) (
-              bitacora_cluster_voters_well{job="bitacora"}
+              bitacora_cluster_voters_healthy{job="bitacora"}
                 and on (cluster, job, instance) instance:bitacora_leads:bool
             )
             or cluster:bitacora_quorum_size:max * 0
@@ -501,7 +501,7 @@ spec:
         - alert: BitacoraEntriesLost
           expr: |
             bitacora_wal_lost_entries{job="bitacora"} > 0
-              or bitacora_storage_size_bytes{job="bitacora",component="set_aside"} > 0
+              or bitacora_storage_size_bytes{job="bitacora",component="quarantine"} > 0
           for: 0s
           labels:
             severity: warning

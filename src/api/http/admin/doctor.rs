@@ -90,7 +90,7 @@ pub(super) fn local_report(app: &App) -> Report {
         node: app.node_info.name.to_string(),
         cluster_id: Some(app.store.identity().cluster.to_string()),
         lost_entries: app.store.lost_entries(),
-        set_aside_bytes: vitals.quarantined_bytes.load(Ordering::Relaxed),
+        quarantined_bytes: vitals.quarantined_bytes.load(Ordering::Relaxed),
         waiting_for: None,
         raft_id: Some(app.store.identity().node.get()),
         version: env!("CARGO_PKG_VERSION").to_owned(),

@@ -145,7 +145,9 @@ pub(crate) async fn acquire(
             Served::Forwarded(response) => response,
             Served::Local(client) => receipt::json_response(to_json(&lock_client(&client))),
         },
-        () = shutdown_grace_elapsed(app.tasks.stop_token()) => return Err(StoreError::ShuttingDown.into()),
+        () = shutdown_grace_elapsed(app.tasks.stop_token()) => {
+            return Err(StoreError::ShuttingDown.into());
+        }
     };
     if response.status().is_success() {
         cleanup.disarm();

@@ -47,7 +47,7 @@ pub(crate) struct WriteStatus {
 #[serde(rename_all = "snake_case")]
 pub(crate) enum WriteState {
     #[default]
-    UnderWay,
+    Pending,
     Applied,
     Rejected,
     Cancelled,

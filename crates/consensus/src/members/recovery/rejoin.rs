@@ -44,7 +44,7 @@ impl Bootstrapper {
         if urls.is_empty() {
             return None;
         }
-        tracing::error!(event = "damaged", "{corruption}");
+        tracing::error!(event = "corrupt", "{corruption}");
         // Nobody can tell from a corrupt log what the member had acknowledged.
         let request = rejoin_request(identity, None);
         let mut pause = BACKOFF_MIN;

@@ -101,7 +101,7 @@ impl SnapshotFile {
     fn mark_corrupt(&self, error: &io::Error) {
         self.is_corrupt.store(true, Ordering::Relaxed);
         tracing::error!(
-            event = "snapshot_rotten",
+            event = "snapshot_corrupt",
             file = %self.path.display(),
             %error,
             "the disk has corrupted a snapshot; a new one will be created"
