@@ -326,6 +326,7 @@ fn journal_up_to(cluster: &Cluster, name: &str, key: &str) -> Vec<serde_json::Va
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn the_journals_have_each_write_once_and_agree_after_kills_jo1_jo2() {
     use std::os::unix::fs::PermissionsExt;
     let mut cluster = legacy_cluster(&[("BITACORA_ELECTION_TIMEOUT_MAX_MS", "6000")]);
@@ -379,6 +380,7 @@ fn a_journal_that_cannot_be_written_is_completed_later_and_no_two_nodes_share_on
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn the_journal_records_the_range_that_a_snapshot_skipped_jo1() {
     let mut cluster = legacy_cluster(&[
         ("BITACORA_SNAPSHOT_ENTRIES", "100"),

@@ -93,6 +93,7 @@ fn a_write_that_one_node_accepts_is_accepted_by_all_under_any_leader() {
 /// Raises, then lowers the limits, one node at a time. Large writes work as soon as one node
 /// accepts them.
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn limits_are_changed_node_by_node_while_the_cluster_serves() {
     let mut cluster = Cluster::unstarted(3, &SLOW_ELECTIONS);
     cluster.nodes.iter_mut().for_each(|node| set_limits(node, SMALL));

@@ -266,6 +266,7 @@ fn a_node_with_a_corrupt_log_rejoins() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_node_with_a_missing_or_corrupt_log_or_snapshot_rejoins() {
     let flags = ["--snapshot-entries", "20", "--log-keep-entries", "0"];
     let small = ["--segment-size-bytes", "65536"];

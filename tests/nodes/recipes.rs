@@ -129,6 +129,7 @@ fn a_service_follows_its_configuration_and_one_of_two_leads_while_leaders_are_ki
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_rate_limit_lets_ten_pass_in_a_minute_and_a_counter_counts_while_a_leader_is_killed() {
     let mut recipes = Recipes::new();
     // The minute may change meanwhile, and the key of a minute expires.

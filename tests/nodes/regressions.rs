@@ -462,6 +462,7 @@ fn a_vote_of_an_absurd_term_or_in_the_name_of_another_node_changes_no_term() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_body_at_the_largest_configurable_limit_is_replicated() {
     const BODY_MAX: usize = 16 << 20;
     let flags = ["--body-max-bytes", &BODY_MAX.to_string(), "--segment-size-bytes", "67108864"];

@@ -67,6 +67,7 @@ impl FakeFollower {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn the_leader_backs_off_whatever_the_follower_responds() {
     // The log begins with a snapshot: a follower without entries must get the snapshot.
     let flags = ["--snapshot-entries", "50", "--log-keep-entries", "0"];

@@ -97,6 +97,7 @@ fn write(ports: &[u16], token: &str, number: u64, errors: &mut WriteErrors) {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_secret_is_rotated_in_three_passes_and_no_request_fails() {
     let (old, new) = (secret::new(), secret::new());
     let mut cluster = Cluster::start_secured(3, &SLOW_ELECTIONS, &old);
@@ -136,6 +137,7 @@ fn a_secret_is_rotated_in_three_passes_and_no_request_fails() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_secret_is_added_and_removed_by_rolling_restarts_and_no_request_fails() {
     let mut cluster = Cluster::start_three();
     let secret = secret::new();

@@ -160,6 +160,7 @@ fn a_stream_responds_to_each_line_before_the_next_is_sent() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn lines_are_applied_in_order_as_separate_entries() {
     let cluster = Cluster::start_three();
     let node = &cluster.nodes[cluster.followers()[0]];
@@ -184,6 +185,7 @@ fn lines_are_applied_in_order_as_separate_entries() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn a_saturating_stream_and_other_writes_do_not_starve_each_other() {
     const LINES: usize = 40_000;
     let cluster = Cluster::start_three();
@@ -257,6 +259,7 @@ fn a_hung_leader_leaves_only_a_few_streams_with_unknown_outcomes() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/night slow"]
 fn stream_responses_are_accurate_across_a_leader_crash() {
     let mut cluster = Cluster::start_three();
     let leader = cluster.leader();
