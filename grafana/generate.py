@@ -31,10 +31,15 @@ def main(arguments):
     if arguments:
         found = {path.name: path.read_text() for path in DIRECTORY.glob("*.json")}
         outdated = sorted(
-            name for name in generated.keys() | found.keys() if generated.get(name) != found.get(name)
+            name
+            for name in generated.keys() | found.keys()
+            if generated.get(name) != found.get(name)
         )
         for name in outdated:
-            print(f"grafana/dashboards/{name} is out of date: run grafana/generate.py", file=sys.stderr)
+            print(
+                f"grafana/dashboards/{name} is out of date: run grafana/generate.py",
+                file=sys.stderr,
+            )
         return 1 if outdated else 0
     DIRECTORY.mkdir(exist_ok=True)
     for name, text in generated.items():

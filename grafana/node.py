@@ -9,13 +9,13 @@ from style import (
     dashed,
     events,
     failures,
+    fixed,
     matching,
     node_colours,
     override,
     quantile,
     rate,
     secondary,
-    fixed,
     steps,
     traces_link,
     value_mappings,
@@ -67,7 +67,9 @@ def now(dashboard):
         "stopped. A node with a shorter uptime than the others was restarted. Open to clients: anyone who "
         "can reach the node can read and change all data.",
         [
-            Query(f"max by (instance, version, revision, rustc, profile) (bitacora_build_info{{{NODE}}})"),
+            Query(
+                f"max by (instance, version, revision, rustc, profile) (bitacora_build_info{{{NODE}}})"
+            ),
             Query(f"max by (instance) (time() - process_start_time_seconds{{{NODE}}})"),
             Query(f"max by (instance) (bitacora_config_insecure{{{NODE}}})"),
         ],
@@ -89,7 +91,11 @@ def now(dashboard):
             override(
                 "Access",
                 mappings=value_mappings(
-                    {0: ("secure", "green"), 1: ("open to clients", "orange"), 2: ("open to all", "red")}
+                    {
+                        0: ("secure", "green"),
+                        1: ("open to clients", "orange"),
+                        2: ("open to all", "red"),
+                    }
                 ),
             ),
         ],
@@ -113,7 +119,8 @@ def log(dashboard):
         [
             Query(quantile(0.99, FSYNC, NODE, "instance"), "{{instance}} fsync"),
             Query(
-                quantile(0.99, "bitacora_wal_append_duration_seconds", NODE, "instance"), "{{instance}} write"
+                quantile(0.99, "bitacora_wal_append_duration_seconds", NODE, "instance"),
+                "{{instance}} write",
             ),
         ],
         "s",
@@ -128,8 +135,12 @@ def log(dashboard):
         "Number of entries stored by one fsync (p50 and p99). The number rises with the load; this keeps "
         "writes fast.",
         [
-            Query(quantile(0.99, "bitacora_wal_batch_entries", NODE, "instance"), "{{instance}} p99"),
-            Query(quantile(0.5, "bitacora_wal_batch_entries", NODE, "instance"), "{{instance}} p50"),
+            Query(
+                quantile(0.99, "bitacora_wal_batch_entries", NODE, "instance"), "{{instance}} p99"
+            ),
+            Query(
+                quantile(0.5, "bitacora_wal_batch_entries", NODE, "instance"), "{{instance}} p50"
+            ),
         ],
         "none",
         w=8,
@@ -166,8 +177,14 @@ def log(dashboard):
         "rolled: the segment was full and a new one was started. retired (lighter): the segment was no "
         "longer needed, and was reused or removed.",
         [
-            Query(events("bitacora_wal_segments_rolled_total", NODE, "instance"), "{{instance}} rolled"),
-            Query(events("bitacora_wal_segments_retired_total", NODE, "instance"), "{{instance}} retired"),
+            Query(
+                events("bitacora_wal_segments_rolled_total", NODE, "instance"),
+                "{{instance}} rolled",
+            ),
+            Query(
+                events("bitacora_wal_segments_retired_total", NODE, "instance"),
+                "{{instance}} retired",
+            ),
         ],
         "none",
         w=8,
@@ -201,10 +218,18 @@ def log(dashboard):
         "none",
         w=8,
         h=8,
-        columns={"instance": "Node", "Value #A": "Duration", "Value #B": "Entries", "Value #C": "Torn tail"},
+        columns={
+            "instance": "Node",
+            "Value #A": "Duration",
+            "Value #B": "Entries",
+            "Value #C": "Torn tail",
+        },
         overrides=[
             override("Duration", unit="s"),
-            override("Torn tail", mappings=value_mappings({0: ("no", "green"), 1: ("truncated", "orange")})),
+            override(
+                "Torn tail",
+                mappings=value_mappings({0: ("no", "green"), 1: ("truncated", "orange")}),
+            ),
         ],
     )
     dashboard.graph(
@@ -236,7 +261,11 @@ def state(dashboard):
     dashboard.graph(
         "Apply latency",
         "Time to apply one batch of committed entries to the state (p99).",
-        [Query(quantile(0.99, "bitacora_apply_duration_seconds", NODE, "instance"), "{{instance}}")],
+        [
+            Query(
+                quantile(0.99, "bitacora_apply_duration_seconds", NODE, "instance"), "{{instance}}"
+            )
+        ],
         "s",
         w=8,
         empty="nothing applied in this range",
@@ -272,7 +301,11 @@ def state(dashboard):
     dashboard.graph(
         "Entries read from the log",
         "Entries per second read for clients of the log. Clients that follow it share them.",
-        [Query(f"{rate('bitacora_log_entries_served_total', NODE, 'instance')} > 0", "{{instance}}")],
+        [
+            Query(
+                f"{rate('bitacora_log_entries_served_total', NODE, 'instance')} > 0", "{{instance}}"
+            )
+        ],
         PER_SECOND,
         w=12,
         h=7,
@@ -338,7 +371,10 @@ def requests(dashboard):
         "Network traffic",
         "Bytes per second received and sent, for clients and nodes together.",
         [
-            Query(rate("bitacora_http_received_bytes_total", NODE, "instance"), "{{instance}} received"),
+            Query(
+                rate("bitacora_http_received_bytes_total", NODE, "instance"),
+                "{{instance}} received",
+            ),
             Query(rate("bitacora_http_sent_bytes_total", NODE, "instance"), "{{instance}} sent"),
         ],
         "Bps",
@@ -356,7 +392,8 @@ def requests(dashboard):
                 "{{instance}} barrier",
             ),
             Query(
-                quantile(0.99, "bitacora_read_staleness_seconds", NODE, "instance"), "{{instance}} staleness"
+                quantile(0.99, "bitacora_read_staleness_seconds", NODE, "instance"),
+                "{{instance}} staleness",
             ),
         ],
         "s",
@@ -442,7 +479,12 @@ def process(dashboard):
         "Delay of a 20 ms timer (p99). Up to 1 ms is normal. Above the heartbeat interval (100 ms), "
         "heartbeats are late and the node may lose its leadership or start elections. The usual cause is a "
         "shared or throttled CPU.",
-        [Query(quantile(0.99, "bitacora_runtime_loop_lag_seconds", NODE, "instance"), "{{instance}}")],
+        [
+            Query(
+                quantile(0.99, "bitacora_runtime_loop_lag_seconds", NODE, "instance"),
+                "{{instance}}",
+            )
+        ],
         "s",
         w=8,
         line_at=steps("green", (0.1, "red")),
@@ -452,7 +494,9 @@ def process(dashboard):
         "Number of warnings and errors that the node logged. Read the messages on the node's standard error.",
         [
             Query(
-                events("bitacora_log_events_total", NODE, "instance, level", ',level=~"warn|error"'),
+                events(
+                    "bitacora_log_events_total", NODE, "instance, level", ',level=~"warn|error"'
+                ),
                 "{{instance}} {{level}}",
             )
         ],
@@ -474,7 +518,8 @@ def process(dashboard):
         "consumer was too slow.",
         [
             Query(
-                f"{rate('bitacora_trace_spans_exported_total', NODE, 'instance')} > 0", "{{instance}} spans"
+                f"{rate('bitacora_trace_spans_exported_total', NODE, 'instance')} > 0",
+                "{{instance}} spans",
             ),
             Query(
                 f"{rate('bitacora_trace_spans_dropped_total', NODE, 'instance')} > 0",

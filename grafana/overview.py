@@ -1,16 +1,16 @@
 """The overview dashboard: cluster health, the leader, write latency and slow followers."""
 
 from style import (
-    PER_SECOND,
     CLUSTER,
     NODE,
     NODE_COLOURS,
     PEER,
+    PER_SECOND,
     Dashboard,
     Query,
-    dashboard_link,
     colours,
     column,
+    dashboard_link,
     dashed,
     failures,
     fixed,
@@ -18,8 +18,8 @@ from style import (
     leader_value,
     matching,
     mean,
-    node_link,
     node_colours,
+    node_link,
     override,
     quantile,
     rate,
@@ -60,7 +60,13 @@ STATUSES = [
 ] + colours(**{"404": "light-yellow", "412": "dark-yellow", "503": "orange", "504": "dark-red"})
 OK = ',result="ok"'
 NOT_OK = ',result!="ok"'
-PHASES = {"queue": "yellow", "log": "orange", "replicate": "blue", "apply": "green", "respond": "purple"}
+PHASES = {
+    "queue": "yellow",
+    "log": "orange",
+    "replicate": "blue",
+    "apply": "green",
+    "respond": "purple",
+}
 
 
 def cell_thresholds(bounds):
@@ -124,7 +130,11 @@ def summary(dashboard):
     dashboard.stat(
         "Alerts",
         "Number of firing alerts. Each has a runbook in docs/runbooks.",
-        [Query('count(ALERTS{alertname=~"Bitacora.+",cluster="$cluster",alertstate="firing"}) or vector(0)')],
+        [
+            Query(
+                'count(ALERTS{alertname=~"Bitacora.+",cluster="$cluster",alertstate="firing"}) or vector(0)'
+            )
+        ],
         "none",
         w=3,
         mappings=value_mappings({0: ("none", "green")}),
@@ -161,7 +171,8 @@ def summary(dashboard):
         "a majority is fast. If the value is red, compare the fsync latencies of the nodes.",
         [
             Query(
-                f"topk(1, {quantile(0.99, ACK, CLUSTER, 'peer', leader_only=True, window='5m')})", "{{peer}}"
+                f"topk(1, {quantile(0.99, ACK, CLUSTER, 'peer', leader_only=True, window='5m')})",
+                "{{peer}}",
             )
         ],
         "s",
@@ -190,7 +201,11 @@ def summary(dashboard):
         "the oldest missing entry. Success: fraction of successful heartbeats. Coloured cells show a "
         "problem. Click a name to open the dashboard of that node.",
         [
-            Query(leader_rate("bitacora_replication_acks_total", only=',result="success"', window="1m")),
+            Query(
+                leader_rate(
+                    "bitacora_replication_acks_total", only=',result="success"', window="1m"
+                )
+            ),
             Query(quantile(0.99, ACK, PEER, "peer", leader_only=True, window="1m")),
             Query(leader_value("bitacora_replication_lag_entries")),
             Query(leader_value("bitacora_replication_lag_seconds")),
@@ -199,7 +214,14 @@ def summary(dashboard):
                 + f" / ({leader_rate('bitacora_heartbeats_sent_total', window='1m')} > 0)"
             ),
             Query(
-                quantile(0.99, "bitacora_heartbeat_rtt_seconds", PEER, "peer", leader_only=True, window="1m")
+                quantile(
+                    0.99,
+                    "bitacora_heartbeat_rtt_seconds",
+                    PEER,
+                    "peer",
+                    leader_only=True,
+                    window="1m",
+                )
             ),
         ],
         "short",
@@ -240,7 +262,12 @@ def summary(dashboard):
         "takes the most time.",
         [
             # One query per phase, because the bands are stacked in the order of the queries.
-            Query(mean("bitacora_write_phase_duration_seconds", f'{CLUSTER},phase="{phase}"', "phase"), phase)
+            Query(
+                mean(
+                    "bitacora_write_phase_duration_seconds", f'{CLUSTER},phase="{phase}"', "phase"
+                ),
+                phase,
+            )
             for phase in PHASES
         ],
         "s",
@@ -263,13 +290,16 @@ def summary(dashboard):
                 "{{peer}}",
             ),
             Query(
-                leader_rate("bitacora_replication_acks_total", "peer, result", ',result!="success"') + " > 0",
+                leader_rate("bitacora_replication_acks_total", "peer, result", ',result!="success"')
+                + " > 0",
                 "{{peer}} {{result}}",
             ),
         ],
         PER_SECOND,
         h=8,
-        overrides=failures(conflict="yellow", higher_vote="light-red", timeout="red", error="dark-red"),
+        overrides=failures(
+            conflict="yellow", higher_vote="light-red", timeout="red", error="dark-red"
+        ),
         soft_max=1,
         empty="no leader",
     )
@@ -279,7 +309,9 @@ def summary(dashboard):
         "three nodes, a write waits only for the faster follower. Click an exemplar to see the trace of one "
         "acknowledgement.",
         [
-            Query(quantile(0.99, ACK, PEER, "peer", leader_only=True), "{{peer}} p99", exemplar=True),
+            Query(
+                quantile(0.99, ACK, PEER, "peer", leader_only=True), "{{peer}} p99", exemplar=True
+            ),
             Query(quantile(0.5, ACK, PEER, "peer", leader_only=True), "{{peer}} p50"),
         ],
         "s",
@@ -318,7 +350,10 @@ def heartbeats(dashboard):
         ],
         PER_SECOND,
         bars=True,
-        overrides=[*node_colours(" connect", "dark-"), *node_colours(" (http|higher_vote)", "light-")],
+        overrides=[
+            *node_colours(" connect", "dark-"),
+            *node_colours(" (http|higher_vote)", "light-"),
+        ],
         soft_max=1,
         empty="no missed heartbeats in this range",
     )
@@ -327,7 +362,12 @@ def heartbeats(dashboard):
         "Heartbeat intervals per second in which a follower received no heartbeat. If the heartbeats stop "
         "for the election timeout, the follower starts an election. If one node misses heartbeats, check "
         "that node and its network. If all do, check the leader.",
-        [Query(f"{rate('bitacora_leader_heartbeat_misses_total', NODE, 'instance')} > 0", "{{instance}}")],
+        [
+            Query(
+                f"{rate('bitacora_leader_heartbeat_misses_total', NODE, 'instance')} > 0",
+                "{{instance}}",
+            )
+        ],
         PER_SECOND,
         bars=True,
         soft_max=1,
@@ -339,7 +379,8 @@ def heartbeats(dashboard):
         "heartbeat interval (dashed line). Near the line, heartbeats begin to time out.",
         [
             Query(
-                quantile(0.99, "bitacora_heartbeat_rtt_seconds", PEER, "peer", leader_only=True), "{{peer}}"
+                quantile(0.99, "bitacora_heartbeat_rtt_seconds", PEER, "peer", leader_only=True),
+                "{{peer}}",
             ),
             Query(f"max(bitacora_config_heartbeat_interval_seconds{{{CLUSTER}}})", "interval"),
         ],
@@ -468,7 +509,12 @@ def machines(dashboard):
         "WAL fsync latency",
         "Time until the disk confirms a write (p99). On the leader, every write waits for fsync. Above 100 "
         "ms, check what else uses the disk.",
-        [Query(quantile(0.99, "bitacora_wal_fsync_duration_seconds", NODE, "instance"), "{{instance}}")],
+        [
+            Query(
+                quantile(0.99, "bitacora_wal_fsync_duration_seconds", NODE, "instance"),
+                "{{instance}}",
+            )
+        ],
         "s",
         w=8,
         line_at=steps("green", (0.1, "red")),
@@ -477,7 +523,12 @@ def machines(dashboard):
     dashboard.graph(
         "Free disk space",
         "Free fraction of the disk that holds the data. A node with too little free space refuses writes.",
-        [Query(f"bitacora_disk_free_bytes{{{NODE}}} / bitacora_disk_size_bytes{{{NODE}}}", "{{instance}}")],
+        [
+            Query(
+                f"bitacora_disk_free_bytes{{{NODE}}} / bitacora_disk_size_bytes{{{NODE}}}",
+                "{{instance}}",
+            )
+        ],
         "percentunit",
         w=8,
         low=0,

@@ -1,10 +1,10 @@
 """The replication dashboard: elections, the log, and the traffic between leader and followers."""
 
 from style import (
-    PER_SECOND,
     CLUSTER,
     NODE,
     PEER,
+    PER_SECOND,
     Dashboard,
     Query,
     buckets,
@@ -12,11 +12,11 @@ from style import (
     dashed,
     events,
     failures,
-    on_leader,
     leader_rate,
     leader_value,
     mean,
     node_colours,
+    on_leader,
     override,
     quantile,
     rate,
@@ -59,7 +59,9 @@ def elections(dashboard):
             Query(
                 " + ".join(
                     f'sum by (instance) (bitacora_raft_state{{{NODE},state="{state}"}} * {number})'
-                    for number, state in enumerate(("follower", "leader", "candidate", "learner"), 1)
+                    for number, state in enumerate(
+                        ("follower", "leader", "candidate", "learner"), 1
+                    )
                 ),
                 "{{instance}}",
             )
@@ -122,7 +124,10 @@ def elections(dashboard):
                 events("bitacora_raft_elections_total", NODE, "instance, result"),
                 "{{instance}} {{result}}",
             ),
-            Query(events("bitacora_raft_stepdowns_total", NODE, "instance"), "{{instance}} stepped down"),
+            Query(
+                events("bitacora_raft_stepdowns_total", NODE, "instance"),
+                "{{instance}} stepped down",
+            ),
             Query(
                 events("bitacora_raft_leadership_transfers_total", NODE, "instance, result"),
                 "{{instance}} transfer, {{result}}",
@@ -131,7 +136,10 @@ def elections(dashboard):
         "none",
         w=8,
         bars=True,
-        overrides=[*node_colours(" lost", "light-"), *node_colours(" (stepped down|transfer.*)", "dark-")],
+        overrides=[
+            *node_colours(" lost", "light-"),
+            *node_colours(" (stepped down|transfer.*)", "dark-"),
+        ],
         decimals=0,
         soft_max=1,
         empty="none in this range",
@@ -166,7 +174,9 @@ def elections(dashboard):
         "Time from the last contact with the old leader to the first contact with the new one. Darker bars: "
         "the node still has no leader. Writes wait during this time. Up to about 2 seconds is normal.",
         [
-            Query(mean("bitacora_raft_election_duration_seconds", NODE, "instance"), "{{instance}}"),
+            Query(
+                mean("bitacora_raft_election_duration_seconds", NODE, "instance"), "{{instance}}"
+            ),
             Query(f"bitacora_raft_leaderless_seconds{{{NODE}}} > 0", "{{instance}} no leader yet"),
         ],
         "s",
@@ -263,7 +273,9 @@ def leader_side(dashboard):
         w=12,
         h=9,
         legend="table",
-        overrides=failures(conflict="yellow", higher_vote="light-red", timeout="red", error="dark-red"),
+        overrides=failures(
+            conflict="yellow", higher_vote="light-red", timeout="red", error="dark-red"
+        ),
         soft_max=1,
         empty="no writes in this range",
     )
@@ -390,7 +402,12 @@ def follower_side(dashboard):
         "Append handler latency",
         "Time that a follower needs to handle an append request, without the network (p99). If this time is "
         "short but acknowledgements are slow, the network is slow.",
-        [Query(quantile(0.99, "bitacora_append_handler_duration_seconds", NODE, "instance"), "{{instance}}")],
+        [
+            Query(
+                quantile(0.99, "bitacora_append_handler_duration_seconds", NODE, "instance"),
+                "{{instance}}",
+            )
+        ],
         "s",
         w=8,
         empty="nothing received",
@@ -416,7 +433,9 @@ def heartbeats(dashboard):
         "Heartbeats per second that the leader sends to each follower, and that each follower receives. Both "
         "numbers should be equal, and at least 10 per second at an interval of 100 ms.",
         [
-            Query(f"{rate('bitacora_heartbeats_sent_total', CLUSTER, 'instance, peer')} > 0", FROM_TO),
+            Query(
+                f"{rate('bitacora_heartbeats_sent_total', CLUSTER, 'instance, peer')} > 0", FROM_TO
+            ),
             Query(
                 f"{rate('bitacora_leader_heartbeats_received_total', NODE, 'instance')} > 0",
                 "{{instance}} received",
@@ -432,8 +451,14 @@ def heartbeats(dashboard):
         "Time between two heartbeats that a follower receives (p99). Above the dashed line (the shortest "
         "election timeout), the follower may start an election.",
         [
-            Query(quantile(0.99, "bitacora_leader_heartbeat_gap_seconds", NODE, "instance"), "{{instance}}"),
-            Query(f"min(bitacora_config_election_timeout_min_seconds{{{CLUSTER}}})", "election timeout"),
+            Query(
+                quantile(0.99, "bitacora_leader_heartbeat_gap_seconds", NODE, "instance"),
+                "{{instance}}",
+            ),
+            Query(
+                f"min(bitacora_config_election_timeout_min_seconds{{{CLUSTER}}})",
+                "election timeout",
+            ),
         ],
         "s",
         w=8,
@@ -450,7 +475,10 @@ def heartbeats(dashboard):
                 f" unless on (cluster, job, instance) bitacora_raft_is_leader{{{CLUSTER}}} == 1",
                 "{{instance}}",
             ),
-            Query(f"max(bitacora_config_election_timeout_max_seconds{{{CLUSTER}}})", "election timeout"),
+            Query(
+                f"max(bitacora_config_election_timeout_max_seconds{{{CLUSTER}}})",
+                "election timeout",
+            ),
         ],
         "s",
         w=8,
@@ -465,7 +493,8 @@ def heartbeats(dashboard):
                 FROM_TO + " p99",
             ),
             Query(
-                quantile(0.5, "bitacora_heartbeat_rtt_seconds", CLUSTER, "instance, peer"), FROM_TO + " p50"
+                quantile(0.5, "bitacora_heartbeat_rtt_seconds", CLUSTER, "instance, peer"),
+                FROM_TO + " p50",
             ),
         ],
         "s",
@@ -571,7 +600,9 @@ def members(dashboard):
         "entries of the log. Older entries can be removed. A node without a row has no snapshot yet; this is "
         "normal while the log is short.",
         [
-            Query(f"max by (instance) (time() - (bitacora_snapshot_timestamp_seconds{{{NODE}}} > 0))"),
+            Query(
+                f"max by (instance) (time() - (bitacora_snapshot_timestamp_seconds{{{NODE}}} > 0))"
+            ),
             Query(f"max by (instance) (bitacora_snapshot_size_bytes{{{NODE}}})"),
             Query(f"max by (instance) (bitacora_raft_snapshot_index{{{NODE}}})"),
             Query(
@@ -608,7 +639,12 @@ def members(dashboard):
     dashboard.graph(
         "Snapshot bytes sent",
         "Bytes of snapshots per second sent to followers that are too far behind for the log.",
-        [Query(f"{rate('bitacora_snapshot_sent_bytes_total', NODE, 'instance')} > 0", "{{instance}}")],
+        [
+            Query(
+                f"{rate('bitacora_snapshot_sent_bytes_total', NODE, 'instance')} > 0",
+                "{{instance}}",
+            )
+        ],
         "Bps",
         w=4,
         h=7,

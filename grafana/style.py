@@ -4,6 +4,7 @@ All dashboards use this file, so a legend, a colour or a unit can be changed in 
 The output is classic dashboard JSON, which Grafana 10 to 13 can read from files.
 """
 
+import json
 import urllib.parse
 
 PROMETHEUS = {"type": "prometheus", "uid": "${datasource}"}
@@ -71,7 +72,8 @@ def quantile(q, metric, selector, by="", leader_only=False, window=RATE):
 def mean(metric, selector, by, window=RATE):
     """The mean of a histogram; no value without observations."""
     total, count = (
-        f"sum by ({by}) (rate({metric}_{part}{{{selector}}}[{window}]))" for part in ("sum", "count")
+        f"sum by ({by}) (rate({metric}_{part}{{{selector}}}[{window}]))"
+        for part in ("sum", "count")
     )
     return f"{total} / ({count} > 0)"
 
@@ -94,7 +96,9 @@ class Query:
 
 def steps(base, *bounds):
     """Threshold colours: `base` first, then one colour from each bound on."""
-    return [{"color": base, "value": None}] + [{"color": colour, "value": at} for at, colour in bounds]
+    return [{"color": base, "value": None}] + [
+        {"color": colour, "value": at} for at, colour in bounds
+    ]
 
 
 def value_mappings(mapping):
@@ -115,7 +119,9 @@ def override(name, **properties):
     """Settings of one series or column; `__` in the name of a property means a dot."""
     return {
         "matcher": {"id": "byName", "options": name},
-        "properties": [{"id": key.replace("__", "."), "value": value} for key, value in properties.items()],
+        "properties": [
+            {"id": key.replace("__", "."), "value": value} for key, value in properties.items()
+        ],
     }
 
 
@@ -134,7 +140,8 @@ def fixed(colour):
 def node_colours(after="", shade=""):
     """Node colours for series whose names begin with a node; `shade` can be "dark-", for example."""
     return [
-        matching(rf"^{node}\b{after}", color=fixed(shade + colour)) for node, colour in NODE_COLOURS.items()
+        matching(rf"^{node}\b{after}", color=fixed(shade + colour))
+        for node, colour in NODE_COLOURS.items()
     ]
 
 
@@ -142,7 +149,9 @@ def secondary(pattern):
     """Lighter, dashed lines for the secondary series of a node, whose names contain `pattern`."""
     return [
         *node_colours(f".*({pattern})", "light-"),
-        matching(f"({pattern})", custom__lineStyle={"fill": "dash", "dash": [4, 4]}, custom__lineWidth=1),
+        matching(
+            f"({pattern})", custom__lineStyle={"fill": "dash", "dash": [4, 4]}, custom__lineWidth=1
+        ),
     ]
 
 
@@ -163,7 +172,10 @@ def failures(**by_name):
 def column(name, unit, bounds=None, **kwargs):
     """One column of a table. `bounds` sets the cell colours. Cells without a value show a dash."""
     properties = {"unit": unit, **kwargs}
-    null_mapping = {"type": "special", "options": {"match": "null", "result": {"text": "–", "index": 0}}}
+    null_mapping = {
+        "type": "special",
+        "options": {"match": "null", "result": {"text": "–", "index": 0}},
+    }
     if bounds:
         properties["thresholds"] = {"mode": "absolute", "steps": bounds}
         properties["custom__cellOptions"] = {"type": "color-background", "mode": "basic"}
@@ -224,11 +236,16 @@ def node_link():
 
 def traces_link(title="Traces in this range"):
     """A link to the traces of the selected time range, in Explore."""
-    pane = (
-        '{"traces":{"datasource":"%s","queries":[{"refId":"A","datasource":{"type":"jaeger","uid":"%s"},'
-        '"queryType":"search","service":"%s","limit":50}],"range":{"from":"${__from}","to":"${__to}"}}}'
-        % (JAEGER_UID, JAEGER_UID, SERVICE)
-    )
+    query = {
+        "refId": "A",
+        "datasource": {"type": "jaeger", "uid": JAEGER_UID},
+        "queryType": "search",
+        "service": SERVICE,
+        "limit": 50,
+    }
+    time_range = {"from": "${__from}", "to": "${__to}"}
+    traces = {"datasource": JAEGER_UID, "queries": [query], "range": time_range}
+    pane = json.dumps({"traces": traces}, separators=(",", ":"))
     # Grafana replaces ${…}, so these parts must not be percent-encoded.
     url = "/explore?schemaVersion=1&orgId=1&panes=" + urllib.parse.quote(pane, safe="${}_:,")
     return _link(title, url, "Latency breakdown of individual requests", targetBlank=True)
@@ -260,7 +277,17 @@ class Dashboard:
         self._y += 1
 
     def stat(
-        self, title, description, queries, unit, w, h=5, show="value", colour_mode="value", size=36, **kwargs
+        self,
+        title,
+        description,
+        queries,
+        unit,
+        w,
+        h=5,
+        show="value",
+        colour_mode="value",
+        size=36,
+        **kwargs,
     ):
         """A large number or a few words. If `size` is None, the text is as large as possible."""
         options = {
@@ -309,7 +336,9 @@ class Dashboard:
         Use `bars` for rare events. Bars are stacked, except with stack=None, for values without a useful sum.
         """
         stacked_bars = bars and stack is not None
-        quantiles = not (stack or bars) and any("histogram_quantile" in item.expr for item in queries)
+        quantiles = not (stack or bars) and any(
+            "histogram_quantile" in item.expr for item in queries
+        )
         custom = {
             "drawStyle": "bars" if bars else "line",
             # With a line width, an empty band would draw a line on top of the band below.
@@ -331,7 +360,11 @@ class Dashboard:
             # Without this limit, Grafana chooses bad ranges for small values, such as up to 10000 %.
             custom["axisSoftMax"] = kwargs.pop("soft_max")
         table = legend == "table"
-        kwargs["overrides"] = [*node_colours(), *colours(**QUANTILE_COLOURS), *kwargs.get("overrides", ())]
+        kwargs["overrides"] = [
+            *node_colours(),
+            *colours(**QUANTILE_COLOURS),
+            *kwargs.get("overrides", ()),
+        ]
         options = {
             "legend": {
                 "displayMode": legend,
@@ -418,7 +451,18 @@ class Dashboard:
         )
 
     def table(
-        self, title, description, queries, unit, w, h, columns, hide=(), overrides=(), cells="sm", **kwargs
+        self,
+        title,
+        description,
+        queries,
+        unit,
+        w,
+        h,
+        columns,
+        hide=(),
+        overrides=(),
+        cells="sm",
+        **kwargs,
     ):
         """One row for each value of the labels that all queries share."""
         options = {
@@ -427,7 +471,7 @@ class Dashboard:
             "footer": {"show": False, "reducer": ["sum"], "fields": "", "countRows": False},
             "sortBy": [{"displayName": next(iter(columns.values())), "desc": False}],
         }
-        hidden = {name: True for name in ("Time", "__name__", "job", "cluster", *hide)}
+        hidden = dict.fromkeys(("Time", "__name__", "job", "cluster", *hide), True)
         order = {name: index for index, name in enumerate(columns)}
         transformations = [
             {"id": "merge", "options": {}},
@@ -448,7 +492,12 @@ class Dashboard:
             result_format="table",
             instant=True,
             colour="thresholds",
-            custom={"align": "auto", "minWidth": 70, "cellOptions": {"type": "auto"}, "inspect": False},
+            custom={
+                "align": "auto",
+                "minWidth": 70,
+                "cellOptions": {"type": "auto"},
+                "inspect": False,
+            },
             overrides=overrides,
             transformations=transformations,
             **kwargs,
@@ -491,7 +540,13 @@ class Dashboard:
         # Gauges always have values. Quantiles and queries with "> 0" have values only after events.
         always = not any("_bucket{" in query.expr or "> 0" in query.expr for query in queries)
         empty = empty or ("no data in this range" if always else "no events in this range")
-        optional = {"custom": custom, "decimals": decimals, "min": low, "max": high, "noValue": empty}
+        optional = {
+            "custom": custom,
+            "decimals": decimals,
+            "min": low,
+            "max": high,
+            "noValue": empty,
+        }
         defaults.update({name: value for name, value in optional.items() if value is not None})
         panel = {
             "id": len(self.panels) + 1,
@@ -618,7 +673,13 @@ def _variables():
             "options": [],
             "skipUrlSync": False,
         },
-        labels("cluster", "Cluster", 'label_values(up{job="bitacora"}, cluster)', "One deployment.", False),
+        labels(
+            "cluster",
+            "Cluster",
+            'label_values(up{job="bitacora"}, cluster)',
+            "One deployment.",
+            False,
+        ),
         labels(
             "instance",
             "Node",
@@ -676,7 +737,9 @@ def _annotations():
         ),
         # Only nodes that were started with fault injection have these metrics. A paused node cannot report
         # its pause, so the start of the pause is known only afterwards.
-        annotation("Fault", "purple", f"bitacora_fault_active{{{CLUSTER}}} == 1", "{{instance}}: {{kind}}"),
+        annotation(
+            "Fault", "purple", f"bitacora_fault_active{{{CLUSTER}}} == 1", "{{instance}}: {{kind}}"
+        ),
         annotation(
             "Fault start",
             "purple",

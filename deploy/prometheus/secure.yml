@@ -1,4 +1,4 @@
-# Like prometheus.yml, for nodes that require TLS and a token. `.ci/rules` finds other differences.
+# Like prometheus.yml, for nodes that require TLS and a token. `tests/deploy/test_alert_rules.py` finds other differences.
 
 global:
   scrape_interval: 5s

@@ -58,7 +58,7 @@ enum BackupCommand {
 pub async fn backup(args: BackupArgs) -> Result<Exit, CliError> {
     match (&args.command, &args.file) {
         (Some(BackupCommand::Verify { file, output }), _) => {
-            print_summary(file, &read_and_verify(file)?, *output)
+            print_summary(file, &read_and_verify(file)?, *output);
         }
         (None, Some(file)) => return run_until_signal(save(&args, file)).await,
         (None, None) => return Err(CliError::Usage("name the file to write".to_owned())),

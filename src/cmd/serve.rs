@@ -66,7 +66,7 @@ pub async fn serve(command: ServeCommand) -> Result<Exit, CliError> {
     let stop = async {
         match signal::stop_requested().await {
             Ok(received) => {
-                tracing::info!(event = "signal", signal = received.as_str(), "shutdown requested")
+                tracing::info!(event = "signal", signal = received.as_str(), "shutdown requested");
             }
             Err(error) => {
                 // Without signals the node cannot be stopped cleanly, but it can serve.

@@ -120,7 +120,7 @@ impl MemberReport {
         match self.verified_report(cluster) {
             None => seen.liveness = Liveness::Dead,
             Some(report) if report.disk_full => {
-                seen.space_level = seen.space_level.min(SpaceLevel::Deletes)
+                seen.space_level = seen.space_level.min(SpaceLevel::Deletes);
             }
             Some(_) => {}
         }

@@ -18,11 +18,11 @@ FIRST_SCREEN = 21
 AT_A_GLANCE = [
     "Safe to lose a node now?",
     "Leader",
-    "A write takes",
+    "Write latency",
     "Slowest follower",
-    "Where a write spends its time",
+    "Write latency by phase",
     "Acknowledgements",
-    "Acknowledgement time",
+    "Acknowledgement latency",
     "Follower lag",
 ]
 WITH_EXEMPLARS = [

@@ -327,8 +327,10 @@ def check_nodes(stack):
             f"{node} can write its root"
         )
     status, printed = stack.exec("node2", "bitacora", "status")
-    assert status == 0 and "1 of 3 voters may fail" in printed, f"status prints: {printed}"
-    logging.info("bitacora status in a container: 1 of 3 voters may fail")
+    assert status == 0 and "can tolerate the failure of 1 of 3 voters" in printed, (
+        f"status prints: {printed}"
+    )
+    logging.info("bitacora status in a container: can tolerate the failure of 1 of 3 voters")
 
 
 def test_nodes_are_healthy_and_confined(stack):

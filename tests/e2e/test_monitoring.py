@@ -60,14 +60,14 @@ SETTINGS = {
 }
 # Queries without data in a successful run, and the reason. Key: panel title and query letter.
 EMPTY = {
-    "Errors of the disk A": "no disk fails here",
+    "WAL errors A": "no disk fails here",
     "Time without a leader B": "an election is shorter than the time between two scrapes",
-    "Passed on to the leader B": "only if a request was on its way to the leader that was killed",
+    "Forwarded requests B": "only if a request was on its way to the leader that was killed",
     "annotation Critical alert": "the cluster is never degraded for long enough",
     "Heartbeats missed or sent late B": "only if a leader was stalled for some heartbeats and stayed leader",
     "Log truncations A": "only if the killed leader had entries that nobody else had",
-    "Traces sent and data lost B": "the collector keeps up",
-    "Traces sent and data lost C": "standard error is a file",
+    "Telemetry exported and dropped B": "the collector keeps up",
+    "Telemetry exported and dropped C": "standard error is a file",
 }
 
 

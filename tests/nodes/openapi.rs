@@ -1,6 +1,6 @@
 //! Tests that `GET /openapi.json` is accurate: the parameters that endpoints take.
-//! `support::contract` checks the responses of all tests, and `.ci/openapi` sends requests that it
-//! generates from the document.
+//! `support::contract` checks the responses of all tests, and `test_openapi.py` sends requests that
+//! it generates from the document.
 
 use crate::support;
 

@@ -164,7 +164,7 @@ impl Monitor {
         match self.leaderless_since {
             None => self.log_leader(consensus, status),
             Some(leaderless_since) => {
-                self.warn_leaderless(consensus, status, now.saturating_sub(leaderless_since))
+                self.warn_leaderless(consensus, status, now.saturating_sub(leaderless_since));
             }
         }
         let raft = &consensus.raft;

@@ -12,8 +12,7 @@
 //!    are about the keys of this history. Any other entry of a log has `change: None`. So does an
 //!    entry that was denied because its token had expired or was revoked.
 //! 3. [`check_history`] returns a [`Verdict`]. [`Verdict::holds`] is true only if all checks were
-//! completed
-//!    and found nothing. [`Verdict::to_string`](ToString::to_string) explains the result.
+//!    completed and found nothing. [`Verdict::to_string`](ToString::to_string) explains the result.
 //!
 //! [`History::to_lines`] and [`History::parse`] write and read a history as JSON, one document per
 //! line.

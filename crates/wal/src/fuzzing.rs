@@ -389,7 +389,7 @@ fn corrupt_file(disk: &MemDisk, input: &mut &[u8], repair: bool) {
     let offset = usize::from(at).checked_rem(bytes.len()).unwrap_or_default();
     match kind % 7 {
         0 => {
-            put(&mut bytes, offset, &[found.get(offset).copied().unwrap_or_default() ^ (kind | 1)])
+            put(&mut bytes, offset, &[found.get(offset).copied().unwrap_or_default() ^ (kind | 1)]);
         }
         1 => bytes.truncate(offset),
         2 => return disk.erase(path),

@@ -215,7 +215,7 @@ mod tests {
     ) -> Request {
         let recorded = results.clone();
         let done: Callback = Box::new(move |result| {
-            recorded.lock().unwrap().push(format!("{name} {}", result.is_ok()))
+            recorded.lock().unwrap().push(format!("{name} {}", result.is_ok()));
         });
         Request { operation, stamp: ViewStamp::default(), completion: Completion::new(done) }
     }

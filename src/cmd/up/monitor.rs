@@ -70,7 +70,7 @@ impl NodeView {
         match reading {
             // It responds, but its disk is empty and it is not a member yet.
             ProbeResult::Responded(heartbeat) if heartbeat.waiting_for.is_some() => {
-                next.mark_down()
+                next.mark_down();
             }
             ProbeResult::Responded(heartbeat) => {
                 let applied = heartbeat.applied_index.unwrap_or(0);

@@ -69,7 +69,7 @@ pub(crate) fn check_message(kind: u8, body: &Bytes) {
         7 => check_round_trip(body, true, codec::decode_log_id, |id| codec::encode_log_id(*id)),
         8 => check_round_trip(body, true, codec::decode_vote, codec::encode_vote),
         9 => {
-            check_round_trip(body, false, codec::decode_snapshot_meta, codec::encode_snapshot_meta)
+            check_round_trip(body, false, codec::decode_snapshot_meta, codec::encode_snapshot_meta);
         }
         _ => check_round_trip(body, false, codec::decode_entry, codec::encode_entry),
     }

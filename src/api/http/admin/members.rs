@@ -220,7 +220,7 @@ async fn change(
         match route(app, &head, &body, options).await {
             Ok(Served::Local(())) if may_be_applied => {}
             Ok(Served::Local(())) => {
-                Access::from_extensions(app, &head.extensions).revalidate(app)?
+                Access::from_extensions(app, &head.extensions).revalidate(app)?;
             }
             Ok(Served::Forwarded(response)) if response.status().is_success() => {
                 return Ok(response);

@@ -158,7 +158,7 @@ impl DiscoveryRound {
         }
         match (&response.cluster_id, response.node.parse()) {
             (Some(cluster), _) if response.is_initialized => {
-                self.initialized.push((url.clone(), cluster.clone()))
+                self.initialized.push((url.clone(), cluster.clone()));
             }
             (Some(cluster), _) => self.orphan = Some((url.clone(), cluster.clone())),
             (None, Ok(name)) => self.record_ready_peer(me, name, url, &response),

@@ -50,7 +50,7 @@ impl LogStorage {
             match &error {
                 ReadLogError::Wal(failure @ WalError::Io { .. }) => health.report_failure(failure),
                 ReadLogError::Wal(corruption) if corruption.is_corruption() => {
-                    health.report_corruption(corruption)
+                    health.report_corruption(corruption);
                 }
                 _ => {}
             }
