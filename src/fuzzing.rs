@@ -15,10 +15,10 @@ pub type Target = fn(&[u8]);
 /// All targets by name. The inputs of a target are in the directory of the same name in
 /// `fuzz/corpus/`.
 pub const TARGETS: &[(&str, Target)] = &[
-    ("wal_records", bitacora_wal::fuzzing::records),
-    ("wal_recovery", bitacora_wal::fuzzing::recovery),
+    ("wal_records", bitacora_wal::fuzzing::fuzz_records),
+    ("wal_recovery", bitacora_wal::fuzzing::fuzz_recovery),
     ("peer_messages", bitacora_consensus::fuzzing::fuzz_messages),
     ("commands", bitacora_consensus::fuzzing::fuzz_commands),
     ("snapshots", bitacora_consensus::fuzzing::fuzz_snapshots),
-    ("http_inputs", api::fuzzing::inputs),
+    ("http_inputs", api::fuzzing::fuzz_http_inputs),
 ];

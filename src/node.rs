@@ -23,10 +23,10 @@ use bitacora_consensus::members::bootstrap::new_cluster::{
 use bitacora_consensus::spans::ReplicationSpans;
 use bitacora_consensus::{Consensus, ConsensusParts, Role};
 use bitacora_faults::Faults;
-use bitacora_faults::disk::FaultyDisk;
+use bitacora_faults::disk::SlowSyncDisk;
 use bitacora_os::disk::{Disk, DiskHealth, Failure};
 use bitacora_os::{Os, process};
-use bitacora_peer::envelope::Address;
+use bitacora_peer::envelope::NodeIdentity;
 use bitacora_peer::fault_injection::{FaultyTransport, LinkFaults};
 use bitacora_peer::inbox::Inbox;
 use bitacora_peer::proxy::Proxy;
@@ -136,7 +136,7 @@ async fn run_once(node: Node, mut stop: ShutdownSignal<'_>) -> Result<ExitReason
         () = stop => Ok(ExitReason::ShutdownRequested),
         reason = running.consensus.raft.wait_for_failure() => Err(NodeError::Consensus(reason)),
         reason = running.consensus.cluster.wait_for_removal() => node.handle_removal(reason),
-        failure = tasks.failed() => Err(NodeError::Task(failure)),
+        failure = tasks.wait_for_failure() => Err(NodeError::Task(failure)),
     };
     // Decided before the stop. The stop may also fail because of the disk, but that did not stop
     // the node.
@@ -233,7 +233,7 @@ impl Node {
 
     fn fault_injector(&self) -> Option<FaultInjector> {
         let faults = self.faults.clone()?;
-        Some(FaultInjector::new(faults, self.metrics.faults(), self.os.clock.clone()))
+        Some(FaultInjector::new(faults, self.metrics.fault_metrics(), self.os.clock.clone()))
     }
 
     /// The disk for the log. Fault injection can make it slow.
@@ -241,7 +241,7 @@ impl Node {
         let disk = self.os.disk.clone();
         match &self.faults {
             None => disk,
-            Some(faults) => Arc::new(FaultyDisk::new(disk, faults.clone())),
+            Some(faults) => Arc::new(SlowSyncDisk::new(disk, faults.clone())),
         }
     }
 
@@ -249,7 +249,8 @@ impl Node {
     async fn start(&self) -> Result<Option<RunningNode>, NodeError> {
         let lock = self.lock_data_dir()?;
         let (disk, mut node_config) = (&*self.os.disk, self.config.node.clone());
-        let cluster = quarantine::resume(disk, &mut node_config).map_err(BootstrapError::from)?;
+        let cluster =
+            quarantine::run_if_scheduled(disk, &mut node_config).map_err(BootstrapError::from)?;
         let auth_policy = self.auth_policy()?;
         let listen = self.config.node.listen;
         let (listener, etcd_listener) = self.listen().await?;
@@ -286,7 +287,7 @@ impl Node {
         self.environment.observe_consensus(&consensus);
         consensus.leadership.spawn_crash_detector(peer_disconnects);
         let store = self.start_store(&consensus);
-        let address = Address { cluster: identity.cluster, node: identity.node };
+        let address = NodeIdentity { cluster: identity.cluster, node: identity.node };
         let inbox = Inbox::new(Some(address), Arc::new(consensus.clone()));
         let inbox = inbox.with_faults(LinkFaults::new(self.faults.clone()));
         drop(routes.send_replace(self.routes(store.clone(), inbox, auth_policy)));
@@ -378,7 +379,7 @@ impl Node {
     fn schedule_quarantine(&self, plan: &RejoinPlan) -> Result<(), NodeError> {
         let (disk, dir) = (&*self.os.disk, &self.config.node.data_dir);
         let Some(identity) = self.load_identity()? else { return Ok(()) };
-        let times = quarantine::names(disk, dir).len();
+        let times = quarantine::dir_names(disk, dir).len();
         if times >= QUARANTINES_MAX {
             let dir = dir.join(quarantine::DIRECTORY).display().to_string();
             return Err(NodeError::RepeatedDataLoss { times, dir });
@@ -406,7 +407,7 @@ impl Node {
         };
         Routes::from(api::server::bootstrap_routes::router(BootstrapState {
             inbox: Inbox::new(None, handler),
-            progress: bootstrapper.progress(),
+            progress: bootstrapper.progress_text(),
             node_info: self.me.clone(),
             metrics: self.metrics.clone(),
             auth: auth_policy,
@@ -436,7 +437,7 @@ impl Node {
             self.config.limits.clone(),
             self.os.clock.clone(),
             self.metrics.clone(),
-            self.tasks.for_requests(),
+            self.tasks.with_panics_isolated(),
         );
         let server = server.with_threads_and_tls(threads, keyring);
         let (peer_disconnects, stop) = (server.peer_disconnects(), self.tasks.stop_token());
@@ -478,7 +479,7 @@ impl Node {
             metrics: self.metrics.clone(),
             endpoints: self.metrics.endpoints(api::observed_endpoints()),
             traces: self.traces.clone(),
-            tasks: self.tasks.for_requests(),
+            tasks: self.tasks.with_panics_isolated(),
             fault_injector: self.fault_injector(),
         }))
     }
@@ -497,7 +498,7 @@ impl RunningNode {
                 .await
                 .err()
         } else {
-            self.store.close();
+            self.store.refuse_new_writes();
             None
         };
         let late = node.tasks.shutdown(node.config.limits.drain_timeout).await;

@@ -72,7 +72,7 @@ fn every_row_is_rendered_with_its_kind_and_labels_and_nothing_else_is_m4() {
     metrics.peer(&node2);
     metrics.set_visible_peers(&[&node2]);
     metrics.set_cluster_info(ClusterId::from_bytes([7; 16]), &node2);
-    metrics.faults();
+    metrics.fault_metrics();
     metrics.endpoints([KEY].into_iter());
     let text = metrics.render();
     let mut families = parse_label_names(&text);
@@ -104,7 +104,7 @@ fn every_label_combination_exists_from_the_start_m4() {
     metrics.peer(&node2);
     metrics.peer(&node3);
     metrics.set_visible_peers(&[&node2, &node3]);
-    metrics.faults();
+    metrics.fault_metrics();
     metrics.endpoints(bitacora::api::observed_endpoints());
     let text = metrics.render();
     assert!(text.contains("bitacora_fault_active{kind=\"slow-disk\"} 0"), "{text}");
@@ -196,7 +196,7 @@ fn each_route_has_its_histogram_and_unknown_ones_share_one() {
 #[test]
 fn duration_gauges_and_counters_are_exported_in_seconds() {
     let metrics = Metrics::new();
-    metrics.follower.set_timing(&TimingConfig::default());
+    metrics.follower.set_timing_options(&TimingConfig::default());
     metrics.machine.cpu.set(Duration::from_millis(1500));
     // A value that another thread read earlier does not decrease it.
     metrics.machine.cpu.set(Duration::from_millis(1400));

@@ -28,7 +28,7 @@ use super::server::h2_authority;
 ///
 /// # Panics
 /// If an invariant is broken.
-pub(crate) fn inputs(bytes: &[u8]) {
+pub(crate) fn fuzz_http_inputs(bytes: &[u8]) {
     let mut input = bytes;
     let kind = input.try_get_u8().unwrap_or_default();
     let text = String::from_utf8_lossy(input);
@@ -87,7 +87,7 @@ fn query(bytes: &[u8]) {
     assert!(limit.as_ref().is_ok_and(within) || limit.is_err(), "{limit:?}");
     let _ = (params.acks(), params.consistency(), params.flag("keys_only", false));
     let _ = (params.bytes("start"), params.text("prefix"));
-    let is_known = params.finish(&[]).is_ok();
+    let is_known = params.refuse_unknown(&[]).is_ok();
     let names = "timeout limit acks consistency keys_only start prefix";
     let given = uri.query().unwrap_or_default().split(['&', '=']).next().unwrap_or_default();
     if is_known && !given.is_empty() && !given.contains('%') {
@@ -106,7 +106,7 @@ fn path(bytes: &[u8]) {
     let is_dot_segment = matches!(bytes, b"." | b"..");
     let read = params::path_key(&uri, KV_PREFIX)
         .ok()
-        .map(super::common::auth::access::RequestedKeys::for_command);
+        .map(super::common::auth::access::RequestedKeys::unchecked_for_command);
     assert_eq!(read, Some(key).filter(|_| !is_dot_segment), "U1: a key in a path");
 }
 

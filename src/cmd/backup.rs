@@ -184,7 +184,7 @@ pub(super) fn read_and_verify(file: &Path) -> Result<VerifiedBackup, CliError> {
     } else {
         Box::new(File::open(file).map_err(failed)?)
     };
-    backup::read(BufReader::with_capacity(1 << 20, from)).map_err(|error| match error {
+    backup::read_and_verify(BufReader::with_capacity(1 << 20, from)).map_err(|error| match error {
         error if error.is_corruption() => {
             CliError::CorruptBackup { file: display_name(file), reason: error.to_string() }
         }

@@ -101,13 +101,13 @@ enum CliCommand {
     /// The object becomes one log entry. Each field sets one key.
     ///
     /// Example: bitacora write '{"from":"10","to":"20"}'
-    Write(kv::JsonArgs),
+    Write(kv::JsonWriteArgs),
     /// Run a conditional transaction on several keys
     ///
     /// `if` lists the conditions, `then` the operations if all of them hold, `else` those if not.
     ///
     /// Example: bitacora txn '{"if":[{"key":"a","value":"1"}],"then":[{"key":"a","value":"2"}]}'
-    Txn(kv::JsonArgs),
+    Txn(kv::JsonWriteArgs),
     /// List keys in order, with their values
     ///
     /// Example: bitacora list app/ --limit 20
@@ -236,7 +236,7 @@ pub fn run() -> ExitCode {
         Ok((format, cli)) => execute(cli.verb, format),
         Err(error) => {
             // clap knows which stream to use: stdout for help, stderr for errors.
-            output::record_write_result(error.print());
+            output::record_stdout_result(error.print());
             if error.use_stderr() { Exit::Usage } else { Exit::Ok }
         }
     };
@@ -286,14 +286,14 @@ fn dispatch(subcommand: CliCommand) -> Result<Exit, CliError> {
             CliCommand::Put(args) => kv::put(args).await,
             CliCommand::Get(args) => kv::get(args).await,
             CliCommand::Del(args) => kv::del(args).await,
-            CliCommand::Write(args) => kv::write_json("/write", args).await,
-            CliCommand::Txn(args) => kv::write_json("/v1/txn", args).await,
+            CliCommand::Write(args) => kv::send_json_write("/write", args).await,
+            CliCommand::Txn(args) => kv::send_json_write("/v1/txn", args).await,
             CliCommand::List(args) => kv::list(args).await,
-            CliCommand::Log(args) => run_until_signal(log::log(args)).await,
+            CliCommand::Log(args) => run_until_signal(log::print_log(args)).await,
             CliCommand::Watch(args) => run_until_signal(watch::watch(args)).await,
             CliCommand::History(args) => watch::history(args).await,
             CliCommand::Lease(args) => lease::lease(args).await,
-            CliCommand::Lock(args) => lock::lock(args).await,
+            CliCommand::Lock(args) => lock::run_with_lock(args).await,
             CliCommand::Status(args) => status::status(args).await,
             CliCommand::Cluster(args) => cluster::cluster(args).await,
             CliCommand::Doctor(args) => doctor::doctor(args).await,

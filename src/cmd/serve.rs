@@ -64,7 +64,7 @@ pub async fn serve(command: ServeCommand) -> Result<Exit, CliError> {
     }
     config.limits.connections_max = connection_limit(config.limits.connections_max, files);
     let stop = async {
-        match signal::stop_requested().await {
+        match signal::wait_for_stop_signal().await {
             Ok(received) => {
                 tracing::info!(event = "signal", signal = received.as_str(), "shutdown requested");
             }

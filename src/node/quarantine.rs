@@ -49,7 +49,7 @@ struct RejoinMarker {
     learner: bool,
 }
 
-/// Records that the data of `identity` must be quarantined; [`resume`] does it.
+/// Records that the data of `identity` must be quarantined; [`run_if_scheduled`] does it.
 pub(super) fn schedule(
     disk: &dyn Disk,
     data_dir: &Path,
@@ -84,13 +84,13 @@ pub(super) fn schedule(
 fn unused_name(disk: &dyn Disk, quarantine_dir: &Path, name: &str) -> io::Result<String> {
     let taken = list_in(disk, quarantine_dir)?;
     let more = (2_u32..).map(|again| format!("{name}-{again}"));
-    let mut names = std::iter::once(name.to_owned()).chain(more);
-    Ok(names.find(|name| !taken.contains(name)).unwrap_or_else(|| name.to_owned()))
+    let mut dir_names = std::iter::once(name.to_owned()).chain(more);
+    Ok(dir_names.find(|name| !taken.contains(name)).unwrap_or_else(|| name.to_owned()))
 }
 
 /// The names of the quarantined directories. When the operator deletes the text file beside one, it
 /// no longer counts.
-pub fn names(disk: &dyn Disk, data_dir: &Path) -> Vec<String> {
+pub fn dir_names(disk: &dyn Disk, data_dir: &Path) -> Vec<String> {
     // The directory does not exist if the node has never quarantined anything.
     list_in(disk, &data_dir.join(DIRECTORY)).unwrap_or_default()
 }
@@ -107,12 +107,12 @@ pub(super) fn data_dirs(disk: &dyn Disk, data_dir: &Path) -> Vec<PathBuf> {
     let data_dirs = |name: String| {
         [LOG_DIR, SNAPSHOTS_DIR].map(|part| Path::new(DIRECTORY).join(&name).join(part))
     };
-    names(disk, data_dir).into_iter().flat_map(data_dirs).collect()
+    dir_names(disk, data_dir).into_iter().flat_map(data_dirs).collect()
 }
 
 /// Quarantines the data if that is scheduled, and configures the node to rejoin. To be called
 /// before anything else uses the data directory. Returns the cluster to join.
-pub(super) fn resume(
+pub(super) fn run_if_scheduled(
     disk: &dyn Disk,
     config: &mut NodeConfig,
 ) -> Result<Option<ClusterId>, IdentityError> {
@@ -136,9 +136,9 @@ pub(super) fn resume(
     for folder in [LOG_DIR, SNAPSHOTS_DIR] {
         let from = dir.join(folder);
         match disk.list(&from) {
-            Ok(names) => {
+            Ok(dir_names) => {
                 create_dir_durably(disk, dir, &target.join(folder))?;
-                move_all(disk, &names, &from, &target.join(folder))?;
+                move_all(disk, &dir_names, &from, &target.join(folder))?;
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error.into()),
@@ -178,8 +178,8 @@ fn create_dir_durably(disk: &dyn Disk, data_dir: &Path, dir: &Path) -> io::Resul
     above.try_for_each(|above| disk.sync_dir(above))
 }
 
-fn move_all(disk: &dyn Disk, names: &[String], from: &Path, to: &Path) -> io::Result<()> {
-    for name in names {
+fn move_all(disk: &dyn Disk, dir_names: &[String], from: &Path, to: &Path) -> io::Result<()> {
+    for name in dir_names {
         disk.rename(&from.join(name), &to.join(name))?;
     }
     disk.sync_dir(to)?;
@@ -239,7 +239,7 @@ mod tests {
     fn kept(disk: &MemDisk, folder: &str) -> Vec<String> {
         let target = Path::new(DIR).join(DIRECTORY).join(folder);
         let inside = |path: &PathBuf| Some(path.strip_prefix(&target).ok()?.display().to_string());
-        disk.contents().keys().filter_map(inside).collect()
+        disk.all_file_contents().keys().filter_map(inside).collect()
     }
 
     const ALL: [&str; 4] = ["identity", "log/1.wal", "log/2.wal", "snapshots/1.snap"];
@@ -248,14 +248,14 @@ mod tests {
     fn a_crash_at_any_moment_loses_nothing_and_the_next_start_resumes_sa1() {
         let quarantine = |disk: &MemDisk| {
             schedule(disk, Path::new(DIR), &identity(3), &plan())?;
-            resume(disk, &mut config())
+            run_if_scheduled(disk, &mut config())
         };
         let whole = disk();
-        let before = whole.calls();
+        let before = whole.mutating_call_count();
         quarantine(&whole).unwrap();
         assert_eq!(kept(&whole, "raft-id-3"), ALL);
         let mut decided = 0;
-        for call in before..whole.calls() {
+        for call in before..whole.mutating_call_count() {
             for tear in [
                 TearPolicy::Nothing,
                 TearPolicy::Prefix,
@@ -263,11 +263,11 @@ mod tests {
                 TearPolicy::Everything,
             ] {
                 let broken = disk();
-                broken.crash_at(call);
+                broken.crash_at_call(call);
                 assert!(quarantine(&broken).is_err());
                 let left = broken.after_crash(tear, call);
                 let mut config = config();
-                resume(&left, &mut config).unwrap();
+                run_if_scheduled(&left, &mut config).unwrap();
                 if config.bootstrap == Bootstrap::SingleNode {
                     let all = ALL.map(|file| left.open(&Path::new(DIR).join(file), OpenMode::Read));
                     assert!(all.iter().all(Result::is_ok), "nothing was recorded yet: call {call}");
@@ -286,18 +286,18 @@ mod tests {
     fn a_rejoined_node_keeps_its_new_data_and_the_same_id_gets_another_directory() {
         let disk = disk();
         schedule(&disk, Path::new(DIR), &identity(3), &plan()).unwrap();
-        resume(&disk, &mut config()).unwrap();
+        run_if_scheduled(&disk, &mut config()).unwrap();
         // The node joined again, and crashed before it removed the file.
         identity::save(&disk, Path::new(DIR), &identity(1 << 40)).unwrap();
         disk.put(&Path::new(DIR).join("log/1.wal"), b"new");
         let mut again = config();
-        resume(&disk, &mut again).unwrap();
+        run_if_scheduled(&disk, &mut again).unwrap();
         assert_eq!(again, config(), "the node has joined already");
-        assert_eq!(disk.bytes(&Path::new(DIR).join("log/1.wal")).unwrap(), b"new");
+        assert_eq!(disk.file_content(&Path::new(DIR).join("log/1.wal")).unwrap(), b"new");
         // An operator puts back an older copy of the disk.
         identity::save(&disk, Path::new(DIR), &identity(3)).unwrap();
         schedule(&disk, Path::new(DIR), &identity(3), &plan()).unwrap();
-        resume(&disk, &mut config()).unwrap();
+        run_if_scheduled(&disk, &mut config()).unwrap();
         assert_eq!(kept(&disk, "raft-id-3"), ALL);
         assert_eq!(kept(&disk, "raft-id-3-2"), ["identity", "log/1.wal"]);
     }

@@ -73,7 +73,7 @@ async fn measure_lag(
                 metrics.machine.loop_lag.observe(due.elapsed());
                 metrics.vitals.loop_lag.add(clock.monotonic(), due.elapsed());
             }
-            () = stop.requested() => return Ok(()),
+            () = stop.wait_until_requested() => return Ok(()),
         }
     }
 }
@@ -116,7 +116,7 @@ impl ResourceSampler {
             machine.started.set_unix_ms(usage.started_unix_ms);
         }
         if let Ok(space) = self.disk.space(&self.data_dir) {
-            self.metrics.vitals.set_space(space);
+            self.metrics.vitals.set_disk_space(space);
             machine.disk_free.set(space.free);
             machine.disk_size.set(space.size);
         }

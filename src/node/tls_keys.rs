@@ -44,7 +44,7 @@ pub(super) fn open(
 
 fn update_expiry_metric(keyring: &Keyring, metrics: &Metrics) {
     let expires =
-        keyring.current().custom_certificate().map_or(0, |own| own.expires_at().as_secs());
+        keyring.current_tls().custom_certificate().map_or(0, |own| own.expires_at().as_secs());
     metrics.machine.certificate_expires.set(expires);
 }
 

@@ -104,7 +104,7 @@ impl BackupScheduler {
         }
         // Another node may still be writing a backup into the same directory.
         let temporary = self.dir.join(format!("{}{}.tmp", self.prefix(), self.store.inner.me));
-        disk::write_new(disk, &temporary, backup.encoded_len(), backup.chunks())?;
+        disk::write_temp_file(disk, &temporary, backup.encoded_len(), backup.chunks())?;
         let file = self.dir.join(name);
         rename_durably(disk, &temporary, &file)?;
         let names = self.names()?;
@@ -154,17 +154,17 @@ mod tests {
         let (temporary, file) = (dir.join("a.tmp"), dir.join("a"));
         for call in 0.. {
             let disk = MemDisk::new();
-            disk.fail_at(call);
+            disk.fail_at_call(call);
             let bytes = std::iter::once("backup".into());
             let written = disk
                 .create_dir_all(dir)
-                .and_then(|()| disk::write_new(&disk, &temporary, 6, bytes))
+                .and_then(|()| disk::write_temp_file(&disk, &temporary, 6, bytes))
                 .and_then(|_| rename_durably(&disk, &temporary, &file));
-            let found = disk.bytes(&file).is_ok();
+            let found = disk.file_content(&file).is_ok();
             assert_eq!(found, written.is_ok(), "call {call}");
             if found {
                 assert!(
-                    disk.after_crash(TearPolicy::Nothing, 0).bytes(&file).is_ok(),
+                    disk.after_crash(TearPolicy::Nothing, 0).file_content(&file).is_ok(),
                     "call {call}"
                 );
                 assert!(call > 5, "only {call} calls");

@@ -194,10 +194,10 @@ const CLUSTER_CHECKS: &[fn(&DiagnosisInput<'_>) -> Option<Finding>] = &[
     even_voters,
     versions,
     options::body_limit_mismatch,
-    options::of_leader,
+    options::leader_option_mismatch,
     options::timing_mismatch,
-    security::insecure,
-    security::secret_rotation,
+    security::unauthenticated_access,
+    security::unfinished_secret_rotation,
 ];
 
 /// Derives the findings about the cluster with this id. `leader` is `None` if no leader has a

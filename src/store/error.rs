@@ -260,7 +260,7 @@ impl fmt::Display for DiskShortage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (position, (node, disk)) in self.0.iter().enumerate() {
             let comma = if position == 0 { "" } else { ", " };
-            let [free, reserve, missing] = [disk.free, disk.reserve, disk.missing_bytes()].map(mib);
+            let [free, reserve, missing] = [disk.free, disk.reserve, disk.bytes_to_free()].map(mib);
             write!(
                 f,
                 "{comma}{node} has {free} MiB free and needs {missing} MiB more ({reserve} MiB are \

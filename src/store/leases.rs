@@ -201,7 +201,7 @@ impl Store {
             // next poll proposes the same again.
             let done = tokio::select! {
                 done = tokio::time::timeout(PROPOSE_TIMEOUT, self.revoke(&expired)) => done,
-                () = stop.requested() => return,
+                () = stop.wait_until_requested() => return,
                 never = self.keep_deadlines_current() => match never {},
             };
             let Ok(Ok(())) = done else { return };
@@ -224,7 +224,7 @@ impl Store {
             TxnOp::Revoke { lease: *lease, granted }
         };
         let ops: Vec<TxnOp> = leases.iter().map(revoke).collect();
-        let proposal = self.proposal(None, Command::Txn(ops.into()));
+        let proposal = self.build_proposal(None, Command::Txn(ops.into()));
         self.inner.consensus.propose(&proposal, None).await.map(drop)
     }
 
@@ -239,8 +239,8 @@ impl Store {
         }
         // In this order: a majority has responded since the leases in the view were granted.
         let view = raft.view();
-        let now = self.monotonic();
-        let quorum_age = raft.followers().quorum_age(status.term, now);
+        let now = self.monotonic_now();
+        let quorum_age = raft.followers().time_since_quorum_contact(status.term, now);
         let quorum_age = quorum_age.filter(|quorum_age| *quorum_age < self.leader_lease())?;
         let heartbeat = self.timing().heartbeat_interval;
         deadlines.advance(&view, status.term, now.saturating_sub(quorum_age), heartbeat);

@@ -150,7 +150,7 @@ impl Store {
     }
 
     /// This node's monotonic clock.
-    pub fn monotonic(&self) -> Duration {
+    pub fn monotonic_now(&self) -> Duration {
         self.inner.os.clock.monotonic()
     }
 
@@ -264,7 +264,7 @@ impl Store {
         let status = self.status();
         let lease = self.leader_lease();
         let me = self.identity().node;
-        if let Some(lost) = self.lost_entries() {
+        if let Some(lost) = self.describe_lost_entries() {
             return Err(lost);
         }
         if !status.members.is_empty() && status.member(me).is_none() {
@@ -279,7 +279,7 @@ impl Store {
             return has_quorum.ok_or_else(|| reason.to_owned());
         }
         if self.current_leader(&status).is_none() {
-            return Err(format!("no leader is known: {}", self.waiting_reason()));
+            return Err(format!("no leader is known: {}", self.no_leader_reason()));
         }
         match self.inner.consensus.raft.staleness() {
             None => {
@@ -301,12 +301,12 @@ impl Store {
     }
 
     /// What this node waits for while it knows no leader, as a sentence.
-    pub fn waiting_reason(&self) -> String {
-        self.inner.consensus.cluster.wait_reason()
+    pub fn no_leader_reason(&self) -> String {
+        self.inner.consensus.cluster.leaderless_reason()
     }
 
     /// What this node's disk has lost, as a sentence.
-    pub fn lost_entries(&self) -> Option<String> {
+    pub fn describe_lost_entries(&self) -> Option<String> {
         self.inner.consensus.cluster.lost_entries().map(|lost| lost.to_string())
     }
 
@@ -321,7 +321,7 @@ impl Store {
     }
 
     /// Refuses all further writes, because the node is shutting down.
-    pub fn close(&self) {
+    pub fn refuse_new_writes(&self) {
         self.inner.admission.close();
     }
 }

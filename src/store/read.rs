@@ -187,7 +187,7 @@ impl Store {
             let revision = Some(view.revision());
             ListPage { revision, ..page(view.range(keys), limit) }
         };
-        self.view(consistency).map(list)
+        self.state_view(consistency).map(list)
     }
 
     /// Lists keys of a range as they were after the entry `at`, which must be applied here. Takes
@@ -206,15 +206,15 @@ impl Store {
     }
 
     /// The current state, which later writes do not change. Call [`Store::read_barrier`] first.
-    pub fn view(&self, consistency: Consistency) -> ReadOutput<StateView> {
+    pub fn state_view(&self, consistency: Consistency) -> ReadOutput<StateView> {
         let staleness = self.observe_staleness(consistency);
         let view = self.inner.consensus.raft.view();
         ReadOutput { index: view.applied().map(|at| at.index), value: view, staleness }
     }
 
     /// The index before which clients have compacted the history, if they have.
-    pub fn compacted(&self) -> Option<Index> {
-        let compacted = self.inner.consensus.raft.with_state(StateView::compacted);
+    pub fn compacted_index(&self) -> Option<Index> {
+        let compacted = self.inner.consensus.raft.with_state(StateView::compacted_index);
         Some(compacted).filter(|compacted| *compacted != Index::default())
     }
 
@@ -299,7 +299,7 @@ impl Store {
         let complete_from = view.history_start();
         let mut history = History { changes: Vec::new(), next_before: None, complete_from };
         let mut bytes = 0_usize;
-        for change in view.history(key, end) {
+        for change in view.key_history(key, end) {
             if history.changes.len() >= limit || bytes >= PAGE_MAX_BYTES {
                 history.next_before = history.changes.last().map(|last| last.index);
                 break;

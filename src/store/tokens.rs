@@ -67,7 +67,8 @@ impl Store {
         principal: Option<Principal>,
         deadline: Instant,
     ) -> Result<Index, StoreError> {
-        let proposal = self.proposal(principal, Command::Token(TokenChange::Remove { id, reason }));
+        let proposal =
+            self.build_proposal(principal, Command::Token(TokenChange::Remove { id, reason }));
         let proposed = self.inner.consensus.propose(&proposal, None);
         let committed = tokio::time::timeout_at(deadline, proposed).await;
         let committed = committed.unwrap_or_else(|_| Err(ProposeError::timeout()))?;
@@ -118,7 +119,7 @@ impl Store {
         if status.role != Role::Leader {
             return self.wall_unix_ms();
         }
-        let now_ms = whole_ms(self.monotonic());
+        let now_ms = whole_ms(self.monotonic_now());
         let followers = self.inner.consensus.raft.followers();
         // A clock that is not known has reached nothing.
         let reported = |voter| {

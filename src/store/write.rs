@@ -168,13 +168,13 @@ impl Store {
         self.check_rights(options.principal.as_ref(), command)?;
         self.check_capacity(command)?;
         self.require_format(command.format(), deadline).await?;
-        let is_batch = matches!(command.inner(), Command::Txn(_));
+        let is_batch = matches!(command.without_write_id(), Command::Txn(_));
         let cancels = matches!(command, Command::Cancel { .. });
-        let proposal = self.proposal(options.principal.clone(), command.clone());
+        let proposal = self.build_proposal(options.principal.clone(), command.clone());
         // The write is in flight until enough voters have it, so a leadership transfer waits for
         // them.
         let raft = &self.inner.consensus.raft;
-        let _in_flight = (wanted > 0).then(|| raft.hold_leadership());
+        let _in_flight = (wanted > 0).then(|| raft.delay_leadership_transfer());
         let span = Span::current().context();
         let proposed = self.inner.consensus.propose(&proposal, span);
         let committed = tokio::time::timeout_at(deadline, proposed).await;
@@ -203,7 +203,7 @@ impl Store {
             _ => Box::pin(raft.wait_for_acks(&committed, wanted, deadline)).await,
         };
         self.annotate_span(&committed);
-        raft.log_confirmations(committed.position, wanted);
+        raft.log_ack_count(committed.position, wanted);
         let mut receipt = self.receipt(committed, options.trace.map(|trace| trace.trace));
         receipt.is_duplicate = original_position.is_some();
         receipt.position = original_position.unwrap_or(receipt.position);
@@ -251,7 +251,11 @@ impl Store {
     }
 
     /// A command of this node, with the token of the client that has requested it.
-    pub(super) fn proposal(&self, principal: Option<Principal>, command: Command) -> Proposal {
+    pub(super) fn build_proposal(
+        &self,
+        principal: Option<Principal>,
+        command: Command,
+    ) -> Proposal {
         Proposal {
             wall_unix_ms: self.wall_unix_ms(),
             origin: self.inner.me.clone(),
@@ -298,7 +302,7 @@ impl Store {
     /// Makes sure that all members can read commands of this format (UP1).
     async fn require_format(&self, format: Format, deadline: Instant) -> Result<(), StoreError> {
         if format > Format::OLDEST {
-            Box::pin(self.inner.consensus.ensure_format(format, deadline)).await?;
+            Box::pin(self.inner.consensus.ensure_cluster_format(format, deadline)).await?;
         }
         Ok(())
     }
@@ -348,7 +352,7 @@ impl Store {
         let ago = |at: Duration| now.saturating_sub(at);
         span.add_event("proposed", ago(phases.proposed_at));
         span.add_event("in the leader's log", ago(phases.appended_at));
-        for ack in self.inner.consensus.raft.acks(committed).0 {
+        for ack in self.inner.consensus.raft.voter_acks(committed).0 {
             if let Some(after) = ack.latency {
                 let durable = format!("durable on {}", ack.member.name);
                 span.add_event(durable, ago(phases.proposed_at.saturating_add(after)));
@@ -380,7 +384,7 @@ impl Store {
     }
 
     fn receipt(&self, committed: CommittedProposal, trace: Option<TraceId>) -> Receipt {
-        let (acks, quorum) = self.inner.consensus.raft.acks(&committed);
+        let (acks, quorum) = self.inner.consensus.raft.voter_acks(&committed);
         let CommittedProposal { position, outcome, .. } = committed;
         Receipt { position, outcome, is_duplicate: false, acks, quorum, trace }
     }

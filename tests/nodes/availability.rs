@@ -639,7 +639,7 @@ fn a_leader_that_must_replicate_a_corrupt_entry_exits_and_the_cluster_continues(
     cluster.nodes[newcomer].start();
     assert_eq!(cluster.nodes[leader].wait_for_exit(WAIT_TIMEOUT), 74);
     let output = cluster.nodes[leader].log_text();
-    assert!(output.contains("\"event\":\"damaged\""), "{output}");
+    assert!(output.contains("\"event\":\"corrupt\""), "{output}");
     let next = cluster.leader();
     assert_eq!(cluster.nodes[next].send(&get("/v1/kv/marked")).expect_status(200).text(), marker);
     cluster.nodes[next].send(&put("/v1/kv/marked", "again")).expect_status(200);
@@ -702,5 +702,5 @@ fn check_detects_a_corrupt_log_and_a_single_node_refuses_to_start_with_it() {
     node.start();
     assert_eq!(node.wait_for_exit(WAIT_TIMEOUT), 74);
     let output = node.log_text();
-    assert!(output.contains("\"event\":\"damaged\""), "{output}");
+    assert!(output.contains("\"event\":\"corrupt\""), "{output}");
 }

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use bitacora_peer::envelope::{self, Address};
+use bitacora_peer::envelope::{self, NodeIdentity};
 use bitacora_types::{ClusterId, RaftId};
 use serde_json::{Value as Json, json};
 
@@ -583,7 +583,7 @@ impl FakePeer {
     }
 
     fn seal(&self, body: &[u8]) -> Vec<u8> {
-        let from = Address { cluster: self.cluster, node: self.from };
+        let from = NodeIdentity { cluster: self.cluster, node: self.from };
         envelope::seal(from, self.to, body).to_vec()
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use bitacora_peer::envelope::{self, Address};
+use bitacora_peer::envelope::{self, NodeIdentity};
 use bitacora_state::{State, snapshot};
 use bitacora_types::{ClusterId, Index, Position, RaftId, Term};
 use serde_json::{Value as Json, json};
@@ -76,7 +76,7 @@ impl PeerLink {
     }
 
     fn seal(&self, body: &[u8]) -> Vec<u8> {
-        let from = Address { cluster: self.cluster, node: RaftId::new(self.from) };
+        let from = NodeIdentity { cluster: self.cluster, node: RaftId::new(self.from) };
         envelope::seal(from, RaftId::new(self.to), body).to_vec()
     }
 

@@ -344,7 +344,7 @@ fn peer_tls_config(cluster: &Cluster, secret: &str) -> Arc<rustls::ClientConfig>
     std::fs::write(&file, secret).unwrap();
     let files = KeyFiles { secret: file, custom_certificate: None };
     let keyring = Keyring::open(files, Vec::new(), false, Os::system()).unwrap();
-    Arc::new(keyring.current().peer_client_config())
+    Arc::new(keyring.current_tls().peer_client_config())
 }
 
 #[test]

@@ -53,7 +53,7 @@ impl Simulation {
     pub fn fill_disk(&mut self, at: usize) {
         let left = self.random.random_range(0..=12) * self.plan.segment_bytes / 2;
         let disk = &self.hosts[at].disk;
-        disk.set_size(disk.used_bytes() + left);
+        disk.set_capacity(disk.used_bytes() + left);
         let wait = self.random_duration(500, 20_000);
         self.schedule(wait, ScheduledEvent::FreeDiskSpace(at));
     }
@@ -94,7 +94,7 @@ impl Simulation {
             self.schedule(wait, ScheduledEvent::Start(at));
             self.net.count("crashes");
         }
-        let files = corruptible_files(&self.hosts[at].disk.lengths());
+        let files = corruptible_files(&self.hosts[at].disk.file_lengths());
         if files.is_empty() {
             return false;
         }
@@ -207,8 +207,8 @@ impl Simulation {
         }
         for host in &self.hosts {
             host.disk_latency.set(self.plan.disk_latency_us);
-            host.disk.fail_at(u64::MAX);
-            host.disk.set_size(u64::MAX);
+            host.disk.fail_at_call(u64::MAX);
+            host.disk.set_capacity(u64::MAX);
         }
     }
 }

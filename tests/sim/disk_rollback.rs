@@ -43,7 +43,7 @@ impl Simulation {
                 // The copy is what a power loss would leave.
                 let disk = self.hosts[at].disk.after_crash(TearPolicy::Nothing, 1);
                 // The disk may be full now. Nobody would free space on the copy.
-                disk.set_size(u64::MAX);
+                disk.set_capacity(u64::MAX);
                 self.disk_image = Some(DiskImage { at, node, disk });
             }
             return false;
@@ -58,8 +58,10 @@ impl Simulation {
         let others = voters.iter().filter(|voter| **voter != at);
         // Use the lowest index that another voter knows, because perhaps only that voter will
         // respond.
-        let known =
-            others.map(|other| self.consensus(*other)?.raft.acknowledged_by(node)).min().flatten();
+        let known = others
+            .map(|other| self.consensus(*other)?.raft.last_acked_index_of(node))
+            .min()
+            .flatten();
         if self.raft_id(at) != Some(node)
             || last_index(&disk).is_none_or(|last_index| Some(last_index) >= known)
         {
@@ -117,7 +119,7 @@ impl Simulation {
             return disk;
         };
         let path = Path::new(LOG_DIR).join(name);
-        let mut bytes = disk.bytes(&path).unwrap();
+        let mut bytes = disk.file_content(&path).unwrap();
         let batches = bytes.windows(4).enumerate().filter(|(_, word)| *word == b"BTCH");
         let batches: Vec<usize> = batches.map(|(at, _)| at).collect();
         let last = batches.len().min(20);

@@ -14,7 +14,7 @@ use bitacora_os::Os;
 use bitacora_os::clock::Clock;
 use bitacora_os::fake::{MemDisk, TearPolicy};
 use bitacora_os::random::Random;
-use bitacora_os::scope::Scope;
+use bitacora_os::scope::SimulatedProcess;
 use bitacora_peer::proxy::Forwarder;
 use bitacora_peer::{BoxFuture, Transport};
 use bitacora_security::keyring::Keyring;
@@ -86,7 +86,7 @@ pub struct NodeInternals {
 
 /// A running process.
 pub struct Process {
-    pub scope: Scope,
+    pub scope: SimulatedProcess,
     pub internals: Arc<Mutex<NodeInternals>>,
     stop: Option<oneshot::Sender<()>>,
     exit: Arc<Mutex<Option<Result<(), NodeError>>>>,
@@ -165,7 +165,7 @@ impl Host {
 
     /// Whether the disk belongs to a cluster.
     pub fn has_identity(&self) -> bool {
-        self.disk.lengths().iter().any(|(path, _)| path.ends_with(identity::FILE_NAME))
+        self.disk.file_lengths().iter().any(|(path, _)| path.ends_with(identity::FILE_NAME))
     }
 
     /// Starts a node with the current disk. With `joins`, an initial member joins instead of
@@ -174,7 +174,7 @@ impl Host {
         self.incarnation += 1;
         self.write_secret();
         let seed = derive_seed(self.plan.seed, (self.index as u64) << 32 | self.incarnation);
-        let scope = Scope::new(seed);
+        let scope = SimulatedProcess::new(seed);
         scope.set_blocking_duration("snapshot-decode", self.plan.snapshot_decode_time);
         let os = Os {
             clock: Arc::new(SimClock {
@@ -255,7 +255,7 @@ impl Environment for SimEnvironment {
 
     fn listen(&self, _at: SocketAddr) -> BoxFuture<io::Result<Listener>> {
         let (net, me) = (self.net.clone(), self.me);
-        let process = Scope::current().unwrap();
+        let process = SimulatedProcess::current().unwrap();
         let serve = move |routes| net.listen(me, process, routes);
         Box::pin(std::future::ready(Ok(Listener::Simulated(Box::new(serve)))))
     }
@@ -265,7 +265,7 @@ impl Environment for SimEnvironment {
         opened: bitacora_wal::OpenedLog,
     ) -> io::Result<(bitacora_wal::Handle, Box<dyn bitacora_wal::Driver>)> {
         let disk_latency = self.disk_latency.clone();
-        let process = Scope::current().unwrap();
+        let process = SimulatedProcess::current().unwrap();
         let synced_term = self.internals.lock().unwrap().synced_term.clone();
         let disk =
             WalDisk { files: self.disk.clone(), segment_bytes: self.segment_bytes, synced_term };

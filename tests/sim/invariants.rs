@@ -46,7 +46,7 @@ impl NodeRecord {
     /// The last index that this node has on disk.
     fn durable(&self) -> Option<u64> {
         let now = match self.log() {
-            Some(log) => log.synced().map(bitacora_types::Index::get),
+            Some(log) => log.synced_index().map(bitacora_types::Index::get),
             None => self.durable,
         };
         now.max(self.lost)

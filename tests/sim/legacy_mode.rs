@@ -67,7 +67,7 @@ impl Simulation {
         let mut journals = BTreeMap::new();
         for at in members {
             match Journal::parse(
-                &self.hosts[at].disk.bytes(Path::new(JOURNAL_PATH)).unwrap_or_default(),
+                &self.hosts[at].disk.file_content(Path::new(JOURNAL_PATH)).unwrap_or_default(),
             ) {
                 Ok(journal) => _ = journals.insert(at, journal),
                 Err(problem) => self.report_violation(format!("journal of {at}: {problem}")),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, Method, Request, header};
 use bitacora::api::{ConnectionTrust, Routes};
-use bitacora_os::scope::Scope;
+use bitacora_os::scope::SimulatedProcess;
 use bitacora_peer::proxy::Forwarder;
 use bitacora_peer::{BoxFuture, HttpRequest, HttpResponse, Message, PeerError, Rpc, Transport};
 use bitacora_security::keyring::Keyring;
@@ -47,7 +47,7 @@ pub struct NetworkConditions {
 #[derive(Default)]
 struct Host {
     routes: Option<watch::Receiver<Routes>>,
-    process: Option<Scope>,
+    process: Option<SimulatedProcess>,
     /// Notifies the node that a peer has closed a connection.
     disconnects: Option<watch::Sender<u64>>,
     /// A machine without power does not even refuse connections.
@@ -177,7 +177,7 @@ impl Net {
     pub fn listen(
         &self,
         node: usize,
-        process: Scope,
+        process: SimulatedProcess,
         routes: watch::Receiver<Routes>,
     ) -> watch::Receiver<u64> {
         let (disconnects, receiver) = watch::channel(0);
@@ -197,7 +197,7 @@ impl Net {
     /// The keys that a node trusts now. It presents the first one.
     pub fn keys(&self, node: usize) -> Vec<KeyId> {
         let Some(keyring) = self.inner().hosts[node].keyring.clone() else { return Vec::new() };
-        keyring.current().secret().keys().iter().map(|key| key.id()).collect()
+        keyring.current_tls().secret().keys().iter().map(|key| key.id()).collect()
     }
 
     /// Gives clients and the operator another token.
@@ -394,7 +394,7 @@ impl Transport for SimTransport {
         };
         if net.should_duplicate() && may_duplicate(message.rpc) {
             let (net, request) = (net.clone(), request());
-            let process = Scope::current();
+            let process = SimulatedProcess::current();
             let duplicate = async move {
                 let once = Duration::from_secs(5);
                 let _ = tokio::time::timeout(once, net.exchange((me, to), request)).await;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use axum::http::Request;
-use bitacora_os::scope::Scope;
+use bitacora_os::scope::SimulatedProcess;
 use bytes::Bytes;
 use rand::RngExt;
 use tokio::time::Instant;
@@ -108,7 +108,7 @@ impl Simulation {
         let request = Request::builder().method(method).uri(format!("{path}&forward=false"));
         let request = request.body(Bytes::from(body)).unwrap();
         let net = self.net.clone();
-        let operator = Scope::new(derive_seed(self.plan.seed, 0x6f70));
+        let operator = SimulatedProcess::new(derive_seed(self.plan.seed, 0x6f70));
         let _task = operator.spawn(async move {
             let exchange = net.exchange((EXTERNAL, leader), request);
             let response = tokio::time::timeout(Duration::from_secs(10), exchange).await;

@@ -9,12 +9,12 @@ use axum::http::Request;
 use bitacora::node::NodeError;
 use bitacora_consensus::{Consensus, Role, Status};
 use bitacora_os::fake::TearPolicy;
-use bitacora_os::scope::Scope;
+use bitacora_os::scope::SimulatedProcess;
 use bitacora_state::StateView;
 use bitacora_telemetry::Metrics;
 use bitacora_types::RaftId;
 use bitacora_verify::{
-    Action, Change, Condition, Consistency, History, Item, Operation, Outcome, Scan,
+    Action, Change, Condition, Consistency, History, Operation, Outcome, Scan, ScannedKey,
     VersionedValue, check_history,
 };
 use bytes::Bytes;
@@ -135,7 +135,7 @@ pub async fn run(plan: Plan) -> Report {
     };
     run.init_secret();
     run.bootstrap().await;
-    let client_scope = Scope::new(derive_seed(plan.seed, 0x70656f));
+    let client_scope = SimulatedProcess::new(derive_seed(plan.seed, 0x70656f));
     for number in 0..plan.clients as u64 {
         let _client = client_scope.spawn(clients.clone().run(number));
     }
@@ -329,7 +329,7 @@ impl Simulation {
             ScheduledEvent::RestoreDiskLatency(at) => {
                 self.hosts[at].disk_latency.set(self.plan.disk_latency_us)
             }
-            ScheduledEvent::FreeDiskSpace(at) => self.hosts[at].disk.set_size(u64::MAX),
+            ScheduledEvent::FreeDiskSpace(at) => self.hosts[at].disk.set_capacity(u64::MAX),
             ScheduledEvent::CrashedMidWrite(at, tear) => {
                 if self.is_up(at) {
                     if self.hosts[at].disk.has_crashed() {
@@ -504,8 +504,9 @@ impl Simulation {
                 self.schedule(wait, ScheduledEvent::RestoreDiskLatency(at));
             }
             Fault::DiskError => {
-                let call = self.hosts[at].disk.calls() + self.random.random_range(0..4);
-                self.hosts[at].disk.fail_at(call);
+                let call =
+                    self.hosts[at].disk.mutating_call_count() + self.random.random_range(0..4);
+                self.hosts[at].disk.fail_at_call(call);
             }
             Fault::FullDisk => self.fill_disk(at),
             Fault::BitFlip => return self.inject_bit_flip(at).await,
@@ -530,8 +531,8 @@ impl Simulation {
 
     /// Crashes the machine during one of its next disk calls. The call may take effect in part.
     fn crash_mid_write(&mut self, at: usize, tear: TearPolicy) {
-        let call = self.hosts[at].disk.calls() + self.random.random_range(0..12);
-        self.hosts[at].disk.crash_at(call);
+        let call = self.hosts[at].disk.mutating_call_count() + self.random.random_range(0..12);
+        self.hosts[at].disk.crash_at_call(call);
         let wait = self.random_duration(1_000, 3_000);
         self.schedule(wait, ScheduledEvent::CrashedMidWrite(at, tear));
         self.net.count("crashes");
@@ -636,7 +637,7 @@ impl Simulation {
     /// Waits until the cluster has recovered. Returns whether it did.
     async fn wait_for_convergence(
         &mut self,
-        client_scope: &Scope,
+        client_scope: &SimulatedProcess,
         clients: &ClientContext,
     ) -> bool {
         // A node that was far behind when the faults ended may need two snapshots.
@@ -761,7 +762,7 @@ impl Simulation {
         while Instant::now() < deadline && self.has_leases() {
             self.tick().await;
         }
-        let client_scope = Scope::new(0);
+        let client_scope = SimulatedProcess::new(0);
         if !self.wait_for_convergence(&client_scope, clients).await {
             return;
         }
@@ -778,19 +779,21 @@ impl Simulation {
         history.lock().unwrap().logs = contiguous_suffix(parts, last);
         let mirror = watcher.read_to(last, &members).await;
         for (at, view) in members.into_iter().zip(views) {
-            let item = |(key, entry): (&bitacora_types::Key, &bitacora_types::KeyEntry)| Item {
-                key: key.to_string_lossy().into_owned(),
-                value: String::from_utf8_lossy(entry.value().as_bytes()).into_owned(),
-                modify_index: entry.metadata().modify_index.get(),
-                create_index: Some(entry.metadata().create_index.get()),
-                version: Some(entry.metadata().version),
-            };
+            let item =
+                |(key, entry): (&bitacora_types::Key, &bitacora_types::KeyEntry)| ScannedKey {
+                    key: key.to_string_lossy().into_owned(),
+                    value: String::from_utf8_lossy(entry.value().as_bytes()).into_owned(),
+                    modify_index: entry.metadata().modify_index.get(),
+                    create_index: Some(entry.metadata().create_index.get()),
+                    version: Some(entry.metadata().version),
+                };
             let mut scan = Scan {
                 node: Plan::name(at).to_string(),
                 index: index(&view),
                 items: view.iter().map(item).collect(),
             };
-            let wanted = |item: &Item| (item.key.clone(), serde_json::to_value(item).unwrap());
+            let wanted =
+                |item: &ScannedKey| (item.key.clone(), serde_json::to_value(item).unwrap());
             if scan.items.iter().map(wanted).collect::<Keys>() != mirror {
                 self.report_violation(format!(
                     "the watcher has {mirror:?}, {} has {:?}",

@@ -16,7 +16,7 @@ impl Simulation {
             return;
         }
         let next = Format::new(Format::NEWEST.get() + 1);
-        match leader.ensure_format(next, Instant::now() + Duration::from_secs(1)).await {
+        match leader.ensure_cluster_format(next, Instant::now() + Duration::from_secs(1)).await {
             Err(ProposeError::NotUpgraded { .. }) => self.net.count("upgrades_refused"),
             // Leadership has changed while the leader waited for the formats of its followers.
             Err(ProposeError::NotProposed(reason)) if reason.contains("does not lead") => {}

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bitacora_os::disk::Disk as _;
 use bitacora_os::fake::MemDisk;
-use bitacora_os::scope::Scope;
+use bitacora_os::scope::SimulatedProcess;
 use bitacora_wal::{
     CommitHintBuffer, Driver, Handle, OpenedLog, Queue, Request, Slot, SubmitError, WalError,
     Writer,
@@ -41,7 +41,7 @@ pub fn decode_term(vote: &[u8]) -> u64 {
 
 impl WalDisk {
     fn record_synced_term(&self, log: &Handle) {
-        let term = log.saved(Slot::Vote).map_or(0, |vote| decode_term(&vote));
+        let term = log.saved_slot(Slot::Vote).map_or(0, |vote| decode_term(&vote));
         self.synced_term.store(term, Ordering::Relaxed);
     }
 
@@ -75,7 +75,7 @@ struct QueueState {
 /// and durable at the end of that time.
 pub fn spawn(
     opened: OpenedLog,
-    process: &Scope,
+    process: &SimulatedProcess,
     disk: WalDisk,
     latency: impl FnMut() -> Duration + Send + 'static,
 ) -> (Handle, LogTask) {
@@ -104,7 +104,7 @@ impl Shared {
                     waiting.requests.extend(hint);
                     drop(waiting);
                     if is_idle {
-                        self.write(Writer::on_idle);
+                        self.write(Writer::write_idle_marker);
                     }
                 }
                 continue;

@@ -5,8 +5,8 @@ use std::sync::OnceLock;
 use std::time::Instant;
 
 use bitacora_verify::{
-    Action, Change, Condition, Consistency, Entry, History, Item, NodeLog, Operation, Outcome,
-    Scan, Verdict, VersionedValue,
+    Action, Change, Condition, Consistency, Entry, History, NodeLog, Operation, Outcome, Scan,
+    ScannedKey, Verdict, VersionedValue,
 };
 use serde_json::Value as Json;
 
@@ -110,7 +110,7 @@ pub fn read_node_log(node: &Node) -> NodeLog {
 
 /// All keys of a node that has applied `index` and receives no more entries.
 pub fn scan_keys(node: &Node, index: u64) -> Scan {
-    let item = |line: &Json| Item {
+    let item = |line: &Json| ScannedKey {
         key: text(&line["key"]),
         value: text(&line["value"]),
         modify_index: line["modify_index"].as_u64().unwrap(),

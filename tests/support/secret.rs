@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bitacora_security::provider;
+use bitacora_security::crypto_provider;
 use bitacora_security::secret::{Secret, generate};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -28,7 +28,7 @@ pub fn tls_client_config(secret: &str) -> Arc<ClientConfig> {
     for ca in CertificateDer::pem_slice_iter(ca_pem.as_bytes()) {
         roots.add(ca.unwrap()).unwrap();
     }
-    let config = ClientConfig::builder_with_provider(provider());
+    let config = ClientConfig::builder_with_provider(crypto_provider());
     let config = config.with_safe_default_protocol_versions().unwrap();
     Arc::new(config.with_root_certificates(roots).with_no_client_auth())
 }

@@ -12,7 +12,6 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures_util::future::join_all;
 pub use reqwest::Method;
-use reqwest::Url;
 use reqwest::header::{AUTHORIZATION, CONTENT_LENGTH, HeaderMap, HeaderValue};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -22,6 +21,7 @@ use crate::error::{
     Error, RequestKind, TransportError, infer_outcome, is_denied, is_status_from_log,
 };
 use crate::hedge;
+use crate::node_url::{HTTPS, normalize_url, normalize_urls};
 use crate::request::Request;
 use crate::responses::{Cluster, Heartbeat, ListedMember, Outcome, Problem};
 
@@ -50,8 +50,6 @@ const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A node adds headers with this prefix to each of its responses. A response without such a header
 /// comes from another program that listens at the URL.
 const NODE_HEADER_PREFIX: &str = "bitacora-";
-/// The URL prefix of a node with TLS.
-const HTTPS: &str = "https://";
 /// At these paths, the response has no such header if the node belongs to no cluster yet, or if the
 /// client sends no token.
 const PATHS_WITHOUT_NODE_HEADER: [&str; 3] = ["/livez", "/readyz", "/heartbeat"];
@@ -562,38 +560,6 @@ pub fn is_explicit_node_list(urls: &[impl AsRef<str>]) -> bool {
 /// What follows the scheme of a URL, like `host1:5000`.
 pub fn authority(url: &str) -> &str {
     url.split_once("://").map_or(url, |(_, authority)| authority)
-}
-
-fn normalize_urls(
-    urls: impl IntoIterator<Item = impl ToString>,
-    credentials: &Credentials,
-) -> Result<Vec<String>, Error> {
-    urls.into_iter().map(|url| normalize_url(&url.to_string(), credentials)).collect()
-}
-
-/// Normalizes a node URL, whose scheme is optional. For remote hosts, `http://` becomes `https://`
-/// to protect the token in transit.
-fn normalize_url(url: &str, credentials: &Credentials) -> Result<String, Error> {
-    let url = url.trim().trim_end_matches('/');
-    let invalid = || {
-        let reason = format!("{url:?} is not the URL of a node, like http://127.0.0.1:5000");
-        Error::NotSent(reason)
-    };
-    let (scheme, authority) = url.split_once("://").unwrap_or(("", url));
-    let parsed = Url::parse(&format!("http://{authority}")).map_err(|_| invalid())?;
-    let is_local = is_loopback(parsed.host_str().unwrap_or_default());
-    let uses_tls = match scheme.to_ascii_lowercase().as_str() {
-        "https" => true,
-        "http" => !is_local && !credentials.is_empty(),
-        "" => credentials.ca.is_some() || (!is_local && credentials.token.is_some()),
-        _ => return Err(invalid()),
-    };
-    Ok(format!("{}{authority}", if uses_tls { HTTPS } else { "http://" }))
-}
-
-fn is_loopback(host: &str) -> bool {
-    let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
-    host == "localhost" || address.is_ok_and(|address| address.is_loopback())
 }
 
 /// The headers that all requests have.

@@ -9,6 +9,7 @@ mod hedge;
 mod keys;
 pub mod lease;
 mod lock;
+mod node_url;
 mod request;
 pub mod responses;
 

@@ -38,7 +38,7 @@ enum ClusterCommand {
         #[arg(long)]
         learner: bool,
         #[command(flatten)]
-        change: ChangeArgs,
+        change: MembershipChangeArgs,
     },
     /// Remove a member
     ///
@@ -49,7 +49,7 @@ enum ClusterCommand {
         /// The name of the member
         name: NodeName,
         #[command(flatten)]
-        change: ChangeArgs,
+        change: MembershipChangeArgs,
     },
     /// Promote a learner to voter
     ///
@@ -58,7 +58,7 @@ enum ClusterCommand {
         /// The name of the learner
         name: NodeName,
         #[command(flatten)]
-        change: ChangeArgs,
+        change: MembershipChangeArgs,
     },
     /// Replace a voter with a learner, in one step
     ///
@@ -69,7 +69,7 @@ enum ClusterCommand {
         /// The learner to promote in its place
         new: NodeName,
         #[command(flatten)]
-        change: ChangeArgs,
+        change: MembershipChangeArgs,
     },
     /// Transfer leadership to another voter
     Transfer(TransferArgs),
@@ -77,7 +77,7 @@ enum ClusterCommand {
 
 /// Options common to all membership changes.
 #[derive(Debug, clap::Args)]
-struct ChangeArgs {
+struct MembershipChangeArgs {
     /// Show what would happen and whether the cluster would still accept writes; change nothing
     #[arg(long)]
     dry_run: bool,
@@ -189,7 +189,7 @@ fn format_members(cluster: &Cluster) -> String {
     output::format_table(&head, &rows)
 }
 
-async fn submit_change(request: Request, args: ChangeArgs) -> Result<Exit, CliError> {
+async fn submit_change(request: Request, args: MembershipChangeArgs) -> Result<Exit, CliError> {
     let request = request
         .with_kind(RequestKind::ClusterChange)
         .timeout(args.client.timeout)

@@ -3,7 +3,7 @@
 use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitCode, ExitStatus};
 
-use bitacora_os::signal::{StopSignal, stop_requested};
+use bitacora_os::signal::{StopSignal, wait_for_stop_signal};
 
 use super::error::CliError;
 
@@ -92,7 +92,7 @@ pub async fn run_until_signal(
     // Cancel-safe: the process ends.
     tokio::select! {
         done = command => done,
-        Ok(signal) = stop_requested() => Ok(signal.into()),
+        Ok(signal) = wait_for_stop_signal() => Ok(signal.into()),
     }
 }
 

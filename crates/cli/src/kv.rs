@@ -55,7 +55,7 @@ pub struct DelArgs {
 
 /// `bitacora write` and `bitacora txn`.
 #[derive(Debug, clap::Args)]
-pub struct JsonArgs {
+pub struct JsonWriteArgs {
     /// A JSON object, @FILE for the content of a file, or - for stdin
     #[arg(default_value = "-", value_name = "JSON|-|@FILE")]
     json: String,
@@ -176,7 +176,7 @@ pub async fn del(args: DelArgs) -> Result<Exit, CliError> {
 }
 
 /// Sends a JSON object that changes several keys in one entry of the log.
-pub async fn write_json(path: &str, args: JsonArgs) -> Result<Exit, CliError> {
+pub async fn send_json_write(path: &str, args: JsonWriteArgs) -> Result<Exit, CliError> {
     let request = Request::new(Method::POST, path).header("Content-Type", Some("application/json"));
     write(&args.write, request, Some(BodySource::parse(&args.json))).await
 }

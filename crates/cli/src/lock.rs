@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use bitacora_client::{Error, Lock};
 use bitacora_os::process::{Termination, has_terminal, host_name, kill_group, kill_tree};
-use bitacora_os::signal::{StopSignal, stop_requested};
+use bitacora_os::signal::{StopSignal, wait_for_stop_signal};
 use bitacora_types::{Key, parse_duration};
 use tokio::process::{Child, Command};
 
 use super::error::CliError;
 use super::exit::{Exit, run_until_signal};
-use super::options::{ClientArgs, parse_within};
+use super::options::{ClientArgs, parse_duration_within};
 
 /// `bitacora lock`.
 #[derive(Debug, clap::Args)]
@@ -34,11 +34,11 @@ pub struct LockArgs {
 }
 
 fn parse_ttl(text: &str) -> Result<Duration, String> {
-    parse_within(text, Duration::from_secs(2)..=Duration::from_hours(1))
+    parse_duration_within(text, Duration::from_secs(2)..=Duration::from_hours(1))
 }
 
 /// Acquires the lock, runs the command, and releases the lock.
-pub async fn lock(args: LockArgs) -> Result<Exit, CliError> {
+pub async fn run_with_lock(args: LockArgs) -> Result<Exit, CliError> {
     if args.client.curl {
         let reason = "a lock takes many requests, so there is no curl command for it";
         return Err(CliError::Usage(reason.to_owned()));
@@ -112,7 +112,7 @@ async fn run_child(command: &[String], lock: &Lock, token: u64) -> Result<Exit, 
                 return Err(CliError::NotRun(reason));
             }
             // Ctrl-C in a terminal reaches the command too.
-            Ok(signal) = stop_requested() => {
+            Ok(signal) = wait_for_stop_signal() => {
                 if has_group || signal == StopSignal::Terminate {
                     signal_child(&child, has_group, Termination::Terminate);
                 }

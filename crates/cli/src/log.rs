@@ -34,7 +34,7 @@ pub struct LogArgs {
 }
 
 /// Prints the log.
-pub async fn log(args: LogArgs) -> Result<Exit, CliError> {
+pub async fn print_log(args: LogArgs) -> Result<Exit, CliError> {
     if args.follow {
         let request = Request::new(Method::GET, "/v1/log").query("follow", Some(true));
         let mut next = args.from;

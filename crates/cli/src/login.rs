@@ -169,7 +169,7 @@ impl SavedLogin {
 }
 
 /// Resolves the node URLs and credentials. `named` holds the URLs that the user passed.
-pub fn resolve_connection(named: &[String]) -> Result<(Vec<String>, Credentials), Error> {
+pub fn resolve_urls_and_credentials(named: &[String]) -> Result<(Vec<String>, Credentials), Error> {
     let named = named.iter().filter(|url| !url.is_empty()).cloned().collect();
     let from_node_secret = || match var_os(CLUSTER_SECRET_ENV).filter(|file| !file.is_empty()) {
         Some(file) => secret::admin_credentials(Path::new(&file))

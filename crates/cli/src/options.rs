@@ -36,7 +36,7 @@ pub struct ClientArgs {
 impl ClientArgs {
     /// Creates the client.
     pub fn client(&self) -> Result<Client, Error> {
-        connect(&self.urls, self.timeout)
+        build_client(&self.urls, self.timeout)
     }
 
     /// A client for the first node only, unless the user listed several. For queries about one
@@ -46,7 +46,7 @@ impl ClientArgs {
         // The login may be for nodes of other machines.
         let here = LOCAL_NODES.split(',').take(1).map(str::to_owned).collect();
         let named = if is_named { self.urls.clone() } else { here };
-        let client = connect(&named, self.timeout)?;
+        let client = build_client(&named, self.timeout)?;
         if is_explicit_node_list(client.urls()) {
             return Ok(client);
         }
@@ -104,8 +104,8 @@ impl ClientArgs {
 }
 
 /// The client for the nodes that the user has named, or else for those of the login.
-pub fn connect(named: &[String], timeout: Duration) -> Result<Client, Error> {
-    let (urls, credentials) = login::resolve_connection(named)?;
+pub fn build_client(named: &[String], timeout: Duration) -> Result<Client, Error> {
+    let (urls, credentials) = login::resolve_urls_and_credentials(named)?;
     Ok(Client::with_credentials(urls, timeout, credentials)?
         .with_warning_handler(output::print_stderr))
 }
@@ -132,11 +132,14 @@ pub fn parse_url(text: &str) -> Result<NodeUrl, String> {
 
 /// Parses a timeout within the limits of the server.
 pub fn parse_timeout(text: &str) -> Result<Duration, String> {
-    parse_within(text, Duration::from_millis(1)..=Duration::from_mins(1))
+    parse_duration_within(text, Duration::from_millis(1)..=Duration::from_mins(1))
 }
 
 /// Parses a duration within limits.
-pub fn parse_within(text: &str, limits: RangeInclusive<Duration>) -> Result<Duration, String> {
+pub fn parse_duration_within(
+    text: &str,
+    limits: RangeInclusive<Duration>,
+) -> Result<Duration, String> {
     let duration = parse_duration(text).map_err(|error| error.to_string())?;
     if limits.contains(&duration) {
         return Ok(duration);

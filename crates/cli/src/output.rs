@@ -37,12 +37,12 @@ pub fn print_line(text: &str) -> bool {
 /// Writes bytes to stdout, unchanged. Returns `false` if stdout accepts no more output.
 pub fn print_bytes(bytes: &[u8]) -> bool {
     let mut stdout = io::stdout().lock();
-    record_write_result(stdout.write_all(bytes).and_then(|()| stdout.flush()))
+    record_stdout_result(stdout.write_all(bytes).and_then(|()| stdout.flush()))
 }
 
 /// Keeps an error of stdout for [`stdout_error`], unless the reader has closed the pipe. Returns
 /// `false` for any error.
-pub fn record_write_result(result: io::Result<()>) -> bool {
+pub fn record_stdout_result(result: io::Result<()>) -> bool {
     let Err(error) = result else { return true };
     if error.kind() != ErrorKind::BrokenPipe {
         STDOUT_ERROR.get_or_init(|| error);
@@ -133,12 +133,16 @@ pub fn or_dash<T: std::fmt::Display>(value: Option<T>) -> String {
 
 /// Formats a time as `2026-01-31 23:59:59Z`. `unix_ms`: milliseconds since 1970.
 pub fn format_utc(unix_ms: u64) -> String {
-    format!("{} {}Z", bitacora_os::clock::utc(unix_ms).date(), format_time_of_day(unix_ms))
+    format!(
+        "{} {}Z",
+        bitacora_os::clock::utc_from_millis(unix_ms).date(),
+        format_time_of_day(unix_ms)
+    )
 }
 
 /// Formats the time of day in UTC as `23:59:59`. `unix_ms`: milliseconds since 1970.
 pub fn format_time_of_day(unix_ms: u64) -> String {
-    let (hour, minute, second) = bitacora_os::clock::utc(unix_ms).as_hms();
+    let (hour, minute, second) = bitacora_os::clock::utc_from_millis(unix_ms).as_hms();
     format!("{hour:02}:{minute:02}:{second:02}")
 }
 

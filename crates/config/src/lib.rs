@@ -74,7 +74,7 @@ impl Config {
     }
 
     /// The options of which only the leader's value applies, with their values.
-    pub fn leader_options(&self) -> BTreeMap<String, String> {
+    pub fn leader_decided_options(&self) -> BTreeMap<String, String> {
         let BackupConfig { dir, interval, kept } = &self.backups;
         // Each node may reach the same directory at another path.
         let dir = if dir.is_some() { "set" } else { "not set" }.to_owned();
@@ -220,12 +220,12 @@ pub struct TelemetryConfig {
     /// `log_format`.
     pub log_format: LogFormat,
     /// Spanish if `ES_LIDER` is set.
-    pub language: Language,
+    pub language: LogLanguage,
 }
 
 /// The language of the lines about the messages between nodes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Language {
+pub enum LogLanguage {
     /// Most of these lines are at the level `debug`.
     #[default]
     English,
@@ -329,7 +329,7 @@ impl Default for TelemetryConfig {
         Self {
             log_level: "info".to_owned(),
             log_format: LogFormat::Auto,
-            language: Language::English,
+            language: LogLanguage::English,
         }
     }
 }

@@ -24,7 +24,7 @@ const CONFIG_VARIABLE: &str = "BITACORA_CONFIG";
 const NON_OPTION_VARIABLES: &[&str] =
     &[CONFIG_VARIABLE, "BITACORA_URL", "BITACORA_TOKEN", "BITACORA_TOKEN_FILE", "BITACORA_CA_FILE"];
 
-type Variables = BTreeMap<String, String>;
+type EnvVars = BTreeMap<String, String>;
 
 /// The flags of `bitacora serve`, from the table of options. Use it with `#[command(flatten)]`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -95,7 +95,7 @@ pub fn load(
     args: &ServeArgs,
     environment: impl IntoIterator<Item = (String, String)>,
 ) -> Result<Config, ConfigError> {
-    let environment: Variables = environment.into_iter().collect();
+    let environment: EnvVars = environment.into_iter().collect();
     let mut raw = RawSettings::default();
     let named = environment.get(CONFIG_VARIABLE).map(PathBuf::from);
     if let Some(path) = args.config.clone().or(named) {
@@ -124,7 +124,7 @@ pub fn from_text(
 /// Applies the environment and the flags on top of the file.
 fn build(
     mut raw: RawSettings,
-    environment: &Variables,
+    environment: &EnvVars,
     args: &ServeArgs,
 ) -> Result<Config, ConfigError> {
     legacy_env::collect_settings(environment, &mut raw);
@@ -134,7 +134,7 @@ fn build(
             raw.set(row.name, &format!("flag --{}", row.flag()), value);
         }
     }
-    validate::build(raw)
+    validate::build_config(raw)
 }
 
 fn collect_file(path: &Path, text: &str, raw: &mut RawSettings) {
@@ -182,7 +182,7 @@ fn file_value(row: &OptionSpec, value: &DeValue<'_>) -> Result<String, String> {
     Err(format!("expected {expected}, found {}", value.type_str()))
 }
 
-fn collect_environment(environment: &Variables, raw: &mut RawSettings) {
+fn collect_environment(environment: &EnvVars, raw: &mut RawSettings) {
     for (variable, value) in environment {
         let other = NON_OPTION_VARIABLES.contains(&variable.as_str())
             || is_service_link_variable(variable, value);

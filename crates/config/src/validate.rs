@@ -12,8 +12,8 @@ use bitacora_types::{NodeName, NodeUrl};
 
 use super::options::{ConfigDraft, OPTIONS};
 use super::{
-    Bootstrap, Config, DEFAULT_DATA_DIR, DEFAULT_LISTEN, DEFAULT_NODE_NAME, InsecureMode, Language,
-    NodeConfig, SecurityConfig, TelemetryConfig,
+    Bootstrap, Config, DEFAULT_DATA_DIR, DEFAULT_LISTEN, DEFAULT_NODE_NAME, InsecureMode,
+    LogLanguage, NodeConfig, SecurityConfig, TelemetryConfig,
 };
 
 /// The smallest `state_max_bytes`, besides 0.
@@ -63,7 +63,7 @@ impl RawSettings {
 }
 
 /// Checks every value, and the values against each other.
-pub(super) fn build(raw: RawSettings) -> Result<Config, ConfigError> {
+pub(super) fn build_config(raw: RawSettings) -> Result<Config, ConfigError> {
     let mut check = Validator { draft: ConfigDraft::default(), raw, invalid: BTreeSet::new() };
     check.parse_values();
     check.check_timing();
@@ -71,7 +71,7 @@ pub(super) fn build(raw: RawSettings) -> Result<Config, ConfigError> {
     let node = check.build_node();
     let security = check.build_security();
     let Validator { draft, raw, .. } = check;
-    let language = raw.legacy_is_leader.map_or(Language::English, |_| Language::Spanish);
+    let language = raw.legacy_is_leader.map_or(LogLanguage::English, |_| LogLanguage::Spanish);
     match node {
         Some(node) if raw.errors.is_empty() => Ok(Config {
             // Several nodes start in one directory, so the default has the node's name.

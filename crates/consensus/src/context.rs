@@ -6,7 +6,7 @@ use bitacora_config::TimingConfig;
 use bitacora_os::Os;
 use bitacora_os::disk::DiskHealth;
 use bitacora_peer::Transport;
-use bitacora_peer::envelope::Address;
+use bitacora_peer::envelope::NodeIdentity;
 use bitacora_tasks::Tasks;
 use bitacora_telemetry::Metrics;
 use bitacora_types::NodeName;
@@ -17,7 +17,7 @@ use super::transcript::Transcript;
 /// Dependencies shared by all consensus components of a node.
 pub(crate) struct Context {
     /// This node's cluster and id.
-    pub(crate) me: Address,
+    pub(crate) me: NodeIdentity,
     pub(crate) name: NodeName,
     pub(crate) timing: TimingConfig,
     pub(crate) changes_max_bytes: u64,
@@ -62,7 +62,7 @@ pub(crate) mod tests {
     /// Node 1 of a cluster, on this machine and without a network.
     pub(crate) fn context() -> Context {
         Context {
-            me: Address { cluster: ClusterId::from_bytes([1; 16]), node: RaftId::new(1) },
+            me: NodeIdentity { cluster: ClusterId::from_bytes([1; 16]), node: RaftId::new(1) },
             name: "node1".parse().unwrap(),
             timing: TimingConfig::default(),
             changes_max_bytes: 1 << 20,
@@ -71,7 +71,7 @@ pub(crate) mod tests {
             tasks: Tasks::new(),
             metrics: Arc::new(Metrics::new()),
             spans: ReplicationSpans::new(Traces::disabled()),
-            transcript: Transcript::new(bitacora_config::Language::English),
+            transcript: Transcript::new(bitacora_config::LogLanguage::English),
             health: DiskHealth::default(),
         }
     }

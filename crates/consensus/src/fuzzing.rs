@@ -13,7 +13,7 @@
 use std::path::Path;
 
 use bitacora_os::fake::MemDisk;
-use bitacora_peer::envelope::{Address, open, seal};
+use bitacora_peer::envelope::{NodeIdentity, open, seal};
 use bitacora_state::command::{
     Command, NewToken, Operation, Precondition, Proposal, TokenChange, decode_proposal,
     encode_proposal,
@@ -23,7 +23,7 @@ use bitacora_types::{ClusterId, Index, Key, Position, RaftId, Rights, Term, Toke
 use bytes::{Buf, Bytes};
 
 use super::archive::backup;
-use super::raft::fuzzing::{self as raft, check_round_trip, next_chunk};
+use super::raft::fuzzing::{self as raft, check_round_trip, take_length_prefixed};
 use super::raft::{SnapshotMeta, StoredMembership, encode_snapshot_meta, log_id};
 use super::{control, identity};
 
@@ -62,17 +62,17 @@ pub fn fuzz_messages(bytes: &[u8]) {
 }
 
 fn check_envelope(body: &Bytes) {
-    let address = |node| Address { cluster: ClusterId::from_bytes([7; 16]), node };
+    let address = |node| NodeIdentity { cluster: ClusterId::from_bytes([7; 16]), node };
     let (me, other) = (address(RaftId::new(1)), address(RaftId::new(2)));
     if let Ok((from, inside)) = open(me, body) {
-        let sealed = seal(Address { node: from, ..me }, me.node, &inside);
+        let sealed = seal(NodeIdentity { node: from, ..me }, me.node, &inside);
         assert_eq!(sealed, *body, "Z1: an envelope");
     }
     let sealed = seal(other, me.node, body);
     let opened = open(me, &sealed).ok();
     assert_eq!(opened, Some((other.node, body.clone())), "Z1: an envelope of this program");
     assert!(open(other, &sealed).is_err(), "a message for another node");
-    let foreign = Address { cluster: ClusterId::from_bytes([8; 16]), ..me };
+    let foreign = NodeIdentity { cluster: ClusterId::from_bytes([8; 16]), ..me };
     assert!(open(foreign, &sealed).is_err(), "a message for another cluster");
 }
 
@@ -88,11 +88,11 @@ pub fn fuzz_commands(bytes: &[u8]) {
     while !input.is_empty() {
         let at = Position { term: Term::new(1), index: Index::new(index) };
         let takes_snapshot = byte(&mut input) % 8 == 7;
-        let encoded = Bytes::copy_from_slice(next_chunk(&mut input));
+        let encoded = Bytes::copy_from_slice(take_length_prefixed(&mut input));
         let read = decode_proposal(&encoded);
         if let Ok(proposal) = &read {
             assert_eq!(encode_proposal(proposal), encoded, "Z1: a proposal");
-            let given: usize = match proposal.command.inner() {
+            let given: usize = match proposal.command.without_write_id() {
                 Command::Put { key, value, .. } => key.as_bytes().len() + value.as_bytes().len(),
                 Command::Delete { key, .. } => key.as_bytes().len(),
                 Command::Txn(txn) => {
@@ -176,18 +176,18 @@ fn check_snapshot(bytes: &[u8]) {
     if let Ok((state, extra)) = snapshot::decode(bytes, u64::MAX) {
         assert_eq!(encoded(&state, &extra), bytes, "Z1: a snapshot");
     }
-    if let Some(state) = raft::newest_snapshot(bytes) {
+    if let Some(state) = raft::load_as_snapshot(bytes) {
         assert!(!encoded(&state, b"").is_empty());
     }
 }
 
 fn check_backup(bytes: &[u8]) {
-    let Ok(contents) = backup::read(bytes) else { return };
+    let Ok(contents) = backup::read_and_verify(bytes) else { return };
     assert_eq!(contents.bytes, bytes.len() as u64, "a backup has no bytes after its end");
     let view = contents.state.current();
     assert_eq!(view.len() as u64, contents.header.keys);
     assert_eq!(view.applied().map(|at| at.index.get()), Some(contents.header.index));
-    assert_bit_flip_refused(bytes, |flipped| backup::read(flipped).is_err());
+    assert_bit_flip_refused(bytes, |flipped| backup::read_and_verify(flipped).is_err());
 }
 
 fn check_identity(bytes: &[u8]) {

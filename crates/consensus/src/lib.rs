@@ -46,7 +46,7 @@ use std::sync::Arc;
 use bitacora_config::Config;
 use bitacora_os::Os;
 use bitacora_os::disk::DiskHealth;
-use bitacora_peer::envelope::Address;
+use bitacora_peer::envelope::NodeIdentity;
 use bitacora_peer::{
     BoxFuture, Handler, MESSAGE_MAX_BYTES, Message, Refusal, RefusalReason, Rpc, Transport,
 };
@@ -124,7 +124,7 @@ impl Consensus {
     pub async fn start(parts: ConsensusParts) -> Result<Self, StartError> {
         let ConsensusParts { config, identity, advertised, wal, .. } = parts;
         let context = Context {
-            me: Address { cluster: identity.cluster, node: identity.node },
+            me: NodeIdentity { cluster: identity.cluster, node: identity.node },
             name: identity.name.clone(),
             timing: config.timing,
             changes_max_bytes: config.log.changes_max_bytes,

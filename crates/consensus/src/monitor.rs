@@ -26,7 +26,7 @@ impl Consensus {
         let (this, context) = (self.clone(), self.raft.context());
         let stop = context.tasks.stop_token();
         let mut changes = self.raft.watch_leadership();
-        context.metrics.follower.set_timing(&context.timing);
+        context.metrics.follower.set_timing_options(&context.timing);
         context.metrics.set_cluster_info(context.me.cluster, &context.name);
         let mut monitor = Monitor::new(self.raft.now());
         // Between two checks, a leader's last contact with a majority must not get too old.
@@ -46,7 +46,7 @@ impl Consensus {
                 tokio::select! {
                     true = changes.next() => {}
                     () = tokio::time::sleep(interval) => {}
-                    () = stop.requested() => {}
+                    () = stop.wait_until_requested() => {}
                 }
             }
             Ok::<(), StartError>(())
@@ -59,7 +59,7 @@ impl Consensus {
         let (raft, state) = (&metrics.raft, &metrics.state);
         let index = |index: Option<Index>| index.map_or(0, Index::get);
         raft.is_leader.set_bool(status.role == Role::Leader);
-        raft.state.set_only(match status.role {
+        raft.state.set_one_hot(match status.role {
             Role::Leader => RaftState::Leader,
             Role::Follower => RaftState::Follower,
             Role::Candidate => RaftState::Candidate,
@@ -205,7 +205,7 @@ impl Monitor {
         if leads {
             let is_alone = status.voter_count() == 1;
             let age = if is_alone { Some(Duration::ZERO) } else { status.quorum_age };
-            consensus.raft.record_leading(now, age.map(|age| now.saturating_sub(age)));
+            consensus.raft.record_quorum_contact(now, age.map(|age| now.saturating_sub(age)));
         } else {
             follower.heartbeat_misses.add(consensus.raft.take_missed_heartbeats(now));
         }

@@ -32,20 +32,20 @@ const RETRY_AGE_THRESHOLD: Duration = Duration::from_secs(2);
 #[derive(Clone)]
 pub struct ReplicationSpans {
     traces: Traces,
-    marks: Arc<Marks>,
+    marks: Arc<TracedEntries>,
 }
 
 #[derive(Default)]
-struct Marks {
+struct TracedEntries {
     /// The newest marked index plus one; 0 if there is none.
     end: AtomicU64,
     /// In ascending order of the indexes.
-    ring: Mutex<VecDeque<Mark>>,
+    ring: Mutex<VecDeque<TracedEntry>>,
 }
 
 /// A recorded write, or the last entry of a recorded message from the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Mark {
+struct TracedEntry {
     index: Index,
     context: TraceContext,
     /// When this node appended the entry or received the message.
@@ -72,11 +72,11 @@ impl ReplicationSpans {
     }
 
     /// Remembers the trace of the entry at `index`, and that the entry came at `at`.
-    pub(super) fn mark(&self, index: Index, context: TraceContext, at: Duration) {
+    pub(super) fn remember_entry_trace(&self, index: Index, context: TraceContext, at: Duration) {
         if !context.is_sampled || !self.traces.is_enabled() {
             return;
         }
-        let mark = Mark { index, context, at, batch: None };
+        let mark = TracedEntry { index, context, at, batch: None };
         let mut ring = self.marks.lock();
         let position = ring.partition_point(|known| known.index < index);
         match ring.get_mut(position) {
@@ -91,7 +91,7 @@ impl ReplicationSpans {
     }
 
     /// Forgets the entry at `index`: this node has refused it.
-    pub(super) fn unmark(&self, index: Index, context: TraceContext) {
+    pub(super) fn forget_entry_trace(&self, index: Index, context: TraceContext) {
         let mut ring = self.marks.lock();
         ring.retain(|mark| mark.index != index || mark.context != context);
         self.marks.set_end(&ring);
@@ -163,12 +163,12 @@ impl ReplicationSpans {
 }
 
 /// The span of a batch is a child of its first recorded write.
-fn parent(marks: &[Mark]) -> Option<TraceContext> {
+fn parent(marks: &[TracedEntry]) -> Option<TraceContext> {
     marks.first().map(|mark| mark.context)
 }
 
 /// Links the recorded writes of a batch, and says which entries it has.
-fn annotate(span: &Span, marks: &[Mark], first: Index, last: Index) {
+fn annotate(span: &Span, marks: &[TracedEntry], first: Index, last: Index) {
     for mark in marks {
         span.add_link(mark.context);
     }
@@ -176,17 +176,17 @@ fn annotate(span: &Span, marks: &[Mark], first: Index, last: Index) {
     span.set_attribute("bitacora.raft.entries", last.next().get().saturating_sub(first.get()));
 }
 
-impl Marks {
-    fn lock(&self) -> LockGuard<'_, VecDeque<Mark>> {
+impl TracedEntries {
+    fn lock(&self) -> LockGuard<'_, VecDeque<TracedEntry>> {
         lock(&self.ring)
     }
 
-    fn set_end(&self, ring: &VecDeque<Mark>) {
+    fn set_end(&self, ring: &VecDeque<TracedEntry>) {
         let end = ring.back().map_or(0, |mark| mark.index.next().get());
         self.end.store(end, Ordering::Relaxed);
     }
 
-    fn within(&self, first: Index, last: Index) -> Vec<Mark> {
+    fn within(&self, first: Index, last: Index) -> Vec<TracedEntry> {
         if self.end.load(Ordering::Relaxed) <= first.get() {
             return Vec::new();
         }
@@ -195,7 +195,7 @@ impl Marks {
         ring.range(from..).take_while(|mark| mark.index <= last).copied().collect()
     }
 
-    fn set_batch(&self, marks: &[Mark], batch: TraceContext) {
+    fn set_batch(&self, marks: &[TracedEntry], batch: TraceContext) {
         // The first write is the parent of the batch, so it needs no link.
         let Some(second) = marks.get(1) else { return };
         let mut ring = self.lock();
@@ -242,7 +242,7 @@ mod tests {
         let (traces, kept) = collecting_traces(Sampler::default());
         let spans = ReplicationSpans::new(traces);
         for (index, trace) in [(10, 1), (12, 2), (20, 3)] {
-            spans.mark(Index::new(index), write(trace), ms(index));
+            spans.remember_entry_trace(Index::new(index), write(trace), ms(index));
         }
         spans.record_sync(&synced(15, 6));
         let finished = kept.take();
@@ -267,8 +267,12 @@ mod tests {
         let (traces, kept) = collecting_traces(Sampler::default());
         let spans = ReplicationSpans::new(traces);
         spans.record_sync(&synced(5, 5));
-        spans.mark(Index::new(7), write(1), ms(1));
-        spans.mark(Index::new(8), TraceContext { is_sampled: false, ..write(2) }, ms(1));
+        spans.remember_entry_trace(Index::new(7), write(1), ms(1));
+        spans.remember_entry_trace(
+            Index::new(8),
+            TraceContext { is_sampled: false, ..write(2) },
+            ms(1),
+        );
         spans.record_sync(&synced(6, 6));
         spans.record_sync(&synced(9, 2));
         drop(send_span(&spans, 8, 9));
@@ -283,7 +287,7 @@ mod tests {
     fn a_message_that_is_sent_again_much_later_belongs_to_no_write() {
         let (traces, kept) = collecting_traces(Sampler::default());
         let spans = ReplicationSpans::new(traces);
-        spans.mark(Index::new(5), write(1), ms(0));
+        spans.remember_entry_trace(Index::new(5), write(1), ms(0));
         for at in [ms(10), ms(1500), ms(2500), ms(60_000)] {
             let node2 = "node2".parse().unwrap();
             drop(spans.send_span(Index::new(5), Index::new(5), &node2, at));
@@ -295,13 +299,13 @@ mod tests {
     fn a_refused_message_leaves_no_mark_and_other_marks_stay() {
         let (traces, kept) = collecting_traces(Sampler::default());
         let spans = ReplicationSpans::new(traces);
-        spans.mark(Index::new(9), write(9), ms(1));
-        spans.mark(Index::new(7), write(7), ms(1));
-        spans.unmark(Index::new(7), write(70));
+        spans.remember_entry_trace(Index::new(9), write(9), ms(1));
+        spans.remember_entry_trace(Index::new(7), write(7), ms(1));
+        spans.forget_entry_trace(Index::new(7), write(70));
         drop(send_span(&spans, 7, 9));
         assert_eq!(kept.take()[0].links, vec![write(7), write(9)]);
-        spans.unmark(Index::new(7), write(7));
-        spans.mark(Index::new(9), write(90), ms(1));
+        spans.forget_entry_trace(Index::new(7), write(7));
+        spans.remember_entry_trace(Index::new(9), write(90), ms(1));
         drop(send_span(&spans, 7, 9));
         assert_eq!(kept.take()[0].links, vec![write(90)]);
     }
@@ -311,13 +315,13 @@ mod tests {
         let (traces, kept) = collecting_traces(Sampler::default());
         let spans = ReplicationSpans::new(traces);
         for index in 5..=9 {
-            spans.mark(Index::new(index), write(u128::from(index)), ms(1));
+            spans.remember_entry_trace(Index::new(index), write(u128::from(index)), ms(1));
         }
         spans.truncate_from(Index::new(8));
         drop(send_span(&spans, 8, 9));
         assert!(kept.take().is_empty());
         spans.truncate_from(Index::new(6));
-        spans.mark(Index::new(6), write(66), ms(1));
+        spans.remember_entry_trace(Index::new(6), write(66), ms(1));
         drop(send_span(&spans, 6, 9));
         let finished = kept.take();
         assert_eq!(finished[0].links, vec![write(66)], "an overwritten index counts once");
@@ -328,7 +332,7 @@ mod tests {
         let (traces, _kept) = collecting_traces(Sampler::default());
         let spans = ReplicationSpans::new(traces);
         for index in 1..=2 * MARKS_MAX as u64 {
-            spans.mark(Index::new(index), write(1), ms(1));
+            spans.remember_entry_trace(Index::new(index), write(1), ms(1));
         }
         assert_eq!(spans.marks.lock().len(), MARKS_MAX);
     }

@@ -33,7 +33,7 @@ impl Consensus {
     /// # Errors
     /// [`ProposeError::NotUpgraded`] names the members that may not know the format. After
     /// [`ProposeError::NotProposed`] the caller must route again.
-    pub async fn ensure_format(
+    pub async fn ensure_cluster_format(
         &self,
         format: Format,
         deadline: Instant,

@@ -14,19 +14,19 @@ use bitacora_os::process::sleep_blocking;
 use super::{Faults, PanicSite};
 
 /// A disk with injected faults.
-pub struct FaultyDisk {
+pub struct SlowSyncDisk {
     inner: Arc<dyn Disk>,
     faults: Faults,
 }
 
-impl FaultyDisk {
+impl SlowSyncDisk {
     /// Adds the faults to `inner`.
     pub fn new(inner: Arc<dyn Disk>, faults: Faults) -> Self {
         Self { inner, faults }
     }
 }
 
-impl Disk for FaultyDisk {
+impl Disk for SlowSyncDisk {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         self.inner.create_dir_all(dir)
     }
@@ -37,7 +37,7 @@ impl Disk for FaultyDisk {
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let inner = self.inner.open(path, mode)?;
-        Ok(Arc::new(FaultyFile { inner, faults: self.faults.clone() }))
+        Ok(Arc::new(SlowSyncFile { inner, faults: self.faults.clone() }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -65,12 +65,12 @@ impl Disk for FaultyDisk {
     }
 }
 
-struct FaultyFile {
+struct SlowSyncFile {
     inner: Arc<dyn DiskFile>,
     faults: Faults,
 }
 
-impl DiskFile for FaultyFile {
+impl DiskFile for SlowSyncFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         self.inner.read_at(buffer, offset)
     }
@@ -80,7 +80,7 @@ impl DiskFile for FaultyFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.faults.inject_panic(PanicSite::Log);
+        self.faults.panic_if_injected(PanicSite::Log);
         let synced = self.inner.sync_data();
         sleep_blocking(self.faults.disk_delay());
         synced
@@ -112,7 +112,7 @@ mod tests {
         let faults = Faults::new(clock.clone(), Random::from_seed(1));
         let memory = Arc::new(MemDisk::new());
         memory.create_dir_all(Path::new("/log")).unwrap();
-        let disk = FaultyDisk::new(memory.clone(), faults.clone());
+        let disk = SlowSyncDisk::new(memory.clone(), faults.clone());
         let file = disk.open(Path::new("/log/one"), OpenMode::CreateNew).unwrap();
         file.write_all_at(b"bytes", 0).unwrap();
         let time_sync = || {
@@ -125,6 +125,6 @@ mod tests {
         assert!(time_sync() >= delay);
         faults.clear();
         assert!(time_sync() < delay);
-        assert_eq!(memory.bytes(Path::new("/log/one")).unwrap(), b"bytes");
+        assert_eq!(memory.file_content(Path::new("/log/one")).unwrap(), b"bytes");
     }
 }

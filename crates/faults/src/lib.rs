@@ -1,7 +1,7 @@
 //! Fault injection: the active faults of this node, the peers they affect, and their deadlines.
 //!
 //! Exists only if the node was started with `enable_faults`. The transport and the inbox of `peer`
-//! call [`Faults::delivery`] for each message. The log's disk ([`disk`]) calls
+//! call [`Faults::decide_delivery`] for each message. The log's disk ([`disk`]) calls
 //! [`Faults::disk_delay`] for each sync. Each fault has a deadline, so it expires even if no one
 //! can reach the node.
 //!
@@ -183,12 +183,12 @@ impl Effect {
     }
 
     /// Where it panics, if it is of kind [`FaultKind::Panic`].
-    pub const fn site(&self) -> Option<PanicSite> {
+    pub const fn panic_site(&self) -> Option<PanicSite> {
         if let Self::Panic(site) = self { Some(*site) } else { None }
     }
 
     /// The percentage of lost messages, if it is of kind [`FaultKind::Drop`].
-    pub const fn percent(&self) -> Option<u8> {
+    pub const fn drop_percent(&self) -> Option<u8> {
         if let Self::Drop(_, percent) = self { Some(*percent) } else { None }
     }
 }
@@ -237,7 +237,7 @@ impl Faults {
     }
 
     /// Starts a fault and replaces an active one of the same kind (FL2). Returns its number, for
-    /// [`Faults::remaining`].
+    /// [`Faults::time_remaining`].
     pub fn inject(&self, effect: Effect, duration: Duration) -> u64 {
         let deadline = self.0.clock.monotonic().saturating_add(duration);
         let number = self.0.next_number.fetch_add(1, Ordering::Relaxed);
@@ -246,7 +246,7 @@ impl Faults {
     }
 
     /// How long the fault with this number is still active; `None` if it has ended or was replaced.
-    pub fn remaining(&self, number: u64) -> Option<Duration> {
+    pub fn time_remaining(&self, number: u64) -> Option<Duration> {
         let now = self.0.clock.monotonic();
         let by_kind = lock(&self.0.by_kind);
         let fault = by_kind.values().find(|fault| fault.number == number)?;
@@ -273,7 +273,7 @@ impl Faults {
     }
 
     /// Decides whether a message or a response is lost or delayed.
-    pub fn delivery(&self, direction: MessageDirection, other: PeerRef<'_>) -> Delivery {
+    pub fn decide_delivery(&self, direction: MessageDirection, other: PeerRef<'_>) -> Delivery {
         let mut delay = Duration::ZERO;
         for ActiveFault { effect, .. } in self.active() {
             if !effect.link().is_some_and(|link| link.covers(direction, other)) {
@@ -317,7 +317,7 @@ impl Faults {
     /// # Panics
     /// If a fault for this site is active.
     #[expect(clippy::panic, reason = "the panic is the fault")]
-    pub fn inject_panic(&self, site: PanicSite) {
+    pub fn panic_if_injected(&self, site: PanicSite) {
         if self.active().iter().any(|active| active.effect == Effect::Panic(site)) {
             let _locked = (site == PanicSite::Lock).then(|| lock(&self.0.by_kind));
             panic!("injected panic in: {}", site.as_str());
@@ -365,7 +365,7 @@ mod tests {
     fn nothing_is_delayed_without_a_fault_fl3() {
         let (_, faults) = setup();
         assert_eq!(faults.active(), []);
-        assert_eq!(faults.delivery(MessageDirection::In, PeerRef::Unknown), NOW);
+        assert_eq!(faults.decide_delivery(MessageDirection::In, PeerRef::Unknown), NOW);
         assert_eq!(
             (faults.disk_delay(), faults.pause_remaining()),
             (Duration::ZERO, Duration::ZERO)
@@ -378,14 +378,14 @@ mod tests {
         faults.inject(Effect::Disconnect(all_peers()), SECOND * 10);
         clock.advance(SECOND * 9);
         assert_eq!(
-            faults.delivery(MessageDirection::Out, PeerRef::Id(RaftId::new(2))),
+            faults.decide_delivery(MessageDirection::Out, PeerRef::Id(RaftId::new(2))),
             Delivery::Lost
         );
         let remaining: Vec<_> =
             faults.active().into_iter().map(|active| active.remaining).collect();
         assert_eq!(remaining, [SECOND]);
         clock.advance(SECOND);
-        assert_eq!(faults.delivery(MessageDirection::Out, PeerRef::Id(RaftId::new(2))), NOW);
+        assert_eq!(faults.decide_delivery(MessageDirection::Out, PeerRef::Id(RaftId::new(2))), NOW);
         assert_eq!(faults.active(), []);
     }
 
@@ -396,9 +396,15 @@ mod tests {
         let slow = faults.inject(Effect::SlowDisk(SECOND), SECOND * 60);
         faults.inject(Effect::Disconnect(link(Some(peer(2)), Direction::Both)), SECOND);
         assert_eq!(faults.active().len(), 2);
-        assert_eq!((faults.remaining(former), faults.remaining(slow)), (None, Some(SECOND * 60)));
-        assert_eq!(faults.delivery(MessageDirection::Out, PeerRef::Name("node3")), NOW);
-        assert_eq!(faults.delivery(MessageDirection::Out, PeerRef::Name("node2")), Delivery::Lost);
+        assert_eq!(
+            (faults.time_remaining(former), faults.time_remaining(slow)),
+            (None, Some(SECOND * 60))
+        );
+        assert_eq!(faults.decide_delivery(MessageDirection::Out, PeerRef::Name("node3")), NOW);
+        assert_eq!(
+            faults.decide_delivery(MessageDirection::Out, PeerRef::Name("node2")),
+            Delivery::Lost
+        );
         clock.advance(SECOND);
         let kinds: Vec<_> = faults.active().iter().map(|active| active.effect.kind()).collect();
         assert_eq!(kinds, [FaultKind::SlowDisk]);
@@ -422,10 +428,14 @@ mod tests {
         for other in
             [PeerRef::Id(two.node), PeerRef::Url(&two.url), PeerRef::Name(two.name.as_str())]
         {
-            assert_eq!(faults.delivery(MessageDirection::In, other), Delivery::Lost, "{other:?}");
+            assert_eq!(
+                faults.decide_delivery(MessageDirection::In, other),
+                Delivery::Lost,
+                "{other:?}"
+            );
         }
         for other in [PeerRef::Id(three.node), PeerRef::Url(&three.url), PeerRef::Unknown] {
-            assert_eq!(faults.delivery(MessageDirection::In, other), NOW, "{other:?}");
+            assert_eq!(faults.decide_delivery(MessageDirection::In, other), NOW, "{other:?}");
         }
     }
 
@@ -433,11 +443,11 @@ mod tests {
     fn one_way_disconnect_leaves_the_other_direction_open() {
         let (_, faults) = setup();
         faults.inject(Effect::Disconnect(link(None, Direction::Out)), SECOND);
-        assert_eq!(faults.delivery(MessageDirection::Out, PeerRef::Unknown), Delivery::Lost);
-        assert_eq!(faults.delivery(MessageDirection::In, PeerRef::Unknown), NOW);
+        assert_eq!(faults.decide_delivery(MessageDirection::Out, PeerRef::Unknown), Delivery::Lost);
+        assert_eq!(faults.decide_delivery(MessageDirection::In, PeerRef::Unknown), NOW);
         faults.inject(Effect::Disconnect(link(None, Direction::In)), SECOND);
-        assert_eq!(faults.delivery(MessageDirection::Out, PeerRef::Unknown), NOW);
-        assert_eq!(faults.delivery(MessageDirection::In, PeerRef::Unknown), Delivery::Lost);
+        assert_eq!(faults.decide_delivery(MessageDirection::Out, PeerRef::Unknown), NOW);
+        assert_eq!(faults.decide_delivery(MessageDirection::In, PeerRef::Unknown), Delivery::Lost);
     }
 
     #[test]
@@ -446,7 +456,7 @@ mod tests {
         let lost = |percent| {
             faults.inject(Effect::Drop(all_peers(), percent), SECOND);
             let deliveries =
-                (0..10_000).map(|_| faults.delivery(MessageDirection::In, PeerRef::Unknown));
+                (0..10_000).map(|_| faults.decide_delivery(MessageDirection::In, PeerRef::Unknown));
             deliveries.filter(|delivery| *delivery == Delivery::Lost).count()
         };
         assert!((2_700..3_300).contains(&lost(30)), "{}", lost(30));
@@ -458,11 +468,11 @@ mod tests {
         let (_, faults) = setup();
         faults.inject(Effect::SlowPeer(all_peers(), SECOND), SECOND * 9);
         assert_eq!(
-            faults.delivery(MessageDirection::In, PeerRef::Unknown),
+            faults.decide_delivery(MessageDirection::In, PeerRef::Unknown),
             Delivery::After(SECOND)
         );
         faults.inject(Effect::Drop(all_peers(), 100), SECOND * 9);
-        assert_eq!(faults.delivery(MessageDirection::In, PeerRef::Unknown), Delivery::Lost);
+        assert_eq!(faults.decide_delivery(MessageDirection::In, PeerRef::Unknown), Delivery::Lost);
     }
 
     #[test]

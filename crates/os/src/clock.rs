@@ -33,13 +33,13 @@ pub trait Clock: Send + Sync + 'static {
 /// Formats milliseconds since 1970 like `2026-12-31T23:59:59.123Z`. A time after the year 9999
 /// becomes the end of that year.
 pub fn rfc3339(unix_ms: u64) -> String {
-    let at = utc(unix_ms);
+    let at = utc_from_millis(unix_ms);
     let (hour, minute, second, ms) = at.as_hms_milli();
     format!("{}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z", at.date())
 }
 
 /// The date and time for milliseconds since 1970. Saturates in the year 9999.
-pub fn utc(unix_ms: u64) -> UtcDateTime {
+pub fn utc_from_millis(unix_ms: u64) -> UtcDateTime {
     let at = UtcDateTime::from_unix_timestamp_nanos(i128::from(unix_ms) * 1_000_000);
     at.unwrap_or(UtcDateTime::MAX)
 }

@@ -140,7 +140,7 @@ pub fn check_free_space(disk: &dyn Disk, dir: &Path, needed_bytes: u64) -> io::R
 
 /// Writes a file of `length` bytes under a temporary name, and syncs it. Replaces an existing file.
 /// An incomplete file is removed. Blocks.
-pub fn write_new(
+pub fn write_temp_file(
     disk: &dyn Disk,
     path: &Path,
     length: u64,

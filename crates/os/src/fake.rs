@@ -220,24 +220,24 @@ impl MemDisk {
     }
 
     /// Number of calls so far that changed or synced something.
-    pub fn calls(&self) -> u64 {
+    pub fn mutating_call_count(&self) -> u64 {
         self.state().calls
     }
 
     /// Makes the call with this number fail without an effect. Calls that change or sync something
     /// are counted from 0. Later calls work.
-    pub fn fail_at(&self, call: u64) {
+    pub fn fail_at_call(&self, call: u64) {
         self.state().fail_at = Some(call);
     }
 
-    /// Whether the call of [`Self::fail_at`] has failed.
+    /// Whether the call of [`Self::fail_at_call`] has failed.
     pub fn has_failed(&self) -> bool {
         self.state().has_failed
     }
 
     /// Limits the disk to this many bytes. Writes that do not fit are refused. `u64::MAX` removes
     /// the limit.
-    pub fn set_size(&self, bytes: u64) {
+    pub fn set_capacity(&self, bytes: u64) {
         self.state().size = Some(bytes).filter(|bytes| *bytes != u64::MAX);
     }
 
@@ -246,12 +246,13 @@ impl MemDisk {
         self.state().used_bytes()
     }
 
-    /// Crashes the machine during the call with this number, counted like in [`Self::fail_at`].
-    pub fn crash_at(&self, call: u64) {
+    /// Crashes the machine during the call with this number, counted like in
+    /// [`Self::fail_at_call`].
+    pub fn crash_at_call(&self, call: u64) {
         self.state().crash_at = Some(call);
     }
 
-    /// Whether the machine has crashed because of [`Self::crash_at`].
+    /// Whether the machine has crashed because of [`Self::crash_at_call`].
     pub fn has_crashed(&self) -> bool {
         self.state().has_crashed()
     }
@@ -306,7 +307,7 @@ impl MemDisk {
     }
 
     /// The bytes of a file, as programs see them.
-    pub fn bytes(&self, path: &Path) -> io::Result<Vec<u8>> {
+    pub fn file_content(&self, path: &Path) -> io::Result<Vec<u8>> {
         let state = self.state();
         let inode = state.lookup(path)?;
         state.inodes.get(&inode).map(|inode| inode.bytes.clone()).ok_or_else(eio)
@@ -332,7 +333,7 @@ impl MemDisk {
 
     /// Shortens a file. Durable at once.
     pub fn truncate(&self, path: &Path, length: u64) -> io::Result<()> {
-        let mut bytes = self.bytes(path)?;
+        let mut bytes = self.file_content(path)?;
         bytes.truncate(usize::try_from(length).unwrap_or(usize::MAX));
         self.put(path, &bytes);
         Ok(())
@@ -346,7 +347,7 @@ impl MemDisk {
     }
 
     /// The length of every file, by path.
-    pub fn lengths(&self) -> Vec<(PathBuf, u64)> {
+    pub fn file_lengths(&self) -> Vec<(PathBuf, u64)> {
         let state = self.state();
         let length = |id: &u64| state.inodes.get(id).map(|inode| inode.bytes.len() as u64);
         let named = |(path, id): (&PathBuf, &u64)| Some((path.clone(), length(id)?));
@@ -354,7 +355,7 @@ impl MemDisk {
     }
 
     /// The content of every file, by path.
-    pub fn contents(&self) -> BTreeMap<PathBuf, Vec<u8>> {
+    pub fn all_file_contents(&self) -> BTreeMap<PathBuf, Vec<u8>> {
         let state = self.state();
         let bytes = |id: &u64| state.inodes.get(id).map(|inode| inode.bytes.clone());
         let named = |(path, id): (&PathBuf, &u64)| Some((path.clone(), bytes(id)?));
@@ -483,12 +484,15 @@ mod tests {
     fn bytes_survive_a_crash_only_after_both_syncs() {
         let disk = MemDisk::new();
         let file = write(&disk, "d/a", b"first");
-        assert!(disk.after_crash(TearPolicy::Nothing, 0).contents().is_empty());
+        assert!(disk.after_crash(TearPolicy::Nothing, 0).all_file_contents().is_empty());
         disk.sync_dir(Path::new("d")).unwrap();
-        assert_eq!(disk.after_crash(TearPolicy::Nothing, 0).bytes(Path::new("d/a")).unwrap(), b"");
+        assert_eq!(
+            disk.after_crash(TearPolicy::Nothing, 0).file_content(Path::new("d/a")).unwrap(),
+            b""
+        );
         file.sync_data().unwrap();
         file.write_all_at(b"again", 5).unwrap();
-        let surviving = |tear| disk.after_crash(tear, 0).bytes(Path::new("d/a")).unwrap();
+        let surviving = |tear| disk.after_crash(tear, 0).file_content(Path::new("d/a")).unwrap();
         assert_eq!(surviving(TearPolicy::Nothing), b"first");
         assert_eq!(surviving(TearPolicy::Everything), b"firstagain");
         assert_eq!(&surviving(TearPolicy::Garbage)[..5], b"first");
@@ -498,14 +502,14 @@ mod tests {
     fn a_crash_fails_all_later_calls_and_an_io_error_only_one() {
         let disk = MemDisk::new();
         let file = write(&disk, "d/a", b"x");
-        disk.fail_at(disk.calls());
+        disk.fail_at_call(disk.mutating_call_count());
         assert!(file.sync_data().is_err());
         assert!(file.sync_data().is_ok());
-        disk.crash_at(disk.calls());
+        disk.crash_at_call(disk.mutating_call_count());
         assert!(file.write_all_at(b"y", 1).is_err());
         assert!(file.read_at(&mut [0], 0).is_err());
         assert_eq!(
-            disk.after_crash(TearPolicy::Everything, 0).bytes(Path::new("d/a")).unwrap(),
+            disk.after_crash(TearPolicy::Everything, 0).file_content(Path::new("d/a")).unwrap(),
             b"xy"
         );
     }
@@ -516,17 +520,18 @@ mod tests {
         let file = write(&disk, "d/a", &[1; 600]);
         disk.sync_dir(Path::new("d")).unwrap();
         file.sync_data().unwrap();
-        let after_power_loss = || disk.after_crash(TearPolicy::Nothing, 0).bytes(path).unwrap();
+        let after_power_loss =
+            || disk.after_crash(TearPolicy::Nothing, 0).file_content(path).unwrap();
         let mut lost = 0;
         for new in 2..20 {
             let old = after_power_loss();
             file.write_all_at(&[new; 600], 0).unwrap();
-            disk.fail_at(disk.calls());
+            disk.fail_at_call(disk.mutating_call_count());
             assert!(file.sync_data().is_err());
             // The next sync succeeds, and a restart of the process changes nothing.
             file.sync_data().unwrap();
             assert_eq!(
-                disk.after_crash(TearPolicy::Everything, 0).bytes(path).unwrap(),
+                disk.after_crash(TearPolicy::Everything, 0).file_content(path).unwrap(),
                 [new; 600]
             );
             let surviving = after_power_loss();
@@ -553,7 +558,7 @@ mod tests {
         disk.create_dir_all(Path::new("/d")).unwrap();
         write(&disk, "/d/a", b"x").sync_data().unwrap();
         disk.sync_dir(Path::new("/d")).unwrap();
-        assert!(disk.after_crash(TearPolicy::Nothing, 0).contents().is_empty());
+        assert!(disk.after_crash(TearPolicy::Nothing, 0).all_file_contents().is_empty());
         disk.sync_dir(Path::new("/")).unwrap();
         let surviving = disk.after_crash(TearPolicy::Nothing, 0);
         assert_eq!(surviving.list(Path::new("/d")).unwrap(), ["a"]);
@@ -570,7 +575,7 @@ mod tests {
         let file = write(&disk, "d/a", b"x");
         file.sync_data().unwrap();
         disk.sync_dir(Path::new("d")).unwrap();
-        assert!(disk.after_crash(TearPolicy::Nothing, 0).contents().is_empty());
+        assert!(disk.after_crash(TearPolicy::Nothing, 0).all_file_contents().is_empty());
     }
 
     #[test]

@@ -18,15 +18,15 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use clock::{Clock, SystemClock};
 use disk::{Disk, SystemDisk};
-use panic::Locked;
+use panic::AbortOnPanicGuard;
 use random::Random;
 
 /// The guard that [`lock`] returns.
-pub type LockGuard<'a, T> = Locked<MutexGuard<'a, T>>;
+pub type LockGuard<'a, T> = AbortOnPanicGuard<MutexGuard<'a, T>>;
 
 /// Locks a mutex. A panic while the guard exists aborts a node.
 pub fn lock<T>(mutex: &Mutex<T>) -> LockGuard<'_, T> {
-    Locked::new(mutex.lock())
+    AbortOnPanicGuard::new(mutex.lock())
 }
 
 /// The machine that a node uses.

@@ -5,7 +5,8 @@
 //! node (`telemetry::diagnostics`) calls [`may_unwind`]. See `docs/adr/0028-panics.md`.
 //!
 //! # Invariants
-//! - PA1 A panic may unwind only inside [`OnPanic::Unwind`], and only if the thread holds no lock.
+//! - PA1 A panic may unwind only inside [`PanicPolicy::Unwind`], and only if the thread holds no
+//!   lock.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -14,29 +15,29 @@ use std::pin::Pin;
 use std::sync::{LockResult, PoisonError};
 
 thread_local! {
-    static POLICY: Cell<OnPanic> = const { Cell::new(OnPanic::Abort) };
-    /// Number of [`Locked`] values on this thread.
+    static POLICY: Cell<PanicPolicy> = const { Cell::new(PanicPolicy::Abort) };
+    /// Number of [`AbortOnPanicGuard`] values on this thread.
     static LOCKS: Cell<u32> = const { Cell::new(0) };
 }
 
 /// Whether a panic on this thread may unwind now (PA1).
 pub fn may_unwind() -> bool {
-    POLICY.get() == OnPanic::Unwind && LOCKS.get() == 0
+    POLICY.get() == PanicPolicy::Unwind && LOCKS.get() == 0
 }
 
 /// What a panic does. The innermost policy applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum OnPanic {
+pub enum PanicPolicy {
     /// It aborts the process. This is the default.
     Abort,
     /// It unwinds, and the caller catches it.
     Unwind,
 }
 
-impl OnPanic {
+impl PanicPolicy {
     /// Calls `work` with this policy.
     pub fn call<T>(self, work: impl FnOnce() -> T) -> T {
-        let _outer = Restore(POLICY.replace(self));
+        let _outer = RestorePolicyGuard(POLICY.replace(self));
         work()
     }
 
@@ -46,18 +47,18 @@ impl OnPanic {
     }
 }
 
-struct Restore(OnPanic);
+struct RestorePolicyGuard(PanicPolicy);
 
-impl Drop for Restore {
+impl Drop for RestorePolicyGuard {
     fn drop(&mut self) {
         POLICY.set(self.0);
     }
 }
 
 /// The guard of a `Mutex` or `RwLock`. While it exists, a panic on its thread aborts the process.
-pub struct Locked<G>(G);
+pub struct AbortOnPanicGuard<G>(G);
 
-impl<G> Locked<G> {
+impl<G> AbortOnPanicGuard<G> {
     /// Ignores poisoning: a node aborts before a lock can be poisoned.
     pub fn new(result: LockResult<G>) -> Self {
         LOCKS.set(LOCKS.get().saturating_add(1));
@@ -65,13 +66,13 @@ impl<G> Locked<G> {
     }
 }
 
-impl<G> Drop for Locked<G> {
+impl<G> Drop for AbortOnPanicGuard<G> {
     fn drop(&mut self) {
         LOCKS.set(LOCKS.get().saturating_sub(1));
     }
 }
 
-impl<G: Deref> Deref for Locked<G> {
+impl<G: Deref> Deref for AbortOnPanicGuard<G> {
     type Target = G::Target;
 
     fn deref(&self) -> &G::Target {
@@ -79,7 +80,7 @@ impl<G: Deref> Deref for Locked<G> {
     }
 }
 
-impl<G: DerefMut> DerefMut for Locked<G> {
+impl<G: DerefMut> DerefMut for AbortOnPanicGuard<G> {
     fn deref_mut(&mut self) -> &mut G::Target {
         &mut self.0
     }
@@ -95,17 +96,19 @@ mod tests {
     #[test]
     fn a_panic_may_unwind_only_in_a_request_that_holds_no_lock_pa1() {
         assert!(!may_unwind());
-        OnPanic::Unwind.call(|| {
+        PanicPolicy::Unwind.call(|| {
             assert!(may_unwind());
-            assert!(!OnPanic::Abort.call(may_unwind));
+            assert!(!PanicPolicy::Abort.call(may_unwind));
             let (one, other) = (Mutex::new(()), RwLock::new(()));
-            let (first, second) = (lock(&one), Locked::new(other.read()));
+            let (first, second) = (lock(&one), AbortOnPanicGuard::new(other.read()));
             drop(first);
             assert!(!may_unwind());
             drop(second);
             assert!(may_unwind());
         });
-        assert!(std::panic::catch_unwind(|| OnPanic::Unwind.call(|| panic!("by design"))).is_err());
+        assert!(
+            std::panic::catch_unwind(|| PanicPolicy::Unwind.call(|| panic!("by design"))).is_err()
+        );
         assert!(!may_unwind());
     }
 }

@@ -1,11 +1,11 @@
 //! The tasks of one simulated process, which can be paused and killed together.
 //!
 //! The simulator runs many nodes on one runtime. Every task that a node spawns, directly or through
-//! openraft, belongs to the [`Scope`] in which it was spawned. So a simulated crash kills all of
-//! them, as in a real process.
+//! openraft, belongs to the [`SimulatedProcess`] in which it was spawned. So a simulated crash
+//! kills all of them, as in a real process.
 //!
 //! # Invariants
-//! - OS1 After [`Scope::kill`], no code of the scope's tasks runs, except destructors.
+//! - OS1 After [`SimulatedProcess::kill`], no code of the scope's tasks runs, except destructors.
 //! - OS2 While a scope is paused, none of its tasks is polled, and no wake-up is lost.
 //! - OS3 Random numbers in a scope depend only on its seed and on the order of the calls.
 
@@ -33,7 +33,7 @@ const HANDLES_MAX: usize = 512;
 
 thread_local! {
     /// The scope of the task that is being polled on this thread.
-    static CURRENT: RefCell<Option<Scope>> = const { RefCell::new(None) };
+    static CURRENT: RefCell<Option<SimulatedProcess>> = const { RefCell::new(None) };
 }
 
 /// The random number generator for openraft.
@@ -41,7 +41,7 @@ pub type TaskRandom = SmallRng;
 
 /// A simulated process. Clones refer to the same process.
 #[derive(Clone)]
-pub struct Scope(Arc<Inner>);
+pub struct SimulatedProcess(Arc<Inner>);
 
 struct Inner {
     state: AtomicU8,
@@ -55,7 +55,7 @@ struct Inner {
     blocking_durations: Mutex<BTreeMap<&'static str, Duration>>,
 }
 
-impl Scope {
+impl SimulatedProcess {
     /// Creates a process without tasks.
     pub fn new(seed: u64) -> Self {
         Self(Arc::new(Inner {
@@ -98,7 +98,7 @@ impl Scope {
         F::Output: Send + 'static,
     {
         self.0.live_tasks.fetch_add(1, Ordering::Relaxed);
-        let task = Scoped { scope: self.clone(), future: Box::pin(future) };
+        let task = ProcessFuture { scope: self.clone(), future: Box::pin(future) };
         let handle = tokio::spawn(task);
         let mut tasks = lock(&self.0.tasks);
         if tasks.len() >= HANDLES_MAX {
@@ -114,7 +114,7 @@ impl Scope {
             self.0.state.compare_exchange(RUNNING, PAUSED, Ordering::Relaxed, Ordering::Relaxed);
     }
 
-    /// Resumes after [`Scope::pause`].
+    /// Resumes after [`SimulatedProcess::pause`].
     pub fn resume(&self) {
         let _ =
             self.0.state.compare_exchange(PAUSED, RUNNING, Ordering::Relaxed, Ordering::Relaxed);
@@ -140,7 +140,7 @@ impl Scope {
 
 /// A random number generator. Inside a simulated process it depends on the seed (OS3).
 pub fn random() -> TaskRandom {
-    match Scope::current() {
+    match SimulatedProcess::current() {
         Some(scope) => SmallRng::seed_from_u64(scope.0.random.next_u64()),
         None => rand::make_rng(),
     }
@@ -155,24 +155,24 @@ where
 {
     // Boxed: otherwise tokio's task code is compiled four times for each type of future.
     let future: BoxFuture<'static, F::Output> = Box::pin(future);
-    match Scope::current() {
+    match SimulatedProcess::current() {
         Some(scope) => scope.spawn(future),
         None => tokio::spawn(future),
     }
 }
 
-struct Scoped<T> {
-    scope: Scope,
+struct ProcessFuture<T> {
+    scope: SimulatedProcess,
     future: BoxFuture<'static, T>,
 }
 
-impl<T> Drop for Scoped<T> {
+impl<T> Drop for ProcessFuture<T> {
     fn drop(&mut self) {
         self.scope.0.live_tasks.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-impl<T> Future for Scoped<T> {
+impl<T> Future for ProcessFuture<T> {
     type Output = T;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
@@ -186,15 +186,15 @@ impl<T> Future for Scoped<T> {
             // The task was aborted. The runtime will drop it.
             _ => return Poll::Pending,
         }
-        let _entered = Entered(CURRENT.replace(Some(scope)));
+        let _entered = CurrentProcessGuard(CURRENT.replace(Some(scope)));
         self.future.as_mut().poll(context)
     }
 }
 
 /// Restores the previous scope of the thread when dropped.
-struct Entered(Option<Scope>);
+struct CurrentProcessGuard(Option<SimulatedProcess>);
 
-impl Drop for Entered {
+impl Drop for CurrentProcessGuard {
     fn drop(&mut self) {
         CURRENT.set(self.0.take());
     }
@@ -205,7 +205,7 @@ mod tests {
     use super::*;
 
     /// Increments a counter every second, in a task that another task has started.
-    fn count(scope: &Scope) -> Arc<AtomicUsize> {
+    fn count(scope: &SimulatedProcess) -> Arc<AtomicUsize> {
         let counted = Arc::new(AtomicUsize::new(0));
         let inner = counted.clone();
         let _task = scope.spawn(async move {
@@ -225,7 +225,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn kill_stops_all_tasks_of_a_scope_os1() {
-        let (one, other) = (Scope::new(1), Scope::new(2));
+        let (one, other) = (SimulatedProcess::new(1), SimulatedProcess::new(2));
         let (counted, others) = (count(&one), count(&other));
         seconds(3).await;
         assert_eq!((counted.load(Ordering::Relaxed), one.live_tasks()), (3, 1));
@@ -233,12 +233,12 @@ mod tests {
         seconds(3).await;
         assert_eq!((counted.load(Ordering::Relaxed), one.live_tasks()), (3, 0));
         assert_eq!((others.load(Ordering::Relaxed), other.live_tasks()), (6, 1));
-        assert!(Scope::current().is_none());
+        assert!(SimulatedProcess::current().is_none());
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_paused_scope_runs_nothing_and_loses_no_wakeup_os2() {
-        let scope = Scope::new(1);
+        let scope = SimulatedProcess::new(1);
         let counted = count(&scope);
         seconds(2).await;
         scope.pause();

@@ -26,7 +26,7 @@ impl StopSignal {
 
 /// Waits for SIGINT or SIGTERM. After the first call, these signals no longer terminate the
 /// process.
-pub async fn stop_requested() -> io::Result<StopSignal> {
+pub async fn wait_for_stop_signal() -> io::Result<StopSignal> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     // Cancel-safe: `recv` does not lose a signal if the other branch completes first.

@@ -20,7 +20,7 @@ pub fn enable_keepalive(socket: impl AsFd) -> io::Result<()> {
 
 /// Sends as many bytes as fit into the send buffer. tokio tries this only after the peer has
 /// drained about a third of that buffer, which is megabytes.
-pub fn send_now(socket: impl AsFd, bytes: &[u8]) -> io::Result<usize> {
+pub fn send_nonblocking(socket: impl AsFd, bytes: &[u8]) -> io::Result<usize> {
     TcpStream::from(socket.as_fd().try_clone_to_owned()?).write(bytes)
 }
 

@@ -18,7 +18,7 @@ const ENVELOPE_BYTES: usize = 4 + 16 + 8 + 8;
 
 /// The address of a node: its cluster and its raft id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Address {
+pub struct NodeIdentity {
     /// The cluster.
     pub cluster: ClusterId,
     /// The node.
@@ -26,7 +26,7 @@ pub struct Address {
 }
 
 /// Puts `body` into an envelope.
-pub fn seal(from: Address, to: RaftId, body: &[u8]) -> Bytes {
+pub fn seal(from: NodeIdentity, to: RaftId, body: &[u8]) -> Bytes {
     let mut sealed = BytesMut::with_capacity(ENVELOPE_BYTES.saturating_add(body.len()));
     sealed.put_slice(MAGIC);
     sealed.put_slice(&from.cluster.to_bytes());
@@ -37,7 +37,7 @@ pub fn seal(from: Address, to: RaftId, body: &[u8]) -> Bytes {
 }
 
 /// Opens an envelope that is for `me`. Returns the sender and the body.
-pub fn open(me: Address, sealed: &Bytes) -> Result<(RaftId, Bytes), Refusal> {
+pub fn open(me: NodeIdentity, sealed: &Bytes) -> Result<(RaftId, Bytes), Refusal> {
     let malformed = |why: &str| Refusal::new(RefusalReason::Malformed, why);
     let Some((magic, rest)) = sealed.split_first_chunk::<4>() else {
         return Err(malformed("a message between nodes has at least 36 bytes"));
@@ -69,8 +69,8 @@ pub fn open(me: Address, sealed: &Bytes) -> Result<(RaftId, Bytes), Refusal> {
 mod tests {
     use super::*;
 
-    fn address(cluster: u8, node: u64) -> Address {
-        Address { cluster: ClusterId::from_bytes([cluster; 16]), node: RaftId::new(node) }
+    fn address(cluster: u8, node: u64) -> NodeIdentity {
+        NodeIdentity { cluster: ClusterId::from_bytes([cluster; 16]), node: RaftId::new(node) }
     }
 
     #[test]

@@ -3,8 +3,8 @@
 //! Used only when fault injection is enabled: by `node` around the real transport, by the inbox and
 //! by the proxy. As in a real network, the sender gets no error for a lost message and waits until
 //! its deadline. A message and its response travel in opposite directions. A fault in one direction
-//! therefore loses the messages of one node and the responses of the other. [`Faults::delivery`]
-//! selects the messages.
+//! therefore loses the messages of one node and the responses of the other.
+//! [`Faults::decide_delivery`] selects the messages.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,15 +31,15 @@ impl LinkFaults {
     }
 
     /// Panics if a fault says that consensus must.
-    pub(super) fn inject_panic(&self) {
+    pub(super) fn panic_if_injected(&self) {
         if let Some(faults) = &self.0 {
-            faults.inject_panic(PanicSite::Consensus);
+            faults.panic_if_injected(PanicSite::Consensus);
         }
     }
 
     /// Passes a message on and its response back. Fault injection may delay or lose both. The
     /// message goes in `direction`, and `work` handles it.
-    pub async fn exchange<T>(
+    pub async fn exchange_with_faults<T>(
         &self,
         direction: MessageDirection,
         other: PeerRef<'_>,
@@ -62,7 +62,7 @@ impl LinkFaults {
     /// Waits as long as fault injection delays a message; without end if the message is lost.
     async fn delay_or_drop(&self, direction: MessageDirection, other: PeerRef<'_>) {
         let Some(faults) = &self.0 else { return };
-        match faults.delivery(direction, other) {
+        match faults.decide_delivery(direction, other) {
             Delivery::Lost => std::future::pending().await,
             Delivery::After(Duration::ZERO) => {}
             Delivery::After(delay) => tokio::time::sleep(delay).await,
@@ -92,11 +92,11 @@ impl Transport for FaultyTransport {
     ) -> BoxFuture<Result<Bytes, PeerError>> {
         let (inner, link_faults, to) = (self.inner.clone(), self.link_faults.clone(), to.clone());
         Box::pin(async move {
-            link_faults.inject_panic();
+            link_faults.panic_if_injected();
             let call = async { inner.call(&to, message, timeout).await };
             with_timeout(
                 timeout,
-                link_faults.exchange(MessageDirection::Out, PeerRef::Url(&to), call),
+                link_faults.exchange_with_faults(MessageDirection::Out, PeerRef::Url(&to), call),
             )
             .await
         })
@@ -106,7 +106,8 @@ impl Transport for FaultyTransport {
         let (inner, link_faults, to) = (self.inner.clone(), self.link_faults.clone(), to.clone());
         Box::pin(async move {
             let probe = async { inner.refuses_connections(&to, timeout).await };
-            let probe = link_faults.exchange(MessageDirection::Out, PeerRef::Url(&to), probe);
+            let probe =
+                link_faults.exchange_with_faults(MessageDirection::Out, PeerRef::Url(&to), probe);
             tokio::time::timeout(timeout, probe).await.unwrap_or(false)
         })
     }

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bitacora_faults::{MessageDirection, PeerRef};
-use bitacora_os::panic::OnPanic;
+use bitacora_os::panic::PanicPolicy;
 use bytes::Bytes;
 
-use super::envelope::{self, Address};
+use super::envelope::{self, NodeIdentity};
 use super::fault_injection::LinkFaults;
 use super::{BoxFuture, Handler, Message, Refusal, RefusalReason, Rpc};
 
@@ -19,14 +19,14 @@ const DROPPED_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 pub struct Inbox {
     /// `None` until this node belongs to a cluster.
-    me: Option<Address>,
+    me: Option<NodeIdentity>,
     handler: Arc<dyn Handler>,
     link_faults: LinkFaults,
 }
 
 impl Inbox {
     /// Creates an inbox for the node with the address `me`.
-    pub fn new(me: Option<Address>, handler: Arc<dyn Handler>) -> Self {
+    pub fn new(me: Option<NodeIdentity>, handler: Arc<dyn Handler>) -> Self {
         Self { me, handler, link_faults: LinkFaults::default() }
     }
 
@@ -61,12 +61,12 @@ impl Inbox {
         handle: impl FnOnce() -> BoxFuture<Result<Bytes, Refusal>>,
     ) -> Result<Bytes, Refusal> {
         let handling = pin!(async {
-            self.link_faults.inject_panic();
+            self.link_faults.panic_if_injected();
             handle().await
         });
         // The message comes as a request, but its handler is a part of consensus.
-        let handling = OnPanic::Abort.scope(handling);
-        let exchange = self.link_faults.exchange(MessageDirection::In, from, handling);
+        let handling = PanicPolicy::Abort.scope(handling);
+        let exchange = self.link_faults.exchange_with_faults(MessageDirection::In, from, handling);
         if !self.link_faults.is_enabled() {
             return exchange.await;
         }

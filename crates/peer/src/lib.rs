@@ -44,7 +44,7 @@ pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// How much longer a message of `bytes` bytes may take than a small one. With the same time for
 /// all, a large message would be sent again and again over a slow network, and never arrive.
-pub fn transfer_time_max(bytes: u64) -> Duration {
+pub fn extra_timeout_for_size(bytes: u64) -> Duration {
     Duration::from_millis(bytes.min(MESSAGE_MAX_BYTES) / SLOWEST_BYTES_PER_MS)
 }
 

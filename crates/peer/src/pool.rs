@@ -112,7 +112,7 @@ impl Pool {
 
     /// The client for the current keys.
     fn client(&self) -> reqwest::Result<Client> {
-        let (mut cached, version) = (lock(&self.client), self.schemes.version());
+        let (mut cached, version) = (lock(&self.client), self.schemes.keys_version());
         match &*cached {
             Some((built_for, client)) if *built_for == version => Ok(client.clone()),
             _ => Ok(cached.insert((version, self.build()?)).1.clone()),
@@ -133,11 +133,11 @@ impl Pool {
         #[cfg(target_os = "linux")]
         let builder = builder.tcp_user_timeout(self.limits.tcp_user_timeout);
         let Some(keyring) = &self.schemes.keyring else {
-            bitacora_security::install_provider();
+            bitacora_security::install_crypto_provider();
             // The machine may have no CA certificates, and none are needed here.
             return builder.tls_certs_only([]).build();
         };
-        builder.tls_backend_preconfigured(keyring.current().peer_client_config()).build()
+        builder.tls_backend_preconfigured(keyring.current_tls().peer_client_config()).build()
     }
 }
 

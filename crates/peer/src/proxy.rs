@@ -82,7 +82,11 @@ impl Proxy {
         let forwarding = self.forwarder.forward(leader, request);
         with_timeout(
             timeout,
-            self.link_faults.exchange(MessageDirection::Out, PeerRef::Url(leader), forwarding),
+            self.link_faults.exchange_with_faults(
+                MessageDirection::Out,
+                PeerRef::Url(leader),
+                forwarding,
+            ),
         )
         .await
     }

@@ -40,8 +40,8 @@ impl SchemeSelector {
 
     /// Changes with the keys. New keys need new connections: other nodes will no longer accept the
     /// old ones (SC2).
-    pub(super) fn version(&self) -> u64 {
-        self.keyring.as_ref().map_or(0, |keyring| keyring.current().version())
+    pub(super) fn keys_version(&self) -> u64 {
+        self.keyring.as_ref().map_or(0, |keyring| keyring.current_tls().keys_version())
     }
 
     /// Lets `send` use TLS, or plain HTTP: a node that has no secret yet does not speak TLS.

@@ -38,7 +38,7 @@ pub async fn read_client_hello<S: AsyncRead + AsyncWrite + Unpin>(
 
 impl<S: AsyncRead + AsyncWrite + Unpin> PendingHandshake<S> {
     /// Whether the other side claims to be a node. It must prove that in the handshake.
-    pub fn is_node(&self) -> bool {
+    pub fn claims_to_be_peer(&self) -> bool {
         let hello = self.0.client_hello();
         hello.alpn().is_some_and(|mut protocols| protocols.any(|protocol| protocol == ALPN_PEER))
     }
@@ -53,7 +53,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> PendingHandshake<S> {
         keyring: &Keyring,
         local: IpAddr,
     ) -> io::Result<(ServerTlsStream<S>, Option<KeyId>)> {
-        let (tls, is_node) = (keyring.current(), self.is_node());
+        let (tls, is_node) = (keyring.current_tls(), self.claims_to_be_peer());
         let config = if is_node {
             tls.peer_server_config()
         } else {

@@ -13,7 +13,7 @@ use rustls::sign::CertifiedKey;
 use rustls::{CertificateError, Error, RootCertStore};
 
 use super::certificates::NODE_NAME;
-use super::provider;
+use super::crypto_provider;
 
 /// After the expiry of any certificate, but still representable in X.509: the year 9964.
 const FAR_FUTURE: Duration = Duration::from_hours(24 * 365 * 8000);
@@ -55,7 +55,7 @@ impl CustomCertificate {
             .ok_or(CustomCertificateError::NoCertificate)?;
         let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| CustomCertificateError::NoKey)?;
         let expires_at = expiry(&chain).map_err(CustomCertificateError::Unusable)?;
-        let key = CertifiedKey::from_der(chain, key, &provider())
+        let key = CertifiedKey::from_der(chain, key, &crypto_provider())
             .map_err(CustomCertificateError::Unusable)?;
         Ok(Self { key: Arc::new(key), expires_at })
     }
@@ -76,7 +76,8 @@ fn expiry(chain: &[CertificateDer<'static>]) -> Result<Duration, Error> {
     let mut roots = RootCertStore::empty();
     let (first, intermediates) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
     roots.add(chain.last().unwrap_or(first).clone())?;
-    let verifier = WebPkiServerVerifier::builder_with_provider(roots.into(), provider()).build();
+    let verifier =
+        WebPkiServerVerifier::builder_with_provider(roots.into(), crypto_provider()).build();
     let verifier = verifier.map_err(|error| Error::General(error.to_string()))?;
     let name =
         ServerName::try_from(NODE_NAME).map_err(|error| Error::General(error.to_string()))?;

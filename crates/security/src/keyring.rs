@@ -80,7 +80,7 @@ impl Keyring {
     }
 
     /// The TLS configuration for new connections.
-    pub fn current(&self) -> Arc<Tls> {
+    pub fn current_tls(&self) -> Arc<Tls> {
         lock(&self.0.current).tls.clone()
     }
 
@@ -102,7 +102,7 @@ impl Keyring {
         let contents = read(&self.0.files, &self.0.os)?;
         let (previous, version) = {
             let mut current = lock(&self.0.current);
-            let version = current.tls.version().saturating_add(1);
+            let version = current.tls.keys_version().saturating_add(1);
             (std::mem::replace(&mut current.contents, contents.clone()), version)
         };
         if previous == contents {
@@ -111,7 +111,7 @@ impl Keyring {
         // A bad certificate for clients must not keep an old secret in use.
         let (custom_certificate, certificate_error) = match parse_custom_certificate(&contents) {
             Ok(custom_certificate) => (custom_certificate, None),
-            Err(error) => (self.current().custom_certificate().cloned(), Some(error)),
+            Err(error) => (self.current_tls().custom_certificate().cloned(), Some(error)),
         };
         let secret = secret(&self.0.files, &contents)?;
         let tls = Tls::new(version, secret, custom_certificate, self.0.names.clone())?;
@@ -166,16 +166,16 @@ mod tests {
         let [old, new] = [0; 2].map(|_| generate().unwrap());
         write(&old);
         let keyring = keyring(dir.path());
-        let first = |keyring: &Keyring| keyring.current().secret().keys()[0].id();
+        let first = |keyring: &Keyring| keyring.current_tls().secret().keys()[0].id();
         let id = first(&keyring);
         assert!(!keyring.reload().unwrap());
         write(&format!("{new}{old}"));
         assert!(keyring.reload().unwrap());
-        assert!(first(&keyring) != id && keyring.current().trusts(id));
+        assert!(first(&keyring) != id && keyring.current_tls().trusts(id));
         write("a word");
         assert!(keyring.reload().is_err());
         assert!(!keyring.reload().unwrap(), "each content is reported once");
         write(&new);
-        assert!(keyring.reload().unwrap() && !keyring.current().trusts(id));
+        assert!(keyring.reload().unwrap() && !keyring.current_tls().trusts(id));
     }
 }

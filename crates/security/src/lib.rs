@@ -24,15 +24,16 @@ use std::sync::{Arc, LazyLock};
 use rustls::crypto::CryptoProvider;
 
 /// The crypto provider for all connections.
-pub fn provider() -> Arc<CryptoProvider> {
+pub fn crypto_provider() -> Arc<CryptoProvider> {
     #[expect(deprecated, reason = "only because ring has no post-quantum algorithms")]
     static PROVIDER: LazyLock<Arc<CryptoProvider>> =
         LazyLock::new(|| Arc::new(rustls::crypto::ring::default_provider()));
     PROVIDER.clone()
 }
 
-/// Lets libraries that create their own HTTP client find [`provider`]. Without it they panic.
-pub fn install_provider() {
+/// Lets libraries that create their own HTTP client find [`crypto_provider`]. Without it they
+/// panic.
+pub fn install_crypto_provider() {
     // An error means that it is installed already.
-    let _ = CryptoProvider::clone(&provider()).install_default();
+    let _ = CryptoProvider::clone(&crypto_provider()).install_default();
 }

@@ -23,8 +23,8 @@ use rustls::{
 };
 
 use super::certificates::{CertificateAuthority, NODE_NAME};
+use super::crypto_provider;
 use super::custom_certificate::CustomCertificate;
-use super::provider;
 use super::secret::{KeyId, Secret};
 
 /// The protocol (ALPN) that a node offers when it connects to another node.
@@ -41,7 +41,7 @@ const LEAVES_MAX: usize = 64;
 /// The TLS configurations of a node for one version of its keys.
 pub struct Tls {
     /// Increases when the keys change.
-    pub(super) version: u64,
+    pub(super) keys_version: u64,
     secret: Secret,
     custom_certificate: Option<CustomCertificate>,
     /// The key of all certificates that this node issues to itself.
@@ -51,11 +51,11 @@ pub struct Tls {
     api_server_config: ServerConfig,
     peer_client_config: ClientConfig,
     verifiers: Vec<(KeyId, Arc<dyn ClientCertVerifier>)>,
-    leaves: Mutex<BTreeMap<(String, IpAddr), Leaf>>,
+    leaves: Mutex<BTreeMap<(String, IpAddr), IssuedCertificate>>,
 }
 
 /// A certificate for clients, and when it was issued.
-type Leaf = (Duration, Arc<CertifiedKey>);
+type IssuedCertificate = (Duration, Arc<CertifiedKey>);
 
 /// Why the keys cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -85,14 +85,15 @@ impl Tls {
             roots.add(authority.der().clone())?;
             let mut only = RootCertStore::empty();
             only.add(authority.der().clone())?;
-            let only = WebPkiClientVerifier::builder_with_provider(only.into(), provider());
+            let only = WebPkiClientVerifier::builder_with_provider(only.into(), crypto_provider());
             verifiers.push((authority.id(), only.build()?));
         }
         let roots = Arc::new(roots);
         let chain = secret.keys().first().map(|first| first.issue_for_peers(&key)).transpose()?;
         let chain: Vec<_> = chain.into_iter().collect();
-        let build = || ServerConfig::builder_with_details(provider(), Arc::new(FixedTime));
-        let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider());
+        let build = || ServerConfig::builder_with_details(crypto_provider(), Arc::new(FixedTime));
+        let verifier =
+            WebPkiClientVerifier::builder_with_provider(roots.clone(), crypto_provider());
         let mut peer_server_config = build()
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(verifier.build()?)
@@ -105,9 +106,10 @@ impl Tls {
             .with_no_client_auth()
             .with_single_cert(chain.clone(), private_key_der(&key))?;
         api_server_config.alpn_protocols = vec![ALPN_HTTP1.to_vec(), ALPN_HTTP2.to_vec()];
-        let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider()).build()?;
+        let verifier =
+            WebPkiServerVerifier::builder_with_provider(roots, crypto_provider()).build()?;
         let mut peer_client_config =
-            ClientConfig::builder_with_details(provider(), Arc::new(FixedTime))
+            ClientConfig::builder_with_details(crypto_provider(), Arc::new(FixedTime))
                 .with_protocol_versions(&[&TLS13])?
                 .dangerous()
                 .with_custom_certificate_verifier(Arc::new(PeerVerifier(verifier)))
@@ -118,7 +120,7 @@ impl Tls {
         let parts = (peer_server_config.into(), api_server_config, peer_client_config);
         let (peer_server_config, api_server_config, peer_client_config) = parts;
         Ok(Self {
-            version,
+            keys_version: version,
             secret,
             custom_certificate,
             key,
@@ -132,8 +134,8 @@ impl Tls {
     }
 
     /// Increases when the keys change.
-    pub fn version(&self) -> u64 {
-        self.version
+    pub fn keys_version(&self) -> u64 {
+        self.keys_version
     }
 
     /// The secret.
@@ -194,7 +196,7 @@ impl Tls {
             return Err(Error::NoCertificatesPresented.into());
         };
         let chain = vec![authority.issue_for_clients(&self.key, names, now)?];
-        let leaf = CertifiedKey::from_der(chain, private_key_der(&self.key), &provider())?;
+        let leaf = CertifiedKey::from_der(chain, private_key_der(&self.key), &crypto_provider())?;
         let leaf = Arc::new(leaf);
         let mut leaves = lock(&self.leaves);
         if leaves.len() >= LEAVES_MAX {

@@ -95,7 +95,7 @@ impl TokenText {
 
     /// Whether this token has the given hash. Not constant-time: timing could leak only parts of
     /// the hash, which does not reveal the token.
-    pub fn has_hash(&self, hash: &[u8; 32]) -> bool {
+    pub fn matches_hash(&self, hash: &[u8; 32]) -> bool {
         self.hash() == *hash
     }
 }
@@ -116,7 +116,7 @@ mod tests {
         let (one, other) = (TokenText::generate(7).unwrap(), TokenText::generate(7).unwrap());
         assert_eq!((one.id(), one.as_str().len()), (7, LENGTH));
         assert_eq!(TokenText::parse(one.as_str()), Ok(one.clone()));
-        assert!(one.has_hash(&one.hash()) && !one.has_hash(&other.hash()));
+        assert!(one.matches_hash(&one.hash()) && !one.matches_hash(&other.hash()));
         assert!(!format!("{one:?}").contains(&one.as_str()[21..]));
         for position in 0..LENGTH {
             let mut wrong = one.as_str().to_owned();

@@ -51,7 +51,7 @@ impl KeyChange {
     }
 
     /// Estimated memory usage.
-    pub(super) fn bytes(&self) -> u64 {
+    pub(super) fn estimated_bytes(&self) -> u64 {
         let value = self.before.as_ref().map_or(0, |entry| entry.value().stored_bytes().len());
         CHANGE_OVERHEAD_BYTES
             .saturating_add(self.key.as_bytes().len() as u64)
@@ -119,7 +119,7 @@ impl ChangeHistory {
             return None;
         }
         let list: Vector<_> = changes.into_iter().collect();
-        let bytes = list.iter().map(KeyChange::bytes).sum();
+        let bytes = list.iter().map(KeyChange::estimated_bytes).sum();
         Some(Self { list, bytes, ..Self::from(from) })
     }
 
@@ -183,7 +183,7 @@ impl ChangeHistory {
             self.entry_changes.retain(|change| change.before.is_some() || change.after.is_some());
         }
         for change in self.entry_changes.drain(..) {
-            self.bytes = self.bytes.saturating_add(change.bytes());
+            self.bytes = self.bytes.saturating_add(change.estimated_bytes());
             self.list.push_back(change);
         }
         self.trim(compacted);
@@ -204,7 +204,7 @@ impl ChangeHistory {
                 return;
             }
             left = left.saturating_sub(1);
-            self.bytes = self.bytes.saturating_sub(first.bytes());
+            self.bytes = self.bytes.saturating_sub(first.estimated_bytes());
             self.complete_from = first.index.next();
             self.list.pop_front();
         }

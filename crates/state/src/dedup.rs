@@ -53,7 +53,7 @@ pub(super) struct DedupTable {
     /// Those with a long outcome.
     long_outcomes: OrdSet<Index>,
     /// Sum of the lengths of all ids and outcomes.
-    bytes: u64,
+    content_bytes: u64,
     /// Wrapping sum of the hashes of all writes.
     digest_sum: u128,
 }
@@ -73,8 +73,8 @@ impl DedupTable {
     }
 
     /// Sum of the lengths of all ids and outcomes.
-    pub(super) fn bytes(&self) -> u64 {
-        self.bytes
+    pub(super) fn content_bytes(&self) -> u64 {
+        self.content_bytes
     }
 
     pub(super) fn digest_sum(&self) -> u128 {
@@ -92,7 +92,7 @@ impl DedupTable {
     }
 
     /// Records a write, and evicts old ones if there are too many.
-    pub(super) fn add(
+    pub(super) fn insert_and_evict(
         &mut self,
         id: &WriteId,
         position: Position,
@@ -106,7 +106,7 @@ impl DedupTable {
         {
             self.remove(oldest);
         }
-        while self.bytes > DEDUP_MAX_BYTES
+        while self.content_bytes > DEDUP_MAX_BYTES
             && let Some(oldest) = self.long_outcomes.get_min().copied()
         {
             self.evict_results(oldest);
@@ -127,14 +127,14 @@ impl DedupTable {
         let id = self.ids.remove(&index)?;
         self.long_outcomes.remove(&index);
         let record = self.by_id.remove(&id)?;
-        self.bytes = self.bytes.saturating_sub(record_bytes(&id, &record));
+        self.content_bytes = self.content_bytes.saturating_sub(record_bytes(&id, &record));
         self.digest_sum = self.digest_sum.wrapping_sub(record_digest(&id, &record));
         Some((id, record))
     }
 
     /// Also used to load a snapshot.
     pub(super) fn insert(&mut self, id: WriteId, record: WriteRecord) {
-        self.bytes = self.bytes.saturating_add(record_bytes(&id, &record));
+        self.content_bytes = self.content_bytes.saturating_add(record_bytes(&id, &record));
         self.digest_sum = self.digest_sum.wrapping_add(record_digest(&id, &record));
         self.ids.insert(record.position.index, id.clone());
         if record.outcome.len() > SHORT_OUTCOME_BYTES {
@@ -164,7 +164,7 @@ impl StateView {
     pub(super) fn record_write(&mut self, id: &WriteId, command_hash: u128, outcome: &Outcome) {
         let Some(position) = self.applied() else { return };
         if self.find_write(id).is_none() {
-            self.writes.add(id, position, command_hash, outcome);
+            self.writes.insert_and_evict(id, position, command_hash, outcome);
         }
     }
 }

@@ -60,7 +60,7 @@ impl StateView {
     }
 
     /// The changes of a key in entries before `end`, the newest first. Older ones may be evicted.
-    pub fn history(&self, key: &Key, end: Index) -> impl Iterator<Item = &KeyChange> {
+    pub fn key_history(&self, key: &Key, end: Index) -> impl Iterator<Item = &KeyChange> {
         self.changes.range(Index::default()..end).rev().filter(move |change| change.key == *key)
     }
 
@@ -71,8 +71,8 @@ impl StateView {
         index: Index,
         keys: &KeyRange,
     ) -> Result<impl Iterator<Item = (&Key, &KeyEntry)>, HistoryCompacted> {
-        if index < self.compacted && index < self.revision() {
-            return Err(HistoryCompacted { complete_from: self.compacted });
+        if index < self.compacted_index && index < self.revision() {
+            return Err(HistoryCompacted { complete_from: self.compacted_index });
         }
         self.check_retained(index.next())?;
         let mut then: BTreeMap<&Key, Option<&KeyEntry>> = BTreeMap::new();

@@ -95,8 +95,8 @@ pub struct StateView {
     /// Wrapping sum of the digests of all entries. It does not depend on their order, and a digest
     /// can be subtracted again.
     digest_sum: u128,
-    /// See [`Self::compacted`].
-    pub(super) compacted: Index,
+    /// See [`Self::compacted_index`].
+    pub(super) compacted_index: Index,
     pub(super) changes: ChangeHistory,
     pub(super) writes: DedupTable,
     pub(super) leases: Leases,
@@ -148,9 +148,10 @@ impl StateView {
     }
 
     /// The memory that all keys, leases and tokens take, roughly.
-    pub fn bytes(&self) -> u64 {
+    pub fn estimated_bytes(&self) -> u64 {
         let count = self.map.len().saturating_add(self.leases_len()) as u64;
-        let fixed = count.saturating_mul(KEY_OVERHEAD_BYTES).saturating_add(self.tokens.bytes());
+        let fixed =
+            count.saturating_mul(KEY_OVERHEAD_BYTES).saturating_add(self.tokens.total_bytes());
         fixed.saturating_add(self.key_bytes).saturating_add(self.value_bytes)
     }
 
@@ -171,8 +172,8 @@ impl StateView {
 
     /// The index before which a client has compacted the history, or 0. The next log entries remove
     /// the changes.
-    pub fn compacted(&self) -> Index {
-        self.compacted
+    pub fn compacted_index(&self) -> Index {
+        self.compacted_index
     }
 
     /// The hash of all keys and of `applied`. O(1).
@@ -182,18 +183,18 @@ impl StateView {
         let mut header = vec![u8::from(applied.is_some())];
         header.extend([term, index].map(u64::to_le_bytes).as_flattened());
         header.push(self.format.get());
-        header.extend(self.compacted.get().to_le_bytes());
+        header.extend(self.compacted_index.get().to_le_bytes());
         let digest_sum = self.digest_sum.wrapping_add(self.writes.digest_sum());
         let digest_sum = digest_sum.wrapping_add(self.leases.digest_sum());
         let digest_sum = digest_sum.wrapping_add(self.tokens.digest_sum());
         StateHash(digest_sum.wrapping_add(xxh3_128(&header)))
     }
 
-    pub(super) fn advance(&mut self, to: Position) {
+    pub(super) fn advance_applied(&mut self, to: Position) {
         self.applied = Some(to);
     }
 
-    pub(super) fn upgrade(&mut self, format: Format) {
+    pub(super) fn upgrade_format(&mut self, format: Format) {
         self.format = self.format.max(format);
     }
 

@@ -61,7 +61,7 @@ impl State {
         if !is_new {
             return Outcome::Noop;
         }
-        self.current.advance(at);
+        self.current.advance_applied(at);
         let Some(proposal) = entry else { return Outcome::Noop };
         let Proposal { wall_unix_ms, principal, command, .. } = proposal;
         if let Some(denied) =
@@ -70,12 +70,12 @@ impl State {
             return Outcome::Denied(denied);
         }
         let outcome = self.execute(ChangeSource { index: at.index, wall_unix_ms }, command);
-        self.current.changes.finish_entry(self.current.compacted);
+        self.current.changes.finish_entry(self.current.compacted_index);
         outcome
     }
 
     /// Removes all tokens. They belong to the cluster that has created them.
-    pub fn clear_tokens(&mut self) {
+    pub fn clear_auth_tokens(&mut self) {
         self.current.tokens = Tokens::default();
     }
 
@@ -132,7 +132,7 @@ impl State {
                 }
             }
             Command::Upgrade { format } => {
-                self.current.upgrade(format);
+                self.current.upgrade_format(format);
                 Outcome::Noop
             }
             Command::Token(change) => {

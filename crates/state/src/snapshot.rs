@@ -21,7 +21,7 @@ use bitacora_types::{
 };
 use bytes::{Bytes, BytesMut};
 
-pub use self::decode::{JoinFn, decode, decode_with};
+pub use self::decode::{JoinFn, decode, decode_with_join};
 
 use super::changes::KeyChange;
 use super::dedup::WriteRecord;
@@ -93,7 +93,7 @@ pub fn encode<'a>(view: &'a StateView, extra: &'a [u8]) -> impl Iterator<Item = 
         .chain(view.leases(None).map(|(id, lease)| Section::Lease(id, lease)))
         .chain(number(view.tokens_len() as u64))
         .chain(view.tokens().map(|(id, token)| Section::Token(id, token)))
-        .chain(number(view.compacted().get()))
+        .chain(number(view.compacted_index().get()))
         .chain(once(Section::Bytes(view.hash().to_bytes().to_vec())))
         .chain(number(view.changes.complete_from().get()))
         .chain(number(view.changes.len()))
@@ -119,8 +119,8 @@ pub fn encoded_len(view: &StateView, extra: &[u8]) -> u64 {
         view.key_bytes(),
         view.value_bytes(),
         view.changes.content_bytes(),
-        view.writes.bytes(),
-        view.tokens.bytes(),
+        view.writes.content_bytes(),
+        view.tokens.total_bytes(),
     ];
     let fixed = fixed.into_iter().map(|(count, bytes)| count.saturating_mul(bytes));
     fixed.chain(content).fold(FRAME_BYTES, u64::saturating_add)

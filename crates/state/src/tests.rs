@@ -699,7 +699,7 @@ fn transaction_results_are_evicted_before_their_ids_wr2() {
     assert_eq!(repeated(apply(105, &once("get4", get()))), [TxnOpResult::Evicted]);
     let newest = repeated(apply(106, &once("get103", get())));
     assert!(matches!(&newest[..], [TxnOpResult::Got(Some(_))]));
-    assert!(state.current().writes.bytes() <= 64 << 20);
+    assert!(state.current().writes.content_bytes() <= 64 << 20);
 }
 
 #[test]
@@ -780,9 +780,9 @@ fn there_are_at_most_10000_tokens_and_without_them_the_state_is_as_before() {
     let mut empty = State::new();
     empty.apply(at(20_002), None);
     assert_ne!(state.current().hash(), empty.current().hash());
-    state.clear_tokens();
+    state.clear_auth_tokens();
     assert_eq!(state.current().hash(), empty.current().hash());
-    assert_eq!(state.current().bytes(), 0);
+    assert_eq!(state.current().estimated_bytes(), 0);
 }
 
 #[test]
@@ -1125,7 +1125,7 @@ proptest! {
                 let key = &change.key;
                 prop_assert_eq!(change.before.as_ref(), before.and_then(|view| view.get(key)));
                 prop_assert_eq!(change.after.as_ref(), then.get(key));
-                prop_assert!(now.history(&change.key, index.next()).next() == Some(change));
+                prop_assert!(now.key_history(&change.key, index.next()).next() == Some(change));
             }
             let differ = |key: &&Key| before.and_then(|view| view.get(key)) != then.get(key);
             let old = before.into_iter().flat_map(StateView::iter).map(|(key, _)| key);
@@ -1153,7 +1153,8 @@ proptest! {
         if let Some(before) = from.previous() {
             let forgotten = Some(HistoryCompacted { complete_from: from });
             prop_assert_eq!(state.current().changes(before, &all, 1, 1).err(), forgotten);
-            let is_compacted = before < state.current().compacted().min(state.current().revision());
+            let is_compacted =
+                before < state.current().compacted_index().min(state.current().revision());
             prop_assert_eq!(state.current().range_at(before, &all).is_err(), is_compacted);
         }
     }

@@ -52,14 +52,14 @@ pub(super) struct Tokens {
     by_id: OrdMap<TokenId, Arc<Token>>,
     ids: OrdMap<TokenName, TokenId>,
     /// Sum of the lengths of all encoded tokens.
-    bytes: u64,
+    total_bytes: u64,
     /// Wrapping sum of the hashes of all tokens.
     digest_sum: u128,
 }
 
 impl Tokens {
-    pub(super) fn bytes(&self) -> u64 {
-        self.bytes
+    pub(super) fn total_bytes(&self) -> u64 {
+        self.total_bytes
     }
 
     pub(super) fn digest_sum(&self) -> u128 {
@@ -84,7 +84,7 @@ impl Tokens {
         if self.by_id.len() >= TOKENS_MAX {
             return TokenOutcome::TooMany;
         }
-        self.bytes = self.bytes.saturating_add(encoded.len() as u64);
+        self.total_bytes = self.total_bytes.saturating_add(encoded.len() as u64);
         self.digest_sum = self.digest_sum.wrapping_add(token_digest(created, &encoded));
         self.ids.insert(name.clone(), id);
         let token = Token { name, hash, rights, created, expires_unix_ms };
@@ -95,7 +95,7 @@ impl Tokens {
     fn remove(&mut self, id: TokenId) -> TokenOutcome {
         let Some(token) = self.by_id.remove(&id) else { return TokenOutcome::NotFound };
         let encoded = token.encoded(id);
-        self.bytes = self.bytes.saturating_sub(encoded.len() as u64);
+        self.total_bytes = self.total_bytes.saturating_sub(encoded.len() as u64);
         self.digest_sum = self.digest_sum.wrapping_sub(token_digest(token.created, &encoded));
         self.ids.remove(&token.name);
         TokenOutcome::Applied

@@ -114,11 +114,11 @@ impl Executor<'_> {
                 Ok(TxnOpResult::Put { created: false })
             }
             TxnOp::Compact { before } => {
-                let is_new = *before > self.state.compacted && *before <= self.source.index;
+                let is_new = *before > self.state.compacted_index && *before <= self.source.index;
                 if !is_new {
                     return Err(TxnError::InvalidCompactionIndex(*before));
                 }
-                self.state.compacted = *before;
+                self.state.compacted_index = *before;
                 Ok(TxnOpResult::Compacted)
             }
             TxnOp::Grant { lease, ttl_ms } => {

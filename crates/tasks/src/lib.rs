@@ -1,13 +1,14 @@
 //! Supervised background tasks, each with a name and an error policy. No other module spawns tasks.
 //!
-//! A [`Tasks`] belongs to one node and is passed down. `node` awaits [`Tasks::failed`], and calls
-//! [`Tasks::shutdown`] at the end.
+//! A [`Tasks`] belongs to one node and is passed down. `node` awaits [`Tasks::wait_for_failure`],
+//! and calls [`Tasks::shutdown`] at the end.
 //!
 //! # Invariants
 //! - TK1 If a task fails or panics, this is logged once, with the name of the task. The same is
-//!   true for blocking closures. In a running node, only the tasks of [`Tasks::for_requests`]
-//!   survive a panic (`os::panic`).
-//! - TK2 With [`OnError::StopNode`], the first failure reaches [`Tasks::failed`] and stays there.
+//!   true for blocking closures. In a running node, only the tasks of
+//!   [`Tasks::with_panics_isolated`] survive a panic (`os::panic`).
+//! - TK2 With [`OnError::StopNode`], the first failure reaches [`Tasks::wait_for_failure`] and
+//!   stays there.
 //! - TK3 After [`Tasks::shutdown`] no spawned future runs: it has ended or was aborted. A blocking
 //!   closure cannot be aborted. [`Tasks::shutdown`] waits for it until the deadline and then leaves
 //!   it running.
@@ -22,7 +23,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use bitacora_os::panic::OnPanic;
+use bitacora_os::panic::PanicPolicy;
 use bitacora_os::{lock, scope};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
@@ -59,7 +60,7 @@ pub struct TaskFailure {
 #[derive(Clone)]
 pub struct Tasks {
     shared: Arc<Shared>,
-    on_panic: OnPanic,
+    on_panic: PanicPolicy,
 }
 
 struct Shared {
@@ -91,13 +92,13 @@ impl Tasks {
             is_idle: watch::Sender::new(true),
             running: Mutex::default(),
         };
-        Self { shared: Arc::new(shared), on_panic: OnPanic::Abort }
+        Self { shared: Arc::new(shared), on_panic: PanicPolicy::Abort }
     }
 
     /// A handle whose tasks serve clients: a panic ends only the task.
     #[must_use]
-    pub fn for_requests(&self) -> Self {
-        Self { shared: self.shared.clone(), on_panic: OnPanic::Unwind }
+    pub fn with_panics_isolated(&self) -> Self {
+        Self { shared: self.shared.clone(), on_panic: PanicPolicy::Unwind }
     }
 
     /// The token that signals shutdown to a task.
@@ -106,13 +107,13 @@ impl Tasks {
     }
 
     /// Starts a task on the main thread, whichever thread calls this. The task should end soon
-    /// after [`StopToken::requested`]. A task that ends without an error has not failed.
+    /// after [`StopToken::wait_until_requested`]. A task that ends without an error has not failed.
     pub fn spawn<F, E>(&self, name: &'static str, on_error: OnError, future: F)
     where
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: fmt::Display + Send + 'static,
     {
-        self.start(name, on_error, future, |run| match scope::Scope::current() {
+        self.start(name, on_error, future, |run| match scope::SimulatedProcess::current() {
             Some(process) => process.spawn(run).abort_handle(),
             None => self.main_runtime().spawn(run).abort_handle(),
         });
@@ -189,7 +190,7 @@ impl Tasks {
             // Fails if the future was dropped.
             let _ = sender.send(result);
         });
-        match scope::Scope::current() {
+        match scope::SimulatedProcess::current() {
             Some(process) => process.spawn_blocking(name, run),
             None => drop(self.main_runtime().spawn_blocking(run)),
         }
@@ -199,7 +200,7 @@ impl Tasks {
     }
 
     /// Waits for the first failure of a task that the node needs (TK2).
-    pub fn failed(&self) -> impl Future<Output = TaskFailure> + Send + 'static {
+    pub fn wait_for_failure(&self) -> impl Future<Output = TaskFailure> + Send + 'static {
         let (tasks, mut failed) = (self.clone(), self.shared.failed.subscribe());
         async move {
             let failure = failed.wait_for(Option::is_some).await.ok().and_then(|it| it.clone());
@@ -309,13 +310,13 @@ pub struct StopToken(CancellationToken);
 
 impl StopToken {
     /// Waits until shutdown is requested. Cancel-safe.
-    pub async fn requested(&self) {
+    pub async fn wait_until_requested(&self) {
         self.0.cancelled().await;
     }
 
     /// Sleeps for this time, or until shutdown. Returns whether the task should continue.
     pub async fn sleep(&self, time: Duration) -> bool {
-        tokio::time::timeout(time, self.requested()).await.is_err()
+        tokio::time::timeout(time, self.wait_until_requested()).await.is_err()
     }
 
     /// Whether shutdown was requested.
@@ -339,7 +340,7 @@ mod tests {
         let ended = Arc::new(AtomicBool::new(false));
         let (stop, flag) = (tasks.stop_token(), Arc::clone(&ended));
         tasks.spawn("listener", OnError::StopNode, async move {
-            stop.requested().await;
+            stop.wait_until_requested().await;
             tokio::time::sleep(MINUTE / 2).await;
             flag.store(true, Ordering::SeqCst);
             Ok::<(), Infallible>(())
@@ -368,7 +369,7 @@ mod tests {
     async fn the_first_failure_under_stop_node_is_reported_with_its_name_tk2() {
         let tasks = Tasks::new();
         tasks.spawn("harmless", OnError::Log, async { Err("not so bad") });
-        let early = tasks.failed();
+        let early = tasks.wait_for_failure();
         tasks.spawn("vital", OnError::StopNode, async {
             tokio::time::sleep(MINUTE).await;
             Err("disk is gone")
@@ -377,7 +378,7 @@ mod tests {
         assert_eq!(early.await, expected);
         tasks.spawn("second", OnError::StopNode, async { Err("too late") });
         assert_eq!(tasks.shutdown(MINUTE).await, Vec::<&str>::new());
-        assert_eq!(tasks.failed().await, expected);
+        assert_eq!(tasks.wait_for_failure().await, expected);
     }
 
     #[tokio::test(start_paused = true)]
@@ -387,7 +388,7 @@ mod tests {
             "not a number, by design".parse::<u8>().expect("by design");
             Ok::<(), Infallible>(())
         });
-        let failure = tasks.failed().await;
+        let failure = tasks.wait_for_failure().await;
         assert_eq!(failure.task, "vital");
         assert!(failure.cause.contains("by design"), "{failure}");
     }
@@ -437,6 +438,6 @@ mod tests {
     async fn without_a_failure_failed_waits() {
         let tasks = Tasks::new();
         tasks.spawn("fine", OnError::StopNode, async { Ok::<(), Infallible>(()) });
-        assert!(tokio::time::timeout(MINUTE, tasks.failed()).await.is_err());
+        assert!(tokio::time::timeout(MINUTE, tasks.wait_for_failure()).await.is_err());
     }
 }

@@ -16,7 +16,7 @@ use std::panic::PanicHookInfo;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bitacora_config::{Language, LogFormat, TelemetryConfig};
+use bitacora_config::{LogFormat, LogLanguage, TelemetryConfig};
 use bitacora_os::clock::{Clock, SystemClock, rfc3339};
 use bitacora_os::panic;
 use bitacora_types::NodeName;
@@ -123,7 +123,7 @@ fn fmt_layer(
     let printed = tracing_subscriber::fmt::layer().with_writer(writer);
     Ok(if is_json {
         printed.json().flatten_event(true).with_filter(filter).boxed()
-    } else if config.language == Language::Spanish {
+    } else if config.language == LogLanguage::Spanish {
         // Short lines, for three terminals side by side.
         let time: fn(&mut Writer<'_>) -> fmt::Result = time_of_day;
         printed.with_ansi(false).with_target(false).with_timer(time).with_filter(filter).boxed()

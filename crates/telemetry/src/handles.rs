@@ -72,18 +72,18 @@ impl Metrics {
     }
 
     /// Returns the metrics of injected faults. Their series exist from the first call on.
-    pub fn faults(&self) -> FaultMetrics {
+    pub fn fault_metrics(&self) -> FaultMetrics {
         FaultMetrics::new(&self.recorder, &[])
     }
 
     /// All series in the Prometheus text format.
     pub fn render(&self) -> String {
-        exposition::render(&self.recorder, Format::Prometheus, &self.hidden_peers())
+        exposition::render(&self.recorder, Format::Prometheus, &self.hidden_label_prefixes())
     }
 
     /// All series in the OpenMetrics format, which can link buckets to traces.
     pub fn render_open_metrics(&self) -> String {
-        exposition::render(&self.recorder, Format::OpenMetrics, &self.hidden_peers())
+        exposition::render(&self.recorder, Format::OpenMetrics, &self.hidden_label_prefixes())
     }
 
     /// Sorts the observations of histograms into their buckets. Call it regularly: until then, or

@@ -385,7 +385,7 @@ table! {
 impl FollowerMetrics {
     /// Publishes the options for heartbeats and elections, so that dashboards can compare with
     /// them.
-    pub fn set_timing(&self, timing: &TimingConfig) {
+    pub fn set_timing_options(&self, timing: &TimingConfig) {
         self.heartbeat_interval.set_duration(timing.heartbeat_interval);
         self.election_timeout_min.set_duration(timing.election_timeout_min);
         self.election_timeout_max.set_duration(timing.election_timeout_max);

@@ -43,7 +43,7 @@ impl Metrics {
     }
 
     /// The label prefixes of all hidden series.
-    pub(super) fn hidden_peers(&self) -> Vec<String> {
+    pub(super) fn hidden_label_prefixes(&self) -> Vec<String> {
         let peers = lock(&self.peers);
         let hidden = peers.iter().filter(|(_, peer)| !peer.is_visible);
         hidden.map(|(name, _)| format!("{{peer=\"{name}\"")).collect()

@@ -332,7 +332,7 @@ impl<L: Label> Labeled<L, Gauge> {
     }
 
     /// Sets the gauge of this value to 1 and the others to 0.
-    pub fn set_only(&self, label: L) {
+    pub fn set_one_hot(&self, label: L) {
         for (ordinal, gauge) in self.0.iter().enumerate() {
             gauge.set_bool(ordinal == label.ordinal());
         }

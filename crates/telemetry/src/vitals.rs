@@ -61,18 +61,18 @@ pub struct Vitals {
     pub loop_lag: DurationWindow,
     /// Size of the data that the node has quarantined, because its disk lost entries.
     pub quarantined_bytes: AtomicU64,
-    space: Mutex<Option<Space>>,
+    disk_space: Mutex<Option<Space>>,
 }
 
 impl Vitals {
     /// Sets the free space of the disk.
-    pub fn set_space(&self, space: Space) {
-        *lock(&self.space) = Some(space);
+    pub fn set_disk_space(&self, space: Space) {
+        *lock(&self.disk_space) = Some(space);
     }
 
     /// The free space of the disk when it was last measured.
-    pub fn space(&self) -> Option<Space> {
-        *lock(&self.space)
+    pub fn disk_space(&self) -> Option<Space> {
+        *lock(&self.disk_space)
     }
 }
 

@@ -12,7 +12,7 @@ pub const VERSION: u64 = 1;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct History {
     /// Describes the run.
-    pub head: Head,
+    pub head: RunInfo,
     /// All requests, in any order. A verdict uses their positions in this list as numbers.
     pub operations: Vec<Operation>,
     /// The logs that the nodes showed.
@@ -25,7 +25,7 @@ pub struct History {
 
 /// Describes a run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Head {
+pub struct RunInfo {
     /// The version of the text form.
     pub version: u64,
     /// The name of the run.
@@ -37,7 +37,7 @@ pub struct Head {
     pub log_from: Option<u64>,
 }
 
-impl Default for Head {
+impl Default for RunInfo {
     fn default() -> Self {
         Self { version: VERSION, run: String::new(), log_from: None }
     }
@@ -239,12 +239,12 @@ pub struct Scan {
     /// The applied index of the state that was read.
     pub index: u64,
     /// The keys, in any order.
-    pub items: Vec<Item>,
+    pub items: Vec<ScannedKey>,
 }
 
 /// A key in a scan.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Item {
+pub struct ScannedKey {
     /// The key.
     pub key: String,
     /// Its value.
@@ -272,7 +272,7 @@ pub struct Event {
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Line {
-    Head(Head),
+    Head(RunInfo),
     Operation(Operation),
     Log { node: String, entry: Entry },
     Scan(Scan),

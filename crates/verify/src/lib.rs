@@ -35,8 +35,8 @@ pub mod violation;
 mod write_map;
 
 pub use history::{
-    Action, Change, Condition, Consistency, Entry, Event, Head, History, Item, NodeLog, Operation,
-    Outcome, Scan, VersionedValue,
+    Action, Change, Condition, Consistency, Entry, Event, History, NodeLog, Operation, Outcome,
+    RunInfo, Scan, ScannedKey, VersionedValue,
 };
 pub use verdict::{Verdict, check_history};
 pub use violation::{Rule, Violation};

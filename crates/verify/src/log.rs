@@ -14,7 +14,7 @@ mod replay;
 use std::collections::{BTreeMap, HashMap};
 
 use super::history::{Change, Entry, History, NodeLog, Outcome};
-use super::verdict::Coverage;
+use super::verdict::LogCoverage;
 use super::violation::{Rule, Violation, describe_change, printable};
 use super::write_map::WriteMap;
 
@@ -22,14 +22,14 @@ use super::write_map::WriteMap;
 type MergedLog<'a> = BTreeMap<u64, &'a Entry>;
 
 /// Checks the logs and scans of a history against its operations. Without logs, nothing is checked
-/// and [`Coverage::nodes`] is 0.
+/// and [`LogCoverage::nodes`] is 0.
 pub(super) fn check(
     history: &History,
     writes: &WriteMap<'_>,
     out: &mut Vec<Violation>,
-) -> Coverage {
+) -> LogCoverage {
     if history.logs.is_empty() {
-        return Coverage::default();
+        return LogCoverage::default();
     }
     let known = out.len();
     let merged = merge(&history.logs, out);
@@ -42,7 +42,7 @@ pub(super) fn check(
     };
     let owners = EntryOwners::build(writes, &merged, out);
     let covers_start = history.head.log_from.zip(first).is_some_and(|(from, first)| first <= from);
-    let mut coverage = Coverage {
+    let mut coverage = LogCoverage {
         nodes: history.logs.len(),
         complete: history.logs.iter().filter(is_complete).count(),
         first,
@@ -50,7 +50,7 @@ pub(super) fn check(
         entries: merged.values().filter(|entry| entry.change.is_some()).count(),
         trimmed: check_acknowledged(writes, &merged, &owners, out),
         replayed: has_no_gap && covers_start,
-        ..Coverage::default()
+        ..LogCoverage::default()
     };
     if coverage.replayed {
         replay::check(history, &merged, &owners.by_index, &mut coverage, out);

@@ -22,7 +22,7 @@ const STEPS_MAX: u64 = 2_000_000;
 /// The numbers of requests and responses.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 #[expect(missing_docs, reason = "the name of each field says what it counts")]
-pub struct Counts {
+pub struct OperationCounts {
     pub operations: usize,
     pub clients: usize,
     pub keys: usize,
@@ -51,7 +51,7 @@ pub struct Counts {
 
 /// How much of the log was seen.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub struct Coverage {
+pub struct LogCoverage {
     /// How many nodes showed their log.
     pub nodes: usize,
     /// How many of them showed every entry from the first one of the run to the last one.
@@ -76,9 +76,9 @@ pub struct Coverage {
 #[derive(Debug, Clone, Serialize)]
 pub struct Verdict {
     /// The numbers of requests and responses.
-    pub counts: Counts,
+    pub counts: OperationCounts,
     /// How much of the log was seen.
-    pub log: Coverage,
+    pub log: LogCoverage,
     /// Keys for which an order was found.
     pub keys_ordered: usize,
     /// Keys for which the search gave up. Nothing is proven for them, so the verdict does not hold.
@@ -141,8 +141,9 @@ fn reported(
     })
 }
 
-fn count(history: &History) -> Counts {
-    let mut counts = Counts { operations: history.operations.len(), ..Counts::default() };
+fn count(history: &History) -> OperationCounts {
+    let mut counts =
+        OperationCounts { operations: history.operations.len(), ..OperationCounts::default() };
     let mut clients = BTreeSet::new();
     let mut keys = BTreeSet::new();
     let mut acknowledged = Vec::new();
@@ -209,7 +210,7 @@ impl fmt::Display for Verdict {
 
 impl Verdict {
     fn fmt_checks(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Coverage { nodes, first, last, entries, .. } = &self.log;
+        let LogCoverage { nodes, first, last, entries, .. } = &self.log;
         match (nodes, first, last) {
             (0, ..) => writeln!(f, "log       none was seen")?,
             (_, Some(first), Some(last)) => {
@@ -218,7 +219,7 @@ impl Verdict {
             _ => writeln!(f, "log       empty on {nodes} nodes")?,
         }
         if self.log.replayed {
-            let Coverage { reads, scans, .. } = self.log;
+            let LogCoverage { reads, scans, .. } = self.log;
             writeln!(f, "replayed  {reads} reads and {scans} scans compared with the log")?;
         } else if *nodes > 0 {
             let trimmed = self.log.trimmed;
@@ -241,7 +242,7 @@ impl Verdict {
     }
 }
 
-impl fmt::Display for Counts {
+impl fmt::Display for OperationCounts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { operations, clients, keys, lasted_ns, .. } = self;
         let lasted = format_seconds(*lasted_ns);

@@ -98,7 +98,7 @@ impl<'a> WriteMap<'a> {
 
     /// Compares a value that was read with its write, and learns the write's position.
     fn record_read(&mut self, number: usize, read: &Operation, out: &mut Vec<Violation>) {
-        let (Some((key, _)), Some(seen)) = (read.read_key(), read.found()) else { return };
+        let (Some((key, _)), Some(seen)) = (read.read_key(), read.found_value()) else { return };
         let value = printable(&seen.value);
         let Some((writer, written_key)) = self.writer(&seen.value) else {
             let message = format!("{value} was read, but no client wrote it");
@@ -155,7 +155,7 @@ impl Operation {
     }
 
     /// The key that a read has found.
-    pub(super) fn found(&self) -> Option<&VersionedValue> {
+    pub(super) fn found_value(&self) -> Option<&VersionedValue> {
         match &self.outcome {
             Outcome::Read { found, .. } => found.as_ref(),
             _ => None,

@@ -75,7 +75,7 @@ fn flip_one_bit(bytes: &[u8], skip: std::ops::Range<usize>) -> (usize, Vec<u8>) 
 ///
 /// # Panics
 /// If an invariant is broken.
-pub fn records(bytes: &[u8]) {
+pub fn fuzz_records(bytes: &[u8]) {
     let mut input = bytes;
     match take_u8(&mut input) % 4 {
         0 => record(input),
@@ -287,11 +287,11 @@ impl TestLog {
             }
         }
         Ok(LogContents {
-            purged: self.handle.purged(),
+            purged: self.handle.purge_frontier(),
             first: bounds.first,
             entries,
-            vote: self.handle.saved(Slot::Vote),
-            committed: self.handle.saved(Slot::Committed),
+            vote: self.handle.saved_slot(Slot::Vote),
+            committed: self.handle.saved_slot(Slot::Committed),
         })
     }
 
@@ -308,10 +308,12 @@ impl TestLog {
                 self.handle.append(next, vec![payload()], done())
             }
             4 => self.handle.truncate_after(back(take_u8(input) % 8), done()),
-            5 => self.handle.save(Slot::Vote, payload().split_to(usize::from(kind) / 4), done()),
+            5 => {
+                self.handle.save_slot(Slot::Vote, payload().split_to(usize::from(kind) / 4), done())
+            }
             6 => {
                 let hint = payload().split_to(usize::from(kind) / 4);
-                self.handle.save(Slot::Committed, hint, done())
+                self.handle.save_slot(Slot::Committed, hint, done())
             }
             7 => match back(take_u8(input) % 8) {
                 Some(upto) => self.handle.purge(upto, Bytes::from_static(b"note"), done()),
@@ -319,7 +321,7 @@ impl TestLog {
             },
             8 => {
                 self.process();
-                self.writer.on_idle();
+                self.writer.write_idle_marker();
                 Ok(())
             }
             _ => {
@@ -334,7 +336,7 @@ impl TestLog {
 ///
 /// # Panics
 /// If an invariant is broken.
-pub fn recovery(bytes: &[u8]) {
+pub fn fuzz_recovery(bytes: &[u8]) {
     let mut input = bytes;
     let (flags, steps) = (take_u8(&mut input), take_u8(&mut input) % 64);
     let options = Options {
@@ -380,7 +382,7 @@ pub fn recovery(bytes: &[u8]) {
 
 /// Corrupts one file. With `repair` the checksums are corrected afterwards.
 fn corrupt_file(disk: &MemDisk, input: &mut &[u8], repair: bool) {
-    let files: Vec<(PathBuf, Vec<u8>)> = disk.contents().into_iter().collect();
+    let files: Vec<(PathBuf, Vec<u8>)> = disk.all_file_contents().into_iter().collect();
     let (kind, which) = (take_u8(input), usize::from(take_u8(input)));
     let at = take_u16(input);
     let pick = |which: usize| files.get(which.checked_rem(files.len())?);
@@ -435,9 +437,9 @@ fn fix_file_checksums(file: &mut [u8]) {
 type History = [Result<LogContents, WalError>];
 
 fn check(disk: &MemDisk, options: &Options, history: &History, corrupted: bool, repaired: bool) {
-    let before = disk.contents();
+    let before = disk.all_file_contents();
     let seen = inspect(disk, Path::new(DIR));
-    assert!(disk.contents() == before, "inspect changed a file");
+    assert!(disk.all_file_contents() == before, "inspect changed a file");
     let rig = match TestLog::open(disk, options) {
         Ok(rig) => rig,
         Err(error) => {
@@ -467,12 +469,12 @@ fn check(disk: &MemDisk, options: &Options, history: &History, corrupted: bool, 
 }
 
 fn check_second_recovery(disk: &MemDisk, options: &Options, contents: Option<&LogContents>) {
-    let before = disk.contents();
+    let before = disk.all_file_contents();
     let again = TestLog::open(disk, options).map_err(|error| error.to_string());
     assert!(again.is_ok(), "W14: it opens the first time but not the second: {:?}", again.err());
     let Ok(mut rig) = again else { return };
     assert!(rig.recovered.torn.is_none() && !rig.recovered.seal_finished, "W14: repaired twice");
-    assert!(disk.contents() == before, "W14: the second recovery changes files");
+    assert!(disk.all_file_contents() == before, "W14: the second recovery changes files");
     assert_eq!(
         rig.contents().ok().as_ref(),
         contents,

@@ -1,7 +1,7 @@
 //! The logical state of a log: its range of entries, the purge frontier and the two slots.
 //!
 //! Three copies follow the same rules: what callers see ([`super::view`]), what the writer has
-//! written ([`super::writer`]) and what recovery reads back ([`super::recovery`]).
+//! written ([`super::writer`]) and what recovery reads back ([`super::fuzz_recovery`]).
 //!
 //! Keeps invariants W1 and W2, listed in `lib.rs`: an entry is appended at
 //! [`LogState::next_index`], or at any index if the log is empty and was never purged.
@@ -72,14 +72,14 @@ impl LogState {
     }
 
     /// Saves bytes in a slot.
-    pub(crate) fn save(&mut self, slot: Slot, bytes: Bytes) {
+    pub(crate) fn save_slot(&mut self, slot: Slot, bytes: Bytes) {
         match slot {
             Slot::Vote => self.vote = Some(bytes),
             Slot::Committed => self.committed = Some(bytes),
         }
     }
 
-    pub(crate) fn saved(&self, slot: Slot) -> Option<&Bytes> {
+    pub(crate) fn saved_slot(&self, slot: Slot) -> Option<&Bytes> {
         match slot {
             Slot::Vote => self.vote.as_ref(),
             Slot::Committed => self.committed.as_ref(),
@@ -97,7 +97,7 @@ impl LogState {
                 }
             }
             Operation::TruncateFrom(from) => self.truncate_from(*from),
-            Operation::Save(slot, bytes) => self.save(*slot, bytes.clone()),
+            Operation::Save(slot, bytes) => self.save_slot(*slot, bytes.clone()),
             Operation::Purge { upto, note } => self.purge(*upto, note.clone()),
         }
     }

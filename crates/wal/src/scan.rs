@@ -1,5 +1,5 @@
 //! Reads the files of a log in order and finds where the valid part ends, and whether the rest is
-//! torn or corrupt. Changes nothing: [`super::recovery`] repairs, [`super::inspect`] reports.
+//! torn or corrupt. Changes nothing: [`super::fuzz_recovery`] repairs, [`super::inspect`] reports.
 //!
 //! # Torn or corrupt
 //! Batches are synced in order, so a crash can only affect what was written after the last sync.
@@ -304,8 +304,8 @@ impl LogScanner {
                 self.content.truncate_from(record.index);
                 self.changes.push(OffsetChange::TruncateFrom(record.index));
             }
-            RecordKind::Vote => self.content.save(Slot::Vote, payload()),
-            RecordKind::Committed => self.content.save(Slot::Committed, payload()),
+            RecordKind::Vote => self.content.save_slot(Slot::Vote, payload()),
+            RecordKind::Committed => self.content.save_slot(Slot::Committed, payload()),
             RecordKind::Purge => {
                 self.content.purge(record.index, payload());
                 if self.content.range.is_none() {

@@ -276,7 +276,7 @@ impl SparePool {
 
     /// Sets whether the disk has space for the maximum number of spares. If not, surplus spares are
     /// removed. Returns whether any were removed.
-    pub(crate) fn allow_many(&self, allowed: bool) -> Result<bool, WalError> {
+    pub(crate) fn allow_many_spares(&self, allowed: bool) -> Result<bool, WalError> {
         let spares_max = if allowed { SPARES_MAX } else { SPARES_MIN };
         self.spares_max.store(spares_max, Ordering::Relaxed);
         let mut ready = lock(&self.ready);
@@ -297,7 +297,7 @@ impl SparePool {
 
     /// Keeps the file of a purged segment as a spare, or removes it. The directory is synced before
     /// the file can be written again, so that its old name is durably gone.
-    pub(crate) fn retire(&self, segment: &Segment) -> Result<(), WalError> {
+    pub(crate) fn recycle_or_remove(&self, segment: &Segment) -> Result<(), WalError> {
         let path = self.segment_path(segment.id);
         let length = segment.file.len().map_err(|e| WalError::io("stat", &path, e))?;
         let wanted = length == self.size
@@ -350,7 +350,7 @@ impl Segment {
     }
 
     /// First and last index in this segment.
-    pub(crate) fn range(&self) -> Option<(Index, Index)> {
+    pub(crate) fn index_range(&self) -> Option<(Index, Index)> {
         let more = u64::try_from(self.offsets.len()).ok()?.checked_sub(1)?;
         Some((self.first, Index::new(self.first.get().saturating_add(more))))
     }
@@ -370,7 +370,7 @@ impl Segment {
     fn push(&mut self, index: Index, offset: u32) {
         // If the new entry does not follow the others, those were purged, or truncated below the
         // purge frontier. They are never read again.
-        let follows = self.range().is_some_and(|(_, last)| last.next() == index);
+        let follows = self.index_range().is_some_and(|(_, last)| last.next() == index);
         if !follows {
             self.offsets.clear();
             self.first = index;
@@ -420,7 +420,7 @@ impl OffsetIndex {
     /// The segment that contains the entry.
     pub(crate) fn find(&self, index: Index) -> Option<&Segment> {
         let has = |segment: &&Segment| {
-            segment.range().is_some_and(|(first, last)| first <= index && index <= last)
+            segment.index_range().is_some_and(|(first, last)| first <= index && index <= last)
         };
         self.segments.iter().rev().find(has)
     }
@@ -429,7 +429,7 @@ impl OffsetIndex {
     /// newest segment.
     pub(crate) fn pop_purged(&mut self, purged: Index) -> Option<Segment> {
         let oldest = self.segments.front()?;
-        let needed = oldest.range().is_some_and(|(_, last)| last > purged);
+        let needed = oldest.index_range().is_some_and(|(_, last)| last > purged);
         if needed || self.segments.len() < 2 {
             return None;
         }
@@ -440,7 +440,7 @@ impl OffsetIndex {
     pub(crate) fn first_missing(&self, range: Option<(Index, Index)>) -> Option<Index> {
         let (mut wanted, last) = range?;
         for segment in &self.segments {
-            let Some((first, end)) = segment.range() else {
+            let Some((first, end)) = segment.index_range() else {
                 continue;
             };
             if first <= wanted && wanted <= end {

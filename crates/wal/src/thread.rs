@@ -222,7 +222,7 @@ fn run_writer(
                     batch.push(hint);
                     writer.process(&mut batch);
                 }
-                writer.on_idle();
+                writer.write_idle_marker();
                 is_idle = true;
             }
             Err(RecvTimeoutError::Disconnected) => return writer.close(),

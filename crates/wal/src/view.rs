@@ -145,7 +145,11 @@ impl View {
 
     /// Called by the writer: `changes` are the positions of durable entries, `stamp` is that of the
     /// last completed request.
-    pub(crate) fn publish(&self, changes: &mut Vec<OffsetChange>, stamp: Option<ViewStamp>) {
+    pub(crate) fn publish_durable(
+        &self,
+        changes: &mut Vec<OffsetChange>,
+        stamp: Option<ViewStamp>,
+    ) {
         let mut inner = lock(&self.inner);
         changes.drain(..).for_each(|change| inner.map.apply(change));
         if let Some(stamp) = stamp.filter(|stamp| stamp.generation == inner.generation) {
@@ -300,7 +304,7 @@ impl Handle {
     /// # Errors
     /// `bytes` exceeds [`SLOT_MAX_BYTES`], the queue is full, or the log is closed or has failed.
     /// `done` receives the same error.
-    pub fn save(&self, slot: Slot, bytes: Bytes, done: Callback) -> Result<(), WalError> {
+    pub fn save_slot(&self, slot: Slot, bytes: Bytes, done: Callback) -> Result<(), WalError> {
         self.submit(&Operation::Save(slot, bytes), done)
     }
 
@@ -316,12 +320,12 @@ impl Handle {
     }
 
     /// The last bytes saved in a slot.
-    pub fn saved(&self, slot: Slot) -> Option<Bytes> {
-        lock(&self.view.inner).content.saved(slot).cloned()
+    pub fn saved_slot(&self, slot: Slot) -> Option<Bytes> {
+        lock(&self.view.inner).content.saved_slot(slot).cloned()
     }
 
     /// The purge frontier and its note.
-    pub fn purged(&self) -> Option<(Index, Bytes)> {
+    pub fn purge_frontier(&self) -> Option<(Index, Bytes)> {
         let inner = lock(&self.view.inner);
         inner.content.purged.as_ref().map(|frontier| (frontier.upto, frontier.note.clone()))
     }
@@ -338,7 +342,7 @@ impl Handle {
     }
 
     /// The last durable index: that of an entry, or the purge frontier if no entry follows it.
-    pub fn synced(&self) -> Option<Index> {
+    pub fn synced_index(&self) -> Option<Index> {
         lock(&self.view.inner).synced
     }
 
@@ -359,7 +363,7 @@ impl Handle {
     /// # Errors
     /// A file cannot be removed.
     pub fn allow_many_spares(&self, allowed: bool) -> Result<bool, WalError> {
-        self.spares.allow_many(allowed)
+        self.spares.allow_many_spares(allowed)
     }
 
     /// Whether entries from this index on can be read without the disk.

@@ -159,7 +159,7 @@ impl Writer {
     /// Called when no request has arrived for a while. Writes a marker, which says that everything
     /// before it was durable. If the last batch is corrupted later, it is then not mistaken for a
     /// torn write. Needs no sync.
-    pub fn on_idle(&mut self) {
+    pub fn write_idle_marker(&mut self) {
         if self.failed.is_none()
             && let Err(error) = self.write_marker()
         {
@@ -222,7 +222,7 @@ impl Writer {
                     Slot::Committed => RecordKind::Committed,
                 };
                 self.push_record(kind, Index::default(), bytes)?;
-                self.content.save(*slot, bytes.clone());
+                self.content.save_slot(*slot, bytes.clone());
             }
             Operation::Purge { upto, note } => {
                 if self.content.purged_upto().is_some_and(|known| known >= *upto) {
@@ -346,7 +346,7 @@ impl Writer {
             });
             self.pending.entries = 0;
         }
-        self.view.publish(&mut self.pending.changes, self.pending.stamp.take());
+        self.view.publish_durable(&mut self.pending.changes, self.pending.stamp.take());
         self.pending.completions.drain(..).for_each(|completion| completion.finish(Ok(())));
         Ok(())
     }
@@ -412,7 +412,7 @@ impl Writer {
             return Ok(());
         }
         while let Some(segment) = self.view.pop_purged(upto) {
-            self.spares.retire(&segment)?;
+            self.spares.recycle_or_remove(&segment)?;
             self.observer.retired(segment.id);
         }
         self.active.retire_due = false;

@@ -30,7 +30,7 @@ struct Inner {
     headers: HeaderMap,
 }
 
-/// RFC 9457. For a write, `outcome` says whether it was applied.
+/// RFC 9457. For a write, `with_outcome` says whether it was applied.
 #[skip_serializing_none]
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Problem {
@@ -88,7 +88,7 @@ pub(crate) struct Shortage {
 }
 
 /// The HTTP status of an error code.
-pub(crate) fn status(code: ErrorCode) -> StatusCode {
+pub(crate) fn http_status(code: ErrorCode) -> StatusCode {
     StatusCode::from_u16(code.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
 }
 
@@ -107,7 +107,7 @@ impl ApiError {
 
     /// Adds the outcome of the write.
     #[must_use]
-    pub(crate) fn outcome(mut self, outcome: WriteOutcome) -> Self {
+    pub(crate) fn with_outcome(mut self, outcome: WriteOutcome) -> Self {
         self.0.outcome = Some(outcome);
         self
     }
@@ -126,7 +126,7 @@ impl ApiError {
 
     /// Adds the time after which the client may try again.
     #[must_use]
-    pub(crate) fn retry_after(mut self, after: Duration) -> Self {
+    pub(crate) fn with_retry_after(mut self, after: Duration) -> Self {
         self.0.retry_after = Some(after);
         self
     }
@@ -140,7 +140,7 @@ impl ApiError {
 
     /// Adds a response header.
     #[must_use]
-    pub(crate) fn header(mut self, name: header::HeaderName, value: &str) -> Self {
+    pub(crate) fn with_header(mut self, name: header::HeaderName, value: &str) -> Self {
         if let Ok(value) = HeaderValue::from_str(value) {
             self.0.headers.insert(name, value);
         }
@@ -149,7 +149,7 @@ impl ApiError {
 
     /// Adds the location in the body, like `line 3`.
     #[must_use]
-    pub(crate) fn with_location(mut self, location: &str) -> Self {
+    pub(crate) fn with_body_location(mut self, location: &str) -> Self {
         self.0.detail = format!("{location}: {}", self.0.detail);
         self
     }
@@ -221,7 +221,7 @@ fn disk_shortage((node, disk): &(NodeName, DiskSpace)) -> Shortage {
         node: node.clone(),
         free_bytes: disk.free,
         reserve_bytes: disk.reserve,
-        missing_bytes: disk.missing_bytes(),
+        missing_bytes: disk.bytes_to_free(),
     }
 }
 
@@ -237,8 +237,9 @@ impl From<StoreError> for ApiError {
         match &error {
             StoreError::PreconditionFailed { operation, actual } => {
                 let actual = actual.map(bitacora_types::Index::get);
-                let api =
-                    api.with_extensions(|it| it.actual = Some(actual)).outcome(error.outcome());
+                let api = api
+                    .with_extensions(|it| it.actual = Some(actual))
+                    .with_outcome(error.outcome());
                 api.with_extensions(|it| it.operation = *operation)
             }
             StoreError::LogTrimmed { first } | StoreError::ChangesForgotten { first } => {
@@ -246,11 +247,11 @@ impl From<StoreError> for ApiError {
             }
             StoreError::AcksMissing { receipt } => {
                 let receipt = ReceiptJson::from(&**receipt);
-                api.with_extensions(|it| it.receipt = Some(receipt)).outcome(error.outcome())
+                api.with_extensions(|it| it.receipt = Some(receipt)).with_outcome(error.outcome())
             }
             StoreError::DiskFull { shortage: short } => {
                 let short: Vec<_> = short.0.iter().map(disk_shortage).collect();
-                api.with_extensions(|it| it.short = Some(short)).outcome(error.outcome())
+                api.with_extensions(|it| it.short = Some(short)).with_outcome(error.outcome())
             }
             StoreError::OutcomeUnknown { .. }
             | StoreError::NotUpgraded { .. }
@@ -259,7 +260,7 @@ impl From<StoreError> for ApiError {
             | StoreError::TxnFailed(_)
             | StoreError::NotAllowed(_)
             | StoreError::NoSuchToken(_)
-            | StoreError::NoSuchLease(_) => api.outcome(error.outcome()),
+            | StoreError::NoSuchLease(_) => api.with_outcome(error.outcome()),
             StoreError::NoLeader
             | StoreError::NoQuorum
             | StoreError::NotLeader
@@ -306,7 +307,8 @@ impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         let media = [(header::CONTENT_TYPE, "application/problem+json")];
         let mut response =
-            (status(self.code()), self.headers(), media, self.to_problem_json()).into_response();
+            (http_status(self.code()), self.headers(), media, self.to_problem_json())
+                .into_response();
         // `routes` adds the names of the node and the leader, or converts it for etcd's clients.
         response.extensions_mut().insert(self);
         response
@@ -321,7 +323,7 @@ mod tests {
     fn not_leader_without_address_becomes_no_leader() {
         let error = ApiError::from(StoreError::NotLeader);
         assert_eq!(error.code(), ErrorCode::NoLeader);
-        assert_eq!(status(error.code()), StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(http_status(error.code()), StatusCode::SERVICE_UNAVAILABLE);
     }
 
     #[test]

@@ -73,7 +73,12 @@ impl Framing {
     }
 
     /// A line that is no entry of the log. `id` is the index after which a browser continues.
-    pub(crate) fn event(self, name: &str, id: Option<Index>, data: &impl Serialize) -> String {
+    pub(crate) fn event_frame(
+        self,
+        name: &str,
+        id: Option<Index>,
+        data: &impl Serialize,
+    ) -> String {
         let data = to_json(data);
         match (self, id) {
             (Self::Ndjson, _) => format!("{data}\n"),
@@ -85,7 +90,7 @@ impl Framing {
     }
 
     pub(crate) fn error_frame(self, error: StoreError) -> Frame<Bytes> {
-        Frame::data(self.event("error", None, &ApiError::from(error).into_inline()).into())
+        Frame::data(self.event_frame("error", None, &ApiError::from(error).into_inline()).into())
     }
 
     pub(crate) const fn content_type(self) -> HeaderValue {
@@ -150,7 +155,7 @@ pub(crate) trait Feed: Send + 'static {
 
 /// Streams the first chunks, then the rest of `feed` from `next` on. Ends when the node's data is
 /// too stale or the token becomes invalid.
-pub(crate) fn respond(
+pub(crate) fn stream_response(
     app: &App,
     permit: FeedPermit,
     feed: impl Feed,
@@ -203,13 +208,13 @@ pub(crate) fn acquire_permit(app: &App) -> Result<FeedPermit, ApiError> {
     let permit = app.limits.feeds.clone().try_acquire_owned().map_err(|_| {
         let detail = "too many clients follow the log or watch keys at this node; ask another \
                       node, or raise connections_max";
-        ApiError::new(ErrorCode::Overloaded, detail).retry_after(Duration::from_secs(1))
+        ApiError::new(ErrorCode::Overloaded, detail).with_retry_after(Duration::from_secs(1))
     })?;
     Ok((permit, app.metrics.api.log_tails.increment_scoped()))
 }
 
 /// Takes [`MAX_STALENESS`].
-pub(crate) fn max_staleness(params: &mut Params) -> Result<Duration, ApiError> {
+pub(crate) fn take_max_staleness(params: &mut Params) -> Result<Duration, ApiError> {
     Ok(params.duration(MAX_STALENESS.name)?.unwrap_or(MAX_STALENESS_DEFAULT))
 }
 
@@ -222,7 +227,7 @@ pub(crate) async fn wait_until_stale(app: &App) {
 }
 
 /// The index after `Last-Event-ID`, which a client sends when it reconnects to an event stream.
-pub(crate) fn resume_after(headers: &HeaderMap) -> Result<Option<Index>, ApiError> {
+pub(crate) fn resume_index(headers: &HeaderMap) -> Result<Option<Index>, ApiError> {
     let Some(last) = headers.get("last-event-id") else { return Ok(None) };
     let index = last.to_str().ok().and_then(|last| last.parse().ok());
     let invalid =
@@ -305,7 +310,7 @@ impl<F: Feed> FeedStream<F> {
                 }
                 () = self.feed.wait_for_request() => {}
                 () = tokio::time::sleep(STALENESS_CHECK_INTERVAL) => {}
-                () = self.stop.requested() => return None,
+                () = self.stop.wait_until_requested() => return None,
             }
         }
     }

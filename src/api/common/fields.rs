@@ -94,7 +94,7 @@ pub(crate) fn text_or_base64(bytes: &[u8]) -> (Option<String>, Option<String>) {
 }
 
 /// The cursor of a page that begins with `key`. It is always text.
-pub(crate) fn cursor(key: &Key) -> String {
+pub(crate) fn page_cursor(key: &Key) -> String {
     match std::str::from_utf8(key.as_bytes()) {
         Ok(text) if !text.starts_with(BASE64_CURSOR) => text.to_owned(),
         _ => format!("{BASE64_CURSOR}{}", BASE64.encode(key.as_bytes())),

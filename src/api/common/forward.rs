@@ -81,7 +81,7 @@ const FORWARDED_RESPONSE_HEADERS: [HeaderName; 8] = [
 
 /// The head of a request that this node makes itself to serve the request of a client, with the
 /// client's token.
-pub(crate) fn head(method: Method, uri: &str, client: &Parts) -> Parts {
+pub(crate) fn internal_request_head(method: Method, uri: &str, client: &Parts) -> Parts {
     let (mut head, ()) = axum::http::Request::new(()).into_parts();
     (head.method, head.uri) = (method, uri.parse().unwrap_or_default());
     if let Some(token) = client.headers.get(header::AUTHORIZATION) {
@@ -152,7 +152,7 @@ pub(crate) enum Served<T> {
 
 /// Serves a request on this node if it leads, otherwise forwards it to the leader. If leadership
 /// changes after routing and before anything happened, the request is routed again.
-pub(crate) async fn on_leader<T, F>(
+pub(crate) async fn serve_or_forward<T, F>(
     app: &App,
     request: &Request<'_>,
     serve: impl Fn() -> F,
@@ -161,17 +161,17 @@ where
     F: Future<Output = Result<T, StoreError>>,
 {
     let mut response_lost = false;
-    let served = serve_or_forward(app, request, &mut response_lost, serve).await;
+    let served = retry_until_served(app, request, &mut response_lost, serve).await;
     served.map_err(|error| match error.write_outcome() {
         Some(WriteOutcome::Applied) => error,
         _ if response_lost && !is_definitive_status(error.code().status()) => {
-            error.outcome(WriteOutcome::Unknown)
+            error.with_outcome(WriteOutcome::Unknown)
         }
         _ => error,
     })
 }
 
-async fn serve_or_forward<T, F>(
+async fn retry_until_served<T, F>(
     app: &App,
     request: &Request<'_>,
     response_lost: &mut bool,
@@ -196,12 +196,15 @@ where
 
 /// Decides which node serves the request. If another node leads, forwards the request. Otherwise
 /// this node must serve it.
-pub(crate) async fn route(app: &App, request: &Request<'_>) -> Result<Served<()>, ApiError> {
+pub(crate) async fn forward_unless_leader(
+    app: &App,
+    request: &Request<'_>,
+) -> Result<Served<()>, ApiError> {
     route_write(app, request, &mut false).await
 }
 
-/// Like `route`. Sets `response_lost` if a leader may apply the write although its response was
-/// lost.
+/// Like `forward_unless_leader`. Sets `response_lost` if a leader may apply the write although its
+/// response was lost.
 async fn route_write(
     app: &App,
     request: &Request<'_>,
@@ -376,7 +379,7 @@ pub(crate) async fn get_from_leader(
     }
     let request = Request::new(head, Bytes::new(), deadline, may_forward);
     let request = Request { method: &Method::GET, trace: None, ..request };
-    match route(app, &request).await {
+    match forward_unless_leader(app, &request).await {
         Ok(Served::Forwarded(response)) if response.status().is_success() => Some(response),
         Ok(_) | Err(_) => None,
     }
@@ -418,14 +421,14 @@ pub(crate) fn check_addressee(app: &App, headers: &HeaderMap) -> Result<(), ApiE
         "this node is {me} (cluster/raft id), but the request was forwarded to another node; send \
          it again"
     );
-    Err(ApiError::new(ErrorCode::WrongNode, detail).outcome(WriteOutcome::NotApplied))
+    Err(ApiError::new(ErrorCode::WrongNode, detail).with_outcome(WriteOutcome::NotApplied))
 }
 
 fn redirect_error(leader: &str, uri: &Uri) -> ApiError {
     let path = uri.path_and_query().map_or("/", |path| path.as_str());
     let location = format!("{leader}{path}");
     let detail = format!("this node does not lead; send the request to the leader at {leader}");
-    ApiError::new(ErrorCode::NotLeader, detail).header(header::LOCATION, &location)
+    ApiError::new(ErrorCode::NotLeader, detail).with_header(header::LOCATION, &location)
 }
 
 /// The request was sent, but its response was lost.
@@ -437,14 +440,15 @@ fn lost_response_error(request: &Request<'_>, leader: &NodeUrl, error: &PeerErro
         let detail = format!("{detail}; it is safe to send the request again");
         let error = ApiError::new(ErrorCode::Timeout, detail);
         let is_read = !request.is_write_with_id();
-        return if is_read { error } else { error.outcome(WriteOutcome::Unknown) };
+        return if is_read { error } else { error.with_outcome(WriteOutcome::Unknown) };
     }
     let next = if request.uri.path().starts_with(MEMBERSHIP_PREFIX) {
         "Look at GET /v1/cluster/members to see whether the change was made"
     } else {
         UNKNOWN_OUTCOME_ADVICE
     };
-    ApiError::new(ErrorCode::Timeout, format!("{detail}. {next}")).outcome(WriteOutcome::Unknown)
+    ApiError::new(ErrorCode::Timeout, format!("{detail}. {next}"))
+        .with_outcome(WriteOutcome::Unknown)
 }
 
 /// Whether the other node has responded with one of these errors.

@@ -87,7 +87,7 @@ pub(crate) const CONSISTENCY: Param = Param::new(
     "`linearizable`: sees every write acknowledged before the request. `lease`: the leader's \
      state, without confirmation by a majority. `stale`: the state of the contacted node.",
 );
-/// `key=`, `prefix=`, `start=` and `end=`: see [`Params::keys`].
+/// `key=`, `prefix=`, `start=` and `end=`: see [`Params::key_range`].
 pub(crate) const KEY: Param =
     Param::new("key", ParamKind::Text("Key", None), "Only this key, instead of a range.");
 pub(crate) const PREFIX: Param =
@@ -188,7 +188,7 @@ impl Params {
     }
 
     /// `key=`, or else `prefix=`, `start=` and `end=`.
-    pub(crate) fn keys(&mut self) -> Result<RequestedKeys<KeyRange>, ApiError> {
+    pub(crate) fn key_range(&mut self) -> Result<RequestedKeys<KeyRange>, ApiError> {
         if let Some(key_bytes) = self.bytes("key") {
             for other in ["prefix", "start", "end"] {
                 if self.bytes(other).is_some() {
@@ -261,7 +261,7 @@ impl Params {
     }
 
     /// `lease=` or `ttl=`.
-    pub(crate) fn expiry(&mut self) -> Result<Expiry, ApiError> {
+    pub(crate) fn lease_or_ttl(&mut self) -> Result<Expiry, ApiError> {
         match (self.text("lease")?, self.duration("ttl")?.map(check_ttl).transpose()?) {
             (None, None) => Ok(Expiry::Never),
             (Some(lease), None) => Ok(Expiry::WithLease(lease.parse()?)),
@@ -295,7 +295,7 @@ impl Params {
     }
 
     /// Refuses parameters that were not taken. `known` are those that the route takes.
-    pub(crate) fn finish(self, known: &[Param]) -> Result<(), ApiError> {
+    pub(crate) fn refuse_unknown(self, known: &[Param]) -> Result<(), ApiError> {
         let Some((name, _)) = self.0.first() else { return Ok(()) };
         let names: Vec<_> = known.iter().map(|param| param.name).collect();
         let names = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
@@ -455,7 +455,7 @@ mod tests {
         let mut parsed = params("acks=2&timeout=250ms&typo=1");
         assert_eq!(parsed.acks().unwrap(), Some(Acks::Exactly(2)));
         assert_eq!(parsed.timeout(TIMEOUT_MAX).unwrap(), Duration::from_millis(250));
-        assert_eq!(parsed.finish(WRITE).unwrap_err().code(), ErrorCode::BadParameter);
+        assert_eq!(parsed.refuse_unknown(WRITE).unwrap_err().code(), ErrorCode::BadParameter);
         assert!(Params::parse(&"/write?acks=1&acks=2".parse().unwrap()).is_err());
     }
 

@@ -18,7 +18,7 @@ const CONSISTENCY_HEADER: HeaderName = HeaderName::from_static("bitacora-consist
 const STALENESS_HEADER: HeaderName = HeaderName::from_static("bitacora-staleness-ms");
 
 /// Calls `read` after a majority has confirmed that this node leads, or forwards the request.
-pub(crate) async fn on_leader<T>(
+pub(crate) async fn read_or_forward<T>(
     app: &App,
     request: &forward::Request<'_>,
     access: &Access,
@@ -29,7 +29,7 @@ pub(crate) async fn on_leader<T>(
         access.revalidate(app)?;
         read()
     };
-    forward::on_leader(app, request, serve).await
+    forward::serve_or_forward(app, request, serve).await
 }
 
 /// Runs a long read outside of the runtime's thread, a few at a time.

@@ -22,7 +22,7 @@ pub(crate) fn check(app: &App, head: &Parts) -> Result<(), ApiError> {
         matches!(Access::from_extensions(app, &head.extensions), Access::Anonymous);
     let not_ready = |reason: String| {
         let reason = if is_unauthenticated { REDACTED_REASON.to_owned() } else { reason };
-        ApiError::new(ErrorCode::NotReady, reason).retry_after(Duration::from_secs(1))
+        ApiError::new(ErrorCode::NotReady, reason).with_retry_after(Duration::from_secs(1))
     };
     app.store.readiness().map_err(not_ready)
 }

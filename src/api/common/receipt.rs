@@ -231,7 +231,7 @@ fn result(result: &TxnOpResult) -> OperationResult {
         },
         TxnOpResult::Listed { items, next } => OperationResult::List {
             items: items.iter().map(|(key, entry)| item(key, entry, false)).collect(),
-            next_cursor: next.as_ref().map(fields::cursor),
+            next_cursor: next.as_ref().map(fields::page_cursor),
         },
         TxnOpResult::Granted { lease } => OperationResult::Grant { lease: lease.to_string() },
         TxnOpResult::Revoked { keys } => OperationResult::Delete { deleted: *keys },

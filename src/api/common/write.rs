@@ -35,7 +35,7 @@ pub(crate) async fn submit(
         deadline: request.deadline,
     };
     let write = || app.store.write(&admitted, command, &options);
-    let served = forward::on_leader(app, request, write).await;
+    let served = forward::serve_or_forward(app, request, write).await;
     let served = served.map_err(|error| error.with_status_link(id.as_ref()));
     let served = served.inspect_err(|error| log_failure(app, command, error.code()))?;
     if matches!(served, Served::Local(_)) {
@@ -68,7 +68,7 @@ pub(crate) fn start_timer(
             // The leader counts a forwarded write.
             Ok(Served::Forwarded(_)) => return served,
             Ok(Served::Local(_)) => WriteResult::Ok,
-            Err(error) => write_result(error),
+            Err(error) => result_label(error),
         };
         app.metrics.api.writes.increment(op, result);
         let exemplar = app.traces.exemplar(trace);
@@ -77,7 +77,7 @@ pub(crate) fn start_timer(
     }
 }
 
-pub(crate) fn write_result(error: &ApiError) -> WriteResult {
+pub(crate) fn result_label(error: &ApiError) -> WriteResult {
     use ErrorCode::{
         BadAcks, BadFault, BadJson, BadKey, BadParameter, BadPeerMessage, BadRequest, BodyEncoded,
         BodyTimeout, BodyTooLarge, ChangeInProgress, ChangeRefused, ChangesForgotten, CrossOrigin,

@@ -21,38 +21,38 @@ const FORWARDED_MAX_BYTES: usize = 4 << 20;
 pub(super) struct ResponseBudget {
     app: App,
     is_forwarded: bool,
-    bytes: usize,
+    estimated_bytes: usize,
     permits: Vec<OwnedSemaphorePermit>,
 }
 
 impl ResponseBudget {
     pub(super) fn new(app: App, is_forwarded: bool) -> Self {
-        Self { app, is_forwarded, bytes: 0, permits: Vec::new() }
+        Self { app, is_forwarded, estimated_bytes: 0, permits: Vec::new() }
     }
 
     /// The estimated size of the response so far.
-    pub(super) const fn bytes(&self) -> usize {
-        self.bytes
+    pub(super) const fn estimated_bytes(&self) -> usize {
+        self.estimated_bytes
     }
 
     /// Reads a range as a part of the response. The caller has checked the client's rights.
-    pub(super) fn read(
+    pub(super) fn read_range(
         &mut self,
         view: &StateView,
         range: &RangeRequest,
     ) -> Result<RangeResponse, Status> {
-        let keys = range.keys()?;
+        let keys = range.key_range()?;
         let selection = match range.revision_index() {
             None => range.select(view.range(&keys)),
             Some(at) => range
                 .select(view.range_at(check_revision(view, at)?, &keys).map_err(StoreError::from)?),
         };
-        self.reserve(selection.bytes(), view)?;
+        self.reserve(selection.estimated_bytes(), view)?;
         Ok(selection.response())
     }
 
     fn reserve(&mut self, bytes: usize, view: &StateView) -> Result<(), Status> {
-        self.bytes = self.bytes.saturating_add(bytes);
+        self.estimated_bytes = self.estimated_bytes.saturating_add(bytes);
         let (responses, max_kib) = &self.app.limits.response_budget;
         let too_long = |max_mib: usize| {
             let detail = format!(
@@ -61,16 +61,16 @@ impl ResponseBudget {
             );
             ApiError::new(ErrorCode::BadParameter, detail)
         };
-        if self.bytes >> 10 >= *max_kib as usize {
+        if self.estimated_bytes >> 10 >= *max_kib as usize {
             return Err(too_long(*max_kib as usize >> 10).into());
         }
-        if self.is_forwarded && self.bytes > FORWARDED_MAX_BYTES {
+        if self.is_forwarded && self.estimated_bytes > FORWARDED_MAX_BYTES {
             let index = view.next_index().previous().unwrap_or_default();
             return Err(too_long(FORWARDED_MAX_BYTES >> 20)
-                .header(INDEX, &index.to_string())
+                .with_header(INDEX, &index.to_string())
                 .into());
         }
-        if self.bytes > SMALL_BYTES {
+        if self.estimated_bytes > SMALL_BYTES {
             let kib = u32::try_from(bytes >> 10).unwrap_or(u32::MAX);
             let permit = responses.clone().try_acquire_many_owned(kib);
             let what = "other clients are reading long responses";
@@ -80,7 +80,7 @@ impl ResponseBudget {
     }
 
     /// Keeps the memory reserved until the client has read the whole response.
-    pub(super) fn attach(self, response: Bytes) -> Bytes {
+    pub(super) fn hold_until_sent(self, response: Bytes) -> Bytes {
         struct Charged {
             bytes: Bytes,
             _permits: Vec<OwnedSemaphorePermit>,

@@ -19,7 +19,7 @@ use super::proto::ResponseHeader;
 use super::reply::Reply;
 use super::status::Status;
 use super::translate::range::to_i64;
-use super::translate::txn::has_changed;
+use super::translate::txn::changed_any_key;
 use crate::api::App;
 use crate::api::common::auth::access::Access;
 use crate::api::common::error::ApiError;
@@ -64,7 +64,7 @@ impl Call {
     }
 
     /// Reads and decodes the only message of a request.
-    pub(super) async fn read<T: Message>(
+    pub(super) async fn read_request<T: Message>(
         app: App,
         limit: BodyLimit,
         request: Request,
@@ -73,7 +73,7 @@ impl Call {
         params::refuse_idempotency_key(&head.headers, "not possible here; use it with /v1/txn")?;
         let mut params = Params::parse(&head.uri)?;
         let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
-        params.finish(PARAMS)?;
+        params.refuse_unknown(PARAMS)?;
         let (body, max_bytes) = match limit {
             BodyLimit::Large => {
                 (body::read(body, &head, &app, deadline).await?, app.config.limits.body_max_bytes)
@@ -90,7 +90,7 @@ impl Call {
     }
 
     /// Calls the handler of another method for the same client, with a new deadline.
-    pub(super) async fn invoke<Q: Message, R: Message, F>(
+    pub(super) async fn invoke_handler<Q: Message, R: Message, F>(
         &self,
         method: Method,
         handler: impl FnOnce(Self, Q) -> F,
@@ -141,7 +141,7 @@ impl Call {
         read: impl Fn() -> Result<T, StoreError>,
     ) -> Result<Served<T>, ApiError> {
         let request = forward::Request { is_idempotent: true, ..self.forward_request() };
-        read::on_leader(&self.app, &request, &self.access, read).await
+        read::read_or_forward(&self.app, &request, &self.access, read).await
     }
 
     /// Like [`Self::read_on_leader`], but never forwards twice, because the call also writes.
@@ -149,11 +149,11 @@ impl Call {
         &self,
         read: impl Fn() -> Result<T, StoreError>,
     ) -> Result<Served<T>, ApiError> {
-        read::on_leader(&self.app, &self.forward_request(), &self.access, read).await
+        read::read_or_forward(&self.app, &self.forward_request(), &self.access, read).await
     }
 
     /// Proposes `command` and formats its result if this node leads. Otherwise forwards the call.
-    pub(super) async fn write<T>(
+    pub(super) async fn propose_or_forward<T>(
         &self,
         op: WriteOp,
         command: &Command,
@@ -167,7 +167,8 @@ impl Call {
             Served::Local(receipt) => receipt,
         };
         let (result, index) = (to_txn_result(outcome), position.index);
-        let revision = if has_changed(&result) { index } else { self.app.store.revision_at(index) };
+        let revision =
+            if changed_any_key(&result) { index } else { self.app.store.revision_at(index) };
         let mut index = HeaderValue::from(index.get());
         // So HTTP/2 keeps it out of its table of repeated headers, where it would replace others.
         index.set_sensitive(true);

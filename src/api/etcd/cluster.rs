@@ -26,7 +26,7 @@ use super::reply::Reply;
 use super::status::Status;
 use super::translate::range::{self, to_i64};
 use crate::api::App;
-use crate::api::common::auth::access::{Permission, token_needed};
+use crate::api::common::auth::access::{Permission, token_needed_error};
 use crate::api::common::auth::bearer;
 use crate::api::common::error::ApiError;
 use crate::api::common::{body, read, readiness, receipt};
@@ -121,9 +121,9 @@ pub(super) async fn hash_kv(
     // A client could compare the hashes before and after a write, and guess the written value.
     call.access.check(Permission::ReadAllKeys)?;
     let at = range::revision_index(request.revision);
-    let view = call.app.store.view(Consistency::Stale).value;
+    let view = call.app.store.state_view(Consistency::Stale).value;
     call.access.revalidate(&call.app)?;
-    let (revision, compacted) = (budget::revision(&view), call.app.store.compacted());
+    let (revision, compacted) = (budget::revision(&view), call.app.store.compacted_index());
     let at = budget::check_revision(&view, at.unwrap_or(revision))?;
     let hash = move |_: &Store| {
         let all = KeyRange::all();
@@ -174,7 +174,7 @@ pub(super) async fn authenticate(app: App, request: Request) -> Result<Response,
     let encoding = Encoding::from_headers(&head.headers);
     let AuthenticateRequest { password, .. } =
         encoding.decode(&encoding.decompress(body, AUTHENTICATE_MAX_BYTES)?)?;
-    let presented = TokenText::parse(&password).map_err(|why| token_needed(&why.to_string()));
+    let presented = TokenText::parse(&password).map_err(|why| token_needed_error(&why.to_string()));
     match bearer::resolve_access(&app, Permission::Authenticated, presented.map(Some)).await {
         Ok(_) => {}
         Err(error) if error.code() == ErrorCode::TokenNeeded => return Err(BAD_PASSWORD.into()),

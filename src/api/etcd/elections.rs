@@ -22,7 +22,7 @@ use super::proto::{
 };
 use super::reply::Reply;
 use super::status::Status;
-use super::translate::range::{self, key_value};
+use super::translate::range::{self, to_key_value};
 use crate::api::App;
 use crate::api::common::auth::access::RequestedKeys;
 use crate::api::common::error::ApiError;
@@ -46,8 +46,9 @@ pub(super) async fn proclaim(
     request: ProclaimRequest,
 ) -> Result<Reply<HeaderResponse>, Status> {
     let ProclaimRequest { leader, value } = request;
-    let result =
-        call.invoke(Method::Txn, kv::txn, leader.ok_or(NO_LEADER_KEY)?.proclaim(value)).await?;
+    let result = call
+        .invoke_handler(Method::Txn, kv::txn, leader.ok_or(NO_LEADER_KEY)?.proclaim_txn(value))
+        .await?;
     if !result.succeeded {
         return Err(ELECTION_NOT_LEADER.into());
     }
@@ -59,7 +60,9 @@ pub(super) async fn resign(
     request: ProclaimRequest,
 ) -> Result<Reply<HeaderResponse>, Status> {
     let ProclaimRequest { leader, .. } = request;
-    let result = call.invoke(Method::Txn, kv::txn, leader.ok_or(NO_LEADER_KEY)?.resign()).await?;
+    let result = call
+        .invoke_handler(Method::Txn, kv::txn, leader.ok_or(NO_LEADER_KEY)?.resign_txn())
+        .await?;
     Ok(Reply::new(HeaderResponse { header: result.header }))
 }
 
@@ -86,12 +89,12 @@ fn readable_name(call: &Call, request: LeaderRequest) -> Result<Vec<u8>, Status>
 }
 
 fn leader_response(header: ResponseHeader, (key, entry): &(Key, KeyEntry)) -> LeaderResponse {
-    LeaderResponse { header: Some(header), kv: Some(key_value(key, entry, false)) }
+    LeaderResponse { header: Some(header), kv: Some(to_key_value(key, entry, false)) }
 }
 
 /// A stream with the current leader, and with each later leader or value.
 pub(super) async fn observe(app: App, request: Request) -> Result<Response, Status> {
-    let (call, request) = Call::read(app, Method::Observe.spec().body, request).await?;
+    let (call, request) = Call::read_request(app, Method::Observe.spec().body, request).await?;
     let (app, encoding, name) = (&call.app, call.encoding, readable_name(&call, request)?);
     let permit = feed::acquire_permit(app)?;
     // The stream must not begin with a leader that has resigned before this call.
@@ -100,7 +103,7 @@ pub(super) async fn observe(app: App, request: Request) -> Result<Response, Stat
         count_only: true,
         ..RangeRequest::default()
     };
-    let revision = call.invoke(Method::Range, kv::range, probe).await?;
+    let revision = call.invoke_handler(Method::Range, kv::range, probe).await?;
     let revision = revision
         .header
         .and_then(|header| range::revision_index(header.revision))
@@ -111,7 +114,7 @@ pub(super) async fn observe(app: App, request: Request) -> Result<Response, Stat
     let next = app.store.next_index();
     let first: Chunks = Box::new(observer.current_leader()?.into_iter());
     let limits = (MAX_STALENESS_DEFAULT, call.access);
-    Ok(feed::respond(app, permit, observer, (first, next), limits))
+    Ok(feed::stream_response(app, permit, observer, (first, next), limits))
 }
 
 /// A client that observes an election.
@@ -134,7 +137,7 @@ impl Observer {
 
     fn announce(&mut self, leader: (Key, KeyEntry)) -> Bytes {
         let header = header(&self.app, self.app.store.revision().0);
-        self.encoding.encode_item(&leader_response(header, self.leader.insert(leader)))
+        self.encoding.encode_stream_item(&leader_response(header, self.leader.insert(leader)))
     }
 }
 

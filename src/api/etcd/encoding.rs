@@ -94,7 +94,7 @@ impl Encoding {
     }
 
     /// A message of a stream.
-    pub(super) fn encode_item<T: Message>(self, message: &T) -> Bytes {
+    pub(super) fn encode_stream_item<T: Message>(self, message: &T) -> Bytes {
         match self {
             Self::Json => {
                 let message = serde_json::to_string(message).unwrap_or_default();

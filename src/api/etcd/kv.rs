@@ -17,7 +17,7 @@ use super::proto::{
 use super::reply::Reply;
 use super::status::Status;
 use super::translate::range::to_i64;
-use super::translate::txn::{HistoricalRanges, has_changed};
+use super::translate::txn::{HistoricalRanges, changed_any_key};
 use crate::api::common::auth::access::RequestedKeys;
 use crate::api::common::forward::{self, Served};
 use crate::api::common::read;
@@ -33,7 +33,7 @@ pub(super) async fn range(
 ) -> Result<Reply<RangeResponse>, Status> {
     let ranges = [request.clone()];
     let find = move |view: &StateView, budget: &mut ResponseBudget, header| {
-        Ok(RangeResponse { header: Some(header), ..budget.read(view, &request)? })
+        Ok(RangeResponse { header: Some(header), ..budget.read_range(view, &request)? })
     };
     serve_read(&call, &ranges, find).await
 }
@@ -86,7 +86,7 @@ async fn with_fresh_state<T: Send + 'static>(
         let Some(index) = index else { return Ok(Served::Forwarded(response)) };
         call.app.store.wait_until_applied(index, call.deadline).await?;
     }
-    let ReadOutput { value: view, index, staleness } = call.app.store.view(consistency);
+    let ReadOutput { value: view, index, staleness } = call.app.store.state_view(consistency);
     call.access.revalidate(&call.app)?;
     let value = if can_read_inline(&view, ranges) {
         find(&view)?
@@ -98,7 +98,7 @@ async fn with_fresh_state<T: Send + 'static>(
 
 fn check_rights(call: &Call, ranges: &[RangeRequest]) -> Result<(), Status> {
     for range in ranges {
-        RequestedKeys(range.keys()?).authorize_read(&call.access)?;
+        RequestedKeys(range.key_range()?).authorize_read(&call.access)?;
     }
     Ok(())
 }
@@ -106,7 +106,7 @@ fn check_rights(call: &Call, ranges: &[RangeRequest]) -> Result<(), Status> {
 fn can_read_inline(view: &StateView, ranges: &[RangeRequest]) -> bool {
     let (mut keys, mut bytes) = (0_usize, 0_usize);
     ranges.iter().all(|range| {
-        let now = range.keys().ok().filter(|_| range.revision_index().is_none());
+        let now = range.key_range().ok().filter(|_| range.revision_index().is_none());
         now.is_some_and(|now| {
             view.range(&now).all(|(_, entry)| {
                 (keys, bytes) = (keys + 1, bytes + entry.value().as_bytes().len());
@@ -120,7 +120,7 @@ pub(super) async fn put(call: Call, request: PutRequest) -> Result<Reply<PutResp
     let format = |result: &TxnResult, header| {
         Ok(PutResponse { header: Some(header), ..request.response(&mut result.results.iter()) })
     };
-    call.write(WriteOp::Put, &request.command()?, format).await
+    call.propose_or_forward(WriteOp::Put, &request.command()?, format).await
 }
 
 pub(super) async fn delete_range(
@@ -133,7 +133,7 @@ pub(super) async fn delete_range(
             ..request.response(&mut result.results.iter())
         })
     };
-    call.write(WriteOp::Delete, &request.command()?, format).await
+    call.propose_or_forward(WriteOp::Delete, &request.command()?, format).await
 }
 
 pub(super) async fn compact(
@@ -142,8 +142,9 @@ pub(super) async fn compact(
 ) -> Result<Reply<HeaderResponse>, Status> {
     let CompactionRequest { revision, .. } = request;
     let before = Index::new(u64::try_from(revision).unwrap_or_default());
-    let is_future =
-        || Ok(before > budget::revision(&call.app.store.view(Consistency::Linearizable).value));
+    let is_future = || {
+        Ok(before > budget::revision(&call.app.store.state_view(Consistency::Linearizable).value))
+    };
     match call.read_before_write(is_future).await? {
         Served::Forwarded(response) => return Ok(Reply::Forwarded(response)),
         Served::Local(true) => return Err(FUTURE_REVISION.into()),
@@ -151,9 +152,11 @@ pub(super) async fn compact(
     }
     let format = |_: &TxnResult, header| Ok(HeaderResponse { header: Some(header) });
     let compact = Command::Txn(vec![TxnOp::Compact { before }].into());
-    call.write(WriteOp::Write, &compact, format).await.map_err(|error| match error.cause.code() {
-        ErrorCode::TxnFailed => COMPACTED.into(),
-        _ => error,
+    call.propose_or_forward(WriteOp::Write, &compact, format).await.map_err(|error| {
+        match error.cause.code() {
+            ErrorCode::TxnFailed => COMPACTED.into(),
+            _ => error,
+        }
     })
 }
 
@@ -177,14 +180,15 @@ pub(super) async fn txn(call: Call, mut request: TxnRequest) -> Result<Reply<Txn
     let format = |result: &TxnResult, header: ResponseHeader| {
         let after = header.revision;
         let before = u64::try_from(after).ok().and_then(|after| Index::new(after).previous());
-        let before = before.filter(|_| has_changed(result)).map(|before| store.revision_at(before));
+        let before =
+            before.filter(|_| changed_any_key(result)).map(|before| store.revision_at(before));
         let before = before.map_or(after, |before| to_i64(before.get()));
         Ok(TxnResponse {
             header: Some(header),
             ..request.response(result, [before, after], &mut historical)
         })
     };
-    Ok(call.write(WriteOp::Write, &command, format).await?.with_budget(budget))
+    Ok(call.propose_or_forward(WriteOp::Write, &command, format).await?.with_budget(budget))
 }
 
 /// Serves a transaction that only reads. The state checks only its conditions, so its ranges may
@@ -199,7 +203,7 @@ fn read_txn(
         range.revision = header.revision;
     }
     let result = view.dry_run_txn(&request.to_txn()?).map_err(StoreError::TxnFailed)?;
-    let read = |range: &RangeRequest| Ok((range.clone(), budget.read(view, range)?));
+    let read = |range: &RangeRequest| Ok((range.clone(), budget.read_range(view, range)?));
     let mut historical =
         request.historical_ranges(&result).into_iter().map(read).collect::<Result<_, Status>>()?;
     let response = request.response(&result, [header.revision; 2], &mut historical);
@@ -217,13 +221,13 @@ async fn read_historical(
     }
     check_rights(call, &ranges)?;
     let _admitted = call.app.store.admit(1, call.body.len())?;
-    let view = || Ok(call.app.store.view(Consistency::Linearizable).value);
+    let view = || Ok(call.app.store.state_view(Consistency::Linearizable).value);
     let view = match call.read_before_write(view).await? {
         Served::Forwarded(response) => return Ok(Served::Forwarded(response)),
         Served::Local(view) => view,
     };
     let find = move |_: &_| {
-        let read = |range| budget.read(&view, &range).map(|found| (range, found));
+        let read = |range| budget.read_range(&view, &range).map(|found| (range, found));
         let historical = ranges.into_iter().map(read).collect::<Result<_, _>>()?;
         Ok(Served::Local((historical, budget)))
     };

@@ -26,7 +26,7 @@ use super::proto::{
 };
 use super::reply::Reply;
 use super::status::Status;
-use super::translate::range::{lease_id, to_i64};
+use super::translate::range::{to_i64, to_lease_id};
 use crate::api::App;
 use crate::api::common::auth::access::Permission;
 use crate::api::common::error::ApiError;
@@ -47,7 +47,7 @@ pub(super) async fn grant(
     if request.ttl > TTL_MAX_S {
         return Err(TTL_TOO_LARGE.into());
     }
-    let (ttl, lease) = (request.ttl.max(TTL_MIN_S), lease_id(request.id));
+    let (ttl, lease) = (request.ttl.max(TTL_MIN_S), to_lease_id(request.id));
     if request.id != 0 && lease.is_none() {
         let detail = "the id of a lease must be positive, or 0 for a new one";
         return Err(ApiError::new(ErrorCode::BadRequest, detail).into());
@@ -60,9 +60,11 @@ pub(super) async fn grant(
         Ok(LeaseGrantResponse { header: Some(header), id: to_i64(lease.get()), ttl })
     };
     let grant = Command::Txn(vec![TxnOp::Grant { lease, ttl_ms }].into());
-    call.write(WriteOp::Write, &grant, format).await.map_err(|error| match error.cause.code() {
-        ErrorCode::TxnFailed => LEASE_EXISTS.into(),
-        _ => error,
+    call.propose_or_forward(WriteOp::Write, &grant, format).await.map_err(|error| {
+        match error.cause.code() {
+            ErrorCode::TxnFailed => LEASE_EXISTS.into(),
+            _ => error,
+        }
     })
 }
 
@@ -71,19 +73,19 @@ pub(super) async fn revoke(
     request: LeaseRequest,
 ) -> Result<Reply<HeaderResponse>, Status> {
     let revoke =
-        TxnOp::Revoke { lease: lease_id(request.id).ok_or(LEASE_NOT_FOUND)?, granted: None };
+        TxnOp::Revoke { lease: to_lease_id(request.id).ok_or(LEASE_NOT_FOUND)?, granted: None };
     let format = |result: &TxnResult, header| match result.results.first() {
         Some(TxnOpResult::Revoked { keys: None }) => Err(LEASE_NOT_FOUND.into()),
         _ => Ok(HeaderResponse { header: Some(header) }),
     };
-    call.write(WriteOp::Write, &Command::Txn(vec![revoke].into()), format).await
+    call.propose_or_forward(WriteOp::Write, &Command::Txn(vec![revoke].into()), format).await
 }
 
 pub(super) async fn keep_alive(
     call: Call,
     request: LeaseRequest,
 ) -> Result<Reply<LeaseGrantResponse>, Status> {
-    let (app, access, lease) = (&call.app, &call.access, lease_id(request.id));
+    let (app, access, lease) = (&call.app, &call.access, to_lease_id(request.id));
     let keep_alive = || {
         let Some(lease) = lease else { return Ok(0) };
         access.check_lease(app, lease)?;
@@ -137,10 +139,10 @@ impl KeepAliveStream {
         let frame = tokio::select! {
             frame = self.requests.next() => frame?,
             error = call.access.wait_until_invalid(&call.app) => return Err(error.into()),
-            () = stop.requested() => return Err(STOPPED.into()),
+            () = stop.wait_until_requested() => return Err(STOPPED.into()),
         };
         let Some(frame) = frame else { return Ok(None) };
-        call.invoke(Method::LeaseKeepAlive, keep_alive, Encoding::Grpc.decode(&frame)?)
+        call.invoke_handler(Method::LeaseKeepAlive, keep_alive, Encoding::Grpc.decode(&frame)?)
             .await
             .map(Some)
     }
@@ -156,7 +158,7 @@ pub(super) async fn time_to_live(
 ) -> Result<Reply<LeaseTimeToLiveResponse>, Status> {
     call.access.check(Permission::ReadAllKeys)?;
     let keys = if request.keys { usize::MAX } else { 0 };
-    let find = |app: &App| match lease_id(request.id) {
+    let find = |app: &App| match to_lease_id(request.id) {
         Some(id) => {
             let found = app.store.leases(Some(id), 1, keys)?.into_iter().next();
             Ok(found.filter(|found| found.id == id))

@@ -34,6 +34,7 @@ use crate::store::{WriteOutcome, lock_key_range};
 /// The TTL of the lease for a client that names none. Nobody keeps this lease alive.
 const DEFAULT_TTL_S: i64 = 60;
 
+/// On the wire, etcd's `LockRequest` is a `CampaignRequest` without a value.
 pub(super) async fn lock(
     call: Call,
     request: CampaignRequest,
@@ -49,7 +50,7 @@ pub(super) async fn unlock(
     request: UnlockRequest,
 ) -> Result<Reply<HeaderResponse>, Status> {
     let delete = DeleteRangeRequest { key: request.key, ..DeleteRangeRequest::default() };
-    let deleted = call.invoke(Method::DeleteRange, kv::delete_range, delete).await?;
+    let deleted = call.invoke_handler(Method::DeleteRange, kv::delete_range, delete).await?;
     Ok(Reply::new(HeaderResponse { header: deleted.header }))
 }
 
@@ -91,7 +92,7 @@ async fn enqueue_and_wait(
         acquired = wait_until_first(call, &name, &own_key) => acquired,
         error = call.access.wait_until_invalid(&call.app) => Err(error.into()),
         () = wait_until_stale(&call.app) => Err(NO_LEADER.into()),
-        () = stop.requested() => Err(STOPPED.into()),
+        () = stop.wait_until_requested() => Err(STOPPED.into()),
     };
     if let Err(error) = acquired {
         dequeue(call, &name, &own_key).await;
@@ -106,9 +107,9 @@ async fn enqueue_and_wait(
 async fn enqueue(call: &Call, mut request: CampaignRequest) -> Result<KeyValue, Status> {
     if request.lease == 0 {
         let grant = LeaseGrantRequest { ttl: DEFAULT_TTL_S, id: 0 };
-        request.lease = call.invoke(Method::LeaseGrant, leases::grant, grant).await?.id;
+        request.lease = call.invoke_handler(Method::LeaseGrant, leases::grant, grant).await?.id;
     }
-    let attempt = || call.invoke(Method::Txn, kv::txn, request.enqueue());
+    let attempt = || call.invoke_handler(Method::Txn, kv::txn, request.enqueue_txn());
     let mut txn = match attempt().await {
         // The key may be queued now, and then it must not stay there without its client (EK1).
         Err(error) if error.cause.write_outcome() == Some(WriteOutcome::Unknown) => {
@@ -132,7 +133,7 @@ async fn wait_until_first(call: &Call, name: &[u8], own_key: &KeyValue) -> Resul
         .map_err(|_| STOPPED)?;
     // This node may be behind, and the key may have expired since.
     let is_first = store.wait_until_first_in_queue(name, index(own_key.create_revision)).await?
-        && call.invoke(Method::Txn, kv::txn, own_key.confirm()).await?.succeeded;
+        && call.invoke_handler(Method::Txn, kv::txn, own_key.still_queued_txn()).await?.succeeded;
     if is_first { Ok(()) } else { Err(SESSION_EXPIRED.into()) }
 }
 
@@ -153,11 +154,12 @@ async fn dequeue(call: &Call, name: &[u8], own_key: &KeyValue) -> Option<()> {
         if !is_new {
             store.wait_until_applied(index(seen_revision), deadline).await.ok()?;
             let queue = store.lock_queue(name).ok()?;
-            let mut queue = queue.iter().map(|(key, entry)| range::key_value(key, entry, true));
+            let mut queue = queue.iter().map(|(key, entry)| range::to_key_value(key, entry, true));
             ahead = queue.next();
             queue.find(|other| other == own_key)?;
         }
-        let result = call.invoke(Method::Txn, txn, own_key.dequeue(ahead.as_ref())).await;
+        let result =
+            call.invoke_handler(Method::Txn, txn, own_key.dequeue_txn(ahead.as_ref())).await;
         // The client that was ahead may have left meanwhile.
         seen_revision = result.ok().filter(|txn| !txn.succeeded && !is_new)?.header?.revision;
     }

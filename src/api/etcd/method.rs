@@ -5,7 +5,7 @@ use crate::store::ErrorCode;
 
 /// How a method reports its result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum ResultKind {
     /// Changes nothing in the log.
     Read,
     /// Proposes a command. Its errors have an outcome.
@@ -27,7 +27,7 @@ pub(super) enum BodyLimit {
 
 /// A row of the table.
 pub(super) struct Spec {
-    pub kind: Kind,
+    pub kind: ResultKind,
     pub body: BodyLimit,
     /// `package.Service/Method`.
     pub grpc_name: &'static str,
@@ -46,7 +46,7 @@ macro_rules! methods {
 
             pub(super) const fn spec(self) -> Spec {
                 let (kind, body, grpc_name, path) = match self {
-                    $(Self::$name => (Kind::$kind, BodyLimit::$body, $grpc_name, $path),)+
+                    $(Self::$name => (ResultKind::$kind, BodyLimit::$body, $grpc_name, $path),)+
                 };
                 Spec { kind, body, grpc_name, path }
             }

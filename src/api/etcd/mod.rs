@@ -55,7 +55,7 @@ pub(super) async fn handle(State(app): State<App>, request: Request) -> Response
         Ok(method) => dispatch(app, method, request).await.map_err(|it| it.for_method(method)),
         Err(error) => {
             // With an unread body, HTTP/2 resets the stream, and the client may lose the error.
-            let _ = Call::read::<proto::Empty>(app, BodyLimit::Small, request).await;
+            let _ = Call::read_request::<proto::Empty>(app, BodyLimit::Small, request).await;
             Err(error.into())
         }
     };
@@ -113,7 +113,7 @@ impl Incoming {
         F: Future<Output = Result<Reply<R>, Status>>,
     {
         let (call, request) =
-            Call::read(self.app.clone(), self.method.spec().body, self.request).await?;
+            Call::read_request(self.app.clone(), self.method.spec().body, self.request).await?;
         let encoding = call.encoding;
         // Boxed: otherwise each request would allocate the size of the largest handler.
         let reply = Box::pin(handler(call, request)).await?;

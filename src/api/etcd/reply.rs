@@ -6,7 +6,7 @@ use axum::response::Response;
 
 use super::budget::ResponseBudget;
 use super::encoding::{Encoding, Message};
-use super::method::{Kind, Method};
+use super::method::{Method, ResultKind};
 use super::status::Status;
 use crate::api::App;
 use crate::store::StoreError;
@@ -61,15 +61,17 @@ impl<T: Message> Reply<T> {
             Self::Forwarded(response) => return Ok(response),
         };
         let encode = move || match method.spec().kind {
-            Kind::Stream => encoding.encode_item(&message),
-            Kind::Read | Kind::Write | Kind::Recipe => encoding.encode(&message),
+            ResultKind::Stream => encoding.encode_stream_item(&message),
+            ResultKind::Read | ResultKind::Write | ResultKind::Recipe => encoding.encode(&message),
         };
         let body = match budget {
-            Some(budget) if budget.bytes() > INLINE_MAX_BYTES => {
-                let body = app.tasks.spawn_blocking("etcd-encode", move || budget.attach(encode()));
+            Some(budget) if budget.estimated_bytes() > INLINE_MAX_BYTES => {
+                let body = app
+                    .tasks
+                    .spawn_blocking("etcd-encode", move || budget.hold_until_sent(encode()));
                 body.await.map_err(|error| StoreError::Internal { reason: error.to_string() })?
             }
-            Some(budget) => budget.attach(encode()),
+            Some(budget) => budget.hold_until_sent(encode()),
             None => encode(),
         };
         headers.insert(CONTENT_TYPE, encoding.content_type());

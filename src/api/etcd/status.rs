@@ -20,7 +20,7 @@ use super::errors::{
     BAD_TOKEN, COMPACTED, EtcdError, LEASE_NOT_FOUND, NO_LEADER, NO_SPACE, NO_SUCH_KEY,
     PERMISSION_DENIED, STOPPED, TIMED_OUT, TOO_LARGE,
 };
-use super::method::{Kind, Method};
+use super::method::{Method, ResultKind};
 use super::proto::rpc::{self, Code, ErrorInfo};
 use super::translate::txn::InvalidRequest;
 use crate::api::common::error::{self, ApiError};
@@ -46,7 +46,7 @@ impl Status {
         use ErrorCode::{BodyEncoded, BodyTimeout, CrossOrigin, MethodNotAllowed, UnknownHost};
         let http_code = match (cause.code(), code) {
             (BodyEncoded | BodyTimeout | CrossOrigin | MethodNotAllowed | UnknownHost, _) => {
-                error::status(cause.code())
+                error::http_status(cause.code())
             }
             (_, Code::NotFound) => StatusCode::NOT_FOUND,
             (_, Code::PermissionDenied) => StatusCode::FORBIDDEN,
@@ -62,9 +62,9 @@ impl Status {
     /// Applies the rules for the errors of this kind of method.
     pub(super) fn for_method(self, method: Method) -> Self {
         match (method.spec().kind, self.code) {
-            (Kind::Write, _) => Self { cause: self.cause.with_default_outcome(), ..self },
+            (ResultKind::Write, _) => Self { cause: self.cause.with_default_outcome(), ..self },
             // etcd's lock and election services have one code for all invalid requests.
-            (Kind::Recipe, Code::InvalidArgument | Code::NotFound) => {
+            (ResultKind::Recipe, Code::InvalidArgument | Code::NotFound) => {
                 Self { code: Code::Unknown, ..self }
             }
             _ => self,
@@ -124,7 +124,8 @@ impl Status {
             let code = ErrorCode::ALL.iter().find(|code| code.as_str() == reason)?;
             let mut cause = ApiError::new(*code, metadata.get("detail")?);
             if let Some(outcome) = metadata.get("outcome") {
-                cause = cause.outcome(*WriteOutcome::ALL.iter().find(|it| it.as_str() == outcome)?);
+                cause = cause
+                    .with_outcome(*WriteOutcome::ALL.iter().find(|it| it.as_str() == outcome)?);
             }
             Some(Self::new(status.code(), status.message, cause))
         };
@@ -206,7 +207,7 @@ impl From<ApiError> for Status {
             ErrorCode::BodyEncoded => Code::Unimplemented,
             // Clients then try another node.
             ErrorCode::Overloaded => Code::Unavailable,
-            code if error::status(code).is_server_error() => Code::Internal,
+            code if error::http_status(code).is_server_error() => Code::Internal,
             _ => Code::InvalidArgument,
         };
         Self::new(code, cause.detail().to_owned(), cause)

@@ -33,7 +33,7 @@ use super::proto::{
     WatchResponse,
 };
 use super::status::Status;
-use super::translate::range::{self, key_value, to_i64};
+use super::translate::range::{self, to_i64, to_key_value};
 use crate::api::App;
 use crate::api::common::auth::access::{Access, RequestedKeys};
 use crate::api::common::error::ApiError;
@@ -61,20 +61,20 @@ pub(super) async fn watch(app: App, request: Request) -> Result<Response, Status
         (WatchStream::new(app.clone(), access, encoding, Some(MessageStream::new(body))), None)
     } else {
         let (call, WatchRequest { request }) =
-            Call::read(app.clone(), Method::Watch.spec().body, request).await?;
+            Call::read_request(app.clone(), Method::Watch.spec().body, request).await?;
         let Some(CreateRequest(request)) = request else {
             let detail = "a watch begins with create_request; to end it, close the connection";
             return Err(ApiError::new(ErrorCode::BadRequest, detail).into());
         };
         let mut watches = WatchStream::new(app.clone(), call.access, encoding, None);
         let created = watches.create(request)?;
-        (watches, Some(encoding.encode_item(&created)))
+        (watches, Some(encoding.encode_stream_item(&created)))
     };
     watches.needs_leader = needs_leader;
     let initial: Chunks = Box::new(first.into_iter());
     let initial = (initial, watches.next());
     let limits = (MAX_STALENESS_DEFAULT, watches.access.clone());
-    Ok(feed::respond(&app, permit, watches, initial, limits))
+    Ok(feed::stream_response(&app, permit, watches, initial, limits))
 }
 
 /// The watches of a stream.
@@ -182,7 +182,8 @@ impl WatchStream {
     fn create(&mut self, mut request: WatchCreateRequest) -> Result<WatchResponse, Status> {
         // Without a key, a range begins at the first one.
         let key = if request.key.is_empty() { &[0][..] } else { &request.key };
-        let keys = range::keys(key, &request.range_end)?.validated().map_err(ApiError::from)?;
+        let keys =
+            range::key_range(key, &request.range_end)?.validated().map_err(ApiError::from)?;
         let keys = RequestedKeys(keys).authorize_read(&self.access)?;
         let (revision, now) = self.app.store.revision();
         let refuse = |error: EtcdError| Ok(self.refused(error.to_string()));
@@ -247,7 +248,7 @@ impl WatchStream {
         // A compaction stops only watches that begin before it.
         let is_behind =
             |(id, _): &(i64, Arc<WatchSpec>)| self.watches.get(id).is_some_and(|it| it.is_behind);
-        let compacted = self.app.store.compacted();
+        let compacted = self.app.store.compacted_index();
         let found = match compacted.filter(|first| next < *first && specs.iter().any(is_behind)) {
             Some(first) => Err(StoreError::ChangesForgotten { first }),
             None => self.app.store.changes(next, &keys),
@@ -304,7 +305,7 @@ impl WatchStream {
     fn cancel_compacted(&mut self, id: i64, first: Index) -> Bytes {
         self.watches.remove(&id);
         let header = Some(ResponseHeader { revision: 0, ..header(&self.app, first) });
-        self.encoding.encode_item(&WatchResponse {
+        self.encoding.encode_stream_item(&WatchResponse {
             header,
             watch_id: id,
             canceled: true,
@@ -327,7 +328,7 @@ impl WatchStream {
         let has_started =
             |watch: &Watch| watch.spec.request.start_revision <= to_i64(revision.get());
         let has_started = !self.watches.is_empty() && self.watches.values().all(has_started);
-        has_started.then(|| self.encoding.encode_item(&self.response(NO_WATCH, revision)))
+        has_started.then(|| self.encoding.encode_stream_item(&self.response(NO_WATCH, revision)))
     }
 }
 
@@ -403,7 +404,7 @@ impl WatchSpec {
                 bytes = bytes.saturating_add(self.event_bytes(change));
                 events.push(self.event(change));
             }
-            responses.push(encoding.encode_item(&WatchResponse {
+            responses.push(encoding.encode_stream_item(&WatchResponse {
                 header: Some(header(app, revision)),
                 watch_id: self.request.watch_id,
                 fragment: rest.peek().is_some(),
@@ -415,7 +416,7 @@ impl WatchSpec {
     }
 
     fn event(&self, change: &KeyChange) -> Event {
-        let to_key_value = |entry| key_value(&change.key, entry, false);
+        let to_key_value = |entry| to_key_value(&change.key, entry, false);
         let (kind, kv) = if let Some(entry) = &change.after {
             (EventType::Put, to_key_value(entry))
         } else {
@@ -480,7 +481,7 @@ impl Feed for WatchStream {
         let responses: Chunks = match self.asked.take() {
             Some(request) => {
                 let response =
-                    self.serve(request).map(|response| self.encoding.encode_item(&response));
+                    self.serve(request).map(|response| self.encoding.encode_stream_item(&response));
                 if self.next() < self.app.store.next_index() {
                     // Progress comes after the changes that are already there.
                     return Ok((Box::new(response.into_iter()), self.next()));
@@ -500,7 +501,7 @@ impl Feed for WatchStream {
         let has_started = |it: &&WatchCreateRequest| it.start_revision <= to_i64(revision.get());
         let specs = specs.filter(|it| it.progress_notify).filter(has_started);
         let lines =
-            specs.map(|it| self.encoding.encode_item(&self.response(it.watch_id, revision)));
+            specs.map(|it| self.encoding.encode_stream_item(&self.response(it.watch_id, revision)));
         Some(lines.collect::<Vec<_>>().concat().into()).filter(|lines: &Bytes| !lines.is_empty())
     }
 

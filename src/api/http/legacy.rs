@@ -76,7 +76,7 @@ pub(crate) fn error_response(error: &ApiError) -> Response {
 }
 
 fn as_json(error: &ApiError) -> Response {
-    failure(error::status(error.code()), error.detail())
+    failure(error::http_status(error.code()), error.detail())
 }
 
 /// `POST /replicar`: a message between nodes, as on `/replicate`. If the message is not valid, a

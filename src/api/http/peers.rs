@@ -51,14 +51,14 @@ pub(crate) async fn handle_message(
     request: Request,
 ) -> Result<Bytes, ApiError> {
     let (parts, incoming) = request.into_parts();
-    if !peer_context.auth.is_node(&parts.extensions) {
+    if !peer_context.auth.may_act_as_node(&parts.extensions) {
         let detail = "only nodes of this cluster use this route, with the cluster secret";
         return Err(ApiError::new(ErrorCode::NoSuchRoute, detail));
     }
     let headers = &parts.headers;
     let deadline = Instant::now()
         + MESSAGE_TIMEOUT
-        + bitacora_peer::transfer_time_max(body::content_length(headers));
+        + bitacora_peer::extra_timeout_for_size(body::content_length(headers));
     let permit = match peer_context.large_permits {
         None => None,
         Some(permits) => {

@@ -28,7 +28,7 @@ pub(super) async fn authenticate(
     route: &str,
     request: &mut Request,
 ) -> Result<(), ApiError> {
-    if !app.auth.is_node(request.extensions()) {
+    if !app.auth.may_act_as_node(request.extensions()) {
         request.headers_mut().remove(FORWARDED_BY);
         request.headers_mut().remove(ADDRESSEE);
     }
@@ -39,7 +39,7 @@ pub(super) async fn authenticate(
     let credentials =
         require_private_connection(request).and_then(|()| parse_authorization(request.headers()));
     let access = match credentials {
-        Ok(None) if app.auth.is_node(request.extensions()) => Ok(peer_access(request)),
+        Ok(None) if app.auth.may_act_as_node(request.extensions()) => Ok(peer_access(request)),
         credentials => resolve_access(app, permission, credentials).await,
     };
     let access = match access {
@@ -53,7 +53,7 @@ pub(super) async fn authenticate(
     if let Err(refused) = &access {
         app.limits.audit.log_refusal(request.method(), route, refused.detail());
     }
-    let access = access.map_err(|error| error.outcome(WriteOutcome::NotApplied))?;
+    let access = access.map_err(|error| error.with_outcome(WriteOutcome::NotApplied))?;
     // The forwarding node has already logged this.
     if permission == Permission::Admin
         && !request.method().is_safe()
@@ -87,7 +87,7 @@ fn required_permission(method: &Method, route: &str) -> Permission {
 
 /// Refuses a request that could be read in transit.
 pub(super) fn require_private_connection(request: &Request) -> Result<(), ApiError> {
-    if AuthPolicy::is_private(request.extensions()) {
+    if AuthPolicy::is_private_connection(request.extensions()) {
         return Ok(());
     }
     let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
@@ -115,14 +115,15 @@ pub(super) fn authenticate_during_bootstrap(
     request: &Request,
 ) -> Result<(), ApiError> {
     if !policy.requires_auth()
-        || permission == Permission::Public && AuthPolicy::is_private(request.extensions())
+        || permission == Permission::Public
+            && AuthPolicy::is_private_connection(request.extensions())
     {
         return Ok(());
     }
     require_private_connection(request)?;
     match parse_authorization(request.headers())? {
         // Other nodes must learn that this one is not ready, and not that they need a token.
-        None if policy.is_node(request.extensions()) => Ok(()),
+        None if policy.may_act_as_node(request.extensions()) => Ok(()),
         None => Access::Anonymous.check(permission),
         Some(text) if find_admin_key(policy, &text).is_some() => Ok(()),
         Some(_) => Err(StoreError::NoLeader.into()),

@@ -126,9 +126,9 @@ fn not_ready_error(state: &BootstrapState, request: &Request) -> ApiError {
         {
             readiness::REDACTED_REASON.to_owned()
         }
-        Err(refused) => return refused.outcome(WriteOutcome::NotApplied),
+        Err(refused) => return refused.with_outcome(WriteOutcome::NotApplied),
     };
     ApiError::new(ErrorCode::NotReady, detail)
-        .outcome(WriteOutcome::NotApplied)
-        .retry_after(Duration::from_secs(1))
+        .with_outcome(WriteOutcome::NotApplied)
+        .with_retry_after(Duration::from_secs(1))
 }

@@ -25,9 +25,9 @@ pub(super) struct Endpoint {
     pub query: &'static [Param],
     /// Request headers.
     pub headers: &'static [Param],
-    pub body: &'static [Content],
+    pub body: &'static [RequestBodySpec],
     pub is_body_required: bool,
-    pub responses: &'static [ResponseRow],
+    pub responses: &'static [ResponseSpec],
     /// Response headers that not all endpoints have.
     pub response_headers: &'static [Str],
     /// `openapi` adds those that every endpoint has.
@@ -39,10 +39,10 @@ type Str = &'static str;
 /// Builds the route from its method.
 type MakeRoute = fn(MethodFilter) -> MethodRouter<App>;
 /// The media type of a request's body, and the name of its schema.
-pub(super) type Content = (Str, Str);
+pub(super) type RequestBodySpec = (Str, Str);
 /// A response that is no problem document: its status, its media type, and the name of its schema.
 /// Without a body, the texts are empty.
-pub(super) type ResponseRow = (u16, Str, Str);
+pub(super) type ResponseSpec = (u16, Str, Str);
 
 pub(super) const fn get(
     path: Str,
@@ -107,7 +107,7 @@ impl Endpoint {
     }
 
     /// What all writes with a receipt have in common, except their errors.
-    pub(super) const fn write(self) -> Self {
+    pub(super) const fn with_write_defaults(self) -> Self {
         self.query(WRITE)
             .headers(&[PREFER, IDEMPOTENCY_KEY])
             .responses(&[(200, JSON, "Receipt"), (204, "", "")])
@@ -124,16 +124,16 @@ impl Endpoint {
     }
 
     /// The request has a body.
-    pub(super) const fn required_body(self, body: &'static [Content]) -> Self {
+    pub(super) const fn required_body(self, body: &'static [RequestBodySpec]) -> Self {
         Self { body, is_body_required: true, ..self }
     }
 
     /// The request may have a body.
-    pub(super) const fn optional_body(self, body: &'static [Content]) -> Self {
+    pub(super) const fn optional_body(self, body: &'static [RequestBodySpec]) -> Self {
         Self { body, ..self }
     }
 
-    pub(super) const fn responses(self, responses: &'static [ResponseRow]) -> Self {
+    pub(super) const fn responses(self, responses: &'static [ResponseSpec]) -> Self {
         Self { responses, ..self }
     }
 

@@ -12,7 +12,7 @@ use bitacora_peer::Rpc;
 use bitacora_telemetry::endpoints::EndpointInfo;
 use serde_json::Value as Json;
 
-use super::endpoint::{EVENT_STREAM, Endpoint, JSON, NDJSON, ResponseRow, delete, get, post, put};
+use super::endpoint::{EVENT_STREAM, Endpoint, JSON, NDJSON, ResponseSpec, delete, get, post, put};
 use super::openapi;
 use crate::api::common::auth::access::Access;
 use crate::api::common::auth::access::Permission::{
@@ -75,11 +75,11 @@ const KEY_ERRORS: &[ErrorCode] = &[BadKey, KeyTooLarge];
 const JSON_ERRORS: &[ErrorCode] = &[BadJson, NotAnObject];
 const TXN_ERRORS: &[ErrorCode] = &[KeyNotFound, LeaseNotFound, TxnFailed, ValueTooLarge];
 
-const PLAN: &[ResponseRow] = &[(200, JSON, "Plan")];
-const RECEIPT: &[ResponseRow] = &[(200, JSON, "Receipt")];
+const PLAN: &[ResponseSpec] = &[(200, JSON, "Plan")];
+const RECEIPT: &[ResponseSpec] = &[(200, JSON, "Receipt")];
 
 /// All responses of etcd's API.
-const ETCD_RESPONSES: &[ResponseRow] = &[
+const ETCD_RESPONSES: &[ResponseSpec] = &[
     (200, JSON, "EtcdResponse"),
     (400, JSON, "EtcdError"),
     (401, JSON, "EtcdError"),
@@ -113,22 +113,22 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         .errors(&[LEADER_ERRORS, KEY_ERRORS, &[ChangesForgotten, KeyNotFound]])
         .traced(),
     put("/v1/kv/{key}", Authenticated, |m| on(m, put::put), "Sets a key")
-        .write()
+        .with_write_defaults()
         .query(params::PUT)
         .headers(KEY_WRITE_HEADERS)
         .optional_body(&[(BYTES, "Bytes")])
         .errors(&[LEADER_ERRORS, WRITE_ERRORS, KEY_ERRORS, TXN_ERRORS, &[PreconditionFailed]]),
     delete("/v1/kv/{key}", Authenticated, |m| on(m, put::delete), "Deletes a key, if it exists")
-        .write()
+        .with_write_defaults()
         .headers(KEY_WRITE_HEADERS)
         .errors(&[LEADER_ERRORS, WRITE_ERRORS, KEY_ERRORS, &[PreconditionFailed]]),
     post(
         "/v1/kv/{key}",
         Authenticated,
-        |m| on(m, txn::add),
+        |m| on(m, txn::increment),
         "Increments a number: adds the body, or 1",
     )
-    .write()
+    .with_write_defaults()
     .query(txn::ADD_PARAMS)
     .optional_body(&[(TEXT, "Number")])
     .errors(&[LEADER_ERRORS, WRITE_ERRORS, KEY_ERRORS, &[TxnFailed]]),
@@ -183,14 +183,14 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     post(
         "/write",
         Authenticated,
-        |m| on(m, put::write),
+        |m| on(m, put::put_json_fields),
         "Sets each field of an object as a key, all or none",
     )
-    .write()
+    .with_write_defaults()
     .required_body(&[(JSON, "Pairs")])
     .errors(&[LEADER_ERRORS, WRITE_ERRORS, KEY_ERRORS, JSON_ERRORS, &[ValueTooLarge]]),
     post("/v1/batch", Authenticated, |m| on(m, batch::batch), "Sets and deletes keys, all or none")
-        .write()
+        .with_write_defaults()
         .required_body(&[(JSON, "Batch"), (NDJSON, "Operation")])
         .errors(&[
             LEADER_ERRORS,
@@ -204,7 +204,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         |m| on(m, txn::txn),
         "Checks conditions, and runs `then` or `else`",
     )
-    .write()
+    .with_write_defaults()
     .required_body(&[(JSON, "Txn")])
     .errors(&[LEADER_ERRORS, WRITE_ERRORS, KEY_ERRORS, TXN_ERRORS, &[BadJson]]),
     post(
@@ -242,7 +242,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         .errors(&[&[BadParameter, NoLeader, NoQuorum, NotReady, ShuttingDown, Timeout, Internal]]),
     // Leases.
     post("/v1/leases", Authenticated, |m| on(m, leases::grant), "Grants a lease")
-        .write()
+        .with_write_defaults()
         .headers(&[IDEMPOTENCY_KEY])
         .required_body(&[(JSON, "NewLease")])
         .responses(RECEIPT)
@@ -266,7 +266,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         |m| on(m, leases::revoke),
         "Revokes a lease and removes its keys",
     )
-    .write()
+    .with_write_defaults()
     .headers(&[IDEMPOTENCY_KEY])
     .responses(RECEIPT)
     .errors(&[LEADER_ERRORS, WRITE_ERRORS, &[LeaseNotFound]]),
@@ -298,7 +298,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     get(
         "/v1/locks/{key}",
         Authenticated,
-        |m| on(m, locks::line),
+        |m| on(m, locks::get_queue),
         "The clients that hold a lock or wait for it",
     )
     .query(leases::LEADER_READ_PARAMS)
@@ -389,7 +389,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     post(
         "/v1/cluster/transfer",
         Admin,
-        |m| on(m, members::transfer),
+        |m| on(m, members::transfer_leadership),
         "Transfers leadership to another voter",
     )
     .query(members::CHANGE_PARAMS)

@@ -25,11 +25,10 @@ use std::time::Duration;
 
 use axum::Error;
 use axum::body::Body;
-use axum::http::{HeaderValue, Method, Request, Response, header};
+use axum::http::{HeaderValue, Request, Response, header};
 use bitacora_config::LimitsConfig;
 use bitacora_os::clock::Clock;
 use bitacora_os::lock;
-use bitacora_peer::Rpc;
 use bitacora_security::accept;
 use bitacora_security::keyring::Keyring;
 use bitacora_security::secret::KeyId;
@@ -47,9 +46,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, MissedTickBehavior, timeout};
 
-use super::routes::{Routes, overloaded_response};
+use super::routes::{Routes, is_peer_message, is_probe, overloaded_response};
 use super::threads::{self, Preface, Threads};
-use super::timeouts::{CHECKS_PER_TIMEOUT, Progress, Socket, TimeoutStream};
+use super::timeouts::{CHECKS_PER_TIMEOUT, ConnectionProgress, Socket, TimeoutStream};
 use crate::api::common::auth::policy::ConnectionTrust;
 use crate::api::common::names::FORWARDED_BY;
 use crate::api::common::on_drop::OnDrop;
@@ -116,7 +115,7 @@ pub(super) struct Connection {
     pub(super) is_peers_only: bool,
     /// Must end: another connection needs its slot, or its client is too slow.
     pub(super) evicted: AtomicBool,
-    pub(super) progress: Arc<Progress>,
+    pub(super) progress: Arc<ConnectionProgress>,
     pub(super) close: Notify,
     trust: OnceLock<ConnectionTrust>,
 }
@@ -165,7 +164,7 @@ impl Server {
     pub async fn run(self, listeners: Vec<TcpListener>, stop: StopToken) -> io::Result<()> {
         let mut next_id = 0_u64;
         let drained = async {
-            stop.requested().await;
+            stop.wait_until_requested().await;
             self.drain().await;
         };
         let mut drained = pin!(drained);
@@ -379,7 +378,9 @@ impl Server {
             let is_peer = it.is_peer.load(Ordering::Relaxed);
             is_peer && it.is_idle() && it.idle_for(now_ms) > PEER_IDLE_TIMEOUT
         };
-        for it in lock(&self.open).values().filter(|it| it.progress.is_slow() || is_abandoned(it)) {
+        for it in
+            lock(&self.open).values().filter(|it| it.progress.is_head_overdue() || is_abandoned(it))
+        {
             it.evicted.store(true, Ordering::Relaxed);
             it.close.notify_one();
         }
@@ -566,7 +567,7 @@ impl ConnectionGuard {
         };
         let local = stream.local_ip()?;
         let hello = accept::read_client_hello(stream).await?;
-        let is_node = hello.is_node();
+        let is_node = hello.claims_to_be_peer();
         let mut finishing = pin!(hello.finish(keyring, local));
         let permit = if is_node { None } else { self.server.handshakes.acquire().await.ok() };
         // The first poll creates the certificate and the keys. Then the client has to respond.
@@ -629,16 +630,4 @@ async fn log_connection_error(
         tracing::debug!(event = "connection_ended", %error, "a connection ended early");
     }
     Ok(())
-}
-
-fn is_peer_message(request: &Request<Body>) -> bool {
-    let path = request.uri().path();
-    let rpcs = Rpc::ALL.iter().filter(|rpc| **rpc != Rpc::Control);
-    request.method() == Method::POST && rpcs.map(|rpc| rpc.path()).any(|known| known == path)
-}
-
-/// Monitoring must reach a busy node too, or it reports the node as dead.
-fn is_probe(request: &Request<Body>) -> bool {
-    request.method() == Method::GET
-        && ["/livez", "/readyz", "/health", "/metrics"].contains(&request.uri().path())
 }

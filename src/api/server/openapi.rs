@@ -8,14 +8,14 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value as Json, json};
 
-use super::endpoint::{Content, EVENT_STREAM, Endpoint, NDJSON};
+use super::endpoint::{EVENT_STREAM, Endpoint, NDJSON, RequestBodySpec};
 use super::schemas;
 use crate::api::common::auth::access::Permission;
 use crate::api::common::json_schema::ref_to;
 use crate::api::common::params::{Param, ParamKind, TRACEPARENT};
 use crate::store::ErrorCode;
 
-const PROBLEM: Content = ("application/problem+json", "Problem");
+const PROBLEM: RequestBodySpec = ("application/problem+json", "Problem");
 const API_DESCRIPTION: &str = "A replicated key-value store and log. docs/api.md explains the API. \
                                `HEAD` is served like `GET`, without a body. Invalid HTTP gets \
                                status 400, 414 or 431 without a body.";
@@ -132,7 +132,7 @@ fn parameter(param: &Param, location: &str) -> Json {
     })
 }
 
-fn content((media, schema): &Content) -> (String, Json) {
+fn content((media, schema): &RequestBodySpec) -> (String, Json) {
     let documents = |description: &str| {
         json!({
             "type": "string", "description": description,

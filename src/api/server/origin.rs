@@ -27,14 +27,14 @@ pub(super) fn origin_error(
              if clients use this name, start the node with --advertise-client http://{host}:PORT"
         );
         let error = ApiError::new(ErrorCode::UnknownHost, detail);
-        return Some(error.outcome(WriteOutcome::NotApplied));
+        return Some(error.with_outcome(WriteOutcome::NotApplied));
     }
     if !headers.contains_key(header::ORIGIN) || is_read_or_same_origin(request.method(), headers) {
         return None;
     }
     let detail = "a web page of another origin may not change data here: the headers Origin and \
                   Host differ; a client that is not a browser must not send Origin";
-    Some(ApiError::new(ErrorCode::CrossOrigin, detail).outcome(WriteOutcome::NotApplied))
+    Some(ApiError::new(ErrorCode::CrossOrigin, detail).with_outcome(WriteOutcome::NotApplied))
 }
 
 /// The host name of a request, if a web page may have used it to reach a node that requires no

@@ -90,7 +90,7 @@ fn router(app: App) -> Router {
         router = router.route(&path, make_route(*method));
     }
     // Without a key, `GET` lists all keys, and a write learns that the key is missing.
-    let no_key = get(get::list).put(put::put).delete(put::delete).post(txn::add);
+    let no_key = get(get::list).put(put::put).delete(put::delete).post(txn::increment);
     router = router.route(KV_PREFIX, no_key);
     // Messages between nodes are not in the table, because they are not for clients.
     for rpc in Rpc::ALL {
@@ -109,8 +109,9 @@ fn router(app: App) -> Router {
 pub(super) fn overloaded_response(request: &Request) -> Response {
     let detail =
         "all connections of this node are busy (connections_max); try another node, or try later";
-    let error = ApiError::new(ErrorCode::Overloaded, detail).retry_after(Duration::from_secs(1));
-    let mut response = error.outcome(WriteOutcome::NotApplied).into_response();
+    let error =
+        ApiError::new(ErrorCode::Overloaded, detail).with_retry_after(Duration::from_secs(1));
+    let mut response = error.with_outcome(WriteOutcome::NotApplied).into_response();
     response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     let is_etcd = request.uri().path().starts_with(ETCD_PREFIX);
     if is_etcd {
@@ -118,6 +119,18 @@ pub(super) fn overloaded_response(request: &Request) -> Response {
     } else {
         response
     }
+}
+
+pub(super) fn is_peer_message(request: &Request) -> bool {
+    let path = request.uri().path();
+    let rpcs = Rpc::ALL.iter().filter(|rpc| **rpc != Rpc::Control);
+    request.method() == Method::POST && rpcs.map(|rpc| rpc.path()).any(|known| known == path)
+}
+
+/// Monitoring must reach a busy node too, or it reports the node as dead.
+pub(super) fn is_probe(request: &Request) -> bool {
+    request.method() == Method::GET
+        && ["/livez", "/readyz", "/health", "/metrics"].contains(&request.uri().path())
 }
 
 async fn no_such_route(uri: Uri) -> ApiError {
@@ -168,10 +181,10 @@ async fn request_middleware(State(app): State<App>, mut request: Request, next: 
             (Some(refused), _) => refused.into_response(),
             (None, Some(injector)) => {
                 if endpoint.endpoint.is_traced {
-                    injector.faults.inject_panic(PanicSite::Request);
-                    injector.faults.inject_panic(PanicSite::Lock);
+                    injector.faults.panic_if_injected(PanicSite::Request);
+                    injector.faults.panic_if_injected(PanicSite::Lock);
                 }
-                Box::pin(faults::with_link_faults(injector, request, run_handler)).await
+                Box::pin(faults::serve_with_link_faults(injector, request, run_handler)).await
             }
             (None, None) => run_handler(request).await,
         }

@@ -42,18 +42,19 @@ const IDLE_CLOSE_RESPONSE: &str = "HTTP/1.1 408 Request Timeout\r\n\
 /// Responses of up to this size are copied into one buffer, because the kernel sends one buffer
 /// faster than two.
 const COALESCE_MAX_BYTES: usize = 1024;
-/// A request's head may take this many calls of [`Progress::is_slow`].
+/// A request's head may take this many calls of [`ConnectionProgress::is_head_overdue`].
 pub(super) const CHECKS_PER_TIMEOUT: u8 = 8;
 
 /// What the client of a connection is doing; shared with `serve`. The time for the first head
 /// begins at once.
 #[derive(Default)]
-pub(super) struct Progress {
+pub(super) struct ConnectionProgress {
     /// The client has not read all that was sent.
     unsent: AtomicBool,
     /// The connection ends while it is idle, and the node has not notified its client.
     announce_close: AtomicBool,
-    /// Calls of [`Self::is_slow`] since the next request's head began, or one of the values below.
+    /// Calls of [`Self::is_head_overdue`] since the next request's head began, or one of the values
+    /// below.
     head: AtomicU8,
 }
 
@@ -66,7 +67,7 @@ const MULTIPLEXED: u8 = u8::MAX - 2;
 /// The last response was sent, and no more heads are read.
 const CLOSING: u8 = u8::MAX - 3;
 
-impl Progress {
+impl ConnectionProgress {
     /// Whether the client has not read all that was sent.
     pub(super) fn has_unsent(&self) -> bool {
         self.unsent.load(Ordering::Relaxed)
@@ -115,7 +116,7 @@ impl Progress {
     /// Whether the client takes too long with a request's head. To be called [`CHECKS_PER_TIMEOUT`]
     /// times within the time for a head. A timer for each request would cost more than everything
     /// else here.
-    pub(super) fn is_slow(&self) -> bool {
+    pub(super) fn is_head_overdue(&self) -> bool {
         let checks = self.head.load(Ordering::Relaxed);
         if checks < CHECKS_PER_TIMEOUT {
             // Another thread may have received the rest of the head meanwhile.
@@ -134,13 +135,17 @@ pub(super) struct TimeoutStream {
     /// The last response was sent. After this time the socket is closed, even if the client still
     /// sends.
     close_deadline: Option<Instant>,
-    progress: Arc<Progress>,
+    progress: Arc<ConnectionProgress>,
     /// Counts the bytes.
     metrics: Arc<Metrics>,
 }
 
 impl TimeoutStream {
-    pub(super) fn new(inner: TcpStream, progress: Arc<Progress>, metrics: Arc<Metrics>) -> Self {
+    pub(super) fn new(
+        inner: TcpStream,
+        progress: Arc<ConnectionProgress>,
+        metrics: Arc<Metrics>,
+    ) -> Self {
         Self { inner, timer: None, close_deadline: None, progress, metrics }
     }
 
@@ -155,7 +160,7 @@ impl TimeoutStream {
         if written.is_pending() {
             let timer = self.timer.get_or_insert_with(|| Box::pin(sleep(WRITE_TIMEOUT)));
             if timer.as_mut().poll(cx).is_ready() {
-                written = Poll::Ready(match socket::send_now(&self.inner, first) {
+                written = Poll::Ready(match socket::send_nonblocking(&self.inner, first) {
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                         let why = "the client did not read its response in time";
                         Err(io::Error::new(io::ErrorKind::TimedOut, why))
@@ -198,7 +203,7 @@ pub(super) enum Socket {
 }
 
 impl Socket {
-    fn progress(&self) -> &Progress {
+    fn progress(&self) -> &ConnectionProgress {
         match self {
             Self::Plain(stream) => &stream.progress,
             Self::Encrypted(stream) => &stream.get_ref().0.progress,
@@ -376,15 +381,15 @@ mod tests {
 
     #[test]
     fn head_timeout_runs_only_while_a_head_is_expected() {
-        let progress = Progress::default();
-        let is_slow_after = || (0_u8..100).find(|_| progress.is_slow());
+        let progress = ConnectionProgress::default();
+        let is_slow_after = || (0_u8..100).find(|_| progress.is_head_overdue());
         assert_eq!(is_slow_after(), Some(CHECKS_PER_TIMEOUT), "a new connection sends nothing");
         progress.on_request_head();
         assert_eq!(is_slow_after(), None, "a response has no head timeout");
         progress.on_response_done();
         assert_eq!(is_slow_after(), None, "a client need not send another request");
         progress.on_bytes_received();
-        assert!(!progress.is_slow());
+        assert!(!progress.is_head_overdue());
         progress.on_bytes_received();
         assert_eq!(is_slow_after(), Some(CHECKS_PER_TIMEOUT - 1), "more bytes buy no more time");
     }

@@ -105,10 +105,13 @@ impl DemoCluster {
     }
 
     async fn heartbeats(&self) -> Vec<(&str, Option<Heartbeat>)> {
-        let results = self.supervisor.heartbeats().await.into_iter().map(|reading| match reading {
-            ProbeResult::Responded(heartbeat) => Some(*heartbeat),
-            ProbeResult::TimedOut | ProbeResult::ConnectionRefused | ProbeResult::Exited => None,
-        });
+        let results =
+            self.supervisor.fetch_heartbeats().await.into_iter().map(|reading| match reading {
+                ProbeResult::Responded(heartbeat) => Some(*heartbeat),
+                ProbeResult::TimedOut | ProbeResult::ConnectionRefused | ProbeResult::Exited => {
+                    None
+                }
+            });
         self.plan.nodes.iter().map(|node| node.name.as_str()).zip(results).collect()
     }
 

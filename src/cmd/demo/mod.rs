@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bitacora_cli::error::CliError;
 use bitacora_cli::exit::Exit;
-use bitacora_cli::options::parse_within;
+use bitacora_cli::options::parse_duration_within;
 use bitacora_cli::output;
 
 use super::up::plan::{ClusterPlan, TopologyOptions};
@@ -115,7 +115,7 @@ impl WorkDir {
 }
 
 fn parse_pace(text: &str) -> Result<Duration, String> {
-    parse_within(text, Duration::ZERO..=Duration::from_mins(1))
+    parse_duration_within(text, Duration::ZERO..=Duration::from_mins(1))
 }
 
 /// The first of three consecutive free ports. If a port is requested, only that one is tried.

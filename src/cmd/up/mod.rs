@@ -20,7 +20,7 @@ use bitacora_config::legacy_env;
 use bitacora_os::clock::{Clock, SystemClock};
 use tokio::time::MissedTickBehavior;
 
-use monitor::{ClusterView, events};
+use monitor::{ClusterView, describe_changes};
 use plan::{ClusterPlan, TopologyOptions};
 use supervisor::{RESPONSE_TIMEOUT, Supervisor, stop_signal};
 
@@ -115,9 +115,9 @@ impl LocalCluster {
         for line in self.supervisor.supervise() {
             self.print_timestamped(&line);
         }
-        let next = self.view.observe(&self.supervisor.heartbeats().await);
+        let next = self.view.observe(&self.supervisor.fetch_heartbeats().await);
         let before = std::mem::replace(&mut self.view, next);
-        for event in events(&before, &self.view, &self.plan.addresses()) {
+        for event in describe_changes(&before, &self.view, &self.plan.addresses()) {
             self.print_timestamped(&event);
         }
         if self.view.ready && !before.ready {

@@ -1,7 +1,7 @@
 //! Derives cluster events from the heartbeats of the nodes.
 //!
-//! [`ClusterView::observe`] adds one round of heartbeats to what is known, and [`events`] compares
-//! two views. Neither does any I/O. `up` polls every node five times a second.
+//! [`ClusterView::observe`] adds one round of heartbeats to what is known, and [`describe_changes`]
+//! compares two views. Neither does any I/O. `up` polls every node five times a second.
 
 use bitacora_cli::fault;
 use bitacora_client::responses::{Fault, Heartbeat};
@@ -210,7 +210,11 @@ impl ClusterView {
 
 /// What has happened between two views: a sentence for each event. `addresses`: those of all nodes,
 /// for `--url`.
-pub fn events(previous: &ClusterView, current: &ClusterView, addresses: &str) -> Vec<String> {
+pub fn describe_changes(
+    previous: &ClusterView,
+    current: &ClusterView,
+    addresses: &str,
+) -> Vec<String> {
     let help = format!("`bitacora doctor --url {addresses}` says what to do");
     let mut events = Vec::new();
     for (before, after) in previous.nodes.iter().zip(&current.nodes) {
@@ -347,7 +351,7 @@ mod tests {
 
         fn round(&mut self, readings: &[ProbeResult]) -> Vec<String> {
             let next = self.view.observe(readings);
-            let mut reported = events(&self.view, &next, "a:1,b:2,c:3");
+            let mut reported = describe_changes(&self.view, &next, "a:1,b:2,c:3");
             if next.ready && !self.view.ready {
                 reported.push(READY.to_owned());
             }

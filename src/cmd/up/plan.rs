@@ -146,7 +146,7 @@ impl ClusterPlan {
     }
 
     /// The arguments for the process of one node. That process exits when `parent` exits.
-    pub fn arguments(&self, node: &PlannedNode, parent: u32) -> Vec<OsString> {
+    pub fn node_arguments(&self, node: &PlannedNode, parent: u32) -> Vec<OsString> {
         let peers: Vec<String> =
             self.nodes.iter().map(|peer| format!("{}={}", peer.name, peer.url)).collect();
         let mut arguments: Vec<OsString> = vec![
@@ -301,7 +301,7 @@ mod tests {
         let plan =
             ClusterPlan::load_or_create(dir.path(), requested(Some(2), Some(5000)), extra_args)
                 .unwrap();
-        let arguments = plan.arguments(&plan.nodes[1], 77);
+        let arguments = plan.node_arguments(&plan.nodes[1], 77);
         let expected = format!(
             "serve --node-id node2 --listen 127.0.0.1:5001 \
              --peers node1=http://127.0.0.1:5000,node2=http://127.0.0.1:5001 \

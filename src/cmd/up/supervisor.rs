@@ -14,7 +14,7 @@ use bitacora_cli::exit::Exit;
 use bitacora_client::Client;
 use bitacora_os::disk::{Disk, OpenMode, SystemDisk, open_append, read_exact_at};
 use bitacora_os::process::{Termination, kill};
-use bitacora_os::signal::{StopSignal, stop_requested};
+use bitacora_os::signal::{StopSignal, wait_for_stop_signal};
 use bitacora_types::NodeUrl;
 use futures_util::future::join_all;
 use tokio::process::{Child, Command};
@@ -63,13 +63,13 @@ impl RestartPolicy {
 
 /// The state of the process of one node.
 enum ProcessState {
-    Running(Running),
+    RunningProcess(RunningProcess),
     AwaitingRestart { deadline: Instant },
     Stopped,
 }
 
 /// A running process.
-struct Running {
+struct RunningProcess {
     child: Child,
     since: Instant,
     /// Length of the node's log file when this process started. Earlier processes wrote the text
@@ -107,11 +107,12 @@ impl Supervisor {
         let client = Client::new(Vec::<String>::new(), RESPONSE_TIMEOUT)?;
         let mut supervisor = Self { binary, client, nodes: Vec::new(), restarts };
         for planned in &plan.nodes {
-            let arguments = plan.arguments(planned, parent);
+            let arguments = plan.node_arguments(planned, parent);
             let log = plan.log_file(planned);
             let data_dir = plan.dir.join(&planned.name);
-            let quarantine_count = quarantine::names(&SystemDisk, &data_dir).len();
-            let process = ProcessState::Running(spawn(&supervisor.binary, &arguments, &log)?);
+            let quarantine_count = quarantine::dir_names(&SystemDisk, &data_dir).len();
+            let process =
+                ProcessState::RunningProcess(spawn(&supervisor.binary, &arguments, &log)?);
             let (name, url) = (planned.name.clone(), planned.url.clone());
             let restart_policy = RestartPolicy::default();
             let node = SupervisedNode {
@@ -130,9 +131,9 @@ impl Supervisor {
     }
 
     /// Fetches the heartbeats of all nodes, in the order of the plan.
-    pub async fn heartbeats(&self) -> Vec<ProbeResult> {
+    pub async fn fetch_heartbeats(&self) -> Vec<ProbeResult> {
         let probes = self.nodes.iter().map(|node| async move {
-            if !matches!(node.process, ProcessState::Running(_)) {
+            if !matches!(node.process, ProcessState::RunningProcess(_)) {
                 return ProbeResult::Exited;
             }
             match self.client.heartbeat(&node.url, RESPONSE_TIMEOUT).await {
@@ -166,13 +167,13 @@ impl Supervisor {
     pub async fn stop(&mut self) -> Vec<String> {
         let second_signal = async {
             // Without signals, the time limit still applies.
-            if stop_requested().await.is_err() {
+            if wait_for_stop_signal().await.is_err() {
                 std::future::pending::<()>().await;
             }
         };
         let mut running: Vec<(&str, &mut Child)> = Vec::new();
         for node in &mut self.nodes {
-            if let ProcessState::Running(Running { child, .. }) = &mut node.process {
+            if let ProcessState::RunningProcess(RunningProcess { child, .. }) = &mut node.process {
                 running.push((&node.name, child));
             }
         }
@@ -202,7 +203,7 @@ impl Supervisor {
 /// Waits for Ctrl-C or SIGTERM. From now on they do not end this process before it has stopped its
 /// nodes.
 pub async fn stop_signal() -> impl Future<Output = io::Result<StopSignal>> + Unpin {
-    let mut stop = Box::pin(stop_requested());
+    let mut stop = Box::pin(wait_for_stop_signal());
     // The first poll installs the signal handlers.
     let _ = futures_util::poll!(&mut stop);
     stop
@@ -210,7 +211,7 @@ pub async fn stop_signal() -> impl Future<Output = io::Result<StopSignal>> + Unp
 
 impl SupervisedNode {
     fn check_quarantine(&mut self) -> Option<String> {
-        let quarantine_count = quarantine::names(&SystemDisk, &self.data_dir).len();
+        let quarantine_count = quarantine::dir_names(&SystemDisk, &self.data_dir).len();
         let is_new =
             quarantine_count > std::mem::replace(&mut self.quarantine_count, quarantine_count);
         is_new.then(|| {
@@ -224,7 +225,9 @@ impl SupervisedNode {
     }
 
     fn check_exit(&mut self, restarts: bool) -> Option<String> {
-        let ProcessState::Running(Running { child, since, log_offset }) = &mut self.process else {
+        let ProcessState::RunningProcess(RunningProcess { child, since, log_offset }) =
+            &mut self.process
+        else {
             return None;
         };
         let pid = child.id();
@@ -257,7 +260,7 @@ impl SupervisedNode {
         }
         match spawn(binary, &self.arguments, &self.log) {
             Ok(running) => {
-                self.process = ProcessState::Running(running);
+                self.process = ProcessState::RunningProcess(running);
                 None
             }
             Err(failure) => {
@@ -268,7 +271,7 @@ impl SupervisedNode {
     }
 }
 
-fn spawn(binary: &Path, arguments: &[OsString], log: &Path) -> Result<Running, CliError> {
+fn spawn(binary: &Path, arguments: &[OsString], log: &Path) -> Result<RunningProcess, CliError> {
     let open = || {
         open_append(log)
             .map_err(|error| CliError::io(format!("cannot write {}", log.display()), error))
@@ -285,7 +288,7 @@ fn spawn(binary: &Path, arguments: &[OsString], log: &Path) -> Result<Running, C
     let child = command
         .spawn()
         .map_err(|error| CliError::io(format!("cannot start {}", binary.display()), error))?;
-    Ok(Running { child, since: Instant::now(), log_offset })
+    Ok(RunningProcess { child, since: Instant::now(), log_offset })
 }
 
 fn describe_exit(status: ExitStatus) -> String {

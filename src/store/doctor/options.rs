@@ -53,7 +53,7 @@ pub(super) fn body_limit_mismatch(input: &DiagnosisInput<'_>) -> Option<Finding>
 }
 
 /// Two nodes have different values of an option of which only the leader's value applies.
-pub(super) fn of_leader(input: &DiagnosisInput<'_>) -> Option<Finding> {
+pub(super) fn leader_option_mismatch(input: &DiagnosisInput<'_>) -> Option<Finding> {
     // Older releases do not report these options.
     let (one, known) =
         reported_options(input).find(|(_, options)| !options.of_leader.is_empty())?;

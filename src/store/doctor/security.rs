@@ -10,8 +10,8 @@ use super::{DiagnosisInput, Finding, MemberReport, Severity};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Security {
-    /// The option `insecure`; empty: every client must authenticate, or only this machine can reach
-    /// the node.
+    /// The option `unauthenticated_access`; empty: every client must authenticate, or only this
+    /// machine can reach the node.
     pub insecure: String,
     /// The public names of the keys in the file of the cluster secret. The first one is the key
     /// that the node presents; it trusts all. Empty: it has no secret.
@@ -47,7 +47,7 @@ pub(super) fn secret_mismatch(members: &[MemberReport]) -> Finding {
 }
 
 /// Some nodes accept unauthenticated clients.
-pub(super) fn insecure(input: &DiagnosisInput<'_>) -> Option<Finding> {
+pub(super) fn unauthenticated_access(input: &DiagnosisInput<'_>) -> Option<Finding> {
     let open = || reported_security(input).filter(|(_, security)| !security.insecure.is_empty());
     let (_, widest) = open().min_by_key(|(_, security)| &security.insecure)?;
     let (what, severity) = match widest.insecure.as_str() {
@@ -56,7 +56,7 @@ pub(super) fn insecure(input: &DiagnosisInput<'_>) -> Option<Finding> {
     };
     // All have the same secret, and no other one.
     let is_ready = reported_security(input).all(|(_, security)| security.keys.len() == 1)
-        && secret_rotation(input).is_none();
+        && unfinished_secret_rotation(input).is_none();
     let next = if is_ready {
         "all nodes have the same cluster secret, and use TLS between each other. When all clients \
          use https:// and tokens, start the nodes without the option insecure"
@@ -72,7 +72,7 @@ pub(super) fn insecure(input: &DiagnosisInput<'_>) -> Option<Finding> {
 }
 
 /// Not all nodes have the same secret. Names the next step of the rotation.
-pub(super) fn secret_rotation(input: &DiagnosisInput<'_>) -> Option<Finding> {
+pub(super) fn unfinished_secret_rotation(input: &DiagnosisInput<'_>) -> Option<Finding> {
     let (_, one) = reported_security(input).max_by_key(|(_, security)| security.keys.len())?;
     if one.keys.is_empty()
         || reported_security(input)
@@ -179,7 +179,8 @@ mod tests {
 
     #[test]
     fn each_step_of_a_secret_rotation_names_the_next_one() {
-        let next = |keys: [&[&str]; 3]| run_check(secret_rotation, keys.map(|keys| ("", keys)));
+        let next =
+            |keys: [&[&str]; 3]| run_check(unfinished_secret_rotation, keys.map(|keys| ("", keys)));
         let assert_advice = |keys, words: &str| {
             let (_, text) = next(keys).unwrap();
             assert!(text.contains(words), "{text}");
@@ -197,7 +198,7 @@ mod tests {
 
     #[test]
     fn an_open_node_is_named_with_what_it_allows() {
-        let found = |reported_security| run_check(insecure, reported_security);
+        let found = |reported_security| run_check(unauthenticated_access, reported_security);
         assert_eq!(found([("", &[]); 3]), None);
         let (_, text) = found([("clients", &[]), ("", &[]), ("clients", &[])]).unwrap();
         assert!(text.contains("everybody who reaches n1, n3 can read and change all data."));

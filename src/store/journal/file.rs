@@ -27,7 +27,7 @@ pub(super) struct JournalFile {
     path: PathBuf,
     file: Arc<dyn DiskFile>,
     length: u64,
-    next: Index,
+    next_index: Index,
     _lock: Box<dyn Send + Sync>,
 }
 
@@ -52,12 +52,12 @@ impl JournalFile {
         let lock = claim(disk, &path, me)?;
         let file = disk.open(&path, OpenMode::Write)?;
         let (length, next) = repair(&*file)?;
-        Ok(Self { path, file, length, next, _lock: lock })
+        Ok(Self { path, file, length, next_index: next, _lock: lock })
     }
 
     /// The first entry that the file does not cover yet.
-    pub(super) const fn next(&self) -> Index {
-        self.next
+    pub(super) const fn next_index(&self) -> Index {
+        self.next_index
     }
 
     /// False if somebody has removed, moved or edited the file.
@@ -68,7 +68,7 @@ impl JournalFile {
     /// Appends the lines of the entries before `next`. They are not durable at once.
     pub(super) fn append(&mut self, lines: &[u8], next: Index) -> io::Result<()> {
         self.length = disk::write_with_periodic_sync(&*self.file, lines, self.length)?;
-        self.next = next;
+        self.next_index = next;
         Ok(())
     }
 }
@@ -154,7 +154,7 @@ fn repair(file: &dyn DiskFile) -> io::Result<(u64, Index)> {
     let mut line_end = start;
     for line in tail.split_inclusive(|byte| *byte == b'\n') {
         line_end = line_end.saturating_add(line.len() as u64);
-        match line::next_index(line) {
+        match line::index_after_line(line) {
             Some(index) => next = index,
             None if line_end <= synced => {}
             // After a power loss, a sector has zeros or other binary data.
@@ -182,7 +182,7 @@ fn read_tail(file: &dyn DiskFile, synced: u64, length: u64) -> io::Result<(u64, 
         let tail = disk::read_exact_at(file, start, size(length - start)?)?;
         let safe = tail.get(..size(synced - start)?).unwrap_or_default();
         let mut lines = safe.split_inclusive(|byte| *byte == b'\n').skip(1);
-        if start == 0 || lines.any(|line| line::next_index(line).is_some()) {
+        if start == 0 || lines.any(|line| line::index_after_line(line).is_some()) {
             return Ok((start, tail));
         }
         before = before.saturating_mul(2);
@@ -213,11 +213,14 @@ mod tests {
         for (calls, tear) in (0..12).zip(TearPolicy::ALL.into_iter().cycle()) {
             let disk = MemDisk::new();
             let mut file = open(&disk, "a", "c").unwrap();
-            disk.crash_at(disk.calls() + calls);
+            disk.crash_at_call(disk.mutating_call_count() + calls);
             let _ = lines.iter().try_for_each(|line| file.append(line, Index::default()));
             let disk = disk.after_crash(tear, calls);
-            let count = usize::try_from(open(&disk, "a", "c").unwrap().next().get()).unwrap();
-            assert!(disk.bytes(Path::new(PATH)).unwrap() == lines[..count].concat(), "{calls}");
+            let count = usize::try_from(open(&disk, "a", "c").unwrap().next_index().get()).unwrap();
+            assert!(
+                disk.file_content(Path::new(PATH)).unwrap() == lines[..count].concat(),
+                "{calls}"
+            );
         }
     }
 
@@ -227,8 +230,8 @@ mod tests {
         drop(open(&disk, "a", "c").unwrap());
         let edited = [line(1, 1), b"# nota\n".to_vec(), line(2, 1)].concat();
         disk.put(Path::new(PATH), &edited);
-        assert_eq!(open(&disk, "a", "c").unwrap().next().get(), 3);
-        assert_eq!(disk.bytes(Path::new(PATH)).unwrap(), edited);
+        assert_eq!(open(&disk, "a", "c").unwrap().next_index().get(), 3);
+        assert_eq!(disk.file_content(Path::new(PATH)).unwrap(), edited);
     }
 
     #[test]
@@ -255,11 +258,11 @@ mod tests {
         open(&disk, "a", "old").unwrap().append(&line(7, 1), Index::new(8)).unwrap();
         assert_eq!(open(&disk, "b", "old").unwrap().path, Path::new("/registro_b.log"));
         let running = open(&disk, "a", "old").unwrap();
-        assert_eq!(running.next().get(), 8);
+        assert_eq!(running.next_index().get(), 8);
         assert!(open(&disk, "a", "new").is_err());
         drop(running);
-        assert_eq!(open(&disk, "a", "new").unwrap().next().get(), 0);
-        let bytes = |path| disk.bytes(Path::new(path)).unwrap();
+        assert_eq!(open(&disk, "a", "new").unwrap().next_index().get(), 0);
+        let bytes = |path| disk.file_content(Path::new(path)).unwrap();
         assert_eq!(bytes("/registro.log.1"), b"of the original program\n");
         assert_eq!(bytes("/registro.log.2"), line(7, 1));
     }

@@ -60,7 +60,7 @@ pub(super) fn encode_writes(changes: &[KeyChange]) -> io::Result<Vec<u8>> {
 }
 
 /// The line for entries that the history no longer has.
-pub(super) fn skipped(entries: Range<Index>) -> io::Result<Vec<u8>> {
+pub(super) fn encode_gap(entries: Range<Index>) -> io::Result<Vec<u8>> {
     let skipped = Skipped { from: entries.start.get(), to: entries.end.get().saturating_sub(1) };
     let note = "a snapshot has replaced these entries, or they exceed changes_max_bytes";
     let mut text = serde_json::to_vec(&GapLine { skipped, note })?;
@@ -69,7 +69,7 @@ pub(super) fn skipped(entries: Range<Index>) -> io::Result<Vec<u8>> {
 }
 
 /// The index after the entries of a line. `None` if the line is incomplete or corrupt.
-pub(super) fn next_index(line: &[u8]) -> Option<Index> {
+pub(super) fn index_after_line(line: &[u8]) -> Option<Index> {
     #[derive(Deserialize)]
     struct Line {
         index: Option<u64>,

@@ -64,7 +64,7 @@ async fn run_journal(store: Store, mut journal: Journal, tasks: Tasks) -> Result
         // Both branches are cancel-safe.
         tokio::select! {
             _ = applied.changed() => {}
-            () = stop.requested() => {}
+            () = stop.wait_until_requested() => {}
         }
     }
 }
@@ -104,13 +104,13 @@ impl Journal {
             Some(file) => file,
             None => JournalFile::open(&*self.disk, &self.path, &self.owner)?,
         };
-        while file.next() < view.next_index() {
-            let from = file.next();
+        while file.next_index() < view.next_index() {
+            let from = file.next_index();
             match view.changes(from, &KeyRange::all(), BATCH_CHANGES, BATCH_BYTES) {
                 Ok((changes, next)) => file.append(&line::encode_writes(&changes)?, next)?,
                 Err(compacted) => {
                     let next = compacted.complete_from;
-                    file.append(&line::skipped(from..next)?, next)?;
+                    file.append(&line::encode_gap(from..next)?, next)?;
                 }
             }
         }

@@ -22,7 +22,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use bitacora_verify::{
-    Action, Change, Condition, Consistency, Event, Head, History, Outcome, Rule, Verdict,
+    Action, Change, Condition, Consistency, Event, History, Outcome, Rule, RunInfo, Verdict,
     check_history,
 };
 
@@ -53,7 +53,8 @@ impl Run {
         let injector = Injector::start(flags);
         let clients = Clients::start(seed, &injector.cluster.nodes);
         let reader = LogReader::start(&injector.cluster.nodes);
-        let head = Head { run: format!("torture-{seed}"), log_from: Some(0), ..Head::default() };
+        let head =
+            RunInfo { run: format!("torture-{seed}"), log_from: Some(0), ..RunInfo::default() };
         let history = History { head, ..History::default() };
         Self { seed, clients, reader, history, recoveries: BTreeMap::new(), injector }
     }

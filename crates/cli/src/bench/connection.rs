@@ -73,7 +73,7 @@ impl Connection {
     }
 
     /// Waits until a request can be sent. False if the server has closed the connection.
-    pub async fn ready(&mut self) -> bool {
+    pub async fn wait_until_ready(&mut self) -> bool {
         self.sender.ready().await.is_ok()
     }
 

@@ -61,7 +61,7 @@ impl CpuUsage {
     }
 
     /// The sum for all nodes; `None` if one is not known.
-    pub fn server_total_s(&self) -> Option<f64> {
+    pub fn server_total_seconds(&self) -> Option<f64> {
         let is_complete = self.not_known.is_empty() && !self.nodes_s.is_empty();
         is_complete.then(|| self.nodes_s.values().sum())
     }
@@ -94,12 +94,12 @@ mod tests {
     fn the_sum_is_known_only_if_every_node_is() {
         let from = reading(0.25, [Some(1.0), Some(2.0)]);
         let used = reading(0.75, [Some(1.5), Some(2.25)]).since(&from);
-        assert_eq!((used.bench_s, used.server_total_s()), (0.5, Some(0.75)));
+        assert_eq!((used.bench_s, used.server_total_seconds()), (0.5, Some(0.75)));
         for (second, reason) in
             [(None, "gone"), (Some(0.1), "it was restarted during the measurement")]
         {
             let used = reading(0.75, [Some(1.5), second]).since(&from);
-            assert_eq!((used.nodes_s["a"], used.server_total_s()), (0.5, None));
+            assert_eq!((used.nodes_s["a"], used.server_total_seconds()), (0.5, None));
             assert_eq!(used.not_known["b"], reason);
         }
     }

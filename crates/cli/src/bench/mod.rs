@@ -26,7 +26,7 @@ use std::time::Duration;
 use bitacora_client::{Client, Method, Request};
 use bitacora_os::process::raise_open_files_limit;
 use bitacora_os::random::Random;
-use bitacora_os::signal::stop_requested;
+use bitacora_os::signal::wait_for_stop_signal;
 use bitacora_os::{LockGuard, lock};
 use futures_util::FutureExt;
 use tokio::task::JoinSet;
@@ -151,8 +151,8 @@ pub async fn measure(args: &BenchArgs, progress: impl Fn(&str)) -> Result<Report
         report.by_op =
             both.map(|(op, stats)| (op.to_owned(), stats.summary(measured, keys))).into();
     }
-    let servers_s = report.cpu.as_ref().and_then(CpuUsage::server_total_s);
-    report.server_cpu_ms_per_1000_ops = servers_s.and_then(|s| report.ms_per_1000_ops(s));
+    let servers_s = report.cpu.as_ref().and_then(CpuUsage::server_total_seconds);
+    report.server_cpu_ms_per_1000_ops = servers_s.and_then(|s| report.cpu_ms_per_1000_ops(s));
     Ok(report)
 }
 
@@ -165,7 +165,7 @@ async fn monitor_clients(
 ) -> Result<(Instant, Option<CpuUsage>), CliError> {
     let BenchContext { pacer: pace, router: route, .. } = shared;
     let mut ticks = tokio::time::interval_at(pace.start + PROGRESS_INTERVAL, PROGRESS_INTERVAL);
-    let mut stop = pin!(stop_requested().fuse());
+    let mut stop = pin!(wait_for_stop_signal().fuse());
     let (mut before, mut after) = (None, None);
     loop {
         // All branches are cancel-safe.

@@ -36,7 +36,7 @@ pub struct Pacer {
     pub measured_from: Instant,
     /// The time from which on no request is due.
     pub end: Instant,
-    open: Option<OpenLoop>,
+    open: Option<OpenLoopSchedule>,
 }
 
 /// A part of a run.
@@ -51,7 +51,7 @@ pub enum Phase {
 }
 
 /// The schedule of an open loop.
-struct OpenLoop {
+struct OpenLoopSchedule {
     rate: u32,
     interval: Duration,
     queue_timeout: Duration,
@@ -77,7 +77,7 @@ pub struct ScheduleStats {
 impl ScheduleStats {
     /// Whether at least 99 % of the requests were sent. If not, the queue grew during the
     /// measurement, and a longer run would show longer latencies.
-    pub fn reached_rate(&self) -> bool {
+    pub fn reached_target_rate(&self) -> bool {
         self.never_sent.saturating_mul(100) <= self.due
     }
 }
@@ -87,7 +87,7 @@ impl Pacer {
     pub fn new(args: &BenchArgs) -> Self {
         let start = Instant::now();
         let measured_from = start + args.warmup;
-        let open = args.rate.map(|rate| OpenLoop {
+        let open = args.rate.map(|rate| OpenLoopSchedule {
             rate,
             interval: Duration::from_secs(1) / rate.max(1),
             queue_timeout: args.timeout,
@@ -172,7 +172,7 @@ impl Pacer {
     }
 
     /// The time at which the next request was due. `None` if it has waited too long.
-    fn take(&self, open: &OpenLoop) -> Option<Instant> {
+    fn take(&self, open: &OpenLoopSchedule) -> Option<Instant> {
         let number = open.taken.fetch_add(1, Ordering::Relaxed).saturating_add(1);
         let due = self.start + nanoseconds(open.interval.as_nanos() * u128::from(number));
         if due.elapsed() <= open.queue_timeout {
@@ -199,7 +199,7 @@ impl Pacer {
     }
 }
 
-impl OpenLoop {
+impl OpenLoopSchedule {
     /// The number of requests that become due between `start` and `at`.
     fn due_between(&self, start: Instant, at: Instant) -> u64 {
         let since = at.saturating_duration_since(start).as_nanos();
@@ -251,7 +251,7 @@ mod tests {
         assert!(first.is_none_or(|due| due >= pace.start + 25 * MS));
         let kept = pace.schedule_stats(pace.end).unwrap();
         assert!(kept.never_sent >= 79 && kept.never_sent <= kept.due, "{kept:?}");
-        assert!(!kept.reached_rate());
+        assert!(!kept.reached_target_rate());
     }
 
     #[tokio::test(start_paused = true)]

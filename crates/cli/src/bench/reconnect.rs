@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 use super::BenchContext;
 use super::connection::Connection;
-use super::router::Target;
+use super::router::TargetNode;
 
 /// The pause after a response with status 503. Without it, a closed loop would send without a
 /// break.
@@ -18,7 +18,7 @@ const BUSY_BACKOFF: Duration = Duration::from_millis(10);
 pub struct ReconnectingConnection<'a> {
     shared: &'a BenchContext,
     client: usize,
-    target: Target,
+    target: TargetNode,
     connection: Option<Connection>,
 }
 
@@ -47,7 +47,8 @@ impl<'a> ReconnectingConnection<'a> {
     /// The connection and its host. Connects if necessary. `None` if the run ended before that.
     pub async fn ensure_connected(&mut self) -> Option<(&mut Connection, &str)> {
         if let Some(connection) = &mut self.connection
-            && timeout(self.shared.workload.args.timeout, connection.ready()).await != Ok(true)
+            && timeout(self.shared.workload.args.timeout, connection.wait_until_ready()).await
+                != Ok(true)
         {
             self.connection = None;
         }
@@ -61,7 +62,7 @@ impl<'a> ReconnectingConnection<'a> {
     }
 
     /// Takes ownership of the connection, for a stream.
-    pub async fn take(&mut self) -> Option<(Connection, &str)> {
+    pub async fn take_connection(&mut self) -> Option<(Connection, &str)> {
         self.ensure_connected().await?;
         Some((self.connection.take()?, authority(&self.target.url)))
     }
@@ -93,12 +94,12 @@ impl<'a> ReconnectingConnection<'a> {
                 }
                 // When the clients are distributed, each stays at its node: busy nodes are part of
                 // the result.
-                if route.is_spread() {
+                if route.uses_multiple_nodes() {
                     return;
                 }
             }
         }
-        if let Some(target) = route.next_target(self.client, &self.target, pace.end).await {
+        if let Some(target) = route.failover_target(self.client, &self.target, pace.end).await {
             if target.url != self.target.url {
                 self.connection = None;
             }

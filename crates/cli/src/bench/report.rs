@@ -88,7 +88,7 @@ const ROWS: [Row; 7] = [
 
 impl Report {
     /// The CPU time `seconds` for each 1,000 operations, in milliseconds.
-    pub fn ms_per_1000_ops(&self, seconds: f64) -> Option<f64> {
+    pub fn cpu_ms_per_1000_ops(&self, seconds: f64) -> Option<f64> {
         (self.all.ops > 0).then(|| seconds * 1_000_000.0 / as_float(self.all.ops))
     }
 
@@ -124,11 +124,12 @@ impl Report {
         let Some(cpu) = &self.cpu else {
             return rows;
         };
-        let cell = |seconds: f64| match self.ms_per_1000_ops(seconds) {
+        let cell = |seconds: f64| match self.cpu_ms_per_1000_ops(seconds) {
             Some(each) => format!("{} per 1,000 ops ({seconds:.2} s)", format_ms(each)),
             None => format!("{seconds:.2} s"),
         };
-        let sum = cpu.server_total_s().map_or_else(|| "not known for all nodes".to_owned(), cell);
+        let sum =
+            cpu.server_total_seconds().map_or_else(|| "not known for all nodes".to_owned(), cell);
         rows.push(row("server CPU", sum));
         let known = cpu.nodes_s.iter().map(|(name, seconds)| (name, cell(*seconds)));
         let unknown = cpu.not_known.iter().map(|(name, why)| (name, format!("not known: {why}")));
@@ -149,7 +150,7 @@ impl Report {
              request was due,\nso it contains the wait for a free client.",
             schedule.rate
         );
-        if schedule.reached_rate() {
+        if schedule.reached_target_rate() {
             return open;
         }
         let ScheduleStats { due, never_sent, .. } = schedule;

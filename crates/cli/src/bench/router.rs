@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::options::BenchArgs;
 use crate::error::CliError;
 use crate::members::resolve_member_urls;
-use crate::options::connect;
+use crate::options::build_client;
 
 /// Timeout for a leader lookup.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -23,7 +23,7 @@ const LOOKUP_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// The node that a client sends to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Target {
+pub struct TargetNode {
     /// The node.
     pub url: String,
     /// Grows with each change of the node.
@@ -40,13 +40,13 @@ pub struct NodeRouter {
     pub connector: Connector,
     /// With `--any-node`: the nodes over which the clients are distributed. Otherwise empty.
     spread: Vec<String>,
-    leader: Mutex<Target>,
+    leader: Mutex<TargetNode>,
 }
 
 impl NodeRouter {
     /// Discovers the members and the leader.
     pub async fn discover(args: &BenchArgs) -> Result<Self, CliError> {
-        let client = connect(&args.urls, LOOKUP_TIMEOUT)?;
+        let client = build_client(&args.urls, LOOKUP_TIMEOUT)?;
         let cluster = client.cluster().await?;
         let members = resolve_member_urls(&client, &cluster).await;
         let is_selection = is_explicit_node_list(client.urls()) || members.is_empty();
@@ -61,17 +61,17 @@ impl NodeRouter {
             let why = "this cluster has no leader; `bitacora status` shows why";
             return Err(CliError::Other(why.to_owned()));
         };
-        let leader = Mutex::new(Target { url, generation: 0 });
+        let leader = Mutex::new(TargetNode { url, generation: 0 });
         Ok(Self { client, members, connector, spread, leader })
     }
 
     /// Whether the clients are distributed over several nodes.
-    pub fn is_spread(&self) -> bool {
+    pub fn uses_multiple_nodes(&self) -> bool {
         !self.spread.is_empty()
     }
 
     /// The first node for client number `client`.
-    pub async fn initial_target(&self, client: usize) -> Target {
+    pub async fn initial_target(&self, client: usize) -> TargetNode {
         match self.round_robin_target(client, 0) {
             Some(target) => target,
             None => self.leader.lock().await.clone(),
@@ -80,14 +80,14 @@ impl NodeRouter {
 
     /// The node to use after `failed`: the new leader or, if the clients are distributed, the next
     /// node. `None` if there is no leader before `deadline`.
-    pub async fn next_target(
+    pub async fn failover_target(
         &self,
         client: usize,
-        failed: &Target,
+        failed: &TargetNode,
         deadline: Instant,
-    ) -> Option<Target> {
+    ) -> Option<TargetNode> {
         let generation = failed.generation.saturating_add(1);
-        if self.is_spread() {
+        if self.uses_multiple_nodes() {
             tokio::time::sleep(LOOKUP_RETRY_DELAY).await;
             return self.round_robin_target(client, generation);
         }
@@ -102,15 +102,15 @@ impl NodeRouter {
                 tokio::time::sleep(LOOKUP_RETRY_DELAY).await;
             }
             if let Some(url) = found {
-                *leader = Target { url, generation };
+                *leader = TargetNode { url, generation };
             }
         }
         Some(leader.clone())
     }
 
-    fn round_robin_target(&self, client: usize, generation: usize) -> Option<Target> {
+    fn round_robin_target(&self, client: usize, generation: usize) -> Option<TargetNode> {
         let at = client.wrapping_add(generation).checked_rem(self.spread.len())?;
-        Some(Target { url: self.spread.get(at)?.clone(), generation })
+        Some(TargetNode { url: self.spread.get(at)?.clone(), generation })
     }
 
     async fn find_leader(&self) -> Option<String> {
@@ -129,14 +129,15 @@ mod tests {
     #[tokio::test]
     async fn clients_are_distributed_and_fail_over() {
         let spread = ["http://a:1", "http://b:1"].map(str::to_owned).to_vec();
-        let leader = Mutex::new(Target { url: spread[0].clone(), generation: 0 });
+        let leader = Mutex::new(TargetNode { url: spread[0].clone(), generation: 0 });
         let client = Client::new(&spread, LOOKUP_TIMEOUT).unwrap();
         let connector = Connector::new(client.credentials().tls_config(false).unwrap());
         let route = NodeRouter { client, members: BTreeMap::new(), connector, spread, leader };
-        let first: Vec<Target> = vec![route.initial_target(0).await, route.initial_target(1).await];
+        let first: Vec<TargetNode> =
+            vec![route.initial_target(0).await, route.initial_target(1).await];
         assert_ne!(first[0].url, first[1].url);
         tokio::time::pause();
-        let next = route.next_target(0, &first[0], Instant::now()).await.unwrap();
+        let next = route.failover_target(0, &first[0], Instant::now()).await.unwrap();
         assert_eq!(next.url, first[1].url);
     }
 }

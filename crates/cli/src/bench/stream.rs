@@ -24,12 +24,12 @@ use super::reconnect::{ConnectionState, ReconnectingConnection};
 use crate::error::CliError;
 
 /// A part of the response.
-enum Event {
+enum ResponsePart {
     Data(Bytes),
     Refused(BufferedResponse),
 }
 
-type Events = BoxStream<'static, Result<Event, ConnectionError>>;
+type ResponseParts = BoxStream<'static, Result<ResponsePart, ConnectionError>>;
 
 /// The response to a line.
 #[derive(Deserialize)]
@@ -50,7 +50,7 @@ struct StreamClient<'a> {
     shared: &'a BenchContext,
     /// The body of the request; `None` after its end. The window bounds this queue.
     body: Option<mpsc::UnboundedSender<Bytes>>,
-    response: Events,
+    response: ResponseParts,
     /// Lines for the next chunk.
     chunk: Vec<u8>,
     sent: VecDeque<InFlightLine>,
@@ -61,7 +61,7 @@ struct StreamClient<'a> {
 /// Sends lines until the run is over.
 pub async fn run_client(shared: Arc<BenchContext>, number: usize) -> Result<(), CliError> {
     let mut link = ReconnectingConnection::new(&shared, number).await;
-    while let Some((mut connection, host)) = link.take().await {
+    while let Some((mut connection, host)) = link.take_connection().await {
         let (body, mut chunks) = mpsc::unbounded_channel();
         let frames = stream::poll_fn(move |cx| chunks.poll_recv(cx)).map(Frame::data).map(Ok);
         let request =
@@ -80,13 +80,14 @@ pub async fn run_client(shared: Arc<BenchContext>, number: usize) -> Result<(), 
     Ok(())
 }
 
-async fn response_events(response: Response<Incoming>) -> Result<Events, ConnectionError> {
+async fn response_events(response: Response<Incoming>) -> Result<ResponseParts, ConnectionError> {
     if !response.status().is_success() {
-        return Ok(
-            stream::iter([Ok(Event::Refused(BufferedResponse::read(response).await?))]).boxed()
-        );
+        return Ok(stream::iter([Ok(ResponsePart::Refused(
+            BufferedResponse::read(response).await?,
+        ))])
+        .boxed());
     }
-    Ok(response.into_body().into_data_stream().map_ok(Event::Data).err_into().boxed())
+    Ok(response.into_body().into_data_stream().map_ok(ResponsePart::Data).err_into().boxed())
 }
 
 impl StreamClient<'_> {
@@ -114,8 +115,10 @@ impl StreamClient<'_> {
                 }
             };
             match event {
-                Ok(Some(Ok(Event::Data(data)))) => self.read_responses(&data).map_err(failed)?,
-                Ok(Some(Ok(Event::Refused(reply)))) => return self.handle_refusal(&reply),
+                Ok(Some(Ok(ResponsePart::Data(data)))) => {
+                    self.read_responses(&data).map_err(failed)?;
+                }
+                Ok(Some(Ok(ResponsePart::Refused(reply)))) => return self.handle_refusal(&reply),
                 Ok(Some(Err(ConnectionError::Io(error)))) => {
                     return Ok(self.handle_connection_loss(&error));
                 }
@@ -176,7 +179,7 @@ impl StreamClient<'_> {
 
     fn enqueue_line(&mut self, due: Instant) {
         let BenchContext { workload: load, random, .. } = self.shared;
-        load.append_line(&mut self.chunk, load.random_spec(random).key);
+        load.append_put_json_line(&mut self.chunk, load.random_spec(random).key);
         self.sent.push_back(InFlightLine { due_at: due, sent_at: Instant::now() });
     }
 

@@ -109,7 +109,7 @@ impl Workload {
                 Request::post(format!("/write{query}")).header(CONTENT_TYPE, "application/json")
             }
             Op::Batch => {
-                self.keys_from(key).for_each(|key| self.append_line(&mut body, key));
+                self.keys_from(key).for_each(|key| self.append_put_json_line(&mut body, key));
                 Request::post(format!("/v1/batch{query}")).header(CONTENT_TYPE, NDJSON)
             }
             _ if is_write => {
@@ -137,7 +137,7 @@ impl Workload {
     }
 
     /// Appends an operation that sets one key, as a line of JSON.
-    pub fn append_line(&self, out: &mut Vec<u8>, key: u64) {
+    pub fn append_put_json_line(&self, out: &mut Vec<u8>, key: u64) {
         let value = &self.value;
         let _ = writeln!(out, "{{\"key\":\"bench-{key:08}\",\"value\":\"{value}\"}}");
     }

@@ -8,7 +8,9 @@ use bitacora_client::responses::{self, Item, PAGE_MAX, Page};
 use bitacora_client::tools::key_path;
 use bitacora_client::{Client, Error, Method, Request};
 use bitacora_types::Key;
-use bitacora_verify::{Action, Change, Condition, Entry, Item as Kept, NodeLog, Outcome, Scan};
+use bitacora_verify::{
+    Action, Change, Condition, Entry, NodeLog, Outcome, Scan, ScannedKey as Kept,
+};
 use serde::Deserialize;
 use serde_json::Value as Json;
 use tokio::time::Instant;
@@ -35,7 +37,8 @@ pub(super) async fn write_barrier(run: &VerifyRun<'_>) -> Result<u64, CliError> 
             let key = format!("{}served", run.prefix);
             let (value, condition) = (run.unique_value(), Condition::None);
             let put = Action::Change(Change::Put { key, value, condition });
-            if let Outcome::Changed { index, .. } = run.execute(run.args.clients, node, put).await?
+            if let Outcome::Changed { index, .. } =
+                run.send_and_record(run.args.clients, node, put).await?
             {
                 // An earlier attempt may have a lower index. The run still begins at this one.
                 return Ok(index);
@@ -56,7 +59,7 @@ pub(super) async fn collect_node_state(run: &VerifyRun<'_>) -> Result<Vec<String
     let target = highest_seen_index(run);
     let deadline = Instant::now() + SETTLE_TIMEOUT;
     let ready = loop {
-        let mut ready = run.nodes.heartbeats(run.client).await;
+        let mut ready = run.nodes.fetch_heartbeats(run.client).await;
         ready.retain(|(_, heartbeat)| heartbeat.applied_index >= Some(target));
         if ready.len() == run.nodes.0.len() || Instant::now() >= deadline {
             break ready;
@@ -236,7 +239,7 @@ fn condition(line: &[u8]) -> Result<Condition, String> {
 }
 
 /// Deletes the keys of the run. An error is only printed: the verdict is valid anyway.
-pub(super) async fn remove_keys(run: &VerifyRun<'_>) {
+pub(super) async fn delete_run_keys(run: &VerifyRun<'_>) {
     if let Err(failure) = try_remove_keys(run).await {
         output::print_stderr(&format!("not all keys were deleted: {failure}"));
         output::print_stderr(&format!("to see the remaining keys: bitacora list {}", run.prefix));

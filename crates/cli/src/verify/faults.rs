@@ -54,9 +54,9 @@ pub(super) async fn inject_faults(run: &VerifyRun<'_>) -> Vec<String> {
     let share = run.args.duration / u32::try_from(kinds.len()).unwrap_or(1);
     let duration = (share / 4).clamp(FAULT_DURATION_MIN, FAULT_DURATION_MAX);
     for (round, kind) in kinds.iter().cycle().enumerate() {
-        tokio::time::sleep(duration.min(run.remaining())).await;
+        tokio::time::sleep(duration.min(run.remaining_time())).await;
         // Each kind at least once, but no fault that cannot end within the run.
-        if run.is_over() || (round >= kinds.len() && run.remaining() < duration * 2) {
+        if run.is_over() || (round >= kinds.len() && run.remaining_time() < duration * 2) {
             let left_out = kinds.iter().skip(round).map(|kind| kind.as_str());
             inconclusive
                 .extend(left_out.map(|kind| format!("there was no time for the fault {kind}")));
@@ -120,7 +120,7 @@ async fn wait_for<T>(timeout: Duration, mut check: impl AsyncFnMut() -> Option<T
 /// The leader in every second round, otherwise another node.
 async fn target(run: &VerifyRun<'_>, round: usize) -> Option<(Node, Heartbeat)> {
     let found = wait_for(RECOVERY_TIMEOUT, async || {
-        let alive = run.nodes.heartbeats(run.client).await.into_iter();
+        let alive = run.nodes.fetch_heartbeats(run.client).await.into_iter();
         let (mut leaders, mut others): (Vec<_>, Vec<_>) =
             alive.partition(|(_, heartbeat)| heartbeat.role == "leader");
         let leader = leaders.pop()?;

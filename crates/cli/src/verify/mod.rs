@@ -18,13 +18,13 @@ use std::path::{Path, PathBuf};
 
 use bitacora_os::disk::read_file;
 use bitacora_os::random::Random;
-use bitacora_os::signal::{StopSignal, stop_requested};
+use bitacora_os::signal::{StopSignal, wait_for_stop_signal};
 use bitacora_types::Key;
-use bitacora_verify::{Head, History, check_history};
+use bitacora_verify::{History, RunInfo, check_history};
 
 use super::error::CliError;
 use super::exit::Exit;
-use super::options::connect;
+use super::options::build_client;
 use super::output;
 use nodes::Nodes;
 pub use options::VerifyArgs;
@@ -53,9 +53,9 @@ pub async fn verify(args: VerifyArgs) -> Result<Exit, CliError> {
 }
 
 async fn wait_for_second_signal() -> io::Result<StopSignal> {
-    stop_requested().await?;
+    wait_for_stop_signal().await?;
     output::print_stderr("press Ctrl-C again to exit immediately");
-    stop_requested().await
+    wait_for_stop_signal().await
 }
 
 fn check_saved_history(file: &Path) -> Result<Report, CliError> {
@@ -99,7 +99,7 @@ async fn verify_cluster(args: &VerifyArgs) -> Result<Report, CliError> {
     let prefix = format!("{}{id}/", args.prefix);
     let longest = format!("{prefix}1000-1000000");
     longest.parse::<Key>().map_err(|error| CliError::Usage(format!("--prefix: {error}")))?;
-    let client = connect(&args.urls, args.timeout)?;
+    let client = build_client(&args.urls, args.timeout)?;
     let nodes = Nodes::discover(&client).await?;
     let run = VerifyRun::new(&client, &nodes, args, prefix);
     faults::check_faults_possible(&run).await?;
@@ -111,7 +111,7 @@ async fn verify_cluster(args: &VerifyArgs) -> Result<Report, CliError> {
     if args.keep {
         output::print_stderr(&format!("the keys are kept: bitacora list {prefix}"));
     } else {
-        collect::remove_keys(&run).await;
+        collect::delete_run_keys(&run).await;
     }
     report
 }
@@ -120,7 +120,7 @@ async fn verify_cluster(args: &VerifyArgs) -> Result<Report, CliError> {
 /// `--history` is set or if something is wrong.
 async fn run_and_check(run: &VerifyRun<'_>, id: &str) -> Result<Report, CliError> {
     let log_from = Some(collect::write_barrier(run).await?);
-    run.history.borrow_mut().head = Head { run: id.to_owned(), log_from, ..Head::default() };
+    run.history.borrow_mut().head = RunInfo { run: id.to_owned(), log_from, ..RunInfo::default() };
     let default = || PathBuf::from(format!("bitacora-verify-{id}.jsonl"));
     let result = async {
         let inconclusive = traffic::run_traffic(run).await?;

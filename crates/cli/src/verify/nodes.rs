@@ -46,7 +46,7 @@ impl Nodes {
     }
 
     /// The nodes that respond, with their heartbeats.
-    pub(super) async fn heartbeats(&self, client: &Client) -> Vec<(Node, Heartbeat)> {
+    pub(super) async fn fetch_heartbeats(&self, client: &Client) -> Vec<(Node, Heartbeat)> {
         let requests = self.0.iter().map(|node| async move {
             let heartbeat = client.heartbeat(&node.url, HEARTBEAT_TIMEOUT).await.ok()?;
             Some((node.clone(), heartbeat))

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-use crate::options::{parse_timeout, parse_within};
+use crate::options::{parse_duration_within, parse_timeout};
 use crate::output::OutputFormat;
 
 const AFTER_HELP: &str = "\
@@ -71,7 +71,7 @@ pub struct VerifyArgs {
 }
 
 fn parse_run_duration(text: &str) -> Result<Duration, String> {
-    parse_within(text, Duration::from_secs(1)..=Duration::from_hours(1))
+    parse_duration_within(text, Duration::from_secs(1)..=Duration::from_hours(1))
 }
 
 /// The kinds of faults to inject. A crash comes last, because the node may not come back.

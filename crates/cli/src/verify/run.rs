@@ -54,7 +54,7 @@ impl<'a> VerifyRun<'a> {
     }
 
     /// The time until the end of the run.
-    pub(super) fn remaining(&self) -> Duration {
+    pub(super) fn remaining_time(&self) -> Duration {
         if self.is_stopped.get() {
             return Duration::ZERO;
         }
@@ -62,7 +62,7 @@ impl<'a> VerifyRun<'a> {
     }
 
     pub(super) fn is_over(&self) -> bool {
-        self.remaining().is_zero()
+        self.remaining_time().is_zero()
     }
 
     /// Whether the traffic continues. A slow cluster gets up to four times as long, because a run
@@ -101,7 +101,7 @@ impl<'a> VerifyRun<'a> {
     }
 
     /// Sends a request to a node and records the outcome.
-    pub(super) async fn execute(
+    pub(super) async fn send_and_record(
         &self,
         client: u16,
         node: &Node,

@@ -6,7 +6,7 @@
 use std::cell::RefCell;
 use std::time::Duration;
 
-use bitacora_os::signal::stop_requested;
+use bitacora_os::signal::wait_for_stop_signal;
 use bitacora_verify::{Action, Change, Condition, Consistency, Outcome};
 use futures_util::future::join_all;
 use tokio::time::Instant;
@@ -56,7 +56,7 @@ pub(super) async fn run_traffic(run: &VerifyRun<'_>) -> Result<Vec<String>, CliE
     tokio::pin!(workload);
     let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
     ticks.tick().await;
-    let mut stop = Box::pin(stop_requested());
+    let mut stop = Box::pin(wait_for_stop_signal());
     loop {
         tokio::select! {
             done = &mut workload => return done,
@@ -93,7 +93,7 @@ impl Traffic<'_> {
             };
             let slot = self.pick_slot(number);
             let action = self.pick_action(slot);
-            let outcome = run.execute(number, node, action).await?;
+            let outcome = run.send_and_record(number, node, action).await?;
             self.record_version(slot, &outcome);
             if matches!(outcome, Outcome::Unknown | Outcome::NotApplied) {
                 tokio::time::sleep(FAILURE_BACKOFF).await;

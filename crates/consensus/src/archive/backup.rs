@@ -140,7 +140,7 @@ impl Backup {
     pub fn create(raft: &Raft) -> io::Result<Option<Self>> {
         // Read the staleness first, so that it is an upper bound for the view.
         let (status, staleness) = (raft.status(), raft.staleness());
-        let ((view, meta), context) = (raft.view_with_meta(), raft.context());
+        let ((view, meta), context) = (raft.view_with_snapshot_meta(), raft.context());
         let Some(Position { term, index }) = view.applied() else { return Ok(None) };
         let ms = |age: Duration| u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
         let header = BackupHeader {
@@ -202,7 +202,7 @@ impl VerifiedBackup {
 /// # Errors
 /// Returns an error if reading fails, or if the input is not a backup, is corrupt, or has an
 /// unsupported format.
-pub fn read(mut reader: impl BufRead) -> Result<VerifiedBackup, BackupError> {
+pub fn read_and_verify(mut reader: impl BufRead) -> Result<VerifiedBackup, BackupError> {
     let line = read_line(&mut reader)?;
     if !line.starts_with(format!("{{\"format\":\"{FORMAT}\"").as_bytes()) {
         return Err(BackupError::NotABackup);
@@ -222,7 +222,7 @@ pub fn read(mut reader: impl BufRead) -> Result<VerifiedBackup, BackupError> {
     }
     Format::supported(versioned.version)?;
     let header: BackupHeader = serde_json::from_slice(&line).map_err(corrupt)?;
-    let (state, extra) = snapshot::decode_with(reader, u64::MAX, process::run_in_parallel)?;
+    let (state, extra) = snapshot::decode_with_join(reader, u64::MAX, process::run_in_parallel)?;
     let meta = decode_snapshot_meta(extra.clone().into());
     let meta = meta.map_err(|error| BackupError::InvalidHeader(error.to_string()))?;
     let view = state.current();
@@ -317,7 +317,7 @@ mod tests {
         }
         let golden = std::fs::read(path).unwrap();
         assert_eq!(sample(), golden);
-        let contents = read(&golden[..]).unwrap();
+        let contents = read_and_verify(&golden[..]).unwrap();
         assert_eq!((contents.header.index, contents.header.keys), (4, 3));
         assert_eq!(contents.bytes, golden.len() as u64);
     }
@@ -327,7 +327,7 @@ mod tests {
         for (version, advice) in [(300, "Use a newer release"), (2, "Use the build that wrote")] {
             let line = format!("{{\"format\":\"{FORMAT}\",\"version\":{version},\"later\":[1]}}");
             let bytes = format!("{line}\n{:08x}\nwhat comes then", crc32c::crc32c(line.as_bytes()));
-            let error = read(bytes.as_bytes()).err().unwrap();
+            let error = read_and_verify(bytes.as_bytes()).err().unwrap();
             assert!(matches!(error, BackupError::Format(_)) && !error.is_corruption(), "{error}");
             assert!(error.to_string().contains(advice), "{error}");
         }
@@ -337,18 +337,18 @@ mod tests {
     fn bit_flips_truncation_and_trailing_bytes_are_corruption_ba1() {
         let good = sample();
         for length in 0..good.len() {
-            let error = read(&good[..length]).err().unwrap();
+            let error = read_and_verify(&good[..length]).err().unwrap();
             assert!(error.is_corruption(), "cut at {length}: {error}");
         }
         for at in 0..good.len() {
             for bit in 0..8 {
                 let mut bad = good.clone();
                 bad[at] ^= 1 << bit;
-                let error = read(&bad[..]).err();
+                let error = read_and_verify(&bad[..]).err();
                 assert!(error.is_some_and(|e| e.is_corruption()), "bit {bit} of byte {at}");
             }
         }
         let more = [good.as_slice(), b"\n"].concat();
-        assert!(read(&more[..]).err().unwrap().is_corruption());
+        assert!(read_and_verify(&more[..]).err().unwrap().is_corruption());
     }
 }

@@ -11,7 +11,7 @@
 use std::path::Path;
 
 use bitacora_os::Os;
-use bitacora_peer::envelope::Address;
+use bitacora_peer::envelope::NodeIdentity;
 use bitacora_types::{ClusterId, Index, NodeName, NodeUrl, Position, RaftId, Term};
 
 use super::backup::VerifiedBackup;
@@ -60,13 +60,13 @@ pub fn restore(
     let node = FirstNode {
         data_dir: target.data_dir,
         log_dir: target.log_dir,
-        address: Address { cluster: identity.cluster, node: FIRST_NODE_ID },
+        address: NodeIdentity { cluster: identity.cluster, node: FIRST_NODE_ID },
         member: MemberNode::new(target.name.clone(), target.url.clone()),
     };
     let header = &contents.header;
     let last = Position { term: Term::new(header.term), index: Index::new(header.index) };
     let mut state = contents.state.clone();
-    state.clear_tokens();
+    state.clear_auth_tokens();
     write_initial_files(os, node, last, &state.view())?;
     identity::save(&*os.disk, target.data_dir, &identity)?;
     Ok(identity)
@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn the_new_cluster_has_no_tokens_of_the_old_one() {
-        let (mut contents, disk) = (backup::read(SAMPLE).unwrap(), MemDisk::new());
+        let (mut contents, disk) = (backup::read_and_verify(SAMPLE).unwrap(), MemDisk::new());
         let (id, name) = (TokenId::new(7), "ci".parse().unwrap());
         let new = NewToken { id, name, hash: [7; 32], rights: Rights::ADMIN, expires_unix_ms: 0 };
         let (origin, command) =
@@ -122,7 +122,7 @@ mod tests {
         contents.state.apply(at, Some(proposal));
         assert_eq!(contents.state.current().tokens_len(), 1);
         restore_on(&disk, &contents).unwrap();
-        let files = disk.contents();
+        let files = disk.all_file_contents();
         let is_snapshot = |path: &Path| path.to_string_lossy().ends_with(SNAPSHOT_SUFFIX);
         let (_, bytes) = files.iter().find(|(path, _)| is_snapshot(path)).unwrap();
         let (restored, _) = snapshot::decode(&bytes[..], u64::MAX).unwrap();
@@ -131,10 +131,10 @@ mod tests {
 
     #[test]
     fn no_node_starts_from_an_interrupted_restore_rs1() {
-        let contents = backup::read(SAMPLE).unwrap();
+        let contents = backup::read_and_verify(SAMPLE).unwrap();
         // There is no space for the log, so there is no snapshot either.
         let full = MemDisk::new();
-        full.set_size(1 << 20);
+        full.set_capacity(1 << 20);
         restore_on(&full, &contents).unwrap_err();
         assert_eq!(snapshots(&full), 0);
 
@@ -145,7 +145,7 @@ mod tests {
         let kinds: [&[&str]; 3] = [&["identity"], &["identity", "snap"], &["identity", "segment"]];
         for gone in kinds {
             let disk = MemDisk::new();
-            for (path, _) in complete.contents() {
+            for (path, _) in complete.all_file_contents() {
                 let name = path.to_string_lossy();
                 if !gone.iter().any(|kind| name.contains(kind)) {
                     disk.put(&path, b"");

@@ -98,7 +98,7 @@ impl DiskSpaceMonitor {
             }
             return Ok(());
         }
-        let missing_bytes = shortage.unwrap_or(now).missing_bytes();
+        let missing_bytes = shortage.unwrap_or(now).bytes_to_free();
         let why = format!("the disk is full: {missing_bytes} more bytes are needed");
         let refused = bytes.saturating_add(space.segment_size_bytes);
         if space.refused_bytes.swap(refused, Ordering::Relaxed) == 0 {
@@ -124,7 +124,7 @@ impl DiskSpaceMonitor {
                 if before.level != now.level {
                     log_level_change(before, now);
                 }
-                this.raft.set_changes_max_bytes(now.free / CHANGES_SPACE_DIVISOR);
+                this.raft.set_history_limit(now.free / CHANGES_SPACE_DIVISOR);
                 this.update_write_capacity();
                 if now.level == SpaceLevel::Enough {
                     snapshot = None;
@@ -183,7 +183,7 @@ impl DiskSpaceMonitor {
             && *purged < Some(upto)
         {
             *purged = Some(upto);
-            self.raft.purge(upto).await;
+            self.raft.purge_log(upto).await;
         }
     }
 
@@ -225,7 +225,7 @@ impl DiskSpaceMonitor {
             let now_ms = whole_ms(self.raft.context().os.clock.monotonic());
             let clock = theirs.map(|theirs| theirs.saturating_sub(now_ms));
             self.raft.followers().set_clock_origin(other.node, clock);
-            self.raft.followers().record_poll_result(
+            self.raft.followers().record_space_and_format(
                 other.node,
                 response.and_then(|it| it.disk),
                 format,
@@ -298,7 +298,7 @@ fn log_level_change(before: DiskSpace, now: DiskSpace) {
             event = "disk_short",
             free_bytes,
             reserve_bytes,
-            missing_bytes = now.missing_bytes(),
+            missing_bytes = now.bytes_to_free(),
             "the disk is low on space: only deletes are accepted until there is enough space \
              again"
         ),
@@ -306,7 +306,7 @@ fn log_level_change(before: DiskSpace, now: DiskSpace) {
             event = "disk_full",
             free_bytes,
             reserve_bytes,
-            missing_bytes = now.missing_bytes(),
+            missing_bytes = now.bytes_to_free(),
             "the disk is almost full: writes are refused until there is enough space again"
         ),
     }

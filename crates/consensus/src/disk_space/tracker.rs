@@ -207,7 +207,7 @@ mod tests {
         *space.latest.lock().unwrap() = classify_space(SpaceLevel::Enough, 5000, 100, 1000);
         assert_eq!(space.shortage_for_entry(1000), None, "it fits into a normal log file");
         assert_eq!(space.shortage_for_entry(4000), None);
-        assert_eq!(space.shortage_for_entry(4500).unwrap().missing_bytes(), 500);
+        assert_eq!(space.shortage_for_entry(4500).unwrap().bytes_to_free(), 500);
     }
 
     #[test]
@@ -220,8 +220,8 @@ mod tests {
         assert_eq!(level(SpaceLevel::Deletes, 50), SpaceLevel::Deletes);
         assert_eq!(level(SpaceLevel::Deletes, 49), SpaceLevel::Reserve);
         assert_eq!(level(SpaceLevel::Reserve, 60), SpaceLevel::Deletes);
-        assert_eq!(classify_space(SpaceLevel::Deletes, 70, 100, 10).missing_bytes(), 40);
-        assert_eq!(classify_space(SpaceLevel::Enough, 500, 100, 10).missing_bytes(), 0);
+        assert_eq!(classify_space(SpaceLevel::Deletes, 70, 100, 10).bytes_to_free(), 40);
+        assert_eq!(classify_space(SpaceLevel::Enough, 500, 100, 10).bytes_to_free(), 0);
     }
 
     #[test]

@@ -32,7 +32,7 @@ pub struct DiskSpace {
 
 impl DiskSpace {
     /// Bytes to free until the node accepts writes again.
-    pub fn missing_bytes(&self) -> u64 {
+    pub fn bytes_to_free(&self) -> u64 {
         self.enough.saturating_sub(self.free)
     }
 }

@@ -145,7 +145,7 @@ impl ClusterHealth {
 impl MemberStatus {
     /// Members in short form: `n1*` leads, `n2!` has been silent for long, `n2?` has not responded
     /// yet, `+n4` is a learner.
-    pub(crate) fn parse_list(text: &str) -> Vec<Self> {
+    pub(crate) fn parse_shorthand_list(text: &str) -> Vec<Self> {
         let member = |(id, word): (u64, &str)| Self {
             node: RaftId::new(id),
             name: word.trim_matches(['*', '!', '?', '+']).parse().unwrap(),
@@ -174,11 +174,11 @@ mod tests {
     fn unresponsive_lagging_or_low_space_voter_does_not_count_se1() {
         let failure_tolerance =
             |members: &[MemberStatus]| ClusterHealth::from_members(members).failure_tolerance();
-        let three = || MemberStatus::parse_list("n1* n2 n3");
+        let three = || MemberStatus::parse_shorthand_list("n1* n2 n3");
         assert_eq!(failure_tolerance(&three()), 1);
-        assert_eq!(failure_tolerance(&MemberStatus::parse_list("n1* n2 n3?")), 0);
+        assert_eq!(failure_tolerance(&MemberStatus::parse_shorthand_list("n1* n2 n3?")), 0);
         assert_eq!(
-            failure_tolerance(&MemberStatus::parse_list("n1* n2 +n3")),
+            failure_tolerance(&MemberStatus::parse_shorthand_list("n1* n2 +n3")),
             0,
             "a learner does not count"
         );
@@ -200,7 +200,7 @@ mod tests {
     #[test]
     fn lag_is_unknown_until_the_member_responds_to_this_leader() {
         let replaced =
-            MemberStatus { lag_entries: 58, ..MemberStatus::parse_list("n1!").remove(0) };
+            MemberStatus { lag_entries: 58, ..MemberStatus::parse_shorthand_list("n1!").remove(0) };
         assert_eq!(replaced.known_lag_entries(), None);
         assert_eq!(
             MemberStatus { since_last_contact: Some(Duration::ZERO), ..replaced }
@@ -213,10 +213,10 @@ mod tests {
     fn writes_need_a_healthy_majority_and_a_healthy_leader() {
         let accepts_writes =
             |members: &[MemberStatus]| ClusterHealth::from_members(members).accepts_writes();
-        assert!(accepts_writes(&MemberStatus::parse_list("n1*")));
-        assert!(accepts_writes(&MemberStatus::parse_list("n1* n2 n3!")));
-        assert!(!accepts_writes(&MemberStatus::parse_list("n1* n2! n3!")));
-        let mut short = MemberStatus::parse_list("n1* n2 n3");
+        assert!(accepts_writes(&MemberStatus::parse_shorthand_list("n1*")));
+        assert!(accepts_writes(&MemberStatus::parse_shorthand_list("n1* n2 n3!")));
+        assert!(!accepts_writes(&MemberStatus::parse_shorthand_list("n1* n2! n3!")));
+        let mut short = MemberStatus::parse_shorthand_list("n1* n2 n3");
         short[0].space_level = SpaceLevel::Deletes;
         assert!(!accepts_writes(&short), "this leader refuses writes");
     }

@@ -10,7 +10,7 @@
 //!   receipts of its committed entries, which cannot be lost.
 //! - RC2 Memory is bounded: [`ACKS_MAX`] acknowledgements and [`LATENCY_SAMPLES_MAX`] durations for
 //!   each member.
-//! - RC3 `acknowledged` has only committed entries, and never goes back. Another leader may
+//! - RC3 `last_acked_entries` has only committed entries, and never goes back. Another leader may
 //!   truncate entries that are not committed.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -74,14 +74,14 @@ struct ProgressTable {
     other_voters: Option<Vec<RaftId>>,
     members: BTreeMap<RaftId, FollowerProgress>,
     /// Acknowledgement times of the term before.
-    previous_term: Option<(Term, BTreeMap<RaftId, IndexTimeline>)>,
+    previous_term: Option<(Term, BTreeMap<RaftId, AckTimeline>)>,
 }
 
 /// The record of one member.
 #[derive(Default)]
 struct FollowerProgress {
     /// When its disk had which entries.
-    ack_times: IndexTimeline,
+    ack_times: AckTimeline,
     /// When this leader sent the newest message that it has acknowledged.
     last_contact: Option<Duration>,
     /// How long it took to sync entries: pairs of the time and the duration.
@@ -109,9 +109,9 @@ impl FollowerProgress {
 
 /// Growing indexes, each with the time of the first acknowledgement that covers it.
 #[derive(Default)]
-struct IndexTimeline(VecDeque<(Index, Duration)>);
+struct AckTimeline(VecDeque<(Index, Duration)>);
 
-impl IndexTimeline {
+impl AckTimeline {
     fn at(&self, index: Index) -> Option<Duration> {
         let is_earlier = |(reached, _): &(Index, Duration)| *reached < index;
         let first = match self.0.iter().rev().take(RECENT_ACKS).position(is_earlier) {
@@ -252,7 +252,7 @@ impl ProgressTracker {
     }
 
     /// Changes with each acknowledgement.
-    pub(crate) fn subscribe(&self) -> watch::Receiver<u64> {
+    pub(crate) fn subscribe_to_acks(&self) -> watch::Receiver<u64> {
         self.changed.subscribe()
     }
 
@@ -277,7 +277,7 @@ impl ProgressTracker {
     }
 
     /// Time since a majority had responded to the leader of `term`; `None` if it never did.
-    pub fn quorum_age(&self, term: Term, now: Duration) -> Option<Duration> {
+    pub fn time_since_quorum_contact(&self, term: Term, now: Duration) -> Option<Duration> {
         let table = self.table();
         let others = table.other_voters.as_ref()?;
         // Of 2n+1 or 2n+2 voters, this node and n or n+1 others are a majority.
@@ -294,7 +294,7 @@ impl ProgressTracker {
     }
 
     /// How long this node has led in `term`, counted from the first call with that term.
-    pub(crate) fn tenure(&self, term: Term, now: Duration) -> Duration {
+    pub(crate) fn time_as_leader(&self, term: Term, now: Duration) -> Duration {
         let mut table = self.table();
         let started = match table.led_since {
             Some((known, started)) if known >= term => started,
@@ -329,12 +329,12 @@ impl ProgressTracker {
     }
 
     /// The newest committed entry that `node` is known to have acknowledged.
-    pub(crate) fn acknowledged_by(&self, node: RaftId) -> Option<Position> {
+    pub(crate) fn last_acked_entry_of(&self, node: RaftId) -> Option<Position> {
         self.table().members.get(&node)?.acknowledged
     }
 
     /// The same of all members, ordered by id.
-    pub(crate) fn acknowledged(&self) -> Vec<(RaftId, Position)> {
+    pub(crate) fn last_acked_entries(&self) -> Vec<(RaftId, Position)> {
         let table = self.table();
         let known = table.members.iter();
         known.filter_map(|(node, follower)| Some((*node, follower.acknowledged?))).collect()
@@ -362,7 +362,7 @@ impl ProgressTracker {
     }
 
     /// Records the disk space and format that `node` reported. `None`: no response.
-    pub(crate) fn record_poll_result(
+    pub(crate) fn record_space_and_format(
         &self,
         node: RaftId,
         disk: Option<DiskSpace>,
@@ -479,7 +479,7 @@ mod tests {
 
     #[test]
     fn old_and_new_entries_have_the_time_of_the_first_acknowledgement_that_covers_them() {
-        let mut reached = IndexTimeline::default();
+        let mut reached = AckTimeline::default();
         for report in 1..=20 {
             reached.add(Index::new(report * 3), Duration::from_secs(report));
             for index in 1..=report * 3 {
@@ -545,17 +545,25 @@ mod tests {
         let set_voters = |others: Vec<u64>| {
             followers.set_members(others.into_iter().map(RaftId::new).collect(), |_| true);
         };
-        assert_eq!(followers.quorum_age(term, ms(0)), None, "the membership is not known yet");
+        assert_eq!(
+            followers.time_since_quorum_contact(term, ms(0)),
+            None,
+            "the membership is not known yet"
+        );
         set_voters(vec![]);
-        assert_eq!(followers.quorum_age(term, ms(9)), Some(ms(0)), "the only voter");
+        assert_eq!(followers.time_since_quorum_contact(term, ms(9)), Some(ms(0)), "the only voter");
         set_voters(vec![2, 3, 4, 5]);
         for (node, at) in [(1, 90), (2, 10), (3, 50), (9, 95)] {
             followers.record_contact(RaftId::new(node), term, ms(at));
         }
-        assert_eq!(followers.quorum_age(term, ms(100)), Some(ms(90)), "3 of 5: this node, 2, 3");
+        assert_eq!(
+            followers.time_since_quorum_contact(term, ms(100)),
+            Some(ms(90)),
+            "3 of 5: this node, 2, 3"
+        );
         followers.record_contact(RaftId::new(4), term, ms(70));
-        assert_eq!(followers.quorum_age(term, ms(100)), Some(ms(50)));
-        assert_eq!(followers.quorum_age(Term::new(2), ms(100)), None);
+        assert_eq!(followers.time_since_quorum_contact(term, ms(100)), Some(ms(50)));
+        assert_eq!(followers.time_since_quorum_contact(Term::new(2), ms(100)), None);
     }
 
     #[test]
@@ -626,10 +634,10 @@ mod tests {
         let followers = ProgressTracker::default();
         followers.merge_acknowledged([(NODE, at(2, 10)), (OTHER, at(1, 7))]);
         followers.merge_acknowledged([(NODE, at(1, 9)), (OTHER, at(3, 11))]);
-        assert_eq!(followers.acknowledged_by(NODE), Some(at(2, 10)));
-        assert_eq!(followers.acknowledged_by(OTHER), Some(at(3, 11)));
+        assert_eq!(followers.last_acked_entry_of(NODE), Some(at(2, 10)));
+        assert_eq!(followers.last_acked_entry_of(OTHER), Some(at(3, 11)));
         followers.set_members(vec![], |node| node == OTHER);
-        assert_eq!(followers.acknowledged(), [(OTHER, at(3, 11))]);
+        assert_eq!(followers.last_acked_entries(), [(OTHER, at(3, 11))]);
     }
 
     #[test]

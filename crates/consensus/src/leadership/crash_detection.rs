@@ -52,7 +52,7 @@ impl Leadership {
                 // of `disconnects` lives as long as the server, which is until the node stops.
                 tokio::select! {
                     Ok(()) = disconnects.changed() => this.probe_leader().await,
-                    () = stop.requested() => {}
+                    () = stop.wait_until_requested() => {}
                 }
             }
             Ok::<(), StartError>(())

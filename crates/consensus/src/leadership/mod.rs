@@ -76,7 +76,7 @@ impl Leadership {
         let followers = self.raft.followers();
         // A disk that hangs completes nothing that could be measured. Then the oldest entry that
         // waits for it counts.
-        let waits = followers.appended.backlog_after(self.raft.wal().synced()).since;
+        let waits = followers.appended.backlog_after(self.raft.wal().synced_index()).since;
         let waits = waits.map(|since| now.saturating_sub(since));
         let others = status.members.iter().filter(|it| it.is_voter && it.node != me);
         let space_level = |node| self.disks.member_space(node).map(|space| space.level);
@@ -86,7 +86,7 @@ impl Leadership {
             |it: &Arc<Member>| Some((it.node, followers.median_sync_latency(it.node, now)?));
         // A voter that was not asked yet may be low on space too.
         let with_level = |node| Some((node, space_level(node)?));
-        let successors = self.successors(&status, None).unwrap_or_default();
+        let successors = self.ranked_successors(&status, None).unwrap_or_default();
         Some(DiskObservations {
             term: status.term,
             sync_latency: waits.max(followers.median_sync_latency(me, now)).unwrap_or_default(),
@@ -143,9 +143,9 @@ impl Leadership {
     /// `recent` ago count as responsive now.
     pub fn member_statuses(&self, status: &Status, recent: Duration) -> Vec<MemberStatus> {
         let (followers, me) = (self.raft.followers(), self.raft.context().me.node);
-        let (matched, now) = (self.raft.matched(), self.raft.now());
+        let (matched, now) = (self.raft.match_indexes(), self.raft.now());
         let last = status.last.map_or(0, |last| last.next().get());
-        let tenure = followers.tenure(status.term, now);
+        let tenure = followers.time_as_leader(status.term, now);
         let member_status = |member: &Arc<Member>| {
             let is_me = member.node == me;
             let matched = if is_me { status.last } else { matched.get(&member.node).copied() };

@@ -28,7 +28,7 @@ impl Leadership {
             // Cancel-safe: the leader finishes a transfer by itself.
             tokio::select! {
                 () = this.reclaim_after_each_return() => {}
-                () = stop.requested() => {}
+                () = stop.wait_until_requested() => {}
             }
             Ok::<_, Infallible>(())
         });

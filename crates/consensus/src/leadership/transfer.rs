@@ -94,7 +94,7 @@ impl Leadership {
         if status.role != Role::Leader {
             return Err(TransferError::NotLeader);
         }
-        let eligible = self.successors(&status, to)?;
+        let eligible = self.ranked_successors(&status, to)?;
         // This leader keeps serving while it waits for the responses.
         let half = deadline.saturating_duration_since(Instant::now()) / 2;
         let wait_max = if to.is_some() { half } else { PROBE_TIMEOUT.min(half) };
@@ -104,7 +104,7 @@ impl Leadership {
         running.sort_by_key(|(_, is_late)| *is_late);
         let successors: Vec<RaftId> = running.into_iter().map(|(node, _)| node).collect();
         let Some(first) = successors.first() else { return Err(TransferError::NoEligibleVoter) };
-        if !self.raft.gate().close(*first) {
+        if !self.raft.proposal_gate().close(*first) {
             return Err(TransferError::InProgress);
         }
         // In a task of its own: if the caller is cancelled, the gate must still open again.
@@ -130,17 +130,17 @@ impl Leadership {
         if status.role != Role::Leader {
             return Err(TransferError::NotLeader);
         }
-        if self.raft.gate().successor().is_some() {
+        if self.raft.proposal_gate().successor().is_some() {
             return Err(TransferError::InProgress);
         }
-        let eligible = self.successors(&status, to)?;
+        let eligible = self.ranked_successors(&status, to)?;
         eligible.first().copied().ok_or(TransferError::NoEligibleVoter)
     }
 
     /// The voters that can lead next, the best one first: they respond and are nearly up to date.
     /// Voters that have not responded just now come later, and voters that are low on space come
     /// last.
-    pub(super) fn successors(
+    pub(super) fn ranked_successors(
         &self,
         status: &Status,
         to: Option<RaftId>,
@@ -183,13 +183,13 @@ impl Leadership {
         successors: &[RaftId],
         deadline: Instant,
     ) -> Result<RaftId, TransferError> {
-        self.raft.gate().drain(deadline.min(Instant::now() + DRAIN_TIMEOUT)).await;
+        self.raft.proposal_gate().drain(deadline.min(Instant::now() + DRAIN_TIMEOUT)).await;
         let me = self.raft.context().me.node;
         // Any leader in a later term ends the transfer, also this node: the gate was closed for
         // this term only.
         let is_over = |status: &Status| status.term > before.term && status.leader.is_some();
         for to in successors {
-            self.raft.gate().set_successor(*to);
+            self.raft.proposal_gate().set_successor(*to);
             if let Some(successor) = before.member(*to) {
                 self.raft.context().transcript.log(&Event::LeadershipTransfer(successor.into()));
             }
@@ -224,10 +224,10 @@ impl Leadership {
             // Both branches are cancel-safe. The loop's condition checks for a stop.
             tokio::select! {
                 _ = self.raft.wait_for_status(later, |status| !still_leads(status)) => {}
-                () = stop.requested() => {}
+                () = stop.wait_until_requested() => {}
             }
         }
-        self.raft.gate().open();
+        self.raft.proposal_gate().open();
     }
 }
 
@@ -249,7 +249,7 @@ mod tests {
             since_last_contact: Some(ms(silence)),
             matched: Some(Index::new(20_000 - lag_entries)),
             lag_entries,
-            ..MemberStatus::parse_list("n1").remove(0)
+            ..MemberStatus::parse_shorthand_list("n1").remove(0)
         };
         let rank_successors = |voters: &[&MemberStatus]| {
             let best = rank_successors(voters.iter().copied().cloned().collect(), ms(300));

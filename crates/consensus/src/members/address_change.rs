@@ -25,7 +25,7 @@ use super::Cluster;
 use super::addresses::RemovalReason;
 use super::change::AUTOMATIC_CHANGE_TIMEOUT;
 use super::reconcile::Reconciler;
-use super::recovery::rejoin::is_replaced;
+use super::recovery::rejoin::is_superseded_by_rejoin;
 use crate::control::{
     ControlRequest, ControlResponse, MembershipStatus, ReportedAddress, send_control_request,
 };
@@ -110,14 +110,18 @@ impl Cluster {
             others.extend(
                 met.map(|member| &member.url).chain(&self.inner.advertised.peer_urls).cloned(),
             );
-            others.extend(self.inner.raft.addresses().observed_urls());
+            others.extend(self.inner.raft.address_book().observed_urls());
         }
         others
     }
 
     /// Asks all other members whether this node is still a member, tells them its address, and
     /// learns their addresses.
-    pub(super) async fn check_membership(&self, status: &Status, reconciler: &mut Reconciler) {
+    pub(super) async fn ask_peers_if_still_member(
+        &self,
+        status: &Status,
+        reconciler: &mut Reconciler,
+    ) {
         let identity = &self.inner.identity;
         let address = self.effective_address(reconciler).await;
         let request = ControlRequest::CheckMembership {
@@ -180,7 +184,7 @@ impl Cluster {
         );
         for (node, urls) in &found {
             // A member that responds at its known address has not moved.
-            let known = self.inner.raft.addresses().resolve(*node);
+            let known = self.inner.raft.address_book().resolve(*node);
             let is_there = known.is_some_and(|known| urls.contains(&&known));
             // At an address of `join` there may be a load balancer, and another member each time.
             let own = urls.iter().find(|url| !self.inner.advertised.join_urls.contains(url));
@@ -221,9 +225,9 @@ impl Cluster {
         let (all, majority) = (voters.len(), voters.len() / 2 + 1);
         let responding = all.saturating_sub(missing.len());
         if let Some(objections) = objections.filter(|_| is_initialized && responding >= majority) {
-            return self.set_wait_reason(&format!("{UNREACHABLE_HINT}. {objections}"));
+            return self.set_leaderless_reason(&format!("{UNREACHABLE_HINT}. {objections}"));
         }
-        self.set_wait_reason(&match missing.as_slice() {
+        self.set_leaderless_reason(&match missing.as_slice() {
             [] if is_initialized => format!(
                 "all {all} voters respond. An election takes a few seconds; if there is still no \
                  leader then, run bitacora doctor"
@@ -242,7 +246,7 @@ impl Cluster {
     }
 
     /// Sets what this node waits for while it has no leader.
-    pub(super) fn set_wait_reason(&self, what: &str) {
+    pub(super) fn set_leaderless_reason(&self, what: &str) {
         let is_changed = self.inner.wait_reason.send_if_modified(|known| {
             let is_changed = known != what;
             what.clone_into(known);
@@ -254,7 +258,7 @@ impl Cluster {
     }
 
     /// What this node waits for while it has no leader, as text.
-    pub fn wait_reason(&self) -> String {
+    pub fn leaderless_reason(&self) -> String {
         self.inner.wait_reason.borrow().clone()
     }
 
@@ -267,7 +271,11 @@ impl Cluster {
         let wait = || response.retry_reason.clone().unwrap_or_default();
         match response.membership? {
             MembershipStatus::Removed
-                if is_replaced(&self.inner.identity, &response.members, &address.url) =>
+                if is_superseded_by_rejoin(
+                    &self.inner.identity,
+                    &response.members,
+                    &address.url,
+                ) =>
             {
                 let why = "this is an older copy of its data: since then the node has joined under \
                            another raft id";
@@ -300,7 +308,10 @@ impl Cluster {
             }
             reconciler.agreed_address = None;
         } else if is_seen {
-            self.inner.raft.addresses().record_reported(self.inner.identity.node, address.clone());
+            self.inner
+                .raft
+                .address_book()
+                .record_reported(self.inner.identity.node, address.clone());
             if reconciler.agreed_address.as_ref() != Some(&address)
                 && self.recorded_address().as_ref() != Some(&address)
             {
@@ -312,8 +323,8 @@ impl Cluster {
     }
 
     fn observe_address(&self, node: RaftId, url: &NodeUrl) {
-        let was_known = self.inner.raft.addresses().resolve(node).is_some();
-        if self.inner.raft.addresses().record_observed(node, url) {
+        let was_known = self.inner.raft.address_book().resolve(node).is_some();
+        if self.inner.raft.address_book().record_observed(node, url) {
             self.inner.raft.refresh_members();
             if !was_known {
                 return;
@@ -377,7 +388,7 @@ impl Cluster {
         };
         let url = parse(&at.url)?;
         let client_url = at.client_url.as_deref().map(parse).transpose()?;
-        let before = self.inner.raft.addresses().resolve(node).filter(|before| *before != url);
+        let before = self.inner.raft.address_book().resolve(node).filter(|before| *before != url);
         let probe_previous = async {
             match &before {
                 Some(before) => self.identify_peer(before).await.ok(),
@@ -402,7 +413,7 @@ impl Cluster {
                 if at.is_agreed {
                     self.inner
                         .raft
-                        .addresses()
+                        .address_book()
                         .record_reported(node, MemberAddress { url, client_url });
                 }
                 Ok(())
@@ -418,7 +429,7 @@ impl Cluster {
     /// membership. This changes no vote. Messages are addressed to an id, so another node at an old
     /// address refuses them.
     pub(super) async fn commit_address_changes(&self, status: &Status) {
-        let changed = self.inner.raft.addresses().pending_changes();
+        let changed = self.inner.raft.address_book().pending_changes();
         let has_majority = status.is_leader_with_quorum(self.inner.raft.leader_lease());
         if changed.is_empty() || !has_majority || self.is_in_joint_config() {
             return;

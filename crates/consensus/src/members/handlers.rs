@@ -87,7 +87,8 @@ impl Cluster {
                 ControlResponse { durability: Some(self.durability_report()), ..base }
             }
             ControlRequest::CheckRejoin { raft_id, term, index, .. } => {
-                let wait = self.check_quorum_without(RaftId::new(raft_id), term, index).await.err();
+                let wait =
+                    self.check_quorum_without_node(RaftId::new(raft_id), term, index).await.err();
                 ControlResponse {
                     retry_reason: wait,
                     leader: self.remote_leader_url(),

@@ -162,7 +162,7 @@ impl Cluster {
             // Cancel-safe: the requests change nothing on any node.
             let responses = tokio::select! {
                 responses = join_all(urls.iter().map(hello)) => responses,
-                () = stop.requested() => return Ok::<(), StartError>(()),
+                () = stop.wait_until_requested() => return Ok::<(), StartError>(()),
             };
             for (response, url) in responses {
                 let other = response.ok().and_then(|response| response.cluster_id);

@@ -391,7 +391,8 @@ mod tests {
     }
 
     fn remove(who: &str, of: &str) -> ChangePlan {
-        plan(&MembershipChange::Remove { name: name(who) }, &MemberStatus::parse_list(of)).unwrap()
+        plan(&MembershipChange::Remove { name: name(who) }, &MemberStatus::parse_shorthand_list(of))
+            .unwrap()
     }
 
     #[test]
@@ -438,7 +439,7 @@ mod tests {
     fn an_unknown_name_is_reported_with_the_names_of_the_members() {
         let gone = plan(
             &MembershipChange::Remove { name: name("n9") },
-            &MemberStatus::parse_list("n1* n2 n3"),
+            &MemberStatus::parse_shorthand_list("n1* n2 n3"),
         )
         .unwrap_err();
         assert_eq!(gone.to_string(), "there is no member called n9; the members are n1, n2, n3");
@@ -446,7 +447,7 @@ mod tests {
 
     #[test]
     fn a_learner_that_has_caught_up_replaces_the_lost_voter_of_its_name() {
-        let mut statuses = MemberStatus::parse_list("n1* n2 n3! +n3");
+        let mut statuses = MemberStatus::parse_shorthand_list("n1* n2 n3! +n3");
         let promote = MembershipChange::Promote { name: name("n3") };
         let ready = plan(&promote, &statuses).unwrap();
         assert!(ready.is_allowed(false), "{}", ready.refusal_reason());
@@ -464,7 +465,7 @@ mod tests {
         let promote = MembershipChange::Promote { name: name("n3") };
         for of in ["n1* n2 n3 +n3", "n1* n2 n3? +n3", "n1 n2 n3* +n3"] {
             assert!(
-                !plan(&promote, &MemberStatus::parse_list(of)).unwrap().is_allowed(true),
+                !plan(&promote, &MemberStatus::parse_shorthand_list(of)).unwrap().is_allowed(true),
                 "{of}"
             );
         }
@@ -479,7 +480,7 @@ mod tests {
 
     #[test]
     fn a_voter_that_is_far_behind_does_not_count_for_a_majority() {
-        let mut statuses = MemberStatus::parse_list("n1* n2 n3");
+        let mut statuses = MemberStatus::parse_shorthand_list("n1* n2 n3");
         statuses[2].lag_entries = VOTER_LAG_MAX_ENTRIES + 1;
         let change = MembershipChange::Remove { name: name("n2") };
         assert!(!plan(&change, &statuses).unwrap().is_allowed(false));
@@ -491,7 +492,7 @@ mod tests {
 
     #[test]
     fn a_learner_with_a_full_disk_does_not_become_a_voter() {
-        let mut statuses = MemberStatus::parse_list("n1* n2 n3 +n4");
+        let mut statuses = MemberStatus::parse_shorthand_list("n1* n2 n3 +n4");
         let promote = MembershipChange::Promote { name: name("n4") };
         assert!(plan(&promote, &statuses).unwrap().is_allowed(false));
         statuses[3].space_level = SpaceLevel::Reserve;
@@ -502,7 +503,7 @@ mod tests {
     fn no_node_joins_under_the_name_of_a_live_member() {
         let admit = |of| {
             let change = MembershipChange::Admit { name: name("n3"), node: RaftId::new(99) };
-            plan(&change, &MemberStatus::parse_list(of)).unwrap()
+            plan(&change, &MemberStatus::parse_shorthand_list(of)).unwrap()
         };
         assert!(!admit("n1* n2 n3").is_allowed(true));
         assert!(!admit("n1* n2 n3?").is_allowed(true), "it may still answer");
@@ -517,7 +518,7 @@ mod tests {
         let replace = |old: &str, new: &str, of: &str| {
             plan(
                 &MembershipChange::Replace { old: name(old), new: name(new) },
-                &MemberStatus::parse_list(of),
+                &MemberStatus::parse_shorthand_list(of),
             )
             .unwrap()
         };
@@ -532,7 +533,7 @@ mod tests {
     #[test]
     fn plan_for_a_fourth_voter_recommends_an_odd_number() {
         let change = MembershipChange::Add { name: name("n4"), is_learner: false };
-        let four = plan(&change, &MemberStatus::parse_list("n1* n2 n3")).unwrap();
+        let four = plan(&change, &MemberStatus::parse_shorthand_list("n1* n2 n3")).unwrap();
         assert!(four.is_allowed(false));
         assert_eq!(
             (four.after.quorum, four.after.failure_tolerance(), four.before.failure_tolerance()),

@@ -66,7 +66,7 @@ impl Cluster {
                 // Cancel-safe: every step of a round is idempotent.
                 tokio::select! {
                     () = this.reconcile_once(&mut reconciler) => {}
-                    () = stop.requested() => {}
+                    () = stop.wait_until_requested() => {}
                 }
                 stop.sleep(RECONCILE_INTERVAL).await;
             }
@@ -102,7 +102,7 @@ impl Cluster {
                     || self.has_address_changed(reconciler).await))
         {
             reconciler.checked_at = Some(now);
-            self.check_membership(&status, reconciler).await;
+            self.ask_peers_if_still_member(&status, reconciler).await;
         }
     }
 

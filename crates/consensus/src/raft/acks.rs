@@ -28,7 +28,7 @@ pub struct Ack {
 impl Raft {
     /// The voters that have the entry of `committed` on disk by now, ordered by name, and how many
     /// voters are a majority.
-    pub fn acks(&self, committed: &CommittedProposal) -> (Vec<Ack>, usize) {
+    pub fn voter_acks(&self, committed: &CommittedProposal) -> (Vec<Ack>, usize) {
         // Held, so that no newer membership is recorded before this one.
         let metrics = self.metrics();
         let durable_at = self.inner.followers.durable_at_lookup(committed.position);
@@ -46,7 +46,7 @@ impl Raft {
 
     /// Logs how many followers have a committed entry, and how many must. `wanted` counts the
     /// leader too, and is 0 for a majority.
-    pub fn log_confirmations(&self, position: Position, wanted: usize) {
+    pub fn log_ack_count(&self, position: Position, wanted: usize) {
         let Context { transcript, me, .. } = &*self.inner.context;
         if !transcript.is_detailed() {
             return;
@@ -70,11 +70,11 @@ impl Raft {
         if wanted == 0 {
             return true;
         }
-        let mut changes = self.inner.followers.subscribe();
+        let mut changes = self.inner.followers.subscribe_to_acks();
         loop {
             changes.mark_unchanged();
             let term = self.status().term;
-            let (acks, _) = self.acks(committed);
+            let (acks, _) = self.voter_acks(committed);
             let durable = acks.iter().filter(|ack| ack.latency.is_some()).count();
             if durable >= wanted {
                 return true;
@@ -91,8 +91,8 @@ impl Raft {
     }
 
     /// The last index that a member is known to have acknowledged, whichever node led.
-    pub fn acknowledged_by(&self, node: RaftId) -> Option<Index> {
-        self.inner.followers.acknowledged_by(node).map(|upto| upto.index)
+    pub fn last_acked_index_of(&self, node: RaftId) -> Option<Index> {
+        self.inner.followers.last_acked_entry_of(node).map(|upto| upto.index)
     }
 
     /// Records the members, and on a leader what they have acknowledged. Also saves this in the
@@ -115,12 +115,12 @@ impl Raft {
                 node == me || members.get_node(&node.get()).is_some()
             });
         }
-        let Some(saved) = self.wal().saved(Slot::Committed) else { return };
+        let Some(saved) = self.wal().saved_slot(Slot::Committed) else { return };
         let Ok((committed, _)) = commit_hint::decode(saved.clone()) else { return };
-        let hint = commit_hint::encode(committed, &followers.acknowledged());
+        let hint = commit_hint::encode(committed, &followers.last_acked_entries());
         if hint != saved {
             // The log writes this hint with the next entries, and may leave it out.
-            let _ = self.wal().save(Slot::Committed, hint, Box::new(|_| ()));
+            let _ = self.wal().save_slot(Slot::Committed, hint, Box::new(|_| ()));
         }
     }
 }

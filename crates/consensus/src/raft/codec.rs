@@ -72,11 +72,11 @@ pub(super) fn check_version(bytes: &mut Bytes) -> Result<()> {
     }
 }
 
-pub(super) fn finish<T>(bytes: &Bytes, value: T) -> Result<T> {
+pub(super) fn ensure_fully_consumed<T>(bytes: &Bytes, value: T) -> Result<T> {
     if bytes.is_empty() { Ok(value) } else { Err(CodecError::Trailing(bytes.len())) }
 }
 
-pub(super) fn take(bytes: &mut Bytes, length: usize) -> Result<Bytes> {
+pub(super) fn take_bytes(bytes: &mut Bytes, length: usize) -> Result<Bytes> {
     if bytes.len() < length {
         return Err(CodecError::Truncated);
     }
@@ -157,7 +157,7 @@ where
     T::Err: std::fmt::Display,
 {
     let length = usize::from(bytes.try_get_u16_le()?);
-    let text = take(bytes, length)?;
+    let text = take_bytes(bytes, length)?;
     if text.is_empty() {
         return Ok(None);
     }
@@ -255,9 +255,9 @@ pub(super) fn decode_entry(mut bytes: Bytes) -> Result<Entry> {
     let payload = match kind {
         ENTRY_MEMBERSHIP => {
             let membership = get_membership(&mut bytes)?;
-            finish(&bytes, EntryPayload::Membership(membership))?
+            ensure_fully_consumed(&bytes, EntryPayload::Membership(membership))?
         }
-        ENTRY_BLANK => finish(&bytes, EntryPayload::Blank)?,
+        ENTRY_BLANK => ensure_fully_consumed(&bytes, EntryPayload::Blank)?,
         ENTRY_NORMAL => EntryPayload::Normal(Payload::from(bytes)),
         found => {
             return Err(CodecError::InvalidValue {
@@ -279,7 +279,7 @@ pub(super) fn encode_vote(vote: &Vote) -> Bytes {
 pub(super) fn decode_vote(mut bytes: Bytes) -> Result<Vote> {
     check_version(&mut bytes)?;
     let vote = get_vote(&mut bytes)?;
-    finish(&bytes, vote)
+    ensure_fully_consumed(&bytes, vote)
 }
 
 /// A position as it is stored in the log: the purge frontier.
@@ -292,7 +292,7 @@ pub(super) fn encode_log_id(id: LogId) -> Bytes {
 pub(super) fn decode_log_id(mut bytes: Bytes) -> Result<LogId> {
     check_version(&mut bytes)?;
     let id = get_log_id(&mut bytes)?;
-    finish(&bytes, id)
+    ensure_fully_consumed(&bytes, id)
 }
 
 /// What a snapshot covers. It is stored in the snapshot's file, and sent with each chunk.
@@ -310,7 +310,7 @@ pub(crate) fn decode_snapshot_meta(mut bytes: Bytes) -> Result<SnapshotMeta> {
     let membership_log_id = get_optional_log_id(&mut bytes)?;
     let membership = get_membership(&mut bytes)?;
     let last_membership = StoredMembership::new(membership_log_id, membership);
-    finish(&bytes, SnapshotMeta { last_log_id, last_membership })
+    ensure_fully_consumed(&bytes, SnapshotMeta { last_log_id, last_membership })
 }
 
 #[cfg(test)]
@@ -328,9 +328,9 @@ mod tests {
     use super::*;
     use crate::raft::network::messages::{
         AppendMessage, ChunkResponse, NO_QUORUM_YET, SnapshotChunk, decode_append,
-        decode_append_response, decode_chunk, decode_chunk_response, decode_transfer,
+        decode_append_response, decode_chunk, decode_chunk_response, decode_transfer_leader,
         decode_vote_request, decode_vote_response, encode_append, encode_append_response,
-        encode_chunk, encode_chunk_response, encode_transfer, encode_vote_request,
+        encode_chunk, encode_chunk_response, encode_transfer_leader, encode_vote_request,
         encode_vote_response,
     };
 
@@ -393,7 +393,7 @@ mod tests {
             ("append_higher_vote", encode_append_response(&higher)),
             ("vote_request", encode_vote_request(&vote_request)),
             ("vote_response", encode_vote_response(&vote_response)),
-            ("transfer", encode_transfer(&transfer)),
+            ("transfer", encode_transfer_leader(&transfer)),
             ("snapshot_chunk", encode_chunk(&chunk())),
             ("snapshot_answer", encode_chunk_response(&vote(true), ChunkResponse::Next(516))),
             ("snapshot_decoding", encode_chunk_response(&vote(true), ChunkResponse::Decoding(300))),
@@ -459,7 +459,7 @@ mod tests {
                     "append" => decode_append(cut).is_err(),
                     "vote_request" => decode_vote_request(cut).is_err(),
                     "vote_response" => decode_vote_response(cut).is_err(),
-                    "transfer" => decode_transfer(cut).is_err(),
+                    "transfer" => decode_transfer_leader(cut).is_err(),
                     "snapshot_answer" | "snapshot_decoding" => decode_chunk_response(cut).is_err(),
                     "log_id" => decode_log_id(cut).is_err(),
                     "vote" => decode_vote(cut).is_err(),
@@ -562,7 +562,7 @@ mod tests {
             let read = decode_vote_response(encode_vote_response(&response)).unwrap();
             prop_assert_eq!((read.vote, read.last_log_id, read.vote_granted), (vote, other, flag));
             let transfer = TransferLeaderRequest::new(vote, number, other);
-            let read = decode_transfer(encode_transfer(&transfer)).unwrap();
+            let read = decode_transfer_leader(encode_transfer_leader(&transfer)).unwrap();
             prop_assert_eq!((read.from_leader(), read.to_node_id()), (&vote, &number));
             prop_assert_eq!(read.last_log_id().copied(), other);
             for arrival in [ChunkResponse::Next(number), ChunkResponse::Decoding(number)] {

@@ -14,7 +14,7 @@ use super::snapshot::receive::{ChunkOutcome, SnapshotReceiver};
 use crate::identity::SNAPSHOTS_DIR;
 
 /// The next piece of the input: its length, then its bytes. If the input is too short: the rest.
-pub(crate) fn next_chunk<'a>(input: &mut &'a [u8]) -> &'a [u8] {
+pub(crate) fn take_length_prefixed<'a>(input: &mut &'a [u8]) -> &'a [u8] {
     let length = input.try_get_u16_le().map_or(usize::MAX, usize::from);
     let (taken, rest) = input.split_at(length.min(input.len()));
     *input = rest;
@@ -61,7 +61,12 @@ pub(crate) fn check_message(kind: u8, body: &Bytes) {
             messages::decode_vote_response,
             messages::encode_vote_response,
         ),
-        4 => check_round_trip(body, true, messages::decode_transfer, messages::encode_transfer),
+        4 => check_round_trip(
+            body,
+            true,
+            messages::decode_transfer_leader,
+            messages::encode_transfer_leader,
+        ),
         5 => check_round_trip(body, false, messages::decode_chunk, messages::encode_chunk),
         6 => check_round_trip(body, true, messages::decode_chunk_response, |(vote, progress)| {
             messages::encode_chunk_response(vote, *progress)
@@ -76,7 +81,7 @@ pub(crate) fn check_message(kind: u8, body: &Bytes) {
 }
 
 /// The state in a node's newest snapshot, if `bytes` are a snapshot.
-pub(crate) fn newest_snapshot(bytes: &[u8]) -> Option<State> {
+pub(crate) fn load_as_snapshot(bytes: &[u8]) -> Option<State> {
     let disk = MemDisk::new();
     let dir = Path::new("data").join(SNAPSHOTS_DIR);
     disk.put(&dir.join("00000000000000000001-00000000000000000001.snap"), bytes);
@@ -94,7 +99,7 @@ pub(crate) fn check_snapshot_receive(mut input: &[u8]) {
     };
     let receiver = SnapshotReceiver::new(snapshots.clone());
     while !input.is_empty() {
-        let message = Bytes::copy_from_slice(next_chunk(&mut input));
+        let message = Bytes::copy_from_slice(take_length_prefixed(&mut input));
         let Ok(chunk) = messages::decode_chunk(message) else { continue };
         let Ok(ChunkOutcome::Complete(file, _)) = receiver.receive_chunk(&chunk) else { continue };
         assert_eq!(file.length(), chunk.total, "a complete snapshot has the announced length");

@@ -173,7 +173,7 @@ impl Raft {
         if let Some(Ok((last, _))) = results.last() {
             self.record_phases(*last, proposed_at);
         }
-        results.iter().flatten().for_each(|(position, _)| self.log_confirmations(*position, 0));
+        results.iter().flatten().for_each(|(position, _)| self.log_ack_count(*position, 0));
         Ok(results)
     }
 
@@ -203,7 +203,7 @@ impl Raft {
             let ready = barrier.await_ready(raft).await;
             ready.map(|_| ()).map_err(|fatal| BarrierError::Stopped(fatal.to_string()))
         };
-        self.inner.barriers.join(confirm).await
+        self.inner.barriers.join_next_round(confirm).await
     }
 
     /// The span of the batch that wrote an entry, if that span is not in the entry's own trace.
@@ -233,7 +233,7 @@ impl Raft {
 
     /// The status of this node.
     pub fn status(&self) -> Status {
-        let mut status = self.inner.memberships.status(&self.metrics());
+        let mut status = self.inner.memberships.node_status(&self.metrics());
         status.successor = self.inner.gate.successor().filter(|_| status.role == Role::Leader);
         status
     }
@@ -266,7 +266,7 @@ impl Raft {
     }
 
     /// On the leader: the last index known to be in each member's log.
-    pub(crate) fn matched(&self) -> BTreeMap<RaftId, Index> {
+    pub(crate) fn match_indexes(&self) -> BTreeMap<RaftId, Index> {
         let metrics = self.metrics();
         let known = metrics.replication.iter().flatten();
         let known = known.filter_map(|(node, upto)| Some((*node, (*upto)?)));
@@ -282,7 +282,7 @@ impl Raft {
         // counts only after an entry of its own term is applied.
         let leads = status.role == Role::Leader;
         let led = applied.filter(|at| status.voter_count() > 1 || leads && at.term == status.term);
-        let led = led.and_then(|at| self.inner.followers.quorum_age(at.term, now));
+        let led = led.and_then(|at| self.inner.followers.time_since_quorum_contact(at.term, now));
         let led = led.map(|age| now.saturating_sub(age));
         self.inner.leader.freshness.staleness(status.applied, led, now)
     }
@@ -352,7 +352,7 @@ impl Raft {
     pub fn active_leader<'a>(&self, status: &'a Status) -> Option<&'a Arc<Member>> {
         let is_active = if status.role == Role::Leader {
             // A new leader has the votes of a majority, even if it has no responses yet.
-            let tenure = || self.inner.followers.tenure(status.term, self.now());
+            let tenure = || self.inner.followers.time_as_leader(status.term, self.now());
             status.voter_count() == 1
                 || status.quorum_age.unwrap_or_else(tenure) <= self.leader_lease()
         } else {
@@ -370,7 +370,7 @@ impl Raft {
     }
 
     /// This node leads, and a majority last responded at `last_contact`: no heartbeat is due.
-    pub(crate) fn record_leading(&self, now: Duration, last_contact: Option<Duration>) {
+    pub(crate) fn record_quorum_contact(&self, now: Duration, last_contact: Option<Duration>) {
         self.inner.leader.heartbeats.record_leading(now, last_contact);
     }
 
@@ -413,17 +413,17 @@ impl Raft {
     }
 
     /// Where the members are reached now.
-    pub(crate) fn addresses(&self) -> &AddressBook {
+    pub(crate) fn address_book(&self) -> &AddressBook {
         &self.inner.memberships.addresses
     }
 
-    /// Updates the members after [`Raft::addresses`] have changed.
+    /// Updates the members after [`Raft::address_book`] have changed.
     pub(crate) fn refresh_members(&self) {
         self.inner.memberships.refresh();
     }
 
     /// The gate for proposals.
-    pub(crate) fn gate(&self) -> &ProposalGate {
+    pub(crate) fn proposal_gate(&self) -> &ProposalGate {
         &self.inner.gate
     }
 
@@ -438,8 +438,8 @@ impl Raft {
     }
 
     /// Delays a transfer of leadership until the guard is dropped.
-    pub fn hold_leadership(&self) -> impl Drop {
-        self.inner.gate.hold()
+    pub fn delay_leadership_transfer(&self) -> impl Drop {
+        self.inner.gate.force_enter()
     }
 
     /// Logs the messages between nodes.
@@ -473,12 +473,12 @@ impl Raft {
 
     /// The memory that all keys take, roughly.
     pub fn state_bytes(&self) -> u64 {
-        self.with_state(StateView::bytes)
+        self.with_state(StateView::estimated_bytes)
     }
 
     /// Sets the memory that recent changes may take, up to `changes_max_bytes`.
-    pub(crate) fn set_changes_max_bytes(&self, max_bytes: u64) {
-        self.inner.machine.set_changes_max_bytes(max_bytes);
+    pub(crate) fn set_history_limit(&self, max_bytes: u64) {
+        self.inner.machine.set_history_limit(max_bytes);
     }
 
     /// Bytes of proposals applied since the last snapshot.
@@ -498,14 +498,14 @@ impl Raft {
     }
 
     /// Deletes log entries up to `upto`, which a snapshot covers.
-    pub(crate) async fn purge(&self, upto: Index) {
+    pub(crate) async fn purge_log(&self, upto: Index) {
         // See `trigger_snapshot`.
         let _ = self.inner.openraft.trigger().purge_log(upto.get()).await;
     }
 
     /// The state of this node, and the metadata for a snapshot of it.
-    pub(crate) fn view_with_meta(&self) -> (StateView, SnapshotMeta) {
-        self.inner.machine.view_with_meta()
+    pub(crate) fn view_with_snapshot_meta(&self) -> (StateView, SnapshotMeta) {
+        self.inner.machine.view_with_snapshot_meta()
     }
 
     /// Waits until consensus has failed, and returns the reason.

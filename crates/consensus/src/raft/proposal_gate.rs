@@ -31,12 +31,12 @@ impl Drop for InFlightGuard<'_> {
 impl ProposalGate {
     /// Admits a proposal; `None` while the gate is closed.
     pub(super) fn try_enter(&self) -> Option<InFlightGuard<'_>> {
-        let in_flight = self.hold();
+        let in_flight = self.force_enter();
         self.successor().is_none().then_some(in_flight)
     }
 
     /// Counts work as in flight, even while the gate is closed.
-    pub(crate) fn hold(&self) -> InFlightGuard<'_> {
+    pub(crate) fn force_enter(&self) -> InFlightGuard<'_> {
         self.in_flight.fetch_add(1, Ordering::SeqCst);
         InFlightGuard(self)
     }

@@ -31,7 +31,10 @@ pub(super) struct ReadBarriers {
 
 impl ReadBarriers {
     /// Joins the round that has not started yet, or creates one.
-    pub(super) fn join<F>(&self, confirm: impl FnOnce() -> F) -> impl Future<Output = BarrierResult>
+    pub(super) fn join_next_round<F>(
+        &self,
+        confirm: impl FnOnce() -> F,
+    ) -> impl Future<Output = BarrierResult>
     where
         F: Future<Output = BarrierResult>,
     {
@@ -64,7 +67,7 @@ mod tests {
         let (barriers, rounds) = (ReadBarriers::default(), Arc::new(AtomicU32::new(0)));
         let join = || {
             let rounds = rounds.clone();
-            barriers.join(move || async move {
+            barriers.join_next_round(move || async move {
                 rounds.fetch_add(1, Ordering::Relaxed);
                 tokio::task::yield_now().await;
                 Ok(())

@@ -81,7 +81,7 @@ impl AsyncRuntime for Runtime {
         F: FnOnce() -> T + Send + 'static,
         T: Send + 'static,
     {
-        if scope::Scope::current().is_none() {
+        if scope::SimulatedProcess::current().is_none() {
             return TokioRuntime::spawn_blocking(closure).await;
         }
         Ok(closure())

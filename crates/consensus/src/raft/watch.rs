@@ -10,7 +10,7 @@
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, RwLock, RwLockReadGuard};
 
-use bitacora_os::panic::Locked;
+use bitacora_os::panic::AbortOnPanicGuard;
 use openraft::async_runtime::watch::{RecvError, SendError, Watch, WatchReceiver, WatchSender};
 use tokio::sync::Notify;
 use tokio::task::coop::cooperative;
@@ -29,8 +29,8 @@ struct Shared<T> {
 }
 
 impl<T> Shared<T> {
-    fn read(&self) -> Locked<RwLockReadGuard<'_, T>> {
-        Locked::new(self.value.read())
+    fn read(&self) -> AbortOnPanicGuard<RwLockReadGuard<'_, T>> {
+        AbortOnPanicGuard::new(self.value.read())
     }
 
     fn version(&self) -> u64 {
@@ -41,7 +41,7 @@ impl<T> Shared<T> {
 impl Watch for Channel {
     type Sender<T: Send + Sync> = Sender<T>;
     type Receiver<T: Send + Sync> = Receiver<T>;
-    type Ref<'a, T: Send + 'a> = Locked<RwLockReadGuard<'a, T>>;
+    type Ref<'a, T: Send + 'a> = AbortOnPanicGuard<RwLockReadGuard<'a, T>>;
 
     fn channel<T: Send + Sync>(first: T) -> (Sender<T>, Receiver<T>) {
         let sender = Sender(Arc::new(Shared {
@@ -73,7 +73,7 @@ impl<T: Send + Sync> WatchSender<Channel, T> for Sender<T> {
     }
 
     fn send_if_modified<F: FnOnce(&mut T) -> bool>(&self, modify: F) -> bool {
-        let mut value = Locked::new(self.0.value.write());
+        let mut value = AbortOnPanicGuard::new(self.0.value.write());
         if !modify(&mut value) {
             return false;
         }
@@ -83,7 +83,7 @@ impl<T: Send + Sync> WatchSender<Channel, T> for Sender<T> {
         true
     }
 
-    fn borrow_watched(&self) -> Locked<RwLockReadGuard<'_, T>> {
+    fn borrow_watched(&self) -> AbortOnPanicGuard<RwLockReadGuard<'_, T>> {
         self.0.read()
     }
 
@@ -142,11 +142,11 @@ impl<T: Send + Sync> WatchReceiver<Channel, T> for Receiver<T> {
         .await
     }
 
-    fn borrow_watched(&self) -> Locked<RwLockReadGuard<'_, T>> {
+    fn borrow_watched(&self) -> AbortOnPanicGuard<RwLockReadGuard<'_, T>> {
         self.shared.read()
     }
 
-    fn borrow_and_update(&mut self) -> Locked<RwLockReadGuard<'_, T>> {
+    fn borrow_and_update(&mut self) -> AbortOnPanicGuard<RwLockReadGuard<'_, T>> {
         let value = self.shared.read();
         self.seen = self.shared.version();
         value

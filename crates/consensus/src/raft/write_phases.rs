@@ -40,31 +40,31 @@ impl WritePhases {
     }
 
     /// From the proposal until it was in the log.
-    pub fn queue(&self) -> Duration {
+    pub fn queue_duration(&self) -> Duration {
         self.appended_at.saturating_sub(self.proposed_at)
     }
 
     /// From then until it was on this node's disk.
-    pub fn log(&self) -> Duration {
+    pub fn log_sync_duration(&self) -> Duration {
         self.logged_at.saturating_sub(self.appended_at)
     }
 
     /// From then until it was on a majority's disks.
-    pub fn replicate(&self) -> Duration {
+    pub fn replicate_duration(&self) -> Duration {
         self.replicated_at.saturating_sub(self.logged_at)
     }
 
     /// From then until its outcome.
-    pub fn apply(&self) -> Duration {
+    pub fn apply_duration(&self) -> Duration {
         self.applied_at.saturating_sub(self.replicated_at)
     }
 
     pub(super) fn observe(&self, metrics: &Metrics) {
         let phases = &metrics.api.write_phases;
-        phases.observe(WritePhase::Queue, self.queue());
-        phases.observe(WritePhase::Log, self.log());
-        phases.observe(WritePhase::Replicate, self.replicate());
-        phases.observe(WritePhase::Apply, self.apply());
+        phases.observe(WritePhase::Queue, self.queue_duration());
+        phases.observe(WritePhase::Log, self.log_sync_duration());
+        phases.observe(WritePhase::Replicate, self.replicate_duration());
+        phases.observe(WritePhase::Apply, self.apply_duration());
         let quorum = self.replicated_at.saturating_sub(self.appended_at);
         metrics.raft.quorum_duration.observe(quorum);
     }
@@ -80,7 +80,12 @@ mod tests {
 
     fn phases(known: [Option<u64>; 3]) -> [u64; 4] {
         let phases = WritePhases::from_timestamps(ms(10), known.map(|at| at.map(ms)), ms(20));
-        let parts = [phases.queue(), phases.log(), phases.replicate(), phases.apply()];
+        let parts = [
+            phases.queue_duration(),
+            phases.log_sync_duration(),
+            phases.replicate_duration(),
+            phases.apply_duration(),
+        ];
         assert_eq!(parts.iter().sum::<Duration>(), ms(10), "{phases:?}");
         parts.map(|part| u64::try_from(part.as_millis()).unwrap())
     }

@@ -1,6 +1,6 @@
 //! Describes a command by its keys, never by its values (TR1).
 
-use bitacora_config::Language;
+use bitacora_config::LogLanguage;
 use bitacora_state::command::Command;
 use bitacora_state::command::txn::{Txn, TxnKind, TxnOp};
 
@@ -10,8 +10,9 @@ const KEYS_MAX: usize = 3;
 const KEY_MAX_BYTES: usize = 64;
 
 /// For example `set "a", "b", "c" (+2)`. `None` is an entry without a command.
-pub(super) fn describe_command(command: Option<&Command>, language: Language) -> String {
-    let (english, spanish, keys): (_, _, Vec<&[u8]>) = match command.map(Command::inner) {
+pub(super) fn describe_command(command: Option<&Command>, language: LogLanguage) -> String {
+    let (english, spanish, keys): (_, _, Vec<&[u8]>) = match command.map(Command::without_write_id)
+    {
         Some(Command::Put { key, .. }) => ("set", "guardar", vec![key.as_bytes()]),
         Some(Command::Delete { key, .. }) => ("delete", "borrar", vec![key.as_bytes()]),
         Some(Command::Txn(txn)) => match txn.kind {
@@ -22,7 +23,7 @@ pub(super) fn describe_command(command: Option<&Command>, language: Language) ->
         Some(_) => ("internal command", "operación interna", Vec::new()),
         None => ("new term or new members", "nuevo término o nuevos miembros", Vec::new()),
     };
-    let verb = if language == Language::Spanish { spanish } else { english };
+    let verb = if language == LogLanguage::Spanish { spanish } else { english };
     let named: Vec<_> = keys.iter().take(KEYS_MAX).map(|key| quoted(key)).collect();
     match keys.len().saturating_sub(KEYS_MAX) {
         0 => format!("{verb} {}", named.join(", ")).trim_end().to_owned(),
@@ -67,7 +68,7 @@ mod tests {
         let long = "k".repeat(100);
         let pair = |key: &str| (Key::new(key).unwrap(), Value::new(b"secret").unwrap());
         let pairs = ["año", "a\n\x1b[2J", &long, "d", "e"].map(pair).into();
-        let text = describe_command(Some(&Command::write(pairs)), Language::Spanish);
+        let text = describe_command(Some(&Command::write(pairs)), LogLanguage::Spanish);
         assert_eq!(text, format!(r#"guardar "año", "a\n\u{{1b}}[2J", "{}"… (+2)"#, &long[..64]));
     }
 }

@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bitacora_config::Language::{self, English, Spanish};
+use bitacora_config::LogLanguage::{self, English, Spanish};
 use bitacora_peer::PeerError;
 use bitacora_state::command::{Command, decode_proposal};
 use bitacora_telemetry::metrics::AckResult;
@@ -352,7 +352,7 @@ impl EventTotals {
     }
 }
 
-fn entry(proposal: Option<&Bytes>, language: Language) -> String {
+fn entry(proposal: Option<&Bytes>, language: LogLanguage) -> String {
     match proposal.map(|bytes| decode_proposal(bytes)).transpose() {
         Ok(proposal) => describe_command(proposal.as_ref().map(|it| &it.command), language),
         Err(error) => error.to_string(),

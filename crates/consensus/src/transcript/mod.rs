@@ -18,7 +18,7 @@ use std::mem::replace;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use bitacora_config::Language;
+use bitacora_config::LogLanguage;
 use bitacora_os::lock;
 use bitacora_peer::PeerError;
 use bitacora_types::{NodeName, RaftId, Term};
@@ -40,7 +40,7 @@ pub(super) const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The transcript of one node. Times are on its monotonic clock.
 pub struct Transcript {
-    language: Language,
+    language: LogLanguage,
     writes: Mutex<Throttle>,
     heartbeats: Mutex<HeartbeatCounts>,
     outages: Mutex<BTreeMap<RaftId, Outage>>,
@@ -48,14 +48,14 @@ pub struct Transcript {
 
 impl Transcript {
     /// Creates a transcript that logs with `tracing`.
-    pub fn new(language: Language) -> Self {
+    pub fn new(language: LogLanguage) -> Self {
         let (writes, heartbeats, outages) = Default::default();
         Self { language, writes, heartbeats, outages }
     }
 
     /// Whether single messages may be logged. If not, the caller need not prepare their events.
     pub fn is_detailed(&self) -> bool {
-        self.language == Language::Spanish || LevelFilter::current() >= Level::DEBUG
+        self.language == LogLanguage::Spanish || LevelFilter::current() >= Level::DEBUG
     }
 
     /// Logs an event, or counts it for the next summary (TR2).
@@ -67,8 +67,8 @@ impl Transcript {
         let (name, (peer, term)) = (event.name(), event.fields());
         let (peer, term) = (peer.map(NodeName::as_str), term.map(Term::get));
         match (self.language, level) {
-            (Language::Spanish, Level::WARN) => tracing::warn!("{}", event.spanish()),
-            (Language::Spanish, _) => tracing::info!("{}", event.spanish()),
+            (LogLanguage::Spanish, Level::WARN) => tracing::warn!("{}", event.spanish()),
+            (LogLanguage::Spanish, _) => tracing::info!("{}", event.spanish()),
             (_, Level::WARN) => tracing::warn!(event = name, peer, term, "{}", event.english()),
             (_, Level::INFO) => tracing::info!(event = name, peer, term, "{}", event.english()),
             _ => tracing::debug!(event = name, peer, term, "{}", event.english()),

@@ -139,7 +139,7 @@ fn put_body(out: &mut BytesMut, command: &Command) {
             put_precondition(out, *precondition);
             put_key(out, key);
         }
-        Command::Txn(txn) => txn::put(out, txn),
+        Command::Txn(txn) => txn::put_txn(out, txn),
         Command::Upgrade { format } => out.put_u8(format.get()),
         Command::Idempotent { id, command } => {
             put_text(out, id.as_str());
@@ -147,7 +147,7 @@ fn put_body(out: &mut BytesMut, command: &Command) {
             put_body(out, command);
         }
         Command::Cancel { id } => put_text(out, id.as_str()),
-        Command::Token(change) => token::put(out, change),
+        Command::Token(change) => token::put_token_change(out, change),
     }
 }
 
@@ -281,8 +281,8 @@ impl<'a> Decoder<'a> {
                 let kind = self.u8("kind")?;
                 Command::Idempotent { id, command: Box::new(self.body(kind)?) }
             }
-            KIND_CREATE_TOKEN => Command::Token(TokenChange::Create(self.new_token()?)),
-            KIND_REMOVE_TOKEN => Command::Token(self.token_removal()?),
+            KIND_CREATE_TOKEN => Command::Token(TokenChange::Create(self.read_new_token()?)),
+            KIND_REMOVE_TOKEN => Command::Token(self.read_token_removal()?),
             kind => self.body(kind)?,
         })
     }

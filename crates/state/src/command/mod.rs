@@ -138,7 +138,7 @@ impl Command {
     /// Whether the command sets or removes one of these keys, if its conditions hold. Keys that are
     /// removed with their lease do not count.
     pub fn writes_to(&self, keys: &KeyRange) -> bool {
-        match self.inner() {
+        match self.without_write_id() {
             Self::Put { key, .. } | Self::Delete { key, .. } => keys.contains(key),
             Self::Txn(txn) => txn.writes_to(keys),
             Self::Idempotent { .. }
@@ -150,7 +150,7 @@ impl Command {
 
     /// How much space it may need.
     pub fn growth(&self) -> StateGrowth {
-        match self.inner() {
+        match self.without_write_id() {
             Self::Put { expiry: Expiry::Never, .. }
             | Self::Idempotent { .. }
             | Self::Token(TokenChange::Create(_)) => StateGrowth::Permanent,
@@ -164,7 +164,7 @@ impl Command {
     }
 
     /// The command itself, without the id of its write.
-    pub fn inner(&self) -> &Self {
+    pub fn without_write_id(&self) -> &Self {
         match self {
             Self::Idempotent { command, .. } => command,
             command => command,

@@ -62,7 +62,7 @@ impl Command {
     /// The leases that the command may revoke.
     pub fn revoked_leases(&self) -> BTreeSet<LeaseId> {
         let mut leases = BTreeSet::new();
-        if let Self::Txn(txn) = self.inner() {
+        if let Self::Txn(txn) = self.without_write_id() {
             collect_revoked(txn, &mut leases);
         }
         leases
@@ -106,7 +106,7 @@ impl Authorizer<'_> {
     }
 
     fn check_command(&self, command: &Command) -> Result<(), Denied> {
-        match command.inner() {
+        match command.without_write_id() {
             Command::Put { key, precondition, .. } | Command::Delete { key, precondition } => {
                 self.check_change(key, *precondition)
             }

@@ -32,14 +32,14 @@ pub fn decode(
     reader: impl Read,
     changes_max_bytes: u64,
 ) -> Result<(State, Vec<u8>), SnapshotError> {
-    decode_with(reader, changes_max_bytes, |read, insert| {
+    decode_with_join(reader, changes_max_bytes, |read, insert| {
         read();
         insert();
     })
 }
 
 /// Like [`decode`]. `join` runs the two largest parts: one reads the keys, and one builds the map.
-pub fn decode_with(
+pub fn decode_with_join(
     reader: impl Read,
     changes_max_bytes: u64,
     join: JoinFn,
@@ -56,11 +56,11 @@ pub fn decode_with(
     let extra_len = input.u64("header")?;
     let extra = input.bytes(extra_len, "extra bytes")?.to_vec();
     let mut view = input.entries(applied, join)?;
-    view.upgrade(format);
+    view.upgrade_format(format);
     view.writes = input.writes(applied)?;
     input.leases(&mut view)?;
     view.tokens = input.tokens(applied)?;
-    view.compacted = Index::new(input.u64("compacted index")?);
+    view.compacted_index = Index::new(input.u64("compacted index")?);
     if input.array::<16>("state hash")? != view.hash().to_bytes() {
         return Err(SnapshotError::Corrupt("its entries do not match its state hash"));
     }
@@ -149,7 +149,7 @@ impl<R: Read> Decoder<R> {
     ) -> Result<StateView, SnapshotError> {
         let mut view = StateView::default();
         if let Some(applied) = applied {
-            view.advance(applied);
+            view.advance_applied(applied);
         }
         // A limit would block the closures if they run in turn. A waiting key takes less memory
         // than it will take in the map.
@@ -272,12 +272,12 @@ impl<R: Read> Decoder<R> {
             let (key, before) = self.entry()?;
             let before = before.map(|entry| with_digest(&key, entry));
             let change = KeyChange { index, wall_unix_ms, key, before, after: None };
-            bytes = bytes.saturating_add(change.bytes());
+            bytes = bytes.saturating_add(change.estimated_bytes());
             changes.push_back(change);
             while bytes > max_bytes
                 && let Some(oldest) = changes.pop_front()
             {
-                bytes = bytes.saturating_sub(oldest.bytes());
+                bytes = bytes.saturating_sub(oldest.estimated_bytes());
                 complete_from = complete_from.max(oldest.index.next());
             }
         }

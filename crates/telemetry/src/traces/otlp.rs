@@ -49,7 +49,7 @@ impl Exporter {
         node: &NodeName,
         metrics: OutputMetrics,
     ) -> Result<Self, TracesError> {
-        bitacora_security::install_provider();
+        bitacora_security::install_crypto_provider();
         let exporter = || opentelemetry_otlp::SpanExporter::builder().with_http();
         let inner = match exporter().build() {
             Ok(exporter) => exporter,
@@ -65,13 +65,13 @@ impl Exporter {
             .with_max_queue_size(settings.queue_spans)
             .with_max_export_batch_size(settings.batch_spans)
             .with_scheduled_delay(settings.delay);
-        let exporter = Counted { inner, queue: queue.clone() };
+        let exporter = SpanCounting { inner, queue: queue.clone() };
         let inner = BatchSpanProcessor::new(exporter, config.build());
         let provider = SdkTracerProvider::builder()
             // Sampling happens earlier: an unsampled request has no span.
             .with_sampler(Sampler::AlwaysOn)
             .with_resource(resource(node))
-            .with_span_processor(Counted { inner, queue: queue.clone() });
+            .with_span_processor(SpanCounting { inner, queue: queue.clone() });
         Ok(Self { provider: provider.build(), queue })
     }
 
@@ -107,13 +107,13 @@ fn client_without_roots() -> Option<Client> {
 
 /// A processor or an exporter of the library. Counts the spans that pass through it.
 #[derive(Debug)]
-struct Counted<T> {
+struct SpanCounting<T> {
     inner: T,
     queue: Arc<Queue>,
 }
 
 /// Counts the waiting spans, because the library drops spans silently if its queue is full.
-impl SpanProcessor for Counted<BatchSpanProcessor> {
+impl SpanProcessor for SpanCounting<BatchSpanProcessor> {
     fn on_start(&self, _span: &mut Span, _context: &Context) {}
 
     fn on_end(&self, span: SpanData) {
@@ -169,7 +169,7 @@ pub(super) fn from_span_context(context: &SpanContext) -> TraceContext {
 }
 
 /// Counts and logs successes and failures.
-impl SpanExporter for Counted<opentelemetry_otlp::SpanExporter> {
+impl SpanExporter for SpanCounting<opentelemetry_otlp::SpanExporter> {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
         let spans = batch.len();
         self.queue.waiting.fetch_sub(spans, Ordering::Relaxed);

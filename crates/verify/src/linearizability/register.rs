@@ -100,7 +100,8 @@ impl<'a> Register<'a> {
     fn first_observed(&self, numbers: &BTreeSet<usize>) -> HashMap<usize, u64> {
         let mut first_observed = HashMap::new();
         for operation in numbers.iter().filter_map(|number| self.writes.operations.get(*number)) {
-            let by_value = operation.found().and_then(|found| self.writes.writer(&found.value));
+            let by_value =
+                operation.found_value().and_then(|found| self.writes.writer(&found.value));
             let by_value = by_value.filter(|(_, key)| *key == self.key).map(|(number, _)| number);
             let named = match (&operation.outcome, operation.change().map(Change::condition)) {
                 (Outcome::PreconditionFailed { actual }, _) => *actual,

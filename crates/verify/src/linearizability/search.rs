@@ -38,7 +38,7 @@ struct Candidates {
 
 /// The furthest point that the search has reached.
 #[derive(Default)]
-struct Furthest {
+struct FurthestPoint {
     done: usize,
     /// The last steps that were taken.
     before: Vec<usize>,
@@ -61,7 +61,7 @@ pub(super) struct Search<'a> {
     trail: Vec<(TrailEntry<'a>, State)>,
     moves: Vec<Move<'a>>,
     visited: HashSet<(u128, State)>,
-    furthest: Furthest,
+    furthest: FurthestPoint,
 }
 
 impl<'a> Search<'a> {
@@ -75,7 +75,7 @@ impl<'a> Search<'a> {
             trail: Vec::with_capacity(register.steps.len()),
             moves: Vec::new(),
             visited: HashSet::new(),
-            furthest: Furthest::default(),
+            furthest: FurthestPoint::default(),
         };
         for step in &register.steps {
             search.restore_step(*step);
@@ -245,7 +245,7 @@ impl<'a> Search<'a> {
         let mut before: Vec<usize> = steps.take(REPORTED_STEPS_MAX).collect();
         before.reverse();
         let (state, pending_reader, next) = (self.state, self.pending_reader(), next.to_vec());
-        self.furthest = Furthest { done, before, state, pending_reader, next };
+        self.furthest = FurthestPoint { done, before, state, pending_reader, next };
     }
 
     /// A step that must still see the current state.
@@ -261,7 +261,7 @@ impl<'a> Search<'a> {
 
     /// Explains why the search is stuck at the furthest point.
     fn violation(&self) -> Violation {
-        let Furthest { done, before, state, pending_reader, next } = &self.furthest;
+        let FurthestPoint { done, before, state, pending_reader, next } = &self.furthest;
         let mut involved = before.clone();
         let reported = next.iter().take(REPORTED_CANDIDATES_MAX);
         involved.extend(reported.clone().map(|step| step.number));

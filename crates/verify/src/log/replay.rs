@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 
 use super::MergedLog;
-use crate::history::{Change, History, Item, Operation, Outcome, Scan, VersionedValue};
-use crate::verdict::Coverage;
+use crate::history::{Change, History, Operation, Outcome, Scan, ScannedKey, VersionedValue};
+use crate::verdict::LogCoverage;
 use crate::violation::{Rule, Violation, printable};
 
 /// A key after the entries that were applied so far, or as a node showed it.
@@ -53,7 +53,7 @@ pub(super) fn check(
     history: &History,
     merged: &MergedLog<'_>,
     by_index: &HashMap<u64, usize>,
-    coverage: &mut Coverage,
+    coverage: &mut LogCoverage,
     out: &mut Vec<Violation>,
 ) {
     let mut checkpoints = checkpoints(history).into_iter().peekable();
@@ -132,7 +132,7 @@ fn describe_index(index: Option<u64>) -> String {
 fn compare(
     state: &State<'_>,
     checkpoint: &Checkpoint<'_>,
-    coverage: &mut Coverage,
+    coverage: &mut LogCoverage,
     out: &mut Vec<Violation>,
 ) {
     match checkpoint {
@@ -173,7 +173,7 @@ fn describe_key(stored: Option<&KeyState<'_>>) -> String {
 /// The first key of a scan that differs from the log.
 fn scan_mismatch(state: &State<'_>, scan: &Scan) -> Option<Violation> {
     let mut scanned: HashMap<&str, KeyState<'_>> = HashMap::new();
-    for Item { key, value, modify_index, create_index, version } in &scan.items {
+    for ScannedKey { key, value, modify_index, create_index, version } in &scan.items {
         let log = state.0.get(key.as_str()).copied().unwrap_or_default();
         let stored = KeyState {
             value,

@@ -332,7 +332,7 @@ fn the_replay_decides_what_the_operations_leave_open() {
     let scanned = |value: &str, create_index, version| {
         let mut history = history(&[]);
         let (key, value) = ("k".into(), value.into());
-        let item = Item { key, value, modify_index: 2, create_index, version };
+        let item = ScannedKey { key, value, modify_index: 2, create_index, version };
         history.scans.push(Scan { node: "node2".into(), index: 2, items: vec![item] });
         history
     };

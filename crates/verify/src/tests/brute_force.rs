@@ -31,7 +31,7 @@ impl<'a> BruteForce<'a> {
             }
         }
         for operation in operations {
-            if let Some(found) = operation.found() {
+            if let Some(found) = operation.found_value() {
                 by_index.entry(found.modify_index).or_insert(writers[found.value.as_str()]);
             }
         }

@@ -6,8 +6,8 @@ mod model;
 mod random;
 
 use super::history::{
-    Action, Change, Condition, Consistency, Entry, Event, Head, History, Item, NodeLog, Operation,
-    Outcome, ParseError, Scan, VERSION, VersionedValue,
+    Action, Change, Condition, Consistency, Entry, Event, History, NodeLog, Operation, Outcome,
+    ParseError, RunInfo, Scan, ScannedKey, VERSION, VersionedValue,
 };
 use super::linearizability::{self, SearchResult};
 use super::verdict::check_with_step_limit;
@@ -100,14 +100,15 @@ fn history_round_trips_and_a_truncated_line_is_ignored() {
         (put_if("b", Condition::Absent), Outcome::PreconditionFailed { actual: Some(4) }),
         (get(), read_absent(9)),
     ]);
-    history.head = Head { version: VERSION, run: "r".into(), log_from: Some(3) };
+    history.head = RunInfo { version: VERSION, run: "r".into(), log_from: Some(3) };
     history.operations[0].node = Some("node1".into());
     let change = Some(Change::Write { pairs: vec![("k".into(), "v".into())] });
     let entries =
         vec![Entry { index: 3, term: 1, change }, Entry { index: 4, term: 1, change: None }];
     history.logs.push(NodeLog { node: "node1".into(), entries: entries.clone() });
     history.logs.push(NodeLog { node: "node2".into(), entries });
-    let item = Item { key: "k".into(), value: "v".into(), modify_index: 3, ..Item::default() };
+    let item =
+        ScannedKey { key: "k".into(), value: "v".into(), modify_index: 3, ..ScannedKey::default() };
     history.scans.push(Scan { node: "node1".into(), index: 4, items: vec![item] });
     history.events.push(Event { at_ns: 5, what: "node2 was cut off".into() });
     let lines: Vec<String> = history.to_lines().map(Result::unwrap).collect();

@@ -130,7 +130,7 @@ impl ModelStore {
     fn scan(&self, node: &str, index: u64) -> Scan {
         let item = |(key, versions): (&String, &Versions)| {
             let VersionedValue { value, modify_index } = value_at(Some(versions), index)?;
-            Some(Item { key: key.clone(), value, modify_index, ..Item::default() })
+            Some(ScannedKey { key: key.clone(), value, modify_index, ..ScannedKey::default() })
         };
         let items = self.keys.iter().filter_map(item).collect();
         Scan { node: node.to_owned(), index, items }

@@ -19,7 +19,7 @@ const SEGMENT: u64 = 16 * 1024;
 /// Two segments with everything that a log can contain. The writer is not closed.
 fn filled(disk: &MemDisk) -> TestLog {
     let mut rig = TestLog::open(disk, &options(SEGMENT)).unwrap();
-    rig.handle.save(Slot::Vote, Bytes::from_static(b"vote 1"), ignore()).unwrap();
+    rig.handle.save_slot(Slot::Vote, Bytes::from_static(b"vote 1"), ignore()).unwrap();
     rig.process();
     for index in 0..30_u8 {
         let length = 200 + 17 * usize::from(index);
@@ -30,14 +30,14 @@ fn filled(disk: &MemDisk) -> TestLog {
         }
         if index % 10 == 9 {
             let committed = Bytes::from(format!("committed {index}"));
-            rig.handle.save(Slot::Committed, committed, ignore()).unwrap();
+            rig.handle.save_slot(Slot::Committed, committed, ignore()).unwrap();
         }
     }
     rig.handle.truncate_after(Some(Index::new(27)), ignore()).unwrap();
     rig.process();
     rig.handle.purge(Index::new(2), Bytes::from_static(b"two"), ignore()).unwrap();
     rig.process();
-    rig.handle.save(Slot::Vote, Bytes::from_static(b"vote 2"), ignore()).unwrap();
+    rig.handle.save_slot(Slot::Vote, Bytes::from_static(b"vote 2"), ignore()).unwrap();
     rig.handle.append(Index::new(28), vec![Bytes::from_static(b"last")], ignore()).unwrap();
     rig.process();
     rig
@@ -53,7 +53,7 @@ fn closed() -> (MemDisk, State) {
 
 fn segments(disk: &MemDisk) -> u64 {
     let segments = disk
-        .contents()
+        .all_file_contents()
         .into_keys()
         .filter(|path| path.extension().is_some_and(|extension| extension == "wal"))
         .count();
@@ -80,9 +80,9 @@ fn any_flipped_byte_of_a_closed_log_is_refused_or_harmless() {
         for at in 0..SEGMENT {
             for mask in [1 << (at % 8), 0xFF] {
                 let corrupted = flipped(&disk, id, at, mask);
-                let before = corrupted.contents();
+                let before = corrupted.all_file_contents();
                 let report = inspect(&corrupted, Path::new(DIR)).unwrap();
-                assert_eq!(corrupted.contents(), before, "inspection changes nothing");
+                assert_eq!(corrupted.all_file_contents(), before, "inspection changes nothing");
                 let opened = reopen(&corrupted);
                 let is_refused = matches!(report.verdict, Verdict::Refused(_));
                 assert_eq!(is_refused, opened.is_err(), "segment {id} byte {at}");
@@ -129,7 +129,7 @@ fn only_corruption_of_the_last_batch_before_its_marker_is_taken_for_a_torn_write
     let after = rig.state().unwrap();
     let end = inspect(&disk, Path::new(DIR)).unwrap().segments.last().unwrap().used_bytes;
     let unmarked = disk.after_crash(TearPolicy::Nothing, 0);
-    rig.writer.on_idle();
+    rig.writer.write_idle_marker();
     let marked = disk.after_crash(TearPolicy::Everything, 0);
     let mut lost = 0;
     for at in 0..SEGMENT {
@@ -202,8 +202,10 @@ fn a_missing_segment_is_named() {
 fn duplicated_and_swapped_segments_are_named() {
     let disk = long();
     let newest = segments(&disk);
-    let (second, third) =
-        (disk.bytes(&segment_path(2)).unwrap(), disk.bytes(&segment_path(3)).unwrap());
+    let (second, third) = (
+        disk.file_content(&segment_path(2)).unwrap(),
+        disk.file_content(&segment_path(3)).unwrap(),
+    );
     disk.put(&segment_path(newest + 1), &second);
     let named = expect_corruption(reopen(&disk));
     assert!(
@@ -224,7 +226,7 @@ fn a_segment_of_the_same_node_from_another_history_is_named() {
         rig.handle.append(Index::new(index), vec![Bytes::from(vec![2; 1100])], ignore()).unwrap();
         rig.process();
     }
-    disk.put(&segment_path(2), &other.bytes(&segment_path(2)).unwrap());
+    disk.put(&segment_path(2), &other.file_content(&segment_path(2)).unwrap());
     assert_eq!(expect_corruption(reopen(&disk)), (2, Corruption::BrokenSegmentChain));
 }
 
@@ -247,7 +249,7 @@ fn an_unknown_file_is_refused_and_a_temporary_one_removed() {
     let disk = long();
     disk.put(&Path::new(DIR).join("spare.7.tmp"), b"half");
     reopen(&disk).unwrap();
-    assert!(disk.bytes(&Path::new(DIR).join("spare.7.tmp")).is_err());
+    assert!(disk.file_content(&Path::new(DIR).join("spare.7.tmp")).is_err());
     disk.put(&Path::new(DIR).join("notes.txt"), b"mine");
     let error = reopen(&disk).err().unwrap();
     assert!(matches!(&error, WalError::UnknownFile(name) if name == "notes.txt"), "{error}");
@@ -256,7 +258,7 @@ fn an_unknown_file_is_refused_and_a_temporary_one_removed() {
 #[test]
 fn a_newer_version_is_refused_as_such() {
     let disk = long();
-    let mut bytes = disk.bytes(&segment_path(1)).unwrap();
+    let mut bytes = disk.file_content(&segment_path(1)).unwrap();
     bytes[8] = 2;
     let crc = crc32c::crc32c_append(crc32c::crc32c(&bytes[..12]), &bytes[16..4096]);
     bytes[12..16].copy_from_slice(&crc.to_le_bytes());

@@ -44,12 +44,12 @@ fn check_image(
     count.seals_finished += u64::from(rig.recovered.seal_finished);
     drop(rig);
     // A second recovery must not change a single byte.
-    let bytes = image.contents();
+    let bytes = image.all_file_contents();
     let again = open(image)?;
     if again.recovered.torn.is_some() || again.recovered.seal_finished {
         return Err(format!("the second recovery still repairs: {:?}", again.recovered));
     }
-    if again.state().map_err(|e| e.to_string())? != state || image.contents() != bytes {
+    if again.state().map_err(|e| e.to_string())? != state || image.all_file_contents() != bytes {
         return Err("the second recovery differs from the first".to_owned());
     }
     drop(again);
@@ -93,9 +93,9 @@ fn check_crash_during_recovery(
 ) -> Result<(), String> {
     let whole = image();
     TestLog::open(&whole, &workload.options).map_err(|e| e.to_string())?;
-    for call in 0..whole.calls() {
+    for call in 0..whole.mutating_call_count() {
         let disk = image();
-        disk.crash_at(call);
+        disk.crash_at_call(call);
         if TestLog::open(&disk, &workload.options).is_ok() {
             return Err(format!("recovery did not notice the crash at its call {call}"));
         }
@@ -119,9 +119,9 @@ fn check_failing_recovery(
 ) -> Result<(), String> {
     let whole = image();
     TestLog::open(&whole, &workload.options).map_err(|e| e.to_string())?;
-    for call in 0..whole.calls() {
+    for call in 0..whole.mutating_call_count() {
         let disk = image();
-        disk.fail_at(call);
+        disk.fail_at_call(call);
         if TestLog::open(&disk, &workload.options).is_ok() {
             return Err(format!("recovery did not notice that its call {call} failed"));
         }
@@ -142,7 +142,7 @@ fn enumerate(seeds: std::ops::Range<u64>, prepare: impl Fn(&MemDisk)) -> Stats {
         let whole = run(&disk, &workload);
         assert!(whole.is_complete, "workload {seed} does not run without a crash");
         assert_eq!(whole.not_completed_once, 0, "w4 every request is completed once");
-        for call in 0..disk.calls() {
+        for call in 0..disk.mutating_call_count() {
             let run_with = |inject: fn(&MemDisk, u64)| {
                 let disk = MemDisk::new();
                 prepare(&disk);
@@ -152,7 +152,7 @@ fn enumerate(seeds: std::ops::Range<u64>, prepare: impl Fn(&MemDisk)) -> Stats {
                 assert_eq!(run.not_completed_once, 0, "w4 every request is completed once");
                 (disk, run)
             };
-            let (failed, run) = run_with(MemDisk::fail_at);
+            let (failed, run) = run_with(MemDisk::fail_at_call);
             let image = || failed.after_crash(TearPolicy::Everything, 0);
             let mut result = check_image(&image(), &workload, &run, &mut count);
             count.failures += 1;
@@ -162,7 +162,7 @@ fn enumerate(seeds: std::ops::Range<u64>, prepare: impl Fn(&MemDisk)) -> Stats {
             if let Err(reason) = result {
                 count.violations.push(format!("seed {seed} call {call} fails: {reason}"));
             }
-            let (crashed, run) = run_with(MemDisk::crash_at);
+            let (crashed, run) = run_with(MemDisk::crash_at_call);
             for (number, tear) in TearPolicy::ALL.into_iter().enumerate() {
                 let image_seed = seed * 1_000_003 + call * 7 + number as u64;
                 let image = || crashed.after_crash(tear, image_seed);
@@ -228,7 +228,7 @@ fn a_vote_that_was_acknowledged_survives_the_purge_of_its_segment() {
     let disk = MemDisk::new();
     let options = support::options(8192);
     let mut rig = TestLog::open(&disk, &options).unwrap();
-    rig.handle.save(Slot::Vote, Bytes::from_static(b"term 4"), ignore()).unwrap();
+    rig.handle.save_slot(Slot::Vote, Bytes::from_static(b"term 4"), ignore()).unwrap();
     for index in 0..20 {
         let payload = Bytes::from(vec![7; 1000]);
         rig.handle.append(Index::new(index), vec![payload], ignore()).unwrap();
@@ -238,10 +238,10 @@ fn a_vote_that_was_acknowledged_survives_the_purge_of_its_segment() {
     rig.process();
     drop(rig);
     let image = disk.after_crash(TearPolicy::Nothing, 0);
-    assert!(!image.contents().contains_key(&support::segment_path(1)), "it is purged");
+    assert!(!image.all_file_contents().contains_key(&support::segment_path(1)), "it is purged");
     let rig = TestLog::open(&image, &options).unwrap();
-    assert_eq!(rig.handle.saved(Slot::Vote).unwrap(), "term 4");
-    assert_eq!(rig.handle.purged(), Some((Index::new(17), Bytes::from_static(b"17"))));
+    assert_eq!(rig.handle.saved_slot(Slot::Vote).unwrap(), "term 4");
+    assert_eq!(rig.handle.purge_frontier(), Some((Index::new(17), Bytes::from_static(b"17"))));
     assert_eq!(rig.state().unwrap().entries.len(), 2);
 }
 
@@ -268,12 +268,12 @@ fn a_long_entry_that_meets_a_blank_file_leaves_a_log_that_opens_after_any_crash(
         rig.process();
         rig.handle.purge(next, Bytes::from_static(b"note"), ignore()).ok()?;
         rig.process();
-        rig.handle.purged().filter(|_| !disk.has_crashed())
+        rig.handle.purge_frontier().filter(|_| !disk.has_crashed())
     };
     let mut crashes = 0;
     for call in 0..1000 {
         let disk = MemDisk::new();
-        disk.crash_at(call);
+        disk.crash_at_call(call);
         fill(&disk);
         if !disk.has_crashed() {
             break;
@@ -284,7 +284,7 @@ fn a_long_entry_that_meets_a_blank_file_leaves_a_log_that_opens_after_any_crash(
         }
         for call in 0..1000 {
             let disk = between();
-            disk.crash_at(call);
+            disk.crash_at_call(call);
             if resume(&disk).is_some() {
                 break;
             }

@@ -25,22 +25,22 @@ fn after_one_failed_call_everyone_gets_its_cause_and_nothing_is_written_w3() {
     loop {
         let disk = MemDisk::new();
         let mut rig = TestLog::open(&disk, &options(8192)).unwrap();
-        disk.fail_at(disk.calls() + call);
-        let limit = disk.calls() + call;
+        disk.fail_at_call(disk.mutating_call_count() + call);
+        let limit = disk.mutating_call_count() + call;
         let results = Arc::new(Mutex::new(Vec::new()));
         let mut submitted = 0;
         for index in 0..8 {
             let payload = vec![Bytes::from(vec![1; 1500])];
             let before = rig.handle.append(Index::new(index), payload, note(&results));
             submitted += 1;
-            let after = rig.handle.save(Slot::Vote, Bytes::from_static(b"v"), note(&results));
+            let after = rig.handle.save_slot(Slot::Vote, Bytes::from_static(b"v"), note(&results));
             submitted += 1;
             assert_eq!(before.is_err(), after.is_err());
             rig.process();
         }
         let results = results.lock().unwrap();
         assert_eq!(results.len(), submitted, "w4 each is completed once");
-        if disk.calls() <= limit {
+        if disk.mutating_call_count() <= limit {
             assert!(results.iter().all(Result::is_ok));
             assert!(call > 20, "the workload is too small: {call} calls");
             return;
@@ -50,12 +50,16 @@ fn after_one_failed_call_everyone_gets_its_cause_and_nothing_is_written_w3() {
             let text = response.as_ref().unwrap_err().to_string();
             assert!(text.contains("os error 5"), "{text}");
         }
-        assert_eq!(disk.calls(), limit + 1, "w3 nothing is written after the failure");
+        assert_eq!(
+            disk.mutating_call_count(),
+            limit + 1,
+            "w3 nothing is written after the failure"
+        );
         let refused = rig.handle.truncate_after(None, ignore()).unwrap_err();
         assert!(matches!(refused, WalError::Poisoned { .. }));
-        rig.writer.on_idle();
+        rig.writer.write_idle_marker();
         assert!(rig.writer.close().is_err());
-        assert_eq!(disk.calls(), limit + 1);
+        assert_eq!(disk.mutating_call_count(), limit + 1);
         call += 1;
     }
 }
@@ -66,9 +70,9 @@ fn after_a_failed_call_and_a_power_loss_nothing_acknowledged_is_gone() {
         let workload = Workload::generate(seed, 80);
         let whole = MemDisk::new();
         assert!(run(&whole, &workload).is_complete);
-        for call in 0..whole.calls() {
+        for call in 0..whole.mutating_call_count() {
             let disk = MemDisk::new();
-            disk.fail_at(call);
+            disk.fail_at_call(call);
             let run = run(&disk, &workload);
             assert_eq!(run.not_completed_once, 0);
             let left = disk.after_crash(TearPolicy::Sectors, call);
@@ -88,15 +92,15 @@ fn what_a_failed_sync_has_lost_is_written_again_before_a_restart_counts_it() {
             rig.handle.append(Index::new(index), entry("durable"), ignore()).unwrap();
             rig.process();
         }
-        rig.handle.save(Slot::Vote, Bytes::from_static(b"term 4"), ignore()).unwrap();
+        rig.handle.save_slot(Slot::Vote, Bytes::from_static(b"term 4"), ignore()).unwrap();
         rig.handle.append(Index::new(round), entry("in memory"), ignore()).unwrap();
         // The sync after the write of these records fails.
-        disk.fail_at(disk.calls() + 1);
+        disk.fail_at_call(disk.mutating_call_count() + 1);
         rig.process();
         assert!(rig.writer.close().is_err());
         let on_disk =
             TestLog::open(&disk.after_crash(TearPolicy::Nothing, 0), &options(8192)).unwrap();
-        lost += u32::from(on_disk.handle.saved(Slot::Vote).is_none());
+        lost += u32::from(on_disk.handle.saved_slot(Slot::Vote).is_none());
 
         // The process restarts, but the machine does not. Then the power fails.
         let disk = disk.after_crash(TearPolicy::Everything, 0);
@@ -125,7 +129,7 @@ fn spares_after_a_purge(has_space: bool) -> (MemDisk, TestLog, usize) {
 }
 
 fn spares(disk: &MemDisk) -> usize {
-    disk.contents().keys().filter(|path| path.to_string_lossy().contains("spare")).count()
+    disk.all_file_contents().keys().filter(|path| path.to_string_lossy().contains("spare")).count()
 }
 
 #[test]
@@ -161,10 +165,10 @@ fn stale_bytes_of_a_recycled_file_are_never_recovered() {
     assert!(spares(&disk) < 4, "one is in use again");
     let wanted = rig.state().unwrap();
     let newest = disk
-        .contents()
+        .all_file_contents()
         .into_keys()
         .rfind(|path| path.extension().is_some_and(|extension| extension == "wal"));
-    let bytes = disk.bytes(&newest.clone().unwrap()).unwrap();
+    let bytes = disk.file_content(&newest.clone().unwrap()).unwrap();
     let stale = bytes.windows(4).filter(|window| window == b"BTCH").count();
     drop(rig);
     let rig = TestLog::open(&disk, &options(8192)).unwrap();
@@ -174,8 +178,8 @@ fn stale_bytes_of_a_recycled_file_are_never_recovered() {
     // and at the batch's own offset.
     let report = bitacora_wal::inspect(&disk, Path::new(DIR)).unwrap();
     let (active, older) = (&report.segments[report.segments.len() - 1], &report.segments[0]);
-    let mut bytes = disk.bytes(&newest.clone().unwrap()).unwrap();
-    let other = disk.bytes(&segment_path(older.id)).unwrap();
+    let mut bytes = disk.file_content(&newest.clone().unwrap()).unwrap();
+    let other = disk.file_content(&segment_path(older.id)).unwrap();
     let at = usize::try_from(active.used_bytes).unwrap();
     bytes[at..].copy_from_slice(&other[at..]);
     disk.put(&newest.unwrap(), &bytes);
@@ -192,7 +196,7 @@ fn a_batch_behind_a_cut_does_not_come_back_when_the_cut_bytes_are_written_again(
         bitacora_wal::inspect(disk, Path::new(DIR)).unwrap().segments.last().unwrap().used_bytes
     };
     let cut_at = used(&disk);
-    rig.handle.save(Slot::Committed, Bytes::from_static(b"hint"), ignore()).unwrap();
+    rig.handle.save_slot(Slot::Committed, Bytes::from_static(b"hint"), ignore()).unwrap();
     rig.process();
     // The hint is not synced. A crash may corrupt the hint and still keep the batch after it.
     rig.handle.append(Index::new(1), entry("never acknowledged"), ignore()).unwrap();
@@ -201,11 +205,11 @@ fn a_batch_behind_a_cut_does_not_come_back_when_the_cut_bytes_are_written_again(
     image.flip_bits(&segment_path(1), cut_at + 50, 1).unwrap();
     let mut rig = TestLog::open(&image, &options(8192)).unwrap();
     assert_eq!(rig.recovered.torn.unwrap().offset, cut_at);
-    rig.handle.save(Slot::Committed, Bytes::from_static(b"hint"), ignore()).unwrap();
+    rig.handle.save_slot(Slot::Committed, Bytes::from_static(b"hint"), ignore()).unwrap();
     rig.process();
     drop(rig);
     let rig = TestLog::open(&image, &options(8192)).unwrap();
-    assert_eq!(rig.handle.saved(Slot::Committed).unwrap(), "hint");
+    assert_eq!(rig.handle.saved_slot(Slot::Committed).unwrap(), "hint");
     assert_eq!(rig.handle.bounds().last, Some(Index::new(0)));
 }
 
@@ -241,7 +245,7 @@ fn an_entry_that_is_longer_than_a_file_gets_one_of_its_own() {
     drop(rig);
     let mut rig = TestLog::open(&disk, &options(8192)).unwrap();
     assert_eq!(rig.state().unwrap(), wanted);
-    let lengths = || disk.lengths().into_iter().map(|(_, length)| length);
+    let lengths = || disk.file_lengths().into_iter().map(|(_, length)| length);
     assert!(lengths().any(|length| (100_000..110_000).contains(&length)));
     let last = rig.handle.bounds().last.unwrap();
     rig.handle.purge(last, Bytes::new(), ignore()).unwrap();
@@ -277,15 +281,15 @@ fn entries_stay_in_memory_until_they_are_durable_and_are_then_read_from_the_file
     let mut rig = TestLog::open(&disk, &no_cache).unwrap();
     rig.handle.append(Index::new(0), entry("one"), ignore()).unwrap();
     assert!(rig.handle.is_cached(Index::new(0)));
-    assert_eq!(rig.handle.synced(), None);
+    assert_eq!(rig.handle.synced_index(), None);
     rig.process();
     assert!(!rig.handle.is_cached(Index::new(0)));
-    assert_eq!(rig.handle.synced(), Some(Index::new(0)));
+    assert_eq!(rig.handle.synced_index(), Some(Index::new(0)));
     // The truncation is not written yet. The log must still not return the old entry as the new
     // one.
     rig.handle.truncate_after(None, ignore()).unwrap();
     rig.handle.append(Index::new(0), entry("new"), ignore()).unwrap();
-    assert_eq!(rig.handle.synced(), None);
+    assert_eq!(rig.handle.synced_index(), None);
     assert_eq!(rig.handle.read(Index::new(0), Index::new(1), 9).unwrap(), entry("new"));
     rig.process();
     assert_eq!(rig.handle.read(Index::new(0), Index::new(1), 9).unwrap(), entry("new"));
@@ -321,7 +325,7 @@ fn a_log_that_began_late_and_was_emptied_opens_after_its_oldest_segment_is_gone(
     rig.process();
     rig.handle.purge(Index::new(7), Bytes::new(), ignore()).unwrap();
     rig.process();
-    assert!(disk.bytes(&segment_path(1)).is_err(), "it is purged");
+    assert!(disk.file_content(&segment_path(1)).is_err(), "it is purged");
     let wanted = rig.state().unwrap();
     drop(rig);
     let rig = TestLog::open(&disk, &options(8192)).unwrap();
@@ -357,7 +361,7 @@ fn the_threads_write_what_four_callers_append_and_a_reopen_finds_it() {
         }
     });
     assert!((0..2000).all(|_| receiver.recv().unwrap()));
-    assert_eq!(handle.synced(), Some(Index::new(1999)));
+    assert_eq!(handle.synced_index(), Some(Index::new(1999)));
     thread.close().unwrap();
     let refused = handle.append(Index::new(2000), entry("late"), ignore()).unwrap_err();
     assert!(matches!(refused, WalError::Closed), "{refused}");
@@ -421,7 +425,7 @@ fn wait_until(what: &str, holds: impl Fn() -> bool) {
 /// A log on a disk with space for the first segment and half of another.
 fn open_on_a_small_disk() -> (MemDisk, Arc<SpaceWaitObserver>, bitacora_wal::OpenedLog) {
     let disk = MemDisk::new();
-    disk.set_size(12 * 1024);
+    disk.set_capacity(12 * 1024);
     let observer = Arc::new(SpaceWaitObserver::default());
     let (files, clock) = (Arc::new(disk.clone()), Arc::new(SystemClock::new()));
     let opened =
@@ -443,7 +447,7 @@ fn a_log_without_space_for_its_next_segment_waits_and_resumes() {
         "{} bytes are preallocated",
         handle.preallocated_bytes()
     );
-    disk.set_size(1 << 20);
+    disk.set_capacity(1 << 20);
     wait_until("it resumes", || results.lock().unwrap().len() == 8);
     assert!(results.lock().unwrap().iter().all(Result::is_ok));
     wait_until("there is a spare", || handle.preallocated_bytes() > 8192);
@@ -477,7 +481,7 @@ fn a_log_that_waits_for_space_can_be_stopped_without_loss() {
 #[test]
 fn a_manually_driven_log_does_not_wait_for_space() {
     let disk = MemDisk::new();
-    disk.set_size(12 * 1024);
+    disk.set_capacity(12 * 1024);
     let mut rig = TestLog::open(&disk, &options(8192)).unwrap();
     let results = fill_a_segment(&rig.handle);
     rig.process();

@@ -21,13 +21,13 @@ fn sample() -> (MemDisk, State) {
     let mut rig = TestLog::open(&disk, &options(8192)).unwrap();
     let handle = rig.handle.clone();
     let bytes = Bytes::from_static;
-    handle.save(Slot::Vote, bytes(b"a vote"), ignore()).unwrap();
+    handle.save_slot(Slot::Vote, bytes(b"a vote"), ignore()).unwrap();
     let payloads = vec![bytes(b"zero"), bytes(b"one"), bytes(b""), bytes(b"three")];
     handle.append(Index::new(0), payloads, ignore()).unwrap();
     rig.process();
     handle.truncate_after(Some(Index::new(2)), ignore()).unwrap();
     handle.append(Index::new(3), vec![bytes(b"three again")], ignore()).unwrap();
-    handle.save(Slot::Committed, bytes(b"a hint"), ignore()).unwrap();
+    handle.save_slot(Slot::Committed, bytes(b"a hint"), ignore()).unwrap();
     rig.process();
     handle.purge(Index::new(0), bytes(b"a note"), ignore()).unwrap();
     rig.process();
@@ -38,7 +38,7 @@ fn sample() -> (MemDisk, State) {
 
 #[test]
 fn the_same_log_makes_the_same_bytes_as_in_version_1() {
-    let bytes = sample().0.bytes(&segment_path(1)).unwrap();
+    let bytes = sample().0.file_content(&segment_path(1)).unwrap();
     let wanted = std::fs::read(golden()).unwrap();
     let differs = bytes.iter().zip(&wanted).position(|(new, old)| new != old);
     assert_eq!((differs, bytes.len()), (None, wanted.len()));

@@ -18,8 +18,8 @@ fn submit(rig: &TestLog, op: &Op) {
         Op::TruncateAfter(after) => {
             handle.truncate_after(after.map(Index::new), ignore()).unwrap();
         }
-        Op::Vote(bytes) => handle.save(Slot::Vote, bytes.clone(), ignore()).unwrap(),
-        Op::Committed(bytes) => handle.save(Slot::Committed, bytes.clone(), ignore()).unwrap(),
+        Op::Vote(bytes) => handle.save_slot(Slot::Vote, bytes.clone(), ignore()).unwrap(),
+        Op::Committed(bytes) => handle.save_slot(Slot::Committed, bytes.clone(), ignore()).unwrap(),
         Op::Purge(upto, note) => {
             handle.purge(Index::new(*upto), note.clone(), ignore()).unwrap();
         }
@@ -99,7 +99,7 @@ proptest! {
                 Op::Process => rig.process(),
                 Op::Idle => {
                     rig.process();
-                    rig.writer.on_idle();
+                    rig.writer.write_idle_marker();
                 }
                 Op::Reopen => {
                     rig.process();
@@ -115,7 +115,7 @@ proptest! {
         rig.process();
         check_reads(&rig, &model);
         let last = model.next().and_then(|next| next.checked_sub(1)).map(Index::new);
-        prop_assert_eq!(rig.handle.synced(), last);
+        prop_assert_eq!(rig.handle.synced_index(), last);
         rig.writer.close().unwrap();
         let rig = TestLog::open(&disk, &options).unwrap();
         prop_assert_eq!(rig.state().unwrap(), model.state());

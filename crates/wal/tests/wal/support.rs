@@ -80,11 +80,11 @@ impl TestLog {
             }
         }
         Ok(State {
-            purged: self.handle.purged().map(|(upto, note)| (upto.get(), note)),
+            purged: self.handle.purge_frontier().map(|(upto, note)| (upto.get(), note)),
             first: bounds.first.map(Index::get),
             entries,
-            vote: self.handle.saved(Slot::Vote),
-            committed: self.handle.saved(Slot::Committed),
+            vote: self.handle.saved_slot(Slot::Vote),
+            committed: self.handle.saved_slot(Slot::Committed),
         })
     }
 }
@@ -287,8 +287,8 @@ fn drive(disk: &MemDisk, workload: &Workload, mut done: impl FnMut(usize) -> Cal
                 handle.append(Index::new(*first), payloads.clone(), done(number))
             }
             Op::TruncateAfter(after) => handle.truncate_after(after.map(Index::new), done(number)),
-            Op::Vote(bytes) => handle.save(Slot::Vote, bytes.clone(), done(number)),
-            Op::Committed(bytes) => handle.save(Slot::Committed, bytes.clone(), done(number)),
+            Op::Vote(bytes) => handle.save_slot(Slot::Vote, bytes.clone(), done(number)),
+            Op::Committed(bytes) => handle.save_slot(Slot::Committed, bytes.clone(), done(number)),
             Op::Purge(upto, note) => handle.purge(Index::new(*upto), note.clone(), done(number)),
             Op::Process => {
                 rig.process();
@@ -296,7 +296,7 @@ fn drive(disk: &MemDisk, workload: &Workload, mut done: impl FnMut(usize) -> Cal
             }
             Op::Idle => {
                 rig.process();
-                rig.writer.on_idle();
+                rig.writer.write_idle_marker();
                 Ok(())
             }
             Op::Reopen => {

@@ -69,7 +69,7 @@ impl Access {
             (Self::AuthDisabled | Self::Admin(_) | Self::Node(_), _)
             | (_, Permission::Public)
             | (Self::Token(..), Permission::Authenticated) => return Ok(()),
-            (Self::Anonymous, _) => return Err(token_needed("this request needs a token")),
+            (Self::Anonymous, _) => return Err(token_needed_error("this request needs a token")),
             (_, Permission::ReadAllKeys) => return self.check_keys(Right::Read, &KeyRange::all()),
             (Self::Token(_, token), _) if token.rights.admin => return Ok(()),
             (Self::Token(_, token), Permission::Metrics) if token.rights.metrics => return Ok(()),
@@ -84,7 +84,7 @@ impl Access {
     pub(crate) fn check_keys(&self, right: Right, keys: &KeyRange) -> Result<(), ApiError> {
         match self {
             Self::AuthDisabled | Self::Admin(_) | Self::Node(_) => Ok(()),
-            Self::Anonymous => Err(token_needed("this request needs a token")),
+            Self::Anonymous => Err(token_needed_error("this request needs a token")),
             Self::Token(_, token) if keys.is_allowed(right, &token.rights) => Ok(()),
             Self::Token(..) => {
                 Err(StoreError::NotAllowed(Denied::Keys { right, keys: keys.clone() }).into())
@@ -97,7 +97,7 @@ impl Access {
     pub(crate) fn revalidate(&self, app: &App) -> Result<(), StoreError> {
         let is_valid = match self {
             Self::AuthDisabled | Self::Anonymous => true,
-            Self::Admin(key) | Self::Node(key) => app.auth.trusts(*key),
+            Self::Admin(key) | Self::Node(key) => app.auth.trusts_key(*key),
             Self::Token(id, _) => match app.store.staleness() {
                 Some(age) if age >= DATA_MAX_AGE => return Err(StoreError::Stale { age }),
                 _ => app.store.token(*id).is_some(),
@@ -138,13 +138,13 @@ impl Access {
 }
 
 /// The error for a request without a valid token.
-pub(crate) fn token_needed(reason: &str) -> ApiError {
+pub(crate) fn token_needed_error(reason: &str) -> ApiError {
     let detail = format!(
         "{reason}. Send the header Authorization: Bearer TOKEN; `bitacora login` does that for the \
          command line. An administrator creates tokens with `bitacora token create`"
     );
     let scheme = axum::http::header::WWW_AUTHENTICATE;
-    ApiError::new(ErrorCode::TokenNeeded, detail).header(scheme, "Bearer")
+    ApiError::new(ErrorCode::TokenNeeded, detail).with_header(scheme, "Bearer")
 }
 
 /// Keys that a client has named (AC1).
@@ -158,7 +158,7 @@ impl RequestedKeys<Key> {
     }
 
     /// The key, for a command: the store checks all commands.
-    pub(crate) fn for_command(self) -> Key {
+    pub(crate) fn unchecked_for_command(self) -> Key {
         self.0
     }
 }

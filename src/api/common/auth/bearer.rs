@@ -12,7 +12,7 @@ use bitacora_types::TokenId;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::access::{Access, DATA_MAX_AGE, Permission, token_needed};
+use super::access::{Access, DATA_MAX_AGE, Permission, token_needed_error};
 use super::policy::AuthPolicy;
 use crate::api::App;
 use crate::api::common::error::ApiError;
@@ -38,16 +38,18 @@ pub(crate) fn parse_authorization(headers: &HeaderMap) -> Result<Option<TokenTex
     match text {
         Some((_, text)) if all.next().is_none() => TokenText::parse(text.trim())
             .map(Some)
-            .map_err(|reason| token_needed(&reason.to_string())),
-        _ => Err(token_needed("expected one header Authorization with the scheme Bearer")),
+            .map_err(|reason| token_needed_error(&reason.to_string())),
+        _ => Err(token_needed_error("expected one header Authorization with the scheme Bearer")),
     }
 }
 
 /// Finds the key of the cluster secret from which this admin token is derived.
 pub(crate) fn find_admin_key(policy: &AuthPolicy, text: &TokenText) -> Option<KeyId> {
-    let keys = policy.keyring().map(Keyring::current);
+    let keys = policy.keyring().map(Keyring::current_tls);
     let keys = keys.as_ref().map_or(&[][..], |tls| tls.secret().keys());
-    keys.iter().find(|key| text.has_hash(&key.admin_token().hash())).map(CertificateAuthority::id)
+    keys.iter()
+        .find(|key| text.matches_hash(&key.admin_token().hash()))
+        .map(CertificateAuthority::id)
 }
 
 /// Finds a token. A request that needs none does not wait: it may be a health check.
@@ -59,8 +61,9 @@ pub(crate) async fn resolve_access(
     let Some(text) = credentials? else { return Ok(Access::Anonymous) };
     let (id, may_wait) = (TokenId::new(text.id()), permission != Permission::Public);
     let deadline = Instant::now() + if may_wait { CATCH_UP_TIMEOUT } else { Duration::ZERO };
-    let unknown =
-        || token_needed("this token is not valid: it has expired, was revoked or never existed");
+    let unknown = || {
+        token_needed_error("this token is not valid: it has expired, was revoked or never existed")
+    };
     if id == TokenId::ADMIN {
         return find_admin_key(&app.auth, &text).map(Access::Admin).ok_or_else(unknown);
     }
@@ -70,7 +73,7 @@ pub(crate) async fn resolve_access(
     loop {
         let age = app.store.staleness().unwrap_or(Duration::MAX);
         match app.store.token(id) {
-            Some(token) if text.has_hash(&token.hash) => {
+            Some(token) if text.matches_hash(&token.hash) => {
                 // Monitoring matters most when there is no leader.
                 if age < DATA_MAX_AGE || permission == Permission::Metrics {
                     return Ok(Access::Token(id, token));
@@ -88,7 +91,7 @@ pub(crate) async fn resolve_access(
 fn partitioned_error() -> ApiError {
     let reason = "this node is cut off, so it cannot know whether the token is still valid; ask \
                another node";
-    ApiError::new(ErrorCode::NotReady, reason).retry_after(Duration::from_secs(1))
+    ApiError::new(ErrorCode::NotReady, reason).with_retry_after(Duration::from_secs(1))
 }
 
 /// Waits until this node knows all issued tokens. It gets the index from the leader, because local
@@ -105,7 +108,9 @@ async fn catch_up(app: &App, deadline: Instant) -> Option<()> {
     head.uri = Uri::from_static(INDEX_PROBE_PATH);
     let routed = forward::Request::new(&head, Bytes::new(), deadline, true);
     let confirm = || app.store.read_barrier(Consistency::Linearizable, deadline);
-    if let Served::Forwarded(response) = forward::on_leader(app, &routed, confirm).await.ok()? {
+    if let Served::Forwarded(response) =
+        forward::serve_or_forward(app, &routed, confirm).await.ok()?
+    {
         app.store.wait_until_applied(forward::response_index(&response)?, deadline).await.ok()?;
     }
     *lock(&app.limits.tokens_synced_at) = Some(queried_at);

@@ -31,7 +31,7 @@ impl ConnectionTrust {
     /// If this node no longer trusts the key of another node, that node counts as a client (SC2).
     pub(crate) fn revalidate(self, keyring: &Keyring) -> Self {
         match self {
-            Self::Node(key) if !keyring.current().trusts(key) => Self::Private,
+            Self::Node(key) if !keyring.current_tls().trusts(key) => Self::Private,
             trust => trust,
         }
     }
@@ -65,8 +65,8 @@ impl AuthPolicy {
     }
 
     /// Whether this node trusts a key now.
-    pub(crate) fn trusts(&self, key: KeyId) -> bool {
-        self.keyring.as_ref().is_some_and(|keyring| keyring.current().trusts(key))
+    pub(crate) fn trusts_key(&self, key: KeyId) -> bool {
+        self.keyring.as_ref().is_some_and(|keyring| keyring.current_tls().trusts(key))
     }
 
     /// Whether a client needs TLS and a token.
@@ -80,14 +80,14 @@ impl AuthPolicy {
     }
 
     /// Whether the sender of a request may act as a node.
-    pub(crate) fn is_node(&self, extensions: &Extensions) -> bool {
+    pub(crate) fn may_act_as_node(&self, extensions: &Extensions) -> bool {
         self.keyring.is_none()
             || self.insecure == InsecureMode::All
             || matches!(extensions.get(), Some(ConnectionTrust::Node(_)))
     }
 
     /// Whether the request was safe from eavesdropping.
-    pub(crate) fn is_private(extensions: &Extensions) -> bool {
+    pub(crate) fn is_private_connection(extensions: &Extensions) -> bool {
         extensions.get().is_some_and(|trust: &ConnectionTrust| *trust != ConnectionTrust::Plaintext)
     }
 

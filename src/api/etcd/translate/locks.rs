@@ -9,7 +9,7 @@ use crate::api::etcd::proto::{
 
 impl CampaignRequest {
     /// Sets the client's key and reads it. A key that is queued already keeps its position.
-    pub(crate) fn enqueue(&self) -> TxnRequest {
+    pub(crate) fn enqueue_txn(&self) -> TxnRequest {
         let key = [&self.name, format!("/{:x}", self.lease).as_bytes()].concat();
         let range = RangeRequest { key: key.clone(), keys_only: true, ..RangeRequest::default() };
         let read = RequestOp { request: Some(RequestRange(range)) };
@@ -21,7 +21,7 @@ impl CampaignRequest {
 impl KeyValue {
     /// Takes this key out of its queue, unless it was set again: the client may have called another
     /// node, and have the lock now. With `ahead`, only while that key is still queued.
-    pub(crate) fn dequeue(&self, ahead: Option<&Self>) -> TxnRequest {
+    pub(crate) fn dequeue_txn(&self, ahead: Option<&Self>) -> TxnRequest {
         let (target, key, mod_revision) =
             (CompareTarget::Mod.into(), self.key.clone(), self.mod_revision);
         let is_unchanged = Compare { target, key, mod_revision, ..Compare::default() };
@@ -31,7 +31,7 @@ impl KeyValue {
     }
 
     /// Succeeds if this key is still queued.
-    pub(crate) fn confirm(&self) -> TxnRequest {
+    pub(crate) fn still_queued_txn(&self) -> TxnRequest {
         TxnRequest {
             compare: vec![is_queued(&self.key, self.create_revision)],
             ..TxnRequest::default()
@@ -41,12 +41,12 @@ impl KeyValue {
 
 impl LeaderKey {
     /// Changes the value of the key, if it is still queued.
-    pub(crate) fn proclaim(&self, value: Vec<u8>) -> TxnRequest {
+    pub(crate) fn proclaim_txn(&self, value: Vec<u8>) -> TxnRequest {
         conditional_txn(is_queued(&self.key, self.rev), put(self.key.clone(), value, self.lease))
     }
 
     /// Takes the key out of its queue, if it is still there.
-    pub(crate) fn resign(&self) -> TxnRequest {
+    pub(crate) fn resign_txn(&self) -> TxnRequest {
         conditional_txn(is_queued(&self.key, self.rev), delete(&self.key))
     }
 }

@@ -16,7 +16,7 @@ const ITEM_BYTES: usize = 160;
 ///
 /// # Errors
 /// The key is empty.
-pub(crate) fn keys(key: &[u8], end: &[u8]) -> Result<KeyRange, EtcdError> {
+pub(crate) fn key_range(key: &[u8], end: &[u8]) -> Result<KeyRange, EtcdError> {
     if key.is_empty() {
         return Err(EMPTY_KEY);
     }
@@ -38,7 +38,7 @@ pub(crate) fn revision_index(revision: i64) -> Option<Index> {
 }
 
 /// A key with its metadata.
-pub(crate) fn key_value(key: &Key, entry: &KeyEntry, keys_only: bool) -> KeyValue {
+pub(crate) fn to_key_value(key: &Key, entry: &KeyEntry, keys_only: bool) -> KeyValue {
     let metadata = entry.metadata();
     let value = if keys_only { Vec::new() } else { entry.value().as_bytes().to_vec() };
     KeyValue {
@@ -47,7 +47,7 @@ pub(crate) fn key_value(key: &Key, entry: &KeyEntry, keys_only: bool) -> KeyValu
         mod_revision: to_i64(metadata.modify_index.get()),
         version: to_i64(metadata.version),
         value,
-        lease: metadata.lease.map_or(0, |lease_id| to_i64(lease_id.get())),
+        lease: metadata.lease.map_or(0, |id| to_i64(id.get())),
     }
 }
 
@@ -61,7 +61,7 @@ pub(crate) struct Selection<'a> {
 
 impl Selection<'_> {
     /// The memory that the response takes, roughly.
-    pub(crate) fn bytes(&self) -> usize {
+    pub(crate) fn estimated_bytes(&self) -> usize {
         let size = |(key, entry): &(&Key, &KeyEntry)| {
             let value = if self.keys_only { 0 } else { entry.value().as_bytes().len() };
             key.as_bytes().len().saturating_add(value).saturating_add(ITEM_BYTES)
@@ -72,7 +72,7 @@ impl Selection<'_> {
     /// The response without its header.
     pub(crate) fn response(self) -> RangeResponse {
         let Self { items, keys_only, more, count } = self;
-        let kvs = items.into_iter().map(|(key, entry)| key_value(key, entry, keys_only));
+        let kvs = items.into_iter().map(|(key, entry)| to_key_value(key, entry, keys_only));
         RangeResponse { header: None, kvs: kvs.collect(), more, count }
     }
 }
@@ -82,10 +82,10 @@ impl RangeRequest {
     ///
     /// # Errors
     /// The key is empty, or a sort option is unknown.
-    pub(crate) fn keys(&self) -> Result<KeyRange, EtcdError> {
+    pub(crate) fn key_range(&self) -> Result<KeyRange, EtcdError> {
         SortOrder::try_from(self.sort_order).map_err(|_| UNKNOWN_OPTION)?;
         SortTarget::try_from(self.sort_target).map_err(|_| UNKNOWN_OPTION)?;
-        keys(&self.key, &self.range_end)
+        key_range(&self.key, &self.range_end)
     }
 
     /// The index at which to read; `None` for the current state.
@@ -144,7 +144,7 @@ impl RangeRequest {
 }
 
 /// The lease with this number; `None` for 0, which stands for none, and for a negative number.
-pub(crate) fn lease_id(number: i64) -> Option<LeaseId> {
+pub(crate) fn to_lease_id(number: i64) -> Option<LeaseId> {
     u64::try_from(number).ok().and_then(LeaseId::new)
 }
 
@@ -208,9 +208,9 @@ mod tests {
 
     #[test]
     fn range_end_can_select_one_key_or_be_unbounded() {
-        assert_eq!(keys(b"", b"x"), Err(EMPTY_KEY));
+        assert_eq!(key_range(b"", b"x"), Err(EMPTY_KEY));
         let has = |key: &[u8], end: &[u8], one: &[u8]| {
-            keys(key, end).unwrap().contains(&Key::new(one).unwrap())
+            key_range(key, end).unwrap().contains(&Key::new(one).unwrap())
         };
         assert!(has(b"a", b"", b"a") && !has(b"a", b"", b"a\0"));
         assert!(has(b"a", b"\0", b"\xff") && !has(b"b", b"\0", b"a"));

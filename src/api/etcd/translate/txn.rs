@@ -9,7 +9,7 @@ use bitacora_state::command::txn::{
 use bitacora_state::command::{Command, Expiry, Precondition};
 use bitacora_types::{Key, KeyEntry, ValidationError, Value};
 
-use super::range::{self, key_value, to_i64};
+use super::range::{self, to_i64, to_key_value};
 use crate::api::etcd::errors::{
     DUPLICATE_KEY, EMPTY_KEY, EtcdError, LEASE_GIVEN, LEASE_NOT_FOUND, NO_SUCH_KEY,
     TOO_MANY_OPERATIONS, UNKNOWN_OPTION, VALUE_GIVEN,
@@ -68,7 +68,7 @@ impl PutRequest {
         let (key, value) = (Key::new(&self.key)?, Value::new(&self.value)?);
         let lease = match self.lease {
             0 => None,
-            lease => Some(range::lease_id(lease).ok_or(LEASE_NOT_FOUND)?),
+            lease => Some(range::to_lease_id(lease).ok_or(LEASE_NOT_FOUND)?),
         };
         Ok(if self.ignore_value || self.ignore_lease {
             let value = (!self.ignore_value).then_some(value);
@@ -100,7 +100,7 @@ impl PutRequest {
         let read = if self.prev_kv { results.next() } else { None };
         results.next();
         let prev_kv = match read {
-            Some(TxnOpResult::Got(Some((key, entry)))) => Some(key_value(key, entry, false)),
+            Some(TxnOpResult::Got(Some((key, entry)))) => Some(to_key_value(key, entry, false)),
             _ => None,
         };
         PutResponse { header: None, prev_kv }
@@ -123,7 +123,7 @@ impl DeleteRangeRequest {
 
     /// With `prev_kv`, the first op reads the keys.
     fn to_ops(&self) -> Result<Vec<TxnOp>, InvalidRequest> {
-        let keys = range::keys(&self.key, &self.range_end)?.validated()?;
+        let keys = range::key_range(&self.key, &self.range_end)?.validated()?;
         let read = self.prev_kv.then(|| TxnOp::List { keys: keys.clone(), limit: u32::MAX });
         Ok(read.into_iter().chain([TxnOp::Delete { keys }]).collect())
     }
@@ -135,7 +135,8 @@ impl DeleteRangeRequest {
             Some(TxnOpResult::Deleted { count }) => to_i64(*count),
             _ => 0,
         };
-        let prev_kvs = listed_items(read).iter().map(|(key, entry)| key_value(key, entry, false));
+        let prev_kvs =
+            listed_items(read).iter().map(|(key, entry)| to_key_value(key, entry, false));
         DeleteRangeResponse { header: None, deleted, prev_kvs: prev_kvs.collect() }
     }
 }
@@ -247,7 +248,7 @@ impl TxnRequest {
 pub(crate) type HistoricalRanges = Vec<(RangeRequest, RangeResponse)>;
 
 /// Whether a transaction changed a key.
-pub(crate) fn has_changed(txn_result: &TxnResult) -> bool {
+pub(crate) fn changed_any_key(txn_result: &TxnResult) -> bool {
     txn_result.results.iter().any(has_changed_a_key)
 }
 
@@ -256,7 +257,7 @@ fn has_changed_a_key(result: &TxnOpResult) -> bool {
         TxnOpResult::Put { .. } | TxnOpResult::Added { .. } => true,
         TxnOpResult::Deleted { count } => *count > 0,
         TxnOpResult::Revoked { keys } => keys.is_some_and(|keys| keys > 0),
-        TxnOpResult::Txn(txn_result) => has_changed(txn_result),
+        TxnOpResult::Txn(txn_result) => changed_any_key(txn_result),
         _ => false,
     }
 }
@@ -357,12 +358,12 @@ impl RequestOp {
 impl RangeRequest {
     /// Reads the whole range, because its keys are counted.
     fn to_op(&self) -> Result<TxnOp, InvalidRequest> {
-        Ok(TxnOp::List { keys: self.keys()?.validated()?, limit: u32::MAX })
+        Ok(TxnOp::List { keys: self.key_range()?.validated()?, limit: u32::MAX })
     }
 }
 
 fn condition(compare: &Compare) -> Result<Condition, InvalidRequest> {
-    let keys = range::keys(&compare.key, &compare.range_end)?.validated()?;
+    let keys = range::key_range(&compare.key, &compare.range_end)?.validated()?;
     let relation = match CompareResult::try_from(compare.result).map_err(|_| UNKNOWN_OPTION)? {
         CompareResult::Equal => Relation::Equal,
         CompareResult::Greater => Relation::Greater,
@@ -397,7 +398,7 @@ fn check_duplicate_keys(
 ) -> Result<(BTreeSet<&[u8]>, Vec<KeyRange>), EtcdError> {
     let deleted = |operation: &RequestOp| {
         let Some(RequestDeleteRange(delete)) = &operation.request else { return None };
-        range::keys(&delete.key, &delete.range_end).ok()
+        range::key_range(&delete.key, &delete.range_end).ok()
     };
     let mut deletes: Vec<KeyRange> = operations.iter().filter_map(deleted).collect();
     let mut puts = BTreeSet::new();

@@ -85,7 +85,7 @@ pub(crate) async fn node_activity(
 fn local_activity(app: &App) -> Activity {
     let activity = app.store.activity();
     Activity {
-        now_ms: rounded_ms(app.store.monotonic()),
+        now_ms: rounded_ms(app.store.monotonic_now()),
         report: doctor::local_report(app),
         view: cluster::local_view(app),
         heartbeats: activity.heartbeats,
@@ -191,5 +191,5 @@ async fn fetch_activity(app: &App, member: &Member) -> Result<Box<RawValue>, Str
     }
     let request = (Method::GET, NODE_ACTIVITY_PATH, Bytes::new());
     let response = forward::send_to_member(app, member, request, MEMBER_TIMEOUT).await;
-    doctor::parse_response(&response.map_err(|error| error.to_string())?)
+    doctor::parse_member_response(&response.map_err(|error| error.to_string())?)
 }

@@ -48,11 +48,11 @@ pub(crate) async fn backup(State(app): State<App>, head: Parts) -> Result<Respon
     let mut params = Params::parse(&head.uri)?;
     let consistency = params.consistency()?;
     let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
-    params.finish(BACKUP_PARAMS)?;
+    params.refuse_unknown(BACKUP_PARAMS)?;
     let permit = app.limits.backups.clone().try_acquire_owned().map_err(|_| {
         let detail =
             "this node is already sending two backups; ask another node, or try again later";
-        ApiError::new(ErrorCode::Overloaded, detail).retry_after(Duration::from_secs(5))
+        ApiError::new(ErrorCode::Overloaded, detail).with_retry_after(Duration::from_secs(5))
     })?;
     if consistency != Consistency::Stale
         && let Some(refused) = catch_up(&app, &head, deadline).await?
@@ -108,12 +108,12 @@ async fn catch_up(
     client: &Parts,
     deadline: Instant,
 ) -> Result<Option<Response>, ApiError> {
-    let head = forward::head(Method::GET, INDEX_PROBE_PATH, client);
+    let head = forward::internal_request_head(Method::GET, INDEX_PROBE_PATH, client);
     let probe = forward::Request::new(&head, Bytes::new(), deadline, true);
     let probe = forward::Request { trace: trace_context(client), ..probe };
     loop {
         let prepare = || app.store.read_barrier(Consistency::Linearizable, deadline);
-        let response = match forward::on_leader(app, &probe, prepare).await? {
+        let response = match forward::serve_or_forward(app, &probe, prepare).await? {
             Served::Forwarded(response) => response,
             Served::Local(()) => return Ok(None),
         };

@@ -191,7 +191,7 @@ pub(crate) async fn cluster(State(app): State<App>, head: Parts) -> Result<Respo
     let mut params = Params::parse(&head.uri)?;
     let timeout = params.timeout(LEADER_TIMEOUT)?;
     let may_forward = params.flag("forward", true)?;
-    params.finish(CLUSTER_PARAMS)?;
+    params.refuse_unknown(CLUSTER_PARAMS)?;
     let deadline = Instant::now() + timeout;
     if let Some(view) = forward::get_from_leader(&app, &head, deadline, may_forward).await {
         return Ok(view);

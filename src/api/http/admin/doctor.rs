@@ -83,13 +83,13 @@ pub(crate) async fn node_report(State(app): State<App>) -> axum::Json<Report> {
 
 pub(super) fn local_report(app: &App) -> Report {
     let (status, vitals) = (app.store.status(), &app.metrics.vitals);
-    let since = app.store.monotonic().saturating_sub(REPORT_WINDOW);
+    let since = app.store.monotonic_now().saturating_sub(REPORT_WINDOW);
     let (syncs, lateness) = (vitals.syncs.stats_since(since), vitals.loop_lag.stats_since(since));
-    let (space, timing) = (vitals.space(), app.store.timing());
+    let (space, timing) = (vitals.disk_space(), app.store.timing());
     Report {
         node: app.node_info.name.to_string(),
         cluster_id: Some(app.store.identity().cluster.to_string()),
-        lost_entries: app.store.lost_entries(),
+        lost_entries: app.store.describe_lost_entries(),
         quarantined_bytes: vitals.quarantined_bytes.load(Ordering::Relaxed),
         waiting_for: None,
         raft_id: Some(app.store.identity().node.get()),
@@ -114,7 +114,7 @@ pub(super) fn local_report(app: &App) -> Report {
             body_max_bytes: app.config.limits.body_max_bytes,
             heartbeat_interval_ms: whole_ms(timing.heartbeat_interval),
             election_timeout_min_ms: whole_ms(timing.election_timeout_min),
-            of_leader: app.config.leader_options(),
+            of_leader: app.config.leader_decided_options(),
         }),
         faults: app.fault_injector.as_ref().map(FaultInjector::describe_active),
         security: Some(security(app)),
@@ -122,7 +122,7 @@ pub(super) fn local_report(app: &App) -> Report {
 }
 
 fn security(app: &App) -> Security {
-    let tls = app.auth.keyring().map(Keyring::current);
+    let tls = app.auth.keyring().map(Keyring::current_tls);
     let keys = tls.as_ref().map_or(&[][..], |tls| tls.secret().keys());
     Security {
         insecure: app.config.security.insecure.as_str().to_owned(),
@@ -136,7 +136,7 @@ pub(crate) async fn doctor(State(app): State<App>, head: Parts) -> Result<Respon
     let mut params = Params::parse(&head.uri)?;
     let deadline = Instant::now() + params.timeout(DOCTOR_TIMEOUT)?;
     let may_forward = params.flag("forward", true)?;
-    params.finish(DOCTOR_PARAMS)?;
+    params.refuse_unknown(DOCTOR_PARAMS)?;
     // The time that is left must be enough to query the members from this node.
     let remaining = deadline.saturating_duration_since(Instant::now());
     let forward_deadline =
@@ -168,7 +168,7 @@ async fn diagnose_cluster(app: &App, remaining: Duration) -> Diagnosis {
     let status = app.store.status();
     let leader = status.leader().filter(|_| app.store.readiness().is_ok());
     let found = match reports.as_slice() {
-        [] => doctor::not_bootstrapped(&app.store.waiting_reason()),
+        [] => doctor::not_bootstrapped(&app.store.no_leader_reason()),
         reports => doctor::diagnose(&cluster, leader.map(|leader| &leader.name), reports),
     };
     Diagnosis {
@@ -238,12 +238,13 @@ async fn report(app: &App, url: &NodeUrl, timeout: Duration) -> Result<Report, S
     let response = http_get(app, url, "/v1/node", timeout).await?;
     // 404: its version does not have this route. 503: it belongs to no cluster.
     if response.status == 404 || response.status == 503 {
-        let received: Report = parse_response(&http_get(app, url, "/heartbeat", timeout).await?)?;
+        let received: Report =
+            parse_member_response(&http_get(app, url, "/heartbeat", timeout).await?)?;
         if response.status == 404 || received.waiting_for.is_some() {
             return Ok(received);
         }
     }
-    parse_response(&response)
+    parse_member_response(&response)
 }
 
 async fn http_get(
@@ -262,7 +263,9 @@ async fn http_get(
 }
 
 /// The document in the response of a member, or why there is none.
-pub(crate) fn parse_response<T: DeserializeOwned>(response: &HttpResponse) -> Result<T, String> {
+pub(crate) fn parse_member_response<T: DeserializeOwned>(
+    response: &HttpResponse,
+) -> Result<T, String> {
     if response.status == 200 {
         return serde_json::from_slice(&response.body).map_err(|error| error.to_string());
     }

@@ -129,7 +129,7 @@ async fn route(app: &App, request: Request) -> Result<Served<Bytes>, ApiError> {
     let mut params = Params::parse(&head.uri)?;
     let name = params.text("node")?.filter(|name| name != app.node_info.name.as_str());
     let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
-    params.finish(FAULT_PARAMS)?;
+    params.refuse_unknown(FAULT_PARAMS)?;
     let body = body::read(incoming, &head, app, deadline).await?;
     let Some(name) = name else { return Ok(Served::Local(body)) };
     let members = app.store.status().members;
@@ -145,7 +145,7 @@ async fn route(app: &App, request: Request) -> Result<Served<Bytes>, ApiError> {
         let is_unsent = matches!(error, PeerError::Unreachable(_));
         let outcome = if is_unsent { WriteOutcome::NotApplied } else { WriteOutcome::Unknown };
         let detail = format!("{name} does not respond: {error}; check that it is running");
-        ApiError::new(ErrorCode::Timeout, detail).outcome(outcome)
+        ApiError::new(ErrorCode::Timeout, detail).with_outcome(outcome)
     })?;
     Ok(Served::Forwarded(forward::relay_response(response)))
 }
@@ -227,13 +227,13 @@ fn start_fault(app: &App, injector: &FaultInjector, effect: Effect, fault_durati
 
 /// Waits until a fault ends by itself, is replaced, or is ended early.
 async fn wait_for_end(faults: &Faults, number: u64, stop: &StopToken) {
-    while let Some(remaining) = faults.remaining(number)
+    while let Some(remaining) = faults.time_remaining(number)
         && stop.sleep(remaining.min(POLL_INTERVAL)).await
     {}
 }
 
 /// Serves a request. An injected fault may delay or drop one that another node has forwarded.
-pub(crate) async fn with_link_faults<F: Future<Output = Response>>(
+pub(crate) async fn serve_with_link_faults<F: Future<Output = Response>>(
     injector: &FaultInjector,
     request: Request,
     handler: impl FnOnce(Request) -> F,
@@ -241,10 +241,11 @@ pub(crate) async fn with_link_faults<F: Future<Output = Response>>(
     let Some(from) = request.headers().get(FORWARDED_BY) else { return handler(request).await };
     let from = from.to_str().unwrap_or_default().to_owned();
     let lost = || ApiError::new(ErrorCode::NotReady, "an injected fault dropped this request");
-    let exchange =
-        injector
-            .link_faults
-            .exchange(MessageDirection::In, PeerRef::Name(&from), async { handler(request).await });
+    let exchange = injector.link_faults.exchange_with_faults(
+        MessageDirection::In,
+        PeerRef::Name(&from),
+        async { handler(request).await },
+    );
     let arrived = tokio::time::timeout(DROPPED_REQUEST_TIMEOUT, exchange).await;
     arrived.unwrap_or_else(|_| lost().into_response())
 }
@@ -255,8 +256,8 @@ fn to_fault_json(ActiveFault { effect, remaining }: &ActiveFault) -> Fault {
         peer: effect.link().map(|link| link.peer.as_ref().map(|peer| peer.name.clone())),
         direction: effect.link().map(|link| link.direction),
         delay_ms: effect.delay().map(whole_ms),
-        percent: effect.percent(),
-        r#in: effect.site(),
+        percent: effect.drop_percent(),
+        r#in: effect.panic_site(),
         left_ms: (effect.kind() != FaultKind::Crash).then(|| whole_ms(*remaining)),
     }
 }
@@ -426,7 +427,7 @@ mod tests {
         let spec = json!({ "kind": "drop", "for": "2s", "percent": 5, "peer": "node3",
             "direction": "in" });
         let (effect, fault_duration) = read(spec).unwrap();
-        assert_eq!((effect.percent(), fault_duration), (Some(5), Duration::from_secs(2)));
+        assert_eq!((effect.drop_percent(), fault_duration), (Some(5), Duration::from_secs(2)));
         let link = effect.link().unwrap();
         assert_eq!(link.peer.as_ref().unwrap().node, RaftId::new(3));
         assert_eq!(link.direction, Direction::In);

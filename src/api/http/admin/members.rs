@@ -130,7 +130,7 @@ struct TransferRequest {
 }
 
 /// `POST /v1/cluster/transfer`, with `{"to":"node2"}` or without a body.
-pub(crate) async fn transfer(
+pub(crate) async fn transfer_leadership(
     State(app): State<App>,
     request: Request,
 ) -> Result<Response, ApiError> {
@@ -185,7 +185,8 @@ async fn perform_transfer(app: &App, request: Request) -> Result<Response, ApiEr
         // Leadership has already moved to another node.
         Err(TransferError::NotLeader) => Err(StoreError::NoLeader.into()),
         Err(why @ TransferError::Timeout) => {
-            Err(ApiError::new(ErrorCode::Timeout, why.to_string()).outcome(WriteOutcome::Unknown))
+            Err(ApiError::new(ErrorCode::Timeout, why.to_string())
+                .with_outcome(WriteOutcome::Unknown))
         }
         Err(
             why @ (TransferError::NotAVoter(_)
@@ -272,7 +273,7 @@ async fn read_request(
         is_forced: params.flag("force", false)?,
         may_forward: params.flag("forward", true)?,
     };
-    params.finish(CHANGE_PARAMS)?;
+    params.refuse_unknown(CHANGE_PARAMS)?;
     let body = body::read(incoming, &head, app, options.deadline).await?;
     Ok((head, options, body))
 }
@@ -285,7 +286,7 @@ async fn route(
     options: ChangeParams,
 ) -> Result<Served<()>, ApiError> {
     let routed = forward::Request::new(head, body.clone(), options.deadline, options.may_forward);
-    forward::route(app, &routed).await
+    forward::forward_unless_leader(app, &routed).await
 }
 
 fn plan_response(
@@ -301,13 +302,12 @@ impl From<ChangeError> for ApiError {
         let text = error.to_string();
         match error {
             ChangeError::NotLeader => StoreError::NoLeader.into(),
-            ChangeError::InProgress => {
-                Self::new(ErrorCode::ChangeInProgress, text).retry_after(Duration::from_secs(1))
-            }
+            ChangeError::InProgress => Self::new(ErrorCode::ChangeInProgress, text)
+                .with_retry_after(Duration::from_secs(1)),
             ChangeError::NoSuchMember(_) => Self::new(ErrorCode::NoSuchMember, text),
             // Leadership may still move, but the members did not change.
             ChangeError::TransferFailed(TransferError::Timeout) => {
-                Self::new(ErrorCode::Timeout, text).outcome(WriteOutcome::NotApplied)
+                Self::new(ErrorCode::Timeout, text).with_outcome(WriteOutcome::NotApplied)
             }
             ChangeError::TransferFailed(_) | ChangeError::OldRelease => {
                 Self::new(ErrorCode::ChangeRefused, text)
@@ -319,7 +319,7 @@ impl From<ChangeError> for ApiError {
                     .with_extensions(|it| it.plan = Some(plan::to_json(&plan, false, false, None)))
             }
             ChangeError::Unknown(_) | ChangeError::Deposed => {
-                Self::new(ErrorCode::Timeout, text).outcome(WriteOutcome::Unknown)
+                Self::new(ErrorCode::Timeout, text).with_outcome(WriteOutcome::Unknown)
             }
         }
     }
@@ -330,7 +330,7 @@ impl From<InviteError> for ApiError {
         let text = error.to_string();
         match error {
             InviteError::Timeout(_) => {
-                Self::new(ErrorCode::Timeout, text).outcome(WriteOutcome::Unknown)
+                Self::new(ErrorCode::Timeout, text).with_outcome(WriteOutcome::Unknown)
             }
             InviteError::Unreachable { .. }
             | InviteError::AlreadyMember(_)

@@ -128,8 +128,9 @@ pub(crate) async fn create(State(app): State<App>, request: Request) -> Result<R
         Served::Local(done) => done,
         Served::Forwarded(response) => return Ok(response),
     };
-    let refused =
-        |code, detail: &str| Err(ApiError::new(code, detail).outcome(WriteOutcome::NotApplied));
+    let refused = |code, detail: &str| {
+        Err(ApiError::new(code, detail).with_outcome(WriteOutcome::NotApplied))
+    };
     match (&done.outcome, created) {
         (Outcome::Token(TokenOutcome::Applied), Some((new, text))) => {
             let (token, index) = (text.as_str().to_owned(), done.position.index.get());
@@ -227,14 +228,17 @@ pub(crate) async fn revoke(State(app): State<App>, head: Parts) -> Result<Respon
     let mut params = Params::parse(&head.uri)?;
     let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
     let may_forward = params.flag("forward", true)?;
-    params.finish(leases::LEADER_READ_PARAMS)?;
+    params.refuse_unknown(leases::LEADER_READ_PARAMS)?;
     let routed = forward::Request::new(&head, Bytes::new(), deadline, may_forward);
     let principal = Access::from_extensions(&app, &head.extensions).principal();
     let revoke = async || {
         app.store.read_barrier(Consistency::Linearizable, deadline).await?;
         app.store.revoke_token(&name, principal.clone(), deadline).await
     };
-    match forward::on_leader(&app, &routed, revoke).await.map_err(ApiError::with_default_outcome)? {
+    match forward::serve_or_forward(&app, &routed, revoke)
+        .await
+        .map_err(ApiError::with_default_outcome)?
+    {
         Served::Forwarded(response) => Ok(response),
         Served::Local(index) => {
             let document = RevokedToken { name: name.clone(), index: index.get() };

@@ -91,7 +91,7 @@ pub(crate) fn parse_operation(line: &[u8]) -> Result<Operation, ApiError> {
 
 fn validate(document: OperationJson<'_>) -> Result<Operation, ApiError> {
     let precondition = precondition(document.if_match, document.if_none_match)?;
-    let key = parse::key(document.key, document.key_base64)?;
+    let key = parse::parse_key(document.key, document.key_base64)?;
     let key = key.ok_or_else(|| bad_json("an operation needs a \"key\""))?;
     let OperationJson { op, value, value_base64, content_type, .. } = document;
     let value = match (op, value, &value_base64, &content_type) {
@@ -100,7 +100,9 @@ fn validate(document: OperationJson<'_>) -> Result<Operation, ApiError> {
             let detail = "a delete has no \"value\", \"value_base64\" or \"content_type\"";
             return Err(bad_json(detail));
         }
-        (Op::Put, value, ..) => Some(parse::value(value, value_base64, content_type.as_deref())?),
+        (Op::Put, value, ..) => {
+            Some(parse::parse_value(value, value_base64, content_type.as_deref())?)
+        }
     };
     Ok(Operation { key, value, precondition })
 }
@@ -139,14 +141,15 @@ fn parse_operations(body: &Bytes) -> Result<Vec<Operation>, ApiError> {
         let lines = body.split(|byte| *byte == b'\n').zip(1_u64..);
         let lines = lines.filter(|(line, _)| !line.trim_ascii().is_empty());
         let in_line = |(line, number)| {
-            parse_operation(line).map_err(|error| error.with_location(&format!("line {number}")))
+            parse_operation(line)
+                .map_err(|error| error.with_body_location(&format!("line {number}")))
         };
         lines.map(in_line).collect::<Result<_, _>>()?
     };
     if ops.is_empty() {
         return Err(bad_json("the body contains no operation; send at least one"));
     }
-    parse::check_count(ops.len(), "a batch", "operations")?;
+    parse::check_change_count(ops.len(), "a batch", "operations")?;
     let mut keys = BTreeSet::new();
     match ops.iter().find(|op| !keys.insert(&op.key)) {
         None => Ok(ops),

@@ -155,8 +155,8 @@ async fn value(app: &App, head: &Parts) -> Result<Response, ApiError> {
     let (mut params, options) = ReadOptions::parse(app, head)?;
     // `long_poll` has read this parameter.
     params.duration("wait")?;
-    params.finish(GET_PARAMS)?;
-    let options = match prepare(app, head, options).await? {
+    params.refuse_unknown(GET_PARAMS)?;
+    let options = match wait_or_forward_read(app, head, options).await? {
         Served::Local(options) => options,
         Served::Forwarded(response) => return Ok(response),
     };
@@ -224,7 +224,7 @@ async fn long_poll(app: &App, head: &Parts, key: &Key) -> Result<Duration, ApiEr
     // All branches are cancel-safe.
     tokio::select! {
         _ = timeout(max_wait, wait_until_changed(&mut applied, is_new)) => {}
-        () = stop.requested() => {}
+        () = stop.wait_until_requested() => {}
         // The read that follows reports that there is no leader.
         () = feed::wait_until_stale(app) => {}
     }
@@ -250,14 +250,16 @@ pub(crate) async fn list(State(app): State<App>, head: Parts) -> Result<Response
     let started = Instant::now();
     let (mut params, options) = ReadOptions::parse(&app, &head)?;
     let cursor = params.bytes("cursor").unwrap_or_default();
-    let keys = params.keys()?.authorize_read(&Access::from_extensions(&app, &head.extensions))?;
+    let keys =
+        params.key_range()?.authorize_read(&Access::from_extensions(&app, &head.extensions))?;
     let keys = keys.intersect(parse::decode_cursor(cursor)?, None);
     let (limit, keys_only) = (params.limit()?, params.flag("keys_only", false)?);
-    params.finish(LIST_PARAMS)?;
-    let ReadOptions { consistency, at, deadline, .. } = match prepare(&app, &head, options).await? {
-        Served::Local(options) => options,
-        Served::Forwarded(response) => return Ok(response),
-    };
+    params.refuse_unknown(LIST_PARAMS)?;
+    let ReadOptions { consistency, at, deadline, .. } =
+        match wait_or_forward_read(&app, &head, options).await? {
+            Served::Local(options) => options,
+            Served::Forwarded(response) => return Ok(response),
+        };
     let read = match at {
         None => app.store.list(&keys, limit, consistency),
         Some(at) => {
@@ -293,7 +295,7 @@ async fn list_response(
     let ndjson = params::accepts(headers, "application/x-ndjson");
     let lengths = read.value.items.iter().map(|(_, entry)| entry.value().as_bytes().len());
     let bytes: usize = lengths.sum();
-    let next = read.value.next.as_ref().map(fields::cursor);
+    let next = read.value.next.as_ref().map(fields::page_cursor);
     let encode = move || {
         if ndjson { encode_ndjson(&read, keys_only) } else { encode_json(&read, keys_only) }
     };
@@ -319,7 +321,7 @@ fn encode_json(read: &ReadOutput<ListPage>, keys_only: bool) -> String {
     to_json(&Page {
         items: items.collect(),
         count: read.value.items.len(),
-        next_cursor: read.value.next.as_ref().map(fields::cursor),
+        next_cursor: read.value.next.as_ref().map(fields::page_cursor),
         index: read.index.map(Index::get),
     })
 }
@@ -334,7 +336,7 @@ fn encode_ndjson(read: &ReadOutput<ListPage>, keys_only: bool) -> String {
 }
 
 /// Waits until this node may serve a read, or forwards it.
-pub(crate) async fn prepare(
+pub(crate) async fn wait_or_forward_read(
     app: &App,
     head: &Parts,
     options: ReadOptions,
@@ -380,8 +382,8 @@ async fn ensure_fresh(
         }
         consistency = Consistency::Linearizable;
     }
-    let prepare = || app.store.read_barrier(consistency, request.deadline);
-    match forward::on_leader(app, request, prepare).await? {
+    let barrier = || app.store.read_barrier(consistency, request.deadline);
+    match forward::serve_or_forward(app, request, barrier).await? {
         Served::Forwarded(response) => Ok(Served::Forwarded(response)),
         Served::Local(()) => {
             wait_for_index(app, options, request.deadline).await?;

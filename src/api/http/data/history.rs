@@ -58,8 +58,8 @@ pub(crate) async fn history(State(app): State<App>, head: Parts) -> Result<Respo
     let (mut params, options) = get::ReadOptions::parse(&app, &head)?;
     let limit = params.limit()?;
     let before = params.number("before", 0, u64::MAX)?.map(Index::new);
-    params.finish(HISTORY_PARAMS)?;
-    if let Served::Forwarded(response) = get::prepare(&app, &head, options).await? {
+    params.refuse_unknown(HISTORY_PARAMS)?;
+    if let Served::Forwarded(response) = get::wait_or_forward_read(&app, &head, options).await? {
         return Ok(response);
     }
     if options.at.is_some() {

@@ -171,12 +171,12 @@ pub(crate) async fn serve_on_leader<T: Clone, R: Serialize>(
     let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
     let may_forward = params.flag("forward", true)?;
     let parsed = parse_params(&mut params)?;
-    params.finish(known)?;
+    params.refuse_unknown(known)?;
     let routed = forward::Request::new(head, Bytes::new(), deadline, may_forward);
     // A keep-alive may come twice.
     let routed = forward::Request { is_idempotent: true, ..routed };
     let access = Access::from_extensions(app, &head.extensions);
-    match read::on_leader(app, &routed, &access, || find(parsed.clone())).await? {
+    match read::read_or_forward(app, &routed, &access, || find(parsed.clone())).await? {
         Served::Forwarded(response) => Ok(response),
         Served::Local(found) => Ok(receipt::json_response(to_json(&found))),
     }

@@ -97,7 +97,7 @@ pub(crate) async fn acquire(
     let slots = params.number("slots", 1, SLOTS_MAX)?.unwrap_or(1);
     let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
     let may_forward = params.flag("forward", true)?;
-    params.finish(ACQUIRE_PARAMS)?;
+    params.refuse_unknown(ACQUIRE_PARAMS)?;
     if lease.is_some() && ttl_ms.is_some() && !head.headers.contains_key(FORWARDED_BY) {
         return Err(params::bad_parameter("ttl", "use lease or ttl, not both"));
     }
@@ -141,7 +141,7 @@ pub(crate) async fn acquire(
     };
     // Cancel-safe: the client leaves the queue.
     let response = tokio::select! {
-        served = forward::on_leader(&app, &routed, enqueue_and_wait) => match served? {
+        served = forward::serve_or_forward(&app, &routed, enqueue_and_wait) => match served? {
             Served::Forwarded(response) => response,
             Served::Local(client) => receipt::json_response(to_json(&lock_client(&client))),
         },
@@ -158,7 +158,7 @@ pub(crate) async fn acquire(
 /// Waits until a request for a lock must end because this node stops. If the node led, it has
 /// transferred leadership by then, and the new leader has the request.
 async fn shutdown_grace_elapsed(stop: StopToken) {
-    stop.requested().await;
+    stop.wait_until_requested().await;
     tokio::time::sleep(SHUTDOWN_GRACE).await;
 }
 
@@ -190,7 +190,8 @@ async fn dequeue(
     client: Parts,
     _permit: OwnedSemaphorePermit,
 ) -> Result<(), Infallible> {
-    let head = forward::head(Method::DELETE, &format!("{LEASES_PREFIX}{lease}"), &client);
+    let head =
+        forward::internal_request_head(Method::DELETE, &format!("{LEASES_PREFIX}{lease}"), &client);
     let is_stopping = app.tasks.stop_token().is_requested();
     let timeout = if is_stopping { SHUTDOWN_GRACE } else { app.config.limits.request_timeout };
     let deadline = Instant::now() + timeout;
@@ -198,9 +199,10 @@ async fn dequeue(
     let options = WriteOptions { principal, acks: None, trace: None, deadline };
     let routed = forward::Request::new(&head, Bytes::new(), deadline, true);
     let routed = forward::Request { is_idempotent: true, ..routed };
-    let _ =
-        forward::on_leader(&app, &routed, || app.store.leave_lock_queue(lease, options.clone()))
-            .await;
+    let _ = forward::serve_or_forward(&app, &routed, || {
+        app.store.leave_lock_queue(lease, options.clone())
+    })
+    .await;
     Ok(())
 }
 
@@ -214,7 +216,7 @@ fn uri_with_lease(lock_request: &LockRequest) -> Uri {
 }
 
 /// `GET /v1/locks/{name}`.
-pub(crate) async fn line(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
+pub(crate) async fn get_queue(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
     let (name, below) = parse_name(&head.uri)?;
     Access::from_extensions(&app, &head.extensions).check_keys(Right::Read, &below)?;
     let find = |()| {
@@ -232,7 +234,7 @@ pub(crate) async fn line(State(app): State<App>, head: Parts) -> Result<Response
 
 /// The name of a lock, and the keys of the clients in its queue.
 fn parse_name(uri: &Uri) -> Result<(Key, KeyRange), ApiError> {
-    let name = params::path_key(uri, LOCKS_PREFIX)?.for_command();
+    let name = params::path_key(uri, LOCKS_PREFIX)?.unchecked_for_command();
     // Each client adds its lease.
     Key::new(vec![0; name.as_bytes().len().saturating_add(SUFFIX_BYTES).max(1)])?;
     let below = lock_key_range(name.as_bytes());

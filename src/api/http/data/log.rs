@@ -53,11 +53,11 @@ pub(crate) async fn log(State(app): State<App>, request: Request) -> Result<Resp
     let limit = params.limit()?;
     let follow = params.flag("follow", false)?;
     let keys = params.bytes("prefix").map(KeyRange::prefix);
-    let max_staleness = feed::max_staleness(&mut params)?;
-    params.finish(LOG_PARAMS)?;
+    let max_staleness = feed::take_max_staleness(&mut params)?;
+    params.refuse_unknown(LOG_PARAMS)?;
     let access = Access::from_extensions(&app, request.extensions());
     let framing = Framing::from_accept(request.headers());
-    let from = feed::resume_after(request.headers())?.or(from);
+    let from = feed::resume_index(request.headers())?.or(from);
     let permit = if follow { Some(feed::acquire_permit(&app)?) } else { None };
     let staleness = app.store.staleness();
     let name = format!("log {keys:?} {framing:?}");
@@ -71,7 +71,7 @@ pub(crate) async fn log(State(app): State<App>, request: Request) -> Result<Resp
         }
         Some(permit) => {
             let limits = (max_staleness, access);
-            feed::respond(&app, permit, entries, (feed::single_chunk(first), next), limits)
+            feed::stream_response(&app, permit, entries, (feed::single_chunk(first), next), limits)
         }
     };
     read::set_staleness_header(response.headers_mut(), staleness);

@@ -19,7 +19,7 @@ const OPERATIONS_MAX: usize = 4096;
 
 /// Refuses a request that changes too many keys in one entry of the log. `what` is the body, such
 /// as "a batch", and `parts` the name of its parts.
-pub(super) fn check_count(count: usize, what: &str, parts: &str) -> Result<(), ApiError> {
+pub(super) fn check_change_count(count: usize, what: &str, parts: &str) -> Result<(), ApiError> {
     if count <= OPERATIONS_MAX {
         return Ok(());
     }
@@ -30,16 +30,16 @@ pub(super) fn check_count(count: usize, what: &str, parts: &str) -> Result<(), A
     Err(ApiError::new(ErrorCode::BodyTooLarge, detail))
 }
 
-/// Parses `key` or `key_base64`; `None` if both are missing.
-pub(super) fn key(
+/// Parses `parse_key` or `key_base64`; `None` if both are missing.
+pub(super) fn parse_key(
     text: Option<Cow<'_, str>>,
     base64: Option<Cow<'_, str>>,
 ) -> Result<Option<Key>, ApiError> {
-    Ok(bytes("key", text, base64)?.map(Key::new).transpose()?)
+    Ok(parse_bytes_field("key", text, base64)?.map(Key::new).transpose()?)
 }
 
 /// The bytes of the field `name` or `name_base64`; `None` if both are missing.
-pub(super) fn bytes(
+pub(super) fn parse_bytes_field(
     name: &str,
     text: Option<Cow<'_, str>>,
     base64: Option<Cow<'_, str>>,
@@ -52,8 +52,8 @@ pub(super) fn bytes(
     }
 }
 
-/// Parses `value` or `value_base64`, and `content_type`.
-pub(super) fn value(
+/// Parses `parse_value` or `value_base64`, and `content_type`.
+pub(super) fn parse_value(
     text: Option<&RawValue>,
     base64: Option<Cow<'_, str>>,
     content_type: Option<&str>,
@@ -116,12 +116,12 @@ fn compact(json: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::common::fields::cursor;
+    use crate::api::common::fields::page_cursor;
 
     #[test]
     fn cursor_round_trips_for_any_key() {
         for key in [&b"a"[..], b"\xff\x01", b"base64:", b"base64:/w==", "ñ".as_bytes()] {
-            let cursor = cursor(&Key::new(key).unwrap());
+            let cursor = page_cursor(&Key::new(key).unwrap());
             assert_eq!(decode_cursor(cursor.into_bytes()).unwrap(), key);
         }
         assert!(decode_cursor(b"base64:?".to_vec()).is_err());

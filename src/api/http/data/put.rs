@@ -30,7 +30,10 @@ use crate::api::common::{body, receipt};
 use crate::store::{Acks, ErrorCode};
 
 /// `POST /write`: each field of a JSON object becomes a key, all in one log entry.
-pub(crate) fn write(State(app): State<App>, request: Request) -> impl Future<Output = Response> {
+pub(crate) fn put_json_fields(
+    State(app): State<App>,
+    request: Request,
+) -> impl Future<Output = Response> {
     let build = |head: &Parts, body: Bytes, _: &mut Params| {
         params::refuse_precondition(&head.headers)?;
         parse_pairs(&body).map(Command::write)
@@ -41,9 +44,9 @@ pub(crate) fn write(State(app): State<App>, request: Request) -> impl Future<Out
 /// `PUT /v1/kv/{key}`.
 pub(crate) fn put(State(app): State<App>, request: Request) -> impl Future<Output = Response> {
     let build = |head: &Parts, body: Bytes, params: &mut Params| {
-        let key = params::path_key(&head.uri, KV_PREFIX)?.for_command();
+        let key = params::path_key(&head.uri, KV_PREFIX)?.unchecked_for_command();
         let precondition = params::precondition(&head.headers)?;
-        let (expiry, content_type) = (params.expiry()?, content_type(&head.headers)?);
+        let (expiry, content_type) = (params.lease_or_ttl()?, content_type(&head.headers)?);
         if body.is_empty() && !has_body(&head.headers) {
             let detail = "the request has no body, so it has no value; to set an empty value, send \
                           Content-Length: 0, as curl --data '' does";
@@ -75,7 +78,7 @@ fn has_body(headers: &HeaderMap) -> bool {
 /// `DELETE /v1/kv/{key}`.
 pub(crate) fn delete(State(app): State<App>, request: Request) -> impl Future<Output = Response> {
     let build = |head: &Parts, _: Bytes, _: &mut Params| {
-        let key = params::path_key(&head.uri, KV_PREFIX)?.for_command();
+        let key = params::path_key(&head.uri, KV_PREFIX)?.unchecked_for_command();
         let precondition = params::precondition(&head.headers)?;
         Ok(Command::Delete { key, precondition })
     };
@@ -142,7 +145,7 @@ async fn write_inner(
     let may_forward = kind.may_forward.unwrap_or(may_forward);
     let body = body::read(body, head, app, deadline).await?;
     let command = build(head, body.clone(), &mut params)?;
-    params.finish(kind.query)?;
+    params.refuse_unknown(kind.query)?;
     let routed = forward::Request::new(head, body, deadline, may_forward);
     submit(app, &routed, &Access::from_extensions(app, &head.extensions), &command, acks).await
 }
@@ -155,7 +158,7 @@ pub(crate) fn parse_pairs(body: &Bytes) -> Result<Vec<(Key, Value)>, ApiError> {
         ApiError::new(ErrorCode::BadJson, detail)
     };
     let fields = match serde_json::from_slice(body) {
-        Ok(Object(fields)) => fields,
+        Ok(OrderedJsonObject(fields)) => fields,
         Err(error) if error.is_data() => {
             let detail = "the body is JSON, but not an object; send an object like \
                           {\"key\":\"value\"}, in which each field becomes a key";
@@ -168,7 +171,7 @@ pub(crate) fn parse_pairs(body: &Bytes) -> Result<Vec<(Key, Value)>, ApiError> {
             "the JSON object is empty, so there is nothing to write; send at least one field";
         return Err(ApiError::new(ErrorCode::NotAnObject, detail));
     }
-    parse::check_count(fields.len(), "an object", "fields")?;
+    parse::check_change_count(fields.len(), "an object", "fields")?;
     let pair = |(name, value): (String, &RawValue)| {
         // Checks numbers and nesting, which a raw value does not.
         serde_json::from_str::<Json>(value.get()).map_err(not_json)?;
@@ -180,20 +183,23 @@ pub(crate) fn parse_pairs(body: &Bytes) -> Result<Vec<(Key, Value)>, ApiError> {
 
 /// A JSON object: its fields in their order, with their values as the client wrote them. If a name
 /// appears again, its last value takes the place of the first one.
-struct Object<'a>(Vec<(String, &'a RawValue)>);
+struct OrderedJsonObject<'a>(Vec<(String, &'a RawValue)>);
 
-impl<'a> Deserialize<'a> for Object<'a> {
+impl<'a> Deserialize<'a> for OrderedJsonObject<'a> {
     fn deserialize<D: Deserializer<'a>>(deserializer: D) -> Result<Self, D::Error> {
         struct Visitor;
 
         impl<'a> serde::de::Visitor<'a> for Visitor {
-            type Value = Object<'a>;
+            type Value = OrderedJsonObject<'a>;
 
             fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                 f.write_str("a JSON object")
             }
 
-            fn visit_map<A: MapAccess<'a>>(self, mut map: A) -> Result<Object<'a>, A::Error> {
+            fn visit_map<A: MapAccess<'a>>(
+                self,
+                mut map: A,
+            ) -> Result<OrderedJsonObject<'a>, A::Error> {
                 let mut fields: Vec<(String, &'a RawValue)> = Vec::new();
                 let mut positions: BTreeMap<String, usize> = BTreeMap::new();
                 while let Some((name, value)) = map.next_entry::<String, &'a RawValue>()? {
@@ -204,7 +210,7 @@ impl<'a> Deserialize<'a> for Object<'a> {
                         None => fields.push((name, value)),
                     }
                 }
-                Ok(Object(fields))
+                Ok(OrderedJsonObject(fields))
             }
         }
 

@@ -54,7 +54,7 @@ pub(crate) async fn txn(State(app): State<App>, request: Request) -> Response {
 }
 
 /// `POST /v1/kv/{key}?op=add`: adds the number in the body, or 1 if the body is empty.
-pub(crate) async fn add(State(app): State<App>, request: Request) -> Response {
+pub(crate) async fn increment(State(app): State<App>, request: Request) -> Response {
     let build = |head: &Parts, body: Bytes, params: &mut Params| {
         if params.text("op")?.as_deref() != Some("add") {
             let detail = "POST to a key needs op=add, which adds the number in the body. To set a \
@@ -62,7 +62,7 @@ pub(crate) async fn add(State(app): State<App>, request: Request) -> Response {
             return Err(ApiError::new(ErrorCode::BadParameter, detail));
         }
         params::refuse_precondition(&head.headers)?;
-        let key = params::path_key(&head.uri, KV_PREFIX)?.for_command();
+        let key = params::path_key(&head.uri, KV_PREFIX)?.unchecked_for_command();
         let amount = match std::str::from_utf8(body.trim_ascii()) {
             Ok("") => Some(1),
             text => text.ok().and_then(|text| text.parse().ok()),
@@ -248,7 +248,9 @@ fn parse_each<'a, D: Deserialize<'a>, T>(
     let parse = |(at, element): (usize, &&'a RawValue)| {
         let document =
             serde_json::from_str(element.get()).map_err(|error| bad_json(error.to_string()));
-        document.and_then(&mut check).map_err(|error| error.with_location(&format!("{list}[{at}]")))
+        document
+            .and_then(&mut check)
+            .map_err(|error| error.with_body_location(&format!("{list}[{at}]")))
     };
     elements.iter().enumerate().map(parse).collect()
 }
@@ -274,10 +276,10 @@ impl KeySelector {
 
 fn parse_condition(document: ConditionJson<'_>) -> Result<Condition, ApiError> {
     let keys = KeySelector {
-        key: parse::key(document.key, document.key_base64)?,
-        prefix: parse::bytes("prefix", document.prefix, document.prefix_base64)?,
-        start: parse::bytes("start", document.start, document.start_base64)?,
-        end: parse::bytes("end", document.end, document.end_base64)?,
+        key: parse::parse_key(document.key, document.key_base64)?,
+        prefix: parse::parse_bytes_field("prefix", document.prefix, document.prefix_base64)?,
+        start: parse::parse_bytes_field("start", document.start, document.start_base64)?,
+        end: parse::parse_bytes_field("end", document.end, document.end_base64)?,
     }
     .range()?;
     let ConditionJson { op, exists, value_base64, .. } = document;
@@ -310,7 +312,7 @@ fn parse_condition(document: ConditionJson<'_>) -> Result<Condition, ApiError> {
             (relation, Operand::Number(Field::Version, 0))
         }
         (None, true, None, _) => {
-            (relation, Operand::Value(parse::value(document.value, value_base64, None)?))
+            (relation, Operand::Value(parse::parse_value(document.value, value_base64, None)?))
         }
         (None, false, Some(operand), None) => (relation, operand),
         _ => {
@@ -366,16 +368,16 @@ fn parse_op(
     let lease = document.lease.filter(|lease| op != Op::Update || lease != "0");
     let lease = lease.map(|lease| lease.parse::<LeaseId>()).transpose()?;
     let keys = KeySelector {
-        key: parse::key(document.key, document.key_base64)?,
-        prefix: parse::bytes("prefix", document.prefix, document.prefix_base64)?,
-        start: parse::bytes("start", document.start, document.start_base64)?,
-        end: parse::bytes("end", document.end, document.end_base64)?,
+        key: parse::parse_key(document.key, document.key_base64)?,
+        prefix: parse::parse_bytes_field("prefix", document.prefix, document.prefix_base64)?,
+        start: parse::parse_bytes_field("start", document.start, document.start_base64)?,
+        end: parse::parse_bytes_field("end", document.end, document.end_base64)?,
     };
     let require_key = |key: Option<Key>| key.ok_or_else(|| bad_json("this op needs a \"key\""));
     Ok(match op {
         Op::Put => {
             let OpJson { value, value_base64, content_type, .. } = document;
-            let value = parse::value(value, value_base64, content_type.as_deref())?;
+            let value = parse::parse_value(value, value_base64, content_type.as_deref())?;
             TxnOp::Put { key: require_key(keys.key)?, value, lease }
         }
         Op::Update => {
@@ -384,7 +386,7 @@ fn parse_op(
             if content_type.is_some() && !has_value {
                 return Err(bad_json("a content type needs its value"));
             }
-            let value = || parse::value(value, value_base64, content_type.as_deref());
+            let value = || parse::parse_value(value, value_base64, content_type.as_deref());
             let value = if has_value { Some(value()?) } else { None };
             TxnOp::Update { key: require_key(keys.key)?, value, lease: has_lease.then_some(lease) }
         }

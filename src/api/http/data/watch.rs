@@ -96,17 +96,17 @@ impl Change {
 pub(crate) async fn watch(State(app): State<App>, request: Request) -> Result<Response, ApiError> {
     let mut params = Params::parse(request.uri())?;
     let access = Access::from_extensions(&app, request.extensions());
-    let keys = params.keys()?.authorize_read(&access)?;
+    let keys = params.key_range()?.authorize_read(&access)?;
     let from = params.number("from", 0, u64::MAX)?.map(Index::new);
     let with_state = params.flag("state", false)?;
     let with_prev = params.flag("prev", false)?;
-    let max_staleness = feed::max_staleness(&mut params)?;
-    params.finish(WATCH_PARAMS)?;
+    let max_staleness = feed::take_max_staleness(&mut params)?;
+    params.refuse_unknown(WATCH_PARAMS)?;
     if with_state && from.is_some() {
         return Err(params::bad_parameter("state", "gives the current keys, so it needs no from="));
     }
     // A browser reconnects with the same URL, and sends its last event id.
-    let from = feed::resume_after(request.headers())?.or(from);
+    let from = feed::resume_index(request.headers())?.or(from);
     let framing = Framing::from_accept(request.headers());
     let (permit, staleness) = (feed::acquire_permit(&app)?, app.store.staleness());
     let name = format!("{keys:?} {with_prev} {framing:?}");
@@ -121,7 +121,7 @@ pub(crate) async fn watch(State(app): State<App>, request: Request) -> Result<Re
     };
     let mut feed = WatchFeed { app: app.clone(), name, keys, with_prev, framing, state };
     let first = if from.is_some() { feed.read(next).await? } else { (feed::no_chunks(), next) };
-    let mut response = feed::respond(&app, permit, feed, first, (max_staleness, access));
+    let mut response = feed::stream_response(&app, permit, feed, first, (max_staleness, access));
     read::set_staleness_header(response.headers_mut(), staleness);
     Ok(response)
 }
@@ -168,7 +168,7 @@ impl Feed for WatchFeed {
             };
             let items = page.items.iter().map(|(key, entry)| item(key, entry, false));
             let state = WatchLine::State { state: items.collect() };
-            return Ok((feed::single_chunk(self.framing.event("state", None, &state)), next));
+            return Ok((feed::single_chunk(self.framing.event_frame("state", None, &state)), next));
         }
         let (mut changes, next) = self.app.store.changes(next, &self.keys)?;
         changes.sort_by(|one, other| (one.index, &one.key).cmp(&(other.index, &other.key)));
@@ -185,7 +185,7 @@ impl Feed for WatchFeed {
         }
         let upto = upto?;
         let mark = WatchLine::Bookmark { index: upto.get(), staleness_ms: age.map(whole_ms) };
-        Some(self.framing.event("bookmark", Some(upto), &mark).into())
+        Some(self.framing.event_frame("bookmark", Some(upto), &mark).into())
     }
 }
 

@@ -65,8 +65,8 @@ pub(crate) async fn get_status(State(app): State<App>, head: Parts) -> Result<Re
     let id: WriteId = params::path_suffix(&head.uri, WRITES_PREFIX).parse()?;
     let access = Access::from_extensions(&app, &head.extensions);
     let (params, options) = get::ReadOptions::parse(&app, &head)?;
-    params.finish(STATUS_PARAMS)?;
-    if let Served::Forwarded(response) = get::prepare(&app, &head, options).await? {
+    params.refuse_unknown(STATUS_PARAMS)?;
+    if let Served::Forwarded(response) = get::wait_or_forward_read(&app, &head, options).await? {
         return Ok(response);
     }
     if options.at.is_some() {

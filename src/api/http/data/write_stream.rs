@@ -43,7 +43,7 @@ use crate::api::common::fields::to_json;
 use crate::api::common::forward::{self, Served};
 use crate::api::common::names::FORWARDED_BY;
 use crate::api::common::params::{self, Param, ParamKind, Params};
-use crate::api::common::write::write_result;
+use crate::api::common::write::result_label;
 use crate::store::{AdmissionPermit, ErrorCode, StoreError, WriteOutcome};
 
 /// Maximum lines in a group.
@@ -95,7 +95,7 @@ async fn open_stream(app: App, request: Request) -> Result<Response, ApiError> {
     let timeout = params.timeout(app.config.limits.request_timeout)?;
     let may_forward = params.flag("forward", true)?;
     let first = params.number("first_line", 1, u64::MAX)?.unwrap_or(1);
-    params.finish(STREAM_PARAMS)?;
+    params.refuse_unknown(STREAM_PARAMS)?;
     params::refuse_precondition(request.headers())?;
     params::refuse_idempotency_key(request.headers(), "not possible for a stream")?;
     let (head, body) = request.into_parts();
@@ -110,13 +110,13 @@ async fn open_stream(app: App, request: Request) -> Result<Response, ApiError> {
     }
     if !may_forward {
         let here = forward::Request::new(&head, Bytes::new(), deadline, may_forward);
-        forward::route(&app, &here).await?;
+        forward::forward_unless_leader(&app, &here).await?;
     }
     let permit = app.limits.streams.clone().try_acquire_owned().map_err(|_| {
         let detail = format!(
             "all streams of this node are in use (at most {STREAMS_MAX}); use another node"
         );
-        ApiError::new(ErrorCode::Overloaded, detail).retry_after(Duration::from_secs(1))
+        ApiError::new(ErrorCode::Overloaded, detail).with_retry_after(Duration::from_secs(1))
     })?;
     let line_max_bytes = usize::try_from(app.config.limits.body_max_bytes).unwrap_or(usize::MAX);
     let reader = LineReader {
@@ -127,7 +127,7 @@ async fn open_stream(app: App, request: Request) -> Result<Response, ApiError> {
         line_max_bytes,
     };
     let stop = app.tasks.stop_token();
-    let client = forward::head(Method::POST, "", &head);
+    let client = forward::internal_request_head(Method::POST, "", &head);
     let write_stream =
         WriteStream { app, client, reader, next: first, timeout, stop, _permit: permit };
     let responses = stream::unfold(Some(write_stream), |write_stream| async move {
@@ -258,7 +258,7 @@ impl WriteStream {
         let lines = tokio::select! {
             biased;
             lines = self.reader.next_group() => lines,
-            () = self.stop.requested() => return Err(shutdown_error()),
+            () = self.stop.wait_until_requested() => return Err(shutdown_error()),
         };
         lines.map_err(|end| match end {
             EndOfInput::Complete | EndOfInput::Disconnected => None,
@@ -277,8 +277,11 @@ impl WriteStream {
         let first = self.next;
         self.next = first.saturating_add(count(&lines));
         let deadline = Instant::now() + self.timeout;
-        let head =
-            forward::head(Method::POST, &format!("/v1/stream?first_line={first}"), &self.client);
+        let head = forward::internal_request_head(
+            Method::POST,
+            &format!("/v1/stream?first_line={first}"),
+            &self.client,
+        );
         let group = LineGroup { app: &self.app, head: &head, lines, first, deadline };
         let mut processing = pin!(group.process());
         loop {
@@ -338,7 +341,7 @@ impl LineGroup<'_> {
         Access::from_extensions(self.app, &self.head.extensions).revalidate(self.app)?;
         let request = forward::Request::new(self.head, self.lines.clone(), self.deadline, true);
         let request = forward::Request { is_stream_batch: true, ..request };
-        match forward::on_leader(self.app, &request, || self.process_locally()).await? {
+        match forward::serve_or_forward(self.app, &request, || self.process_locally()).await? {
             Served::Local(responses) => Ok(responses),
             Served::Forwarded(response) => ResponseLines::from_leader_response(response).await,
         }
@@ -407,7 +410,7 @@ impl LineGroup<'_> {
                     let error = ApiError::from(error).with_default_outcome();
                     responses.is_last |= error.write_outcome() == Some(WriteOutcome::Unknown);
                     responses.push_failed(number, &error.clone().into_inline());
-                    write_result(&error)
+                    result_label(&error)
                 }
             };
             metrics.api.writes.increment(op, result);
@@ -440,7 +443,7 @@ impl GroupError {
     /// How to count it; `None` if the leader has counted it.
     fn result(&self) -> Option<WriteResult> {
         match self {
-            Self::Local(error) => Some(write_result(error)),
+            Self::Local(error) => Some(result_label(error)),
             Self::Forwarded(_) => None,
         }
     }

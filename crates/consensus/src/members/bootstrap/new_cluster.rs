@@ -73,7 +73,7 @@ pub enum BootstrapError {
 }
 
 /// What a node without an identity is waiting for, as text.
-pub type Progress = watch::Receiver<String>;
+pub type BootstrapProgress = watch::Receiver<String>;
 
 /// A leader's invitation to join its cluster.
 #[derive(Debug, Clone)]
@@ -88,7 +88,7 @@ pub struct Bootstrapper {
     pub(crate) config: NodeConfig,
     pub(crate) os: Os,
     pub(crate) transport: Arc<dyn Transport>,
-    progress: watch::Sender<String>,
+    progress_text: watch::Sender<String>,
     joined: watch::Sender<Option<Identity>>,
     pub(crate) invitation: watch::Sender<Option<Invitation>>,
     /// The id of this disk if it joins a cluster. Generated once, so that a repeated request has
@@ -142,7 +142,7 @@ impl Bootstrapper {
             config,
             os,
             transport,
-            progress: watch::Sender::new("starting".to_owned()),
+            progress_text: watch::Sender::new("starting".to_owned()),
             joined: watch::Sender::new(None),
             invitation: watch::Sender::new(None),
             write_lock: Mutex::new(()),
@@ -150,8 +150,8 @@ impl Bootstrapper {
     }
 
     /// What this node is waiting for, as text.
-    pub fn progress(&self) -> Progress {
-        self.progress.subscribe()
+    pub fn progress_text(&self) -> BootstrapProgress {
+        self.progress_text.subscribe()
     }
 
     /// Waits until this node has an identity: from its own bootstrap, from a bootstrap node, or
@@ -363,7 +363,7 @@ impl Bootstrapper {
 
     /// Reports what this node does or waits for.
     pub fn report_progress(&self, what: &str) {
-        let is_changed = self.progress.send_if_modified(|said| {
+        let is_changed = self.progress_text.send_if_modified(|said| {
             let is_changed = said != what;
             what.clone_into(said);
             is_changed
@@ -718,7 +718,7 @@ mod tests {
             let ended = async { tokio::join!(one.acquire_identity(), two.acquire_identity()) };
             assert!(tokio::time::timeout(Duration::from_secs(3), ended).await.is_err());
             for (node, said) in [(&one, first), (&two, second)] {
-                let says = node.progress().borrow().clone();
+                let says = node.progress_text().borrow().clone();
                 assert!(says.contains(said), "{says}");
                 assert_eq!(on_disk(node), None);
             }

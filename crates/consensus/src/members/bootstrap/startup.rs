@@ -32,7 +32,7 @@ impl Cluster {
         if is_initialized || !identity.is_bootstrap_node {
             return Ok(());
         }
-        let report = |what: &str| self.set_wait_reason(what);
+        let report = |what: &str| self.set_leaderless_reason(what);
         distribute_identities(identity, &*raft.context().transport, report).await;
         self.wait_for_voters().await;
         let members = identity.members.iter().map(|member| {

@@ -109,7 +109,7 @@ impl Cluster {
                 // Cancel-safe: every step of a round is idempotent.
                 tokio::select! {
                     () = this.check_disk_integrity(round_timeout) => {}
-                    () = stop.requested() => {}
+                    () = stop.wait_until_requested() => {}
                 }
                 let is_intact = *disk.borrow_and_update() == DiskIntegrity::Intact;
                 let wait = if is_intact {
@@ -126,7 +126,7 @@ impl Cluster {
                 tokio::select! {
                     () = tokio::time::sleep(wait) => {}
                     Ok(()) = disk.changed() => {}
-                    () = stop.requested() => {}
+                    () = stop.wait_until_requested() => {}
                 }
             }
             Ok::<(), StartError>(())
@@ -146,7 +146,7 @@ impl Cluster {
                 self.exchange_reports(round_timeout).await;
                 self.confirm_disk_if_quorum().await;
             }
-            DiskIntegrity::Lost(lost) => self.request_rejoin(lost).await,
+            DiskIntegrity::Lost(lost) => self.ask_if_rejoin_is_safe(lost).await,
         }
     }
 
@@ -193,7 +193,12 @@ impl Cluster {
             url: self.inner.advertised.url().to_string(),
             voters: raft.voter_sets().into_iter().map(ids).collect(),
             leader: raft.last_known_leader().map(elected),
-            acknowledged: raft.followers().acknowledged().into_iter().map(acknowledged).collect(),
+            acknowledged: raft
+                .followers()
+                .last_acked_entries()
+                .into_iter()
+                .map(acknowledged)
+                .collect(),
         }
     }
 
@@ -265,7 +270,7 @@ impl Cluster {
         if self.peer_urls().is_empty()
             && let Ok(url) = report.url.parse()
         {
-            raft.addresses().record_observed(RaftId::new(report.raft_id), &url);
+            raft.address_book().record_observed(RaftId::new(report.raft_id), &url);
         }
         let lost = LostEntries {
             acknowledged: upto.index,

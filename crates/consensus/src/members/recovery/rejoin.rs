@@ -60,7 +60,8 @@ impl Bootstrapper {
                         members,
                         ..
                     }) => {
-                        let has_rejoined = is_replaced(identity, members, &self.config.advertise);
+                        let has_rejoined =
+                            is_superseded_by_rejoin(identity, members, &self.config.advertise);
                         if *standing == MembershipStatus::Removed && !has_rejoined {
                             let cluster = format!("{} (as {url} says)", identity.cluster);
                             return Some(RemovalReason::Removed { cluster });
@@ -97,9 +98,9 @@ impl Bootstrapper {
 
 impl Cluster {
     /// Asks whether the cluster works without this node and has the lost entries.
-    pub(super) async fn request_rejoin(&self, lost: LostEntries) {
+    pub(super) async fn ask_if_rejoin_is_safe(&self, lost: LostEntries) {
         let (raft, identity) = (&self.inner.raft, &self.inner.identity);
-        let Some(upto) = raft.followers().acknowledged_by(identity.node) else { return };
+        let Some(upto) = raft.followers().last_acked_entry_of(identity.node) else { return };
         let request = &rejoin_request(identity, Some(upto));
         let others = self.peer_urls();
         let mut responses: FuturesUnordered<_> = others
@@ -132,7 +133,7 @@ impl Cluster {
 
     /// On the leader: whether a majority without `requester` follows this leader and has all
     /// committed entries, among them the one at `(term, index)`, which `requester` has lost.
-    pub(crate) async fn check_quorum_without(
+    pub(crate) async fn check_quorum_without_node(
         &self,
         requester: RaftId,
         term: u64,
@@ -157,7 +158,7 @@ impl Cluster {
             _ => return Err("the leader does not have that entry".to_owned()),
         }
         let committed = raft.committed().map(|at| at.index);
-        let matched = raft.matched();
+        let matched = raft.match_indexes();
         let has = |node: &&RaftId| **node == me || matched.get(node).copied() >= committed;
         let is_kept = |voters: &BTreeSet<RaftId>| {
             voters.iter().filter(|node| **node != requester).filter(has).count() > voters.len() / 2
@@ -199,7 +200,11 @@ fn plan_rejoin(
 
 /// Whether a member with this node's name has this node's address. Then the node had joined again,
 /// and an older copy of its data was restored after that.
-pub(crate) fn is_replaced(identity: &Identity, members: &[MemberRecord], at: &NodeUrl) -> bool {
+pub(crate) fn is_superseded_by_rejoin(
+    identity: &Identity,
+    members: &[MemberRecord],
+    at: &NodeUrl,
+) -> bool {
     let has_same_name = |member: &MemberRecord| member.name == identity.name.as_str();
     members.iter().any(|member| has_same_name(member) && member.url == at.as_str())
 }

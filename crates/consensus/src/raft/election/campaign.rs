@@ -90,7 +90,7 @@ impl Raft {
     /// The term in which this node led when it stopped, if it led then. openraft does not remember
     /// after a restart that this node was elected, but the log does.
     pub(crate) fn term_led_before_restart(&self) -> Option<Term> {
-        let last = codec::decode_vote(self.wal().saved(Slot::Vote)?).ok()?;
+        let last = codec::decode_vote(self.wal().saved_slot(Slot::Vote)?).ok()?;
         let is_mine = last.leader_id.voted_for == self.inner.context.me.node.get();
         (last.committed && is_mine).then(|| Term::new(last.leader_id.term))
     }

@@ -113,7 +113,7 @@ impl SentHeartbeats {
     }
 
     /// Records that a heartbeat is sent. True if it is more than an interval late.
-    pub(crate) fn is_late(&self, term: Term, now: Duration) -> bool {
+    pub(crate) fn record_and_check_late(&self, term: Term, now: Duration) -> bool {
         let mut last = lock(&self.last);
         let before = last.replace((term, now)).filter(|(before, _)| *before == term);
         before.is_some_and(|(_, at)| now.saturating_sub(at) > self.interval.saturating_mul(2))
@@ -168,10 +168,10 @@ mod tests {
     #[test]
     fn a_leaders_heartbeat_is_late_after_two_intervals_of_one_term() {
         let (beat, term) = (SentHeartbeats::new(INTERVAL), Term::new(3));
-        assert!(!beat.is_late(term, ms(0)));
-        assert!(!beat.is_late(term, ms(1)), "the same heartbeat to another follower");
-        assert!(!beat.is_late(term, ms(101)));
-        assert!(beat.is_late(term, ms(202)));
-        assert!(!beat.is_late(Term::new(4), ms(900)));
+        assert!(!beat.record_and_check_late(term, ms(0)));
+        assert!(!beat.record_and_check_late(term, ms(1)), "the same heartbeat to another follower");
+        assert!(!beat.record_and_check_late(term, ms(101)));
+        assert!(beat.record_and_check_late(term, ms(202)));
+        assert!(!beat.record_and_check_late(Term::new(4), ms(900)));
     }
 }

@@ -40,7 +40,12 @@ struct CommitReports {
 }
 
 impl Freshness {
-    pub(crate) fn report(&self, committed: Option<Index>, applied: Option<Index>, as_of: Duration) {
+    pub(crate) fn record_leader_commit(
+        &self,
+        committed: Option<Index>,
+        applied: Option<Index>,
+        as_of: Duration,
+    ) {
         let mut reports = lock(&self.0);
         reports.advance(applied);
         reports.reported = Some((committed, as_of));
@@ -116,9 +121,9 @@ mod tests {
     fn a_follower_is_as_fresh_as_the_last_message_whose_commits_it_has_applied() {
         let freshness = Freshness::default();
         assert_eq!(freshness.staleness(Some(at(5)), None, ms(100)), None);
-        freshness.report(Some(at(5)), Some(at(5)), ms(100));
+        freshness.record_leader_commit(Some(at(5)), Some(at(5)), ms(100));
         assert_eq!(freshness.staleness(Some(at(5)), None, ms(130)), Some(ms(30)));
-        freshness.report(Some(at(9)), Some(at(5)), ms(150));
+        freshness.record_leader_commit(Some(at(9)), Some(at(5)), ms(150));
         assert_eq!(
             freshness.staleness(Some(at(5)), None, ms(200)),
             Some(ms(100)),
@@ -137,8 +142,8 @@ mod tests {
     #[test]
     fn an_older_view_never_makes_a_follower_look_fresher() {
         let freshness = Freshness::default();
-        freshness.report(Some(at(5)), Some(at(5)), ms(100));
-        freshness.report(Some(at(5)), Some(at(5)), ms(40));
+        freshness.record_leader_commit(Some(at(5)), Some(at(5)), ms(100));
+        freshness.record_leader_commit(Some(at(5)), Some(at(5)), ms(40));
         assert_eq!(freshness.staleness(Some(at(5)), None, ms(150)), Some(ms(50)));
     }
 

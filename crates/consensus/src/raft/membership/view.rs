@@ -64,7 +64,7 @@ impl MembershipCache {
     }
 
     /// The status of this node.
-    pub(crate) fn status(&self, metrics: &RaftMetrics<TypeConfig>) -> Status {
+    pub(crate) fn node_status(&self, metrics: &RaftMetrics<TypeConfig>) -> Status {
         let members = self.members(&metrics.membership_config);
         let role = match metrics.state {
             ServerState::Leader => Role::Leader,

@@ -35,7 +35,7 @@ impl Raft {
             };
             tokio::select! {
                 () = beats => {}
-                () = stop.requested() => {}
+                () = stop.wait_until_requested() => {}
             }
             Ok::<(), StartError>(())
         };

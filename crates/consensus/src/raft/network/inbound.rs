@@ -20,11 +20,11 @@ use crate::transcript::Event;
 /// How long the response to a heartbeat waits for the disk. An idle disk is faster.
 const HEARTBEAT_DISK_TIMEOUT: Duration = Duration::from_millis(5);
 
-pub(crate) fn malformed(why: impl std::fmt::Display) -> Refusal {
+pub(crate) fn malformed_refusal(why: impl std::fmt::Display) -> Refusal {
     Refusal::new(RefusalReason::Malformed, why)
 }
 
-pub(crate) fn stopped(why: impl std::fmt::Display) -> Refusal {
+pub(crate) fn stopped_refusal(why: impl std::fmt::Display) -> Refusal {
     Refusal::new(RefusalReason::NotReady, why)
 }
 
@@ -38,12 +38,12 @@ pub(crate) enum SenderRole {
 /// Refuses a vote in the name of another node. openraft would accept it.
 pub(crate) fn check_sender(from: RaftId, vote: &Vote, role: SenderRole) -> Result<(), Refusal> {
     if vote.leader_id.voted_for != from.get() {
-        return Err(malformed(format_args!(
+        return Err(malformed_refusal(format_args!(
             "node {from} has sent a vote in the name of another node"
         )));
     }
     if vote.committed != (role == SenderRole::Leader) {
-        return Err(malformed(format_args!("a {role:?} does not send such a vote")));
+        return Err(malformed_refusal(format_args!("a {role:?} does not send such a vote")));
     }
     Ok(())
 }
@@ -63,11 +63,11 @@ impl Raft {
         let received = self.now();
         let span = spans.receive_span(trace);
         let bytes = body.len() as u64;
-        let append = messages::decode_append(body).map_err(malformed);
+        let append = messages::decode_append(body).map_err(malformed_refusal);
         let last = append.as_ref().ok().and_then(|append| append.request.entries.last());
         let last = last.map(|last| Index::new(last.log_id.index));
         if let Some((last, context)) = last.zip(span.context()) {
-            spans.mark(last, context, received);
+            spans.remember_entry_trace(last, context, received);
         }
         let response = match append {
             Ok(append) => match check_space(&append.request.entries, bytes) {
@@ -89,7 +89,7 @@ impl Raft {
         if let (Some((last, context)), true) =
             (last.zip(span.context()), result != AppendResult::Success)
         {
-            spans.unmark(last, context);
+            spans.forget_entry_trace(last, context);
         }
         // A message without entries only tells the commit index, and does not use the disk.
         if last.is_some() || response.is_err() {
@@ -107,7 +107,7 @@ impl Raft {
     ) -> Result<Bytes, Refusal> {
         let context = &self.inner.context;
         let (received, metrics) = (self.now(), &context.metrics.follower);
-        let append = messages::decode_append(body).map_err(malformed)?;
+        let append = messages::decode_append(body).map_err(malformed_refusal)?;
         let response = self.append_heartbeat(from, append).await?;
         // A heartbeat of a deposed leader does not count.
         if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
@@ -151,7 +151,7 @@ impl Raft {
             tokio::select! {
                 biased;
                 response = response.as_mut() => return response,
-                follows = follows => if !(follows.map_err(stopped)? && is_empty) {
+                follows = follows => if !(follows.map_err(stopped_refusal)? && is_empty) {
                     return response.await;
                 },
             }
@@ -168,7 +168,8 @@ impl Raft {
         check_sender(from, &append.request.vote, SenderRole::Leader)?;
         let commit_report = self.commit_report(&append);
         let entries = self.entries_to_log(&append.request.entries);
-        let response = self.inner.openraft.append_entries(append.request).await.map_err(stopped)?;
+        let response =
+            self.inner.openraft.append_entries(append.request).await.map_err(stopped_refusal)?;
         if response.is_success() {
             self.update_freshness(commit_report);
             self.log_replicated(from, &entries);
@@ -211,7 +212,11 @@ impl Raft {
 
     fn update_freshness(&self, commit_report: Option<(Option<Index>, Duration)>) {
         if let Some((committed, as_of)) = commit_report {
-            self.inner.leader.freshness.report(committed, self.status().applied, as_of);
+            self.inner.leader.freshness.record_leader_commit(
+                committed,
+                self.status().applied,
+                as_of,
+            );
         }
     }
 
@@ -233,7 +238,7 @@ impl Raft {
         rpc: Rpc,
         body: Bytes,
     ) -> Result<Bytes, Refusal> {
-        let request = messages::decode_vote_request(body).map_err(malformed)?;
+        let request = messages::decode_vote_request(body).map_err(malformed_refusal)?;
         check_sender(from, &request.vote, SenderRole::Candidate)?;
         let (term, is_pre_vote) = (Term::new(request.vote.leader_id.term), rpc == Rpc::PreVote);
         let kind = if is_pre_vote { VoteKind::PreVote } else { VoteKind::Vote };
@@ -242,7 +247,7 @@ impl Raft {
             (None, VoteKind::PreVote) => self.inner.openraft.pre_vote(request).await,
             (None, VoteKind::Vote) => self.inner.openraft.vote(request).await,
         };
-        let response = response.map_err(stopped)?;
+        let response = response.map_err(stopped_refusal)?;
         let result = if response.vote_granted { VoteResult::Granted } else { VoteResult::Rejected };
         self.inner.context.metrics.raft.votes.increment(kind, result);
         if let Some(candidate) = self.status().member(from) {
@@ -259,11 +264,11 @@ impl Raft {
         from: RaftId,
         body: Bytes,
     ) -> Result<Bytes, Refusal> {
-        let request = messages::decode_transfer(body).map_err(malformed)?;
+        let request = messages::decode_transfer_leader(body).map_err(malformed_refusal)?;
         check_sender(from, request.from_leader(), SenderRole::Leader)?;
         // The leader asks to be replaced, so this node may vote for another node at once.
         self.inner.leader.expired_lease.set(None);
-        match self.inner.openraft.handle_transfer_leader(request).await.map_err(stopped)? {
+        match self.inner.openraft.handle_transfer_leader(request).await.map_err(stopped_refusal)? {
             Ok(()) => Ok(Bytes::new()),
             Err(refused) => Err(Refusal::new(RefusalReason::NotReady, refused)),
         }

@@ -12,8 +12,8 @@ use openraft::raft::{
 
 use crate::raft::codec::{
     CodecError, Result, check_version, decode_entry, decode_snapshot_meta, encode_snapshot_meta,
-    estimated_entry_len, finish, get_flag, get_optional_log_id, get_vote, put_entry,
-    put_optional_log_id, put_vote, take, versioned_buffer,
+    ensure_fully_consumed, estimated_entry_len, get_flag, get_optional_log_id, get_vote, put_entry,
+    put_optional_log_id, put_vote, take_bytes, versioned_buffer,
 };
 use crate::raft::types::{Entry, LogId, SnapshotMeta, TypeConfig, Vote};
 
@@ -67,11 +67,11 @@ pub(crate) fn decode_append(mut bytes: Bytes) -> Result<AppendMessage> {
     let mut entries = Vec::new();
     for _ in 0..count {
         let length = usize::try_from(bytes.try_get_u32_le()?).unwrap_or(usize::MAX);
-        entries.push(decode_entry(take(&mut bytes, length)?)?);
+        entries.push(decode_entry(take_bytes(&mut bytes, length)?)?);
     }
     check_consecutive(prev_log_id, &entries)?;
     let request = AppendEntriesRequest { vote, prev_log_id, entries, leader_commit };
-    finish(&bytes, AppendMessage { request, quorum_age })
+    ensure_fully_consumed(&bytes, AppendMessage { request, quorum_age })
 }
 
 /// openraft relies on consecutive entries. A faulty node must not crash this one.
@@ -123,7 +123,7 @@ pub(crate) fn decode_append_response(
             return Err(CodecError::InvalidValue { what: "an append's response", found });
         }
     };
-    finish(&bytes, response)
+    ensure_fully_consumed(&bytes, response)
 }
 
 pub(crate) fn encode_vote_request(request: &VoteRequest<TypeConfig>) -> Bytes {
@@ -139,7 +139,7 @@ pub(crate) fn decode_vote_request(mut bytes: Bytes) -> Result<VoteRequest<TypeCo
     let vote = get_vote(&mut bytes)?;
     let last_log_id = get_optional_log_id(&mut bytes)?;
     let leadership_transfer = get_flag(&mut bytes, "a vote request's transfer flag")?;
-    finish(&bytes, VoteRequest { vote, last_log_id, leadership_transfer })
+    ensure_fully_consumed(&bytes, VoteRequest { vote, last_log_id, leadership_transfer })
 }
 
 pub(crate) fn encode_vote_response(response: &VoteResponse<TypeConfig>) -> Bytes {
@@ -155,10 +155,10 @@ pub(crate) fn decode_vote_response(mut bytes: Bytes) -> Result<VoteResponse<Type
     let vote = get_vote(&mut bytes)?;
     let last_log_id = get_optional_log_id(&mut bytes)?;
     let vote_granted = get_flag(&mut bytes, "a vote's response")?;
-    finish(&bytes, VoteResponse { vote, vote_granted, last_log_id })
+    ensure_fully_consumed(&bytes, VoteResponse { vote, vote_granted, last_log_id })
 }
 
-pub(crate) fn encode_transfer(request: &TransferLeaderRequest<TypeConfig>) -> Bytes {
+pub(crate) fn encode_transfer_leader(request: &TransferLeaderRequest<TypeConfig>) -> Bytes {
     let mut out = versioned_buffer(64);
     put_vote(&mut out, request.from_leader());
     out.put_u64_le(*request.to_node_id());
@@ -166,12 +166,14 @@ pub(crate) fn encode_transfer(request: &TransferLeaderRequest<TypeConfig>) -> By
     out.freeze()
 }
 
-pub(crate) fn decode_transfer(mut bytes: Bytes) -> Result<TransferLeaderRequest<TypeConfig>> {
+pub(crate) fn decode_transfer_leader(
+    mut bytes: Bytes,
+) -> Result<TransferLeaderRequest<TypeConfig>> {
     check_version(&mut bytes)?;
     let from = get_vote(&mut bytes)?;
     let to = bytes.try_get_u64_le()?;
     let last_log_id = get_optional_log_id(&mut bytes)?;
-    finish(&bytes, TransferLeaderRequest::new(from, to, last_log_id))
+    ensure_fully_consumed(&bytes, TransferLeaderRequest::new(from, to, last_log_id))
 }
 
 /// A chunk of a snapshot on its way to a follower.
@@ -205,7 +207,7 @@ pub(crate) fn decode_chunk(mut bytes: Bytes) -> Result<SnapshotChunk> {
     check_version(&mut bytes)?;
     let vote = get_vote(&mut bytes)?;
     let length = usize::try_from(bytes.try_get_u32_le()?).unwrap_or(usize::MAX);
-    let meta = decode_snapshot_meta(take(&mut bytes, length)?)?;
+    let meta = decode_snapshot_meta(take_bytes(&mut bytes, length)?)?;
     let (offset, total) = (bytes.try_get_u64_le()?, bytes.try_get_u64_le()?);
     Ok(SnapshotChunk { vote, meta, offset, total, bytes })
 }
@@ -241,5 +243,5 @@ pub(crate) fn decode_chunk_response(mut bytes: Bytes) -> Result<(Vote, ChunkResp
     };
     let vote = get_vote(&mut bytes)?;
     let number = bytes.try_get_u64_le()?;
-    finish(&bytes, (vote, progress(number)))
+    ensure_fully_consumed(&bytes, (vote, progress(number)))
 }

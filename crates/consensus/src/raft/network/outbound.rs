@@ -144,7 +144,7 @@ impl PeerClient {
         // Until a leader has committed an entry of its own term, it does not know everything that
         // is committed. Its messages must not make a follower look up to date.
         let commit = request.leader_commit.filter(|id| id.leader_id.term == term.get());
-        let age = commit.and_then(|_| self.shared.followers.quorum_age(term, now));
+        let age = commit.and_then(|_| self.shared.followers.time_since_quorum_contact(term, now));
         messages::encode_append(request, age)
     }
 
@@ -157,7 +157,7 @@ impl PeerClient {
         let span = self.span(&request, sent);
         let inflight = self.metrics.inflight.increment_scoped();
         let timeout =
-            self.shared.append_timeout + bitacora_peer::transfer_time_max(body.len() as u64);
+            self.shared.append_timeout + bitacora_peer::extra_timeout_for_size(body.len() as u64);
         let reply = self.call_traced(&span, Rpc::Replicate, &body, timeout).await;
         drop(inflight);
         let now = self.now();
@@ -291,7 +291,11 @@ impl PeerClient {
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         let sent = self.now();
         self.metrics.heartbeats_sent.increment();
-        if self.shared.sent_heartbeats.is_late(Term::new(request.vote.leader_id.term), sent) {
+        if self
+            .shared
+            .sent_heartbeats
+            .record_and_check_late(Term::new(request.vote.leader_id.term), sent)
+        {
             self.shared.context.metrics.raft.heartbeat_send_delays.increment();
         }
         let reply = self.call(Rpc::Heartbeat, &self.encode(&request, sent), timeout).await;
@@ -362,7 +366,7 @@ impl PeerClient {
     }
 }
 
-pub(crate) fn broken(why: impl std::fmt::Display) -> PeerError {
+pub(crate) fn broken_rpc_error(why: impl std::fmt::Display) -> PeerError {
     PeerError::Broken(why.to_string())
 }
 
@@ -371,7 +375,8 @@ pub(crate) fn decode_response<T>(
     decode: impl FnOnce(Bytes) -> Result<T, CodecError>,
 ) -> Result<T, PeerError> {
     let bytes = response?;
-    decode(bytes).map_err(|error| broken(format_args!("its response cannot be decoded: {error}")))
+    decode(bytes)
+        .map_err(|error| broken_rpc_error(format_args!("its response cannot be decoded: {error}")))
 }
 
 /// After `Unreachable` openraft pauses before it tries again. After any other error it tries again
@@ -518,7 +523,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         request: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferResponse, RPCError<TypeConfig>> {
-        let body = messages::encode_transfer(&request);
+        let body = messages::encode_transfer_leader(&request);
         match self.call(Rpc::TransferLeader, &body, option.hard_ttl()).await {
             Ok(_) => Ok(Ok(())),
             Err(error) => Err(rpc_error(&error)),

@@ -246,7 +246,7 @@ impl SnapshotStore {
         let extra = codec::encode_snapshot_meta(meta);
         let (length, chunks) =
             (snapshot::encoded_len(view, &extra), snapshot::encode(view, &extra));
-        let file = disk::write_new(&*self.disk, &path, length, chunks)?;
+        let file = disk::write_temp_file(&*self.disk, &path, length, chunks)?;
         let written = SnapshotFile::new(path, file, length, self.changes_max_bytes);
         self.publish(meta, &written)
     }
@@ -336,7 +336,8 @@ fn decode_with_progress(
     // Buffered, because the file is as large as the state that is built from it.
     let bytes = ProgressReader { file: &*file.file, at: 0, progress };
     let bytes = BufReader::with_capacity(READ_BYTES, bytes);
-    let decoded = snapshot::decode_with(bytes, file.changes_max_bytes, process::run_in_parallel);
+    let decoded =
+        snapshot::decode_with_join(bytes, file.changes_max_bytes, process::run_in_parallel);
     let (state, meta) = decoded.map_err(|error| match error {
         SnapshotError::Read(error) => error,
         error @ SnapshotError::Format(_) => io::Error::new(io::ErrorKind::Unsupported, error),
@@ -387,10 +388,11 @@ mod tests {
         let mut end = 0;
         for length in (0..20).map(|chunk| [100, 300, 2_000][chunk % 3] << 10) {
             end = disk::write_with_periodic_sync(&*file, &vec![7; length], end).unwrap();
-            let kept = disk.after_crash(TearPolicy::Nothing, 1).bytes(path).unwrap().len() as u64;
+            let kept =
+                disk.after_crash(TearPolicy::Nothing, 1).file_content(path).unwrap().len() as u64;
             assert!(end - kept <= disk::SYNC_INTERVAL_BYTES, "{kept} of {end} bytes are on disk");
         }
-        assert_eq!(disk.bytes(path).unwrap(), vec![7; usize::try_from(end).unwrap()]);
+        assert_eq!(disk.file_content(path).unwrap(), vec![7; usize::try_from(end).unwrap()]);
     }
 
     #[test]
@@ -419,7 +421,7 @@ mod tests {
         let found = |disk: &MemDisk| open(disk).unwrap().1.map(|(meta, _)| meta);
         let (mut call, mut shown) = (0, 0);
         loop {
-            for inject in [MemDisk::crash_at, MemDisk::fail_at] {
+            for inject in [MemDisk::crash_at_call, MemDisk::fail_at_call] {
                 let disk = MemDisk::new();
                 inject(&disk, call);
                 let made = open(&disk).is_ok_and(|(snapshots, _)| {

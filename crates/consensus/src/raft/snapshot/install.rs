@@ -22,7 +22,7 @@ use openraft::raft::AppendEntriesRequest;
 use super::files::SnapshotFile;
 use super::receive::{ChunkOutcome, Installation};
 use crate::followers::SnapshotProgress;
-use crate::raft::network::inbound::{SenderRole, check_sender, malformed, stopped};
+use crate::raft::network::inbound::{SenderRole, check_sender, malformed_refusal, stopped_refusal};
 use crate::raft::network::messages::{self, ChunkResponse, SnapshotChunk};
 use crate::raft::node::Raft;
 use crate::raft::types::{LogId, TypeConfig, Vote};
@@ -39,7 +39,7 @@ impl Raft {
         from: RaftId,
         body: Bytes,
     ) -> Result<Bytes, Refusal> {
-        let chunk = messages::decode_chunk(body).map_err(malformed)?;
+        let chunk = messages::decode_chunk(body).map_err(malformed_refusal)?;
         check_sender(from, &chunk.vote, SenderRole::Leader)?;
         let (vote, total) = (chunk.vote, chunk.total);
         let known = self.metrics().vote;
@@ -61,7 +61,7 @@ impl Raft {
         };
         // The sender treats `Next(total)` as an acknowledgement. This node may have committed
         // entries in its log that are not on its disk yet: the sender then asks again.
-        let is_on_disk = || self.wal().synced() >= last.map(|last| Index::new(last.index));
+        let is_on_disk = || self.wal().synced_index() >= last.map(|last| Index::new(last.index));
         let progress = match progress {
             ChunkResponse::Next(next) if next >= total && !is_on_disk() => {
                 ChunkResponse::Decoding(total)
@@ -87,7 +87,7 @@ impl Raft {
             Ok::<_, io::Error>(ChunkOutcome::AlreadyComplete(installation))
         };
         let taken = self.inner.context.tasks.spawn_blocking("snapshot-receive", take).await;
-        taken.map_err(stopped)?.map_err(stopped)
+        taken.map_err(stopped_refusal)?.map_err(stopped_refusal)
     }
 
     /// Installs the snapshot in a task, even if no sender asks for it any more.
@@ -109,21 +109,21 @@ impl Raft {
         let (shared, meta) = (installation.clone(), installation.id.meta.clone());
         let decode = move || {
             process::run_at_low_priority(|| {
-                received.into_decoded(&shared.id.meta, &|at| shared.advance(at))
+                received.into_decoded(&shared.id.meta, &|at| shared.report_decoded_bytes(at))
             })
         };
         let decoding = self.inner.context.tasks.spawn_blocking("snapshot-decode", decode);
         // Cancel-safe: if the node stops, the decoding must end too.
         let decoded = tokio::select! {
-            decoded = decoding => decoded.map_err(stopped)?,
-            () = stop.requested() => {
+            decoded = decoding => decoded.map_err(stopped_refusal)?,
+            () = stop.wait_until_requested() => {
                 installation.supersede();
-                return Err(stopped("this node is stopping"));
+                return Err(stopped_refusal("this node is stopping"));
             }
         };
         let snapshot = decoded.map_err(|error| match error.kind() {
-            io::ErrorKind::InvalidData | io::ErrorKind::Unsupported => malformed(error),
-            _ => stopped(error),
+            io::ErrorKind::InvalidData | io::ErrorKind::Unsupported => malformed_refusal(error),
+            _ => stopped_refusal(error),
         })?;
         let vote = *installation.vote();
         // The node may have received these entries in another way.
@@ -134,10 +134,10 @@ impl Raft {
         self.advance_commit(vote, meta.last_log_id).await?;
         let snapshot = openraft::Snapshot { meta, snapshot };
         let installed = self.inner.openraft.install_full_snapshot(vote, snapshot).await;
-        if installed.map_err(stopped)?.vote == vote {
+        if installed.map_err(stopped_refusal)?.vote == vote {
             return Ok(());
         }
-        Err(stopped("another leader was elected meanwhile"))
+        Err(stopped_refusal("another leader was elected meanwhile"))
     }
 
     /// Removes entries that no leader will ever commit: those that are before the end of the
@@ -156,14 +156,14 @@ impl Raft {
             (next(state.local_committed())..end)
                 .find(|index| state.log_ids.get(*index).is_some_and(is_later))
         };
-        let found = self.inner.openraft.with_raft_state(find).await.map_err(stopped)?;
+        let found = self.inner.openraft.with_raft_state(find).await.map_err(stopped_refusal)?;
         let Some(index) = found else { return Ok(()) };
         // A message that names an entry of another term at this index makes openraft truncate its
         // log.
         let prev_log_id = Some(LogId { index, ..covered });
         let (entries, leader_commit) = (Vec::new(), None);
         let request = AppendEntriesRequest { vote, prev_log_id, entries, leader_commit };
-        self.inner.openraft.append_entries(request).await.map_err(stopped)?;
+        self.inner.openraft.append_entries(request).await.map_err(stopped_refusal)?;
         Ok(())
     }
 
@@ -178,7 +178,7 @@ impl Raft {
         // this node lacks, openraft would truncate its log at the wrong place.
         let (prev_log_id, entries) = (None, Vec::new());
         let request = AppendEntriesRequest { vote, prev_log_id, entries, leader_commit: committed };
-        self.inner.openraft.append_entries(request).await.map_err(stopped)?;
+        self.inner.openraft.append_entries(request).await.map_err(stopped_refusal)?;
         Ok(())
     }
 
@@ -202,16 +202,18 @@ impl Raft {
 /// crash this node with one.
 fn is_covered(vote: Vote, last: Option<LogId>, committed: Option<LogId>) -> Result<bool, Refusal> {
     let Some(last) = last else {
-        return Err(malformed("the snapshot covers no entries"));
+        return Err(malformed_refusal("the snapshot covers no entries"));
     };
     if last.leader_id.term > vote.leader_id.term {
-        return Err(malformed("the snapshot is from a later term than its sender"));
+        return Err(malformed_refusal("the snapshot is from a later term than its sender"));
     }
     let Some(committed) = committed else { return Ok(false) };
     match (last.index <= committed.index, last <= committed) {
         (true, true) => Ok(true),
         (false, false) => Ok(false),
-        _ => Err(malformed("the snapshot contradicts the entries that are committed on this node")),
+        _ => Err(malformed_refusal(
+            "the snapshot contradicts the entries that are committed on this node",
+        )),
     }
 }
 

@@ -196,7 +196,7 @@ impl Installation {
     ///
     /// # Errors
     /// If this snapshot is no longer needed.
-    pub(super) fn advance(&self, decoded: u64) -> io::Result<()> {
+    pub(super) fn report_decoded_bytes(&self, decoded: u64) -> io::Result<()> {
         if self.is_superseded.load(Ordering::Relaxed) {
             return Err(io::Error::other("the snapshot is no longer needed"));
         }
@@ -244,7 +244,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::raft::network::inbound::{malformed, stopped};
+    use crate::raft::network::inbound::{malformed_refusal, stopped_refusal};
     use crate::raft::types::log_id;
 
     const DIR: &str = "/data";
@@ -270,7 +270,7 @@ mod tests {
     }
 
     fn files(disk: &MemDisk) -> usize {
-        disk.lengths().len()
+        disk.file_lengths().len()
     }
 
     #[test]
@@ -315,13 +315,13 @@ mod tests {
         let ChunkOutcome::Complete(file, installation) = last else {
             panic!("all parts have arrived")
         };
-        installation.advance(5).unwrap();
+        installation.report_decoded_bytes(5).unwrap();
         assert_eq!(incoming.progress().unwrap().decoded, 5);
         next_offset(&incoming, &chunk(1, 11, 0, b"0123"));
-        assert!(installation.advance(6).is_err(), "it is no longer needed");
+        assert!(installation.report_decoded_bytes(6).is_err(), "it is no longer needed");
         drop(file);
         assert_eq!(files(&disk), 1);
-        installation.finish(Err(stopped("given up")));
+        installation.finish(Err(stopped_refusal("given up")));
         assert_eq!(incoming.progress().unwrap().received, 4, "the progress of the next snapshot");
     }
 
@@ -333,7 +333,7 @@ mod tests {
         let Ok(ChunkOutcome::Complete(_, installation)) = incoming.receive_chunk(&all) else {
             panic!("all parts have arrived")
         };
-        installation.finish(Err(malformed("a flipped bit")));
+        installation.finish(Err(malformed_refusal("a flipped bit")));
         let polled = incoming.receive_chunk(&chunk(1, 9, 10, b""));
         assert!(
             matches!(polled, Ok(ChunkOutcome::AlreadyComplete(_))),
@@ -347,10 +347,10 @@ mod tests {
         let disk = MemDisk::new();
         let incoming = incoming(&disk);
         next_offset(&incoming, &chunk(1, 9, 0, b"0123"));
-        disk.set_size(disk.used_bytes());
+        disk.set_capacity(disk.used_bytes());
         assert!(incoming.receive_chunk(&chunk(1, 9, 4, b"4567")).is_err());
         assert_eq!((files(&disk), incoming.progress()), (0, None));
-        disk.set_size(u64::MAX);
+        disk.set_capacity(u64::MAX);
         assert_eq!(next_offset(&incoming, &chunk(1, 9, 4, b"4567")), Some(0), "from its beginning");
         next_offset(&incoming, &chunk(1, 9, 0, b"0123"));
         incoming.discard_if_applied(Some(Index::new(8)));
@@ -364,7 +364,7 @@ mod tests {
         let disk = MemDisk::new();
         let incoming = incoming(&disk);
         // The file is created, written and synced. The sync fails.
-        disk.fail_at(disk.calls() + 2);
+        disk.fail_at_call(disk.mutating_call_count() + 2);
         assert!(incoming.receive_chunk(&chunk(1, 9, 0, b"0123456789")).is_err());
         assert!(disk.has_failed());
         assert_eq!(next_offset(&incoming, &chunk(1, 9, 10, b"")), Some(0), "it is not on the disk");

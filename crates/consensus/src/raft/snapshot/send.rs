@@ -14,7 +14,7 @@ use bitacora_peer::{PeerError, Rpc};
 
 use crate::followers::SnapshotTransferGuard;
 use crate::raft::network::messages::{self, ChunkResponse, SnapshotChunk};
-use crate::raft::network::outbound::{PeerClient, Snapshot, broken, decode_response};
+use crate::raft::network::outbound::{PeerClient, Snapshot, broken_rpc_error, decode_response};
 use crate::raft::network::pacing::SnapshotPacing;
 use crate::raft::types::Vote;
 
@@ -49,7 +49,7 @@ impl PeerClient {
             let reader = file.clone();
             let part = move || reader.read(offset, CHUNK_BYTES);
             let part = tasks.spawn_blocking("snapshot-read", part).await;
-            let bytes = part.map_err(broken)?.map_err(broken)?;
+            let bytes = part.map_err(broken_rpc_error)?.map_err(broken_rpc_error)?;
             let length = bytes.len() as u64;
             let chunk = SnapshotChunk { vote, meta: meta.clone(), offset, total, bytes };
             let sent = clock.monotonic();
@@ -82,7 +82,7 @@ impl PeerClient {
             } else if now.saturating_sub(progressed) >= STALL_TIMEOUT || restarts > RESTARTS_MAX {
                 return Err(response
                     .err()
-                    .unwrap_or_else(|| broken("the receiver makes no progress")));
+                    .unwrap_or_else(|| broken_rpc_error("the receiver makes no progress")));
             }
             if has_advanced && offset < total {
                 let last = shared.followers.appended.last_index();
@@ -109,7 +109,7 @@ mod tests {
     use bitacora_os::Os;
     use bitacora_os::clock::Clock;
     use bitacora_os::fake::MemDisk;
-    use bitacora_peer::envelope::{self, Address};
+    use bitacora_peer::envelope::{self, NodeIdentity};
     use bitacora_peer::{BoxFuture, Message, Transport};
     use bitacora_state::State;
     use bitacora_state::command::{Command, Precondition, Proposal};
@@ -129,8 +129,8 @@ mod tests {
 
     const FOLLOWER: u64 = 2;
 
-    fn address(node: u64) -> Address {
-        Address { cluster: ClusterId::from_bytes([1; 16]), node: RaftId::new(node) }
+    fn address(node: u64) -> NodeIdentity {
+        NodeIdentity { cluster: ClusterId::from_bytes([1; 16]), node: RaftId::new(node) }
     }
 
     /// The runtime's clock, which the test has paused.

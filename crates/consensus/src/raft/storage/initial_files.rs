@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use bitacora_config::LogConfig;
 use bitacora_os::{Os, lock};
-use bitacora_peer::envelope::Address;
+use bitacora_peer::envelope::NodeIdentity;
 use bitacora_state::StateView;
 use bitacora_types::Position;
 use bitacora_wal::thread::{self, Limits};
@@ -22,7 +22,7 @@ use crate::raft::types::{MemberNode, Membership, SnapshotMeta, StoredMembership,
 pub(crate) struct FirstNode<'a> {
     pub(crate) data_dir: &'a Path,
     pub(crate) log_dir: &'a Path,
-    pub(crate) address: Address,
+    pub(crate) address: NodeIdentity,
     pub(crate) member: MemberNode,
 }
 
@@ -51,7 +51,7 @@ pub(crate) fn write_initial_files(
 fn write_log(
     os: &Os,
     dir: &Path,
-    node: Address,
+    node: NodeIdentity,
     vote: &Vote,
     last: Position,
 ) -> Result<(), StartError> {
@@ -79,7 +79,7 @@ fn write_log(
         })
     };
     let frontier: Bytes = codec::encode_log_id(log_id(last.term.get(), last.index.get()));
-    handle.save(Slot::Vote, codec::encode_vote(vote), done())?;
+    handle.save_slot(Slot::Vote, codec::encode_vote(vote), done())?;
     handle.purge(last.index, frontier, done())?;
     threads.close()?;
     match lock(&failed).take() {

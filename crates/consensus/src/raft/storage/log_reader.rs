@@ -43,7 +43,7 @@ pub enum EntryKind {
 impl Raft {
     /// The first index that can still be read. If the log is empty: the next index.
     pub fn log_start(&self) -> Index {
-        self.wal().bounds().start().max(self.inner.machine.visible_range().start)
+        self.wal().bounds().start().max(self.inner.machine.applied_log_range().start)
     }
 
     /// Applied entries from `from` on, at most `limit` entries and about `max_bytes` bytes. Empty
@@ -116,7 +116,7 @@ pub(super) fn readable_range(
 ) -> Result<Range<Index>, ReadLogError> {
     // The log may grow between these two reads. That is safe, because an applied entry is never
     // overwritten.
-    let (visible, bounds) = (machine.visible_range(), wal.bounds());
+    let (visible, bounds) = (machine.applied_log_range(), wal.bounds());
     let first = bounds.start().max(visible.start);
     if from < first {
         return Err(ReadLogError::Trimmed { first });

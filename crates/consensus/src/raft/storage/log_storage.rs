@@ -79,7 +79,7 @@ impl LogStorage {
     fn last_purged(&self) -> io::Result<Option<LogId>> {
         let decode =
             |(_, note): (Index, Bytes)| codec::decode_log_id(note).map_err(io::Error::from);
-        self.wal.purged().map(decode).transpose()
+        self.wal.purge_frontier().map(decode).transpose()
     }
 }
 
@@ -164,7 +164,7 @@ impl RaftLogReader<TypeConfig> for LogStorage {
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
         let decode = |bytes| codec::decode_vote(bytes).map_err(io::Error::from);
-        self.wal.saved(Slot::Vote).map(decode).transpose()
+        self.wal.saved_slot(Slot::Vote).map(decode).transpose()
     }
 }
 
@@ -191,7 +191,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let (done, saved) = completion();
-        self.wal.save(Slot::Vote, codec::encode_vote(vote), done).map_err(to_io)?;
+        self.wal.save_slot(Slot::Vote, codec::encode_vote(vote), done).map_err(to_io)?;
         saved.await
     }
 
@@ -199,15 +199,15 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
         let Some(committed) = committed else { return Ok(()) };
         // Only a hint that shortens recovery. Nothing waits for it, and the log may leave it out.
         let ignore: bitacora_wal::Callback = Box::new(|_| ());
-        let hint = commit_hint::encode(committed, &self.followers.acknowledged());
-        match self.wal.save(Slot::Committed, hint, ignore) {
+        let hint = commit_hint::encode(committed, &self.followers.last_acked_entries());
+        match self.wal.save_slot(Slot::Committed, hint, ignore) {
             Ok(()) | Err(WalError::QueueFull) => Ok(()),
             Err(error) => Err(to_io(error)),
         }
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        let Some(saved) = self.wal.saved(Slot::Committed) else { return Ok(None) };
+        let Some(saved) = self.wal.saved_slot(Slot::Committed) else { return Ok(None) };
         let (hint, known) = commit_hint::decode(saved)?;
         self.followers.merge_acknowledged(known);
         // Without its entry the hint is useless, and openraft would refuse to start with it.
@@ -233,7 +233,11 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
             payloads.push(codec::encode_entry(&entry));
             if let EntryPayload::Normal(Payload { trace: Some(trace), .. }) = entry.payload {
                 let now = self.context.os.clock.monotonic();
-                self.context.spans.mark(Index::new(entry.log_id.index), *trace, now);
+                self.context.spans.remember_entry_trace(
+                    Index::new(entry.log_id.index),
+                    *trace,
+                    now,
+                );
             }
         }
         let (Some(first), Some(last)) = (first, last) else {

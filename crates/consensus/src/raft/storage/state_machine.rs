@@ -22,7 +22,7 @@ use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
 use bitacora_config::LogConfig;
-use bitacora_os::panic::Locked;
+use bitacora_os::panic::AbortOnPanicGuard;
 use bitacora_os::{LockGuard, disk, lock, process};
 use bitacora_state::command::{self, Outcome};
 use bitacora_state::{State, StateView, snapshot};
@@ -203,39 +203,39 @@ impl StateMachine {
 
     /// The current state. Later changes do not show in it.
     pub(crate) fn view(&self) -> StateView {
-        Locked::new(self.shared.state.read()).view()
+        AbortOnPanicGuard::new(self.shared.state.read()).view()
     }
 
     /// Runs a closure on the current state. Unlike a view, this costs the next write nothing, but
     /// blocks it meanwhile.
     pub(crate) fn with_state<T>(&self, read: impl FnOnce(&StateView) -> T) -> T {
-        read(Locked::new(self.shared.state.read()).current())
+        read(AbortOnPanicGuard::new(self.shared.state.read()).current())
     }
 
     /// Sets the memory that recent changes may take, up to `changes_max_bytes`.
-    pub(crate) fn set_changes_max_bytes(&self, max_bytes: u64) {
+    pub(crate) fn set_history_limit(&self, max_bytes: u64) {
         let max_bytes = max_bytes.min(self.shared.context.changes_max_bytes);
-        let mut state = Locked::new(self.shared.state.write());
+        let mut state = AbortOnPanicGuard::new(self.shared.state.write());
         state.set_history_limit(max_bytes);
     }
 
     /// The current state, and the metadata for a snapshot of it.
-    pub(crate) fn view_with_meta(&self) -> (StateView, SnapshotMeta) {
-        let state = Locked::new(self.shared.state.read());
+    pub(crate) fn view_with_snapshot_meta(&self) -> (StateView, SnapshotMeta) {
+        let state = AbortOnPanicGuard::new(self.shared.state.read());
         let last = self.last();
         let (log_id, membership) = (last.log_id, last.membership.clone());
         (state.view(), SnapshotMeta { last_log_id: log_id, last_membership: membership })
     }
 
     /// The range of entries that were applied and that the log can show, if it still has them.
-    pub(crate) fn visible_range(&self) -> Range<Index> {
-        let state = Locked::new(self.shared.state.read());
+    pub(crate) fn applied_log_range(&self) -> Range<Index> {
+        let state = AbortOnPanicGuard::new(self.shared.state.read());
         let applied = state.current().applied();
         self.last().visible_from..applied.map_or(Index::default(), |at| at.index.next())
     }
 
     fn builder(&self) -> SnapshotBuilder {
-        let (view, meta) = self.view_with_meta();
+        let (view, meta) = self.view_with_snapshot_meta();
         *self.shared.since_snapshot() = SinceSnapshot::snapshot(&view, None);
         SnapshotBuilder { machine: self.clone(), view, meta }
     }
@@ -275,7 +275,7 @@ impl StateMachine {
             }
             EntryPayload::Blank | EntryPayload::Membership(_) => None,
         };
-        let mut state = Locked::new(self.shared.state.write());
+        let mut state = AbortOnPanicGuard::new(self.shared.state.write());
         if self.shared.gaps == GapPolicy::Refused
             && let Some(applied) = state.current().applied()
             && at.index != applied.index.next()
@@ -287,8 +287,8 @@ impl StateMachine {
             return Err(io::Error::new(io::ErrorKind::InvalidData, why));
         }
         let outcome = state.apply(at, proposal);
-        // Locked before the state is unlocked, so that `view_with_meta` returns values that belong
-        // together.
+        // Locked before the state is unlocked, so that `view_with_snapshot_meta` returns values
+        // that belong together.
         let mut last = self.last();
         drop(state);
         self.shared.since_snapshot().count(&entry);
@@ -372,7 +372,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let now = shared.context.os.clock.monotonic();
         *shared.since_snapshot() = SinceSnapshot::snapshot(&state.view(), Some(now));
         let before = {
-            let mut current = Locked::new(shared.state.write());
+            let mut current = AbortOnPanicGuard::new(shared.state.write());
             let (log_id, membership) = (meta.last_log_id, meta.last_membership.clone());
             let visible_from = log_id.map_or(Index::default(), |id| Index::new(id.index).next());
             *self.last() = Applied { log_id, membership, visible_from };
@@ -439,7 +439,10 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
                     if !std::mem::replace(&mut has_warned, true) {
                         tracing::warn!(event = "snapshot_waits", %error, "a snapshot must wait");
                     }
-                    if tokio::time::timeout(NO_SPACE_RETRY_DELAY, stop.requested()).await.is_ok() {
+                    if tokio::time::timeout(NO_SPACE_RETRY_DELAY, stop.wait_until_requested())
+                        .await
+                        .is_ok()
+                    {
                         // An error would stop consensus before the node has finished its requests.
                         // Nothing waits for this task: it ends with the runtime.
                         return std::future::pending().await;

@@ -120,18 +120,18 @@ async fn a_snapshot_that_waited_for_space_has_the_newest_state() {
     let (_thread, _, mut machine) =
         store_with(Arc::new(disk.clone()), Path::new("/data"), tasks.clone());
     apply(&mut machine, 0).await;
-    disk.set_size(1);
+    disk.set_capacity(1);
     let mut builder = machine.get_snapshot_builder().await;
     let mut building = Box::pin(builder.build_snapshot());
     let early = tokio::time::timeout(Duration::from_millis(200), building.as_mut()).await;
     assert!(early.is_err(), "there is no space");
     apply(&mut machine, 1).await;
-    disk.set_size(1 << 30);
+    disk.set_capacity(1 << 30);
     let built = building.await.unwrap();
     assert_eq!(built.meta.last_log_id, Some(log_id(1, 1)));
 
     // If the node stops while a snapshot waits for space, the wait does not end with an error.
-    disk.set_size(1);
+    disk.set_capacity(1);
     let mut builder = machine.get_snapshot_builder().await;
     let building = builder.build_snapshot();
     let stopping = async {

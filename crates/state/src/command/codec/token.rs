@@ -23,14 +23,14 @@ pub fn encode_token(token: &NewToken) -> Vec<u8> {
 /// Decodes a token.
 pub fn decode_token(bytes: &[u8]) -> Result<NewToken, DecodeError> {
     let mut input = Decoder(bytes);
-    let token = input.new_token()?;
+    let token = input.read_new_token()?;
     match input.0.len() {
         0 => Ok(token),
         trailing => Err(DecodeError::TrailingBytes(trailing)),
     }
 }
 
-pub(super) fn put(out: &mut BytesMut, change: &TokenChange) {
+pub(super) fn put_token_change(out: &mut BytesMut, change: &TokenChange) {
     match change {
         TokenChange::Create(token) => put_token(out, token),
         TokenChange::Remove { id, reason } => {
@@ -62,7 +62,7 @@ fn put_token(out: &mut BytesMut, token: &NewToken) {
 }
 
 impl Decoder<'_> {
-    pub(super) fn new_token(&mut self) -> Result<NewToken, DecodeError> {
+    pub(super) fn read_new_token(&mut self) -> Result<NewToken, DecodeError> {
         let id = TokenId::new(self.u64("token id")?);
         let name = self.text("token name")?;
         let hash = self.array("token hash")?;
@@ -77,10 +77,10 @@ impl Decoder<'_> {
 
     fn prefixes(&mut self) -> Result<Vec<Prefix>, DecodeError> {
         let count = self.u8("number of prefixes")?;
-        (0..count).map(|_| Ok(Prefix::from(self.bound()?))).collect()
+        (0..count).map(|_| Ok(Prefix::from(self.range_bound()?))).collect()
     }
 
-    pub(super) fn token_removal(&mut self) -> Result<TokenChange, DecodeError> {
+    pub(super) fn read_token_removal(&mut self) -> Result<TokenChange, DecodeError> {
         let id = TokenId::new(self.u64("token id")?);
         let reason = match self.u8("reason")? {
             1 => TokenRemovalReason::Revoked,

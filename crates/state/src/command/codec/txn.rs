@@ -39,7 +39,7 @@ const UPDATE: u8 = 10;
 const COMPACT: u8 = 11;
 const BRANCH: u8 = 12;
 
-pub(super) fn put(out: &mut BytesMut, Txn { conditions, then, otherwise, .. }: &Txn) {
+pub(super) fn put_txn(out: &mut BytesMut, Txn { conditions, then, otherwise, .. }: &Txn) {
     put_count(out, conditions.len());
     for condition in conditions {
         put_condition(out, condition);
@@ -137,7 +137,7 @@ fn put_op(out: &mut BytesMut, op: &TxnOp) {
         }
         TxnOp::Txn(txn) | TxnOp::Branch(txn) => {
             out.put_u8(if matches!(op, TxnOp::Txn(_)) { TXN } else { BRANCH });
-            put(out, txn);
+            put_txn(out, txn);
         }
     }
 }
@@ -252,12 +252,12 @@ impl Decoder<'_> {
     }
 
     fn range(&mut self) -> Result<KeyRange, DecodeError> {
-        let start = self.bound()?;
+        let start = self.range_bound()?;
         let what = "end of a range";
         match self.u8(what)? {
             0 => Ok(KeyRange { start, end: None }),
             1 => {
-                let keys = KeyRange { start, end: Some(self.bound()?) };
+                let keys = KeyRange { start, end: Some(self.range_bound()?) };
                 // Each range has only one encoding.
                 if keys.single_key().is_some() {
                     return Err(DecodeError::Unknown { what, found: 1 });
@@ -269,7 +269,7 @@ impl Decoder<'_> {
         }
     }
 
-    pub(super) fn bound(&mut self) -> Result<Vec<u8>, DecodeError> {
+    pub(super) fn range_bound(&mut self) -> Result<Vec<u8>, DecodeError> {
         let length = usize::from(u16::from_le_bytes(self.array("length of a bound")?));
         Ok(self.take("bound", length)?.to_vec())
     }
