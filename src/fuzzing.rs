@@ -18,7 +18,7 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("wal_records", bitacora_wal::fuzzing::fuzz_records),
     ("wal_recovery", bitacora_wal::fuzzing::fuzz_recovery),
     ("peer_messages", bitacora_consensus::fuzzing::fuzz_messages),
-    ("commands", bitacora_consensus::fuzzing::fuzz_commands),
-    ("snapshots", bitacora_consensus::fuzzing::fuzz_snapshots),
+    ("commands", bitacora_consensus::fuzzing::fuzz_state_machine),
+    ("snapshots", bitacora_consensus::fuzzing::fuzz_data_files),
     ("http_inputs", api::fuzzing::fuzz_http_inputs),
 ];

@@ -49,7 +49,7 @@ Examples:
 #[command(name = "bitacora", version, after_help = help_footer(), arg_required_else_help = true)]
 struct Cli {
     #[command(subcommand)]
-    verb: CliCommand,
+    subcommand: CliCommand,
 }
 
 fn help_footer() -> String {
@@ -233,7 +233,7 @@ pub fn run() -> ExitCode {
     let parsed =
         parsed.and_then(|matches| Ok((format(&matches), Cli::from_arg_matches(&matches)?)));
     let exit = match parsed {
-        Ok((format, cli)) => execute(cli.verb, format),
+        Ok((format, cli)) => execute(cli.subcommand, format),
         Err(error) => {
             // clap knows which stream to use: stdout for help, stderr for errors.
             output::record_stdout_result(error.print());
@@ -343,13 +343,15 @@ mod tests {
     #[test]
     fn set_means_put() {
         let set = Cli::try_parse_from(["bitacora", "set", "colour", "blue"]);
-        assert!(matches!(set.unwrap().verb, CliCommand::Put(_)));
+        assert!(matches!(set.unwrap().subcommand, CliCommand::Put(_)));
     }
 
     #[test]
     fn urls_may_be_repeated_or_comma_separated() {
         let line = ["bitacora", "status", "--url", "a:1,b:2", "--url", "http://c:3"];
-        let CliCommand::Status(args) = Cli::try_parse_from(line).unwrap().verb else { panic!() };
+        let CliCommand::Status(args) = Cli::try_parse_from(line).unwrap().subcommand else {
+            panic!()
+        };
         assert_eq!(args.urls, ["a:1", "b:2", "http://c:3"]);
     }
 

@@ -253,11 +253,11 @@ impl Store {
     /// # Errors
     /// [`StoreError::NoSuchLease`] if it has expired or was revoked, [`StoreError::NotLeader`].
     pub fn keep_alive(&self, id: LeaseId) -> Result<LeaseReport, StoreError> {
-        self.keep_alive_for(id, Duration::MAX)
+        self.keep_alive_at_most(id, Duration::MAX)
     }
 
     /// Like [`Store::keep_alive`], with an upper limit on the time.
-    pub(super) fn keep_alive_for(
+    pub(super) fn keep_alive_at_most(
         &self,
         id: LeaseId,
         ttl_max: Duration,

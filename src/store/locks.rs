@@ -122,7 +122,7 @@ impl Store {
             && queue_position(&self.lock_queue(request.name.as_bytes())?, &key)
                 >= Some(request.slots)
         {
-            self.keep_alive_for(request.lease, WAITER_TTL)?;
+            self.keep_alive_at_most(request.lease, WAITER_TTL)?;
         }
         Ok(())
     }
@@ -162,7 +162,7 @@ impl Store {
                 return Ok(lock_queue.swap_remove(queue_position));
             }
             let ttl_max = request.ttl_ms.map_or(Duration::MAX, |_| WAITER_TTL);
-            let remaining = self.keep_alive_for(lease, ttl_max)?.remaining;
+            let remaining = self.keep_alive_at_most(lease, ttl_max)?.remaining;
             let to_leave = queue_position.saturating_sub(request.slots).saturating_add(1);
             let own = lock_queue.swap_remove(queue_position).1.metadata().create_index;
             let holder = lock_queue.swap_remove(0).0;
@@ -214,7 +214,7 @@ impl Store {
     ///
     /// # Errors
     /// Those of [`Store::admit`] and [`Store::write`].
-    pub async fn leave_lock_queue(
+    pub async fn revoke_waiter_lease(
         &self,
         lease: LeaseId,
         options: WriteOptions,
@@ -227,7 +227,7 @@ impl Store {
     async fn keep_waiter_alive(&self, lease: LeaseId, ttl_max: Duration, mut remaining: Duration) {
         loop {
             sleep(remaining / 3).await;
-            let Ok(kept) = self.keep_alive_for(lease, ttl_max) else { return };
+            let Ok(kept) = self.keep_alive_at_most(lease, ttl_max) else { return };
             remaining = kept.remaining;
         }
     }

@@ -38,7 +38,7 @@ Examples:
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct FaultArgs {
-    /// The fault to inject, or `list` to show active faults, or `heal_request` to clear them
+    /// The fault to inject, or `list` to show active faults, or `heal` to clear them
     #[arg(value_enum)]
     what: FaultCommand,
     /// Node name, or `leader`. Optional for `list`, which then queries all nodes

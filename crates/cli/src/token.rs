@@ -17,7 +17,7 @@ const PATH: &str = "/v1/tokens";
 #[derive(Debug, clap::Args)]
 pub struct TokenArgs {
     #[command(subcommand)]
-    verb: TokenCommand,
+    command: TokenCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -100,7 +100,7 @@ struct TokenList {
 
 /// Runs the chosen subcommand.
 pub async fn token(args: TokenArgs) -> Result<Exit, CliError> {
-    match args.verb {
+    match args.command {
         TokenCommand::Create(args) => create(args).await?,
         TokenCommand::List(client) => {
             let request = Request::new(Method::GET, PATH).timeout(client.timeout);

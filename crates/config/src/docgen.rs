@@ -1,10 +1,10 @@
-//! Generates `bitacora.example_toml.toml` and the option table in `docs/configuration.md`.
+//! Generates `bitacora.example.toml` and the option table in `docs/configuration.md`.
 
 use std::fmt::Write as _;
 
 use super::options::{OPTIONS, OptionKind, OptionSpec};
 
-/// The content of `bitacora.example_toml.toml`: every option with its default, commented out.
+/// The content of `bitacora.example.toml`: every option with its default, commented out.
 pub fn example_toml() -> String {
     let mut out = String::from(
         "# All options of bitacora with their defaults. Remove the # before an option to set it.\n\

@@ -76,11 +76,11 @@ fn check_envelope(body: &Bytes) {
     assert!(open(foreign, &sealed).is_err(), "a message for another cluster");
 }
 
-/// Target `fuzz_commands`: proposals that are applied to a state, one after the other.
+/// Target `commands`: proposals that are applied to a state, one after the other.
 ///
 /// # Panics
 /// If an invariant is broken.
-pub fn fuzz_commands(bytes: &[u8]) {
+pub fn fuzz_state_machine(bytes: &[u8]) {
     let mut input = bytes;
     let mut state = State::new();
     let mut copy: Option<State> = None;
@@ -143,11 +143,11 @@ fn encoded(state: &State, extra: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Target `fuzz_snapshots`: the first byte selects the kind of file, the rest is the file.
+/// Target `snapshots`: the first byte selects the kind of file, the rest is the file.
 ///
 /// # Panics
 /// If an invariant is broken.
-pub fn fuzz_snapshots(bytes: &[u8]) {
+pub fn fuzz_data_files(bytes: &[u8]) {
     let mut input = bytes;
     match byte(&mut input) % 6 {
         0 => check_snapshot(input),

@@ -30,7 +30,7 @@ struct Inner {
     headers: HeaderMap,
 }
 
-/// RFC 9457. For a write, `with_outcome` says whether it was applied.
+/// RFC 9457. For a write, `outcome` says whether it was applied.
 #[skip_serializing_none]
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Problem {

@@ -372,7 +372,7 @@ pub(crate) fn precondition(headers: &HeaderMap) -> Result<Precondition, ApiError
 }
 
 /// Whether `If-None-Match` names this version of a key, so that the client need not get it again.
-pub(crate) fn matches_etag(headers: &HeaderMap, index: Index) -> bool {
+pub(crate) fn matches_if_none_match(headers: &HeaderMap, index: Index) -> bool {
     let all = headers.get_all(header::IF_NONE_MATCH).iter().filter_map(|tags| tags.to_str().ok());
     all.flat_map(|tags| tags.split(',')).map(str::trim).any(|tag| {
         let tag = tag.strip_prefix("W/").unwrap_or(tag);
@@ -389,7 +389,7 @@ pub(crate) fn if_none_match_index(headers: &HeaderMap) -> Option<Index> {
     }
 }
 
-/// The condition that the text of `If-Match`, or of `parse_if_match` in JSON, asks for: `*`, or an
+/// The condition that the text of `If-Match`, or of `if_match` in JSON, asks for: `*`, or an
 /// index with or without the quotes of an `ETag`.
 pub(crate) fn parse_if_match(text: &str) -> Option<Precondition> {
     if text == "*" {

@@ -52,7 +52,7 @@ fn log_failure(app: &App, command: &Command, code: ErrorCode) {
 
 /// Starts timing a write. The closure counts its result. If the closure is dropped, the client has
 /// disconnected before the response, and the outcome counts as unknown.
-pub(crate) fn start_timer(
+pub(crate) fn start_outcome_recorder(
     app: &App,
     op: WriteOp,
     trace: Option<TraceContext>,

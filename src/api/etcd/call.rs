@@ -159,7 +159,7 @@ impl Call {
         command: &Command,
         format: impl FnOnce(&TxnResult, ResponseHeader) -> Result<T, Status>,
     ) -> Result<Reply<T>, Status> {
-        let count = write::start_timer(&self.app, op, self.trace);
+        let count = write::start_outcome_recorder(&self.app, op, self.trace);
         let served =
             write::submit(&self.app, &self.forward_request(), &self.access, command, None).await;
         let Receipt { position, outcome, .. } = match count(served)? {

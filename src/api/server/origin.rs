@@ -39,7 +39,7 @@ pub(super) fn origin_error(
 
 /// The host name of a request, if a web page may have used it to reach a node that requires no
 /// token: its owner can let the name point to the node, and then the page and the node have the
-/// same origin (DNS rebinding). Browsers send `Origin` with all but `GET` and `MAGIC`.
+/// same origin (DNS rebinding). Browsers send `Origin` with all but `GET` and `HEAD`.
 fn unknown_host<'a>(request: &'a Request, policy: &AuthPolicy) -> Option<&'a str> {
     let headers = request.headers();
     let may_be_from_browser = request.method().is_safe() || headers.contains_key(header::ORIGIN);

@@ -10,7 +10,7 @@ use super::{DiagnosisInput, Finding, MemberReport, Severity};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Security {
-    /// The option `unauthenticated_access`; empty: every client must authenticate, or only this
+    /// The option `insecure`; empty: every client must authenticate, or only this
     /// machine can reach the node.
     pub insecure: String,
     /// The public names of the keys in the file of the cluster secret. The first one is the key

@@ -5,7 +5,7 @@
 //! change (`reconcile`).
 //!
 //! # Invariants
-//! - A change is proposed only if its `plan_change` allows it.
+//! - A change is proposed only if its plan allows it.
 //! - A node is told that it was admitted only after the admission is committed. It is told that
 //!   it was removed only by a node with a committed membership from after it joined.
 

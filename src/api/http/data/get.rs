@@ -176,7 +176,7 @@ async fn value(app: &App, head: &Parts) -> Result<Response, ApiError> {
     };
     record_read(app, options.consistency, ReadResult::Ok, trace_context(head), started);
     let index = entry.metadata().modify_index;
-    let mut response = if params::matches_etag(&head.headers, index) {
+    let mut response = if params::matches_if_none_match(&head.headers, index) {
         StatusCode::NOT_MODIFIED.into_response()
     } else {
         receipt::ok_response(entry.value().to_bytes(), content_type(entry.value()))
@@ -271,7 +271,7 @@ pub(crate) async fn list(State(app): State<App>, head: Parts) -> Result<Response
     let read = Arc::new(read);
     let revision = read.value.revision;
     let is_unmodified =
-        revision.is_some_and(|revision| params::matches_etag(&head.headers, revision));
+        revision.is_some_and(|revision| params::matches_if_none_match(&head.headers, revision));
     let mut response = if is_unmodified {
         StatusCode::NOT_MODIFIED.into_response()
     } else {
@@ -345,7 +345,7 @@ pub(crate) async fn wait_or_forward_read(
         app.metrics.api.reads.increment(read::metric_label(options.consistency), ReadResult::Error);
     });
     let routed = forward::Request::new(head, Bytes::new(), options.deadline, options.may_forward);
-    // Also for `MAGIC`: axum drops the body of the response.
+    // Also for `HEAD`: axum drops the body of the response.
     let routed = forward::Request { method: &Method::GET, ..routed };
     let prepared = ensure_fresh(app, &routed, options).await;
     // The token may have become invalid before this node was up to date.

@@ -200,7 +200,7 @@ async fn dequeue(
     let routed = forward::Request::new(&head, Bytes::new(), deadline, true);
     let routed = forward::Request { is_idempotent: true, ..routed };
     let _ = forward::serve_or_forward(&app, &routed, || {
-        app.store.leave_lock_queue(lease, options.clone())
+        app.store.revoke_waiter_lease(lease, options.clone())
     })
     .await;
     Ok(())

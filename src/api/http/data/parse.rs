@@ -30,7 +30,7 @@ pub(super) fn check_change_count(count: usize, what: &str, parts: &str) -> Resul
     Err(ApiError::new(ErrorCode::BodyTooLarge, detail))
 }
 
-/// Parses `parse_key` or `key_base64`; `None` if both are missing.
+/// Parses `key` or `key_base64`; `None` if both are missing.
 pub(super) fn parse_key(
     text: Option<Cow<'_, str>>,
     base64: Option<Cow<'_, str>>,
@@ -52,7 +52,7 @@ pub(super) fn parse_bytes_field(
     }
 }
 
-/// Parses `parse_value` or `value_base64`, and `content_type`.
+/// Parses `value` or `value_base64`, and `content_type`.
 pub(super) fn parse_value(
     text: Option<&RawValue>,
     base64: Option<Cow<'_, str>>,

@@ -25,7 +25,7 @@ use crate::api::common::forward::{self, Served};
 use crate::api::common::names::{FORWARDED_BY, KV_PREFIX};
 use crate::api::common::params::{self, Param, Params};
 use crate::api::common::request_trace::trace_context;
-use crate::api::common::write::{ServedWrite, start_timer, submit};
+use crate::api::common::write::{ServedWrite, start_outcome_recorder, submit};
 use crate::api::common::{body, receipt};
 use crate::store::{Acks, ErrorCode};
 
@@ -127,7 +127,7 @@ pub(crate) async fn perform_write(
     build: impl FnOnce(&Parts, Bytes, &mut Params) -> Result<Command, ApiError>,
 ) -> ServedWrite {
     let (head, body) = request.into_parts();
-    let count = start_timer(app, kind.op, trace_context(&head));
+    let count = start_outcome_recorder(app, kind.op, trace_context(&head));
     count(write_inner(app, &kind, &head, body, build).await)
 }
 
