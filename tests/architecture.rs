@@ -36,10 +36,7 @@ const RESTRICTED: &[(&str, &[&str])] = &[
         &["src/api/server/listener.rs", "src/api/server/http2.rs", "crates/cli/src/bench/"],
     ),
     ("prost", &["src/api/etcd/"]),
-    (
-        "reqwest",
-        &["crates/peer/src/", "crates/telemetry/src/traces/otlp.rs", "clients/rust/src/client.rs"],
-    ),
+    ("reqwest", &["crates/peer/src/", "crates/telemetry/src/traces/otlp.rs", "clients/rust/src/"]),
     (
         "std::fs",
         &[

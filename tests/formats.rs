@@ -56,8 +56,8 @@ fn delete(precondition: Precondition) -> Proposal {
 fn golden_proposals() -> Vec<(&'static str, Proposal)> {
     let pairs = vec![(key("clave"), value(b"valor")), (key("vacía"), value(b""))];
     vec![
-        ("proposal-write.bin", proposal(Command::write(pairs))),
-        ("proposal-write-empty.bin", proposal(Command::write(Vec::new()))),
+        ("proposal-write.bin", proposal(Command::put_all(pairs))),
+        ("proposal-write-empty.bin", proposal(Command::put_all(Vec::new()))),
         ("proposal-put.bin", put(Precondition::None)),
         ("proposal-put-absent.bin", put(Precondition::Absent)),
         ("proposal-put-present.bin", put(Precondition::Present)),
@@ -269,7 +269,7 @@ fn an_upgrade_raises_the_format_and_an_older_release_refuses_its_entry_and_later
 
 #[test]
 fn an_operation_count_larger_than_the_input_is_refused() {
-    let empty = encode_proposal(&proposal(Command::write(Vec::new())));
+    let empty = encode_proposal(&proposal(Command::put_all(Vec::new())));
     let mut bytes = empty.to_vec();
     let offset = bytes.len() - 4;
     bytes[offset..].copy_from_slice(&u32::MAX.to_le_bytes());
@@ -311,7 +311,7 @@ fn any_precondition() -> impl Strategy<Value = Precondition> {
 
 fn any_command() -> impl Strategy<Value = Command> {
     prop_oneof![
-        vec((any_key(), any_value()), 0..8).prop_map(Command::write),
+        vec((any_key(), any_value()), 0..8).prop_map(Command::put_all),
         (any_key(), any_value(), any_precondition()).prop_map(|(key, value, precondition)| {
             Command::Put { key, value, precondition, expiry: Expiry::Never }
         }),

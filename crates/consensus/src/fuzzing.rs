@@ -239,7 +239,7 @@ fn proposal(input: &mut &[u8]) -> Option<Proposal> {
     let command = match kind % 7 {
         0 => return None,
         1 => Command::Delete { key, precondition },
-        2 => Command::write(vec![(key.clone(), Value::default()), (key, value)]),
+        2 => Command::put_all(vec![(key.clone(), Value::default()), (key, value)]),
         3 => Command::Token(TokenChange::Create(NewToken {
             id: TokenId::new(u64::from(kind)),
             name: key.to_string_lossy().parse().ok()?,

@@ -54,7 +54,7 @@ fn delete(name: &str, precondition: Precondition) -> Option<Proposal> {
 
 fn write(pairs: &[(&str, &str)]) -> Option<Proposal> {
     let pairs = pairs.iter().map(|(name, text)| (key(name), value(text))).collect();
-    Some(proposal(Command::write(pairs)))
+    Some(proposal(Command::put_all(pairs)))
 }
 
 /// Applies a history from index 0 and returns every outcome.
@@ -193,7 +193,7 @@ fn a_value_that_is_read_and_written_again_changes_no_older_view_s7() {
     // Shares its buffer with the entry in the state.
     let read = view.get(&key("a")).unwrap().value().clone();
     let pairs = vec![(key("a"), read.clone()), (key("b"), read.clone())];
-    state.apply(at(1), Some(proposal(Command::write(pairs))));
+    state.apply(at(1), Some(proposal(Command::put_all(pairs))));
     let numbers = |view: &StateView, name| {
         let entry = view.get(&key(name)).unwrap();
         let KeyMetadata { create_index, modify_index, version, .. } = entry.metadata();
@@ -960,7 +960,7 @@ fn any_txn() -> impl Strategy<Value = Txn> {
 
 fn any_entry() -> impl Strategy<Value = Option<Proposal>> {
     let command = prop_oneof![
-        vec((any_key(), any_value()), 0..5).prop_map(Command::write),
+        vec((any_key(), any_value()), 0..5).prop_map(Command::put_all),
         (any_key(), any_value(), any_precondition(), any_expiry()).prop_map(
             |(key, value, precondition, expiry)| Command::Put { key, value, precondition, expiry }
         ),

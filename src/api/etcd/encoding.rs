@@ -148,16 +148,20 @@ fn remove_nulls(json: &mut Json) {
 
 /// Counts the fields of an encoded `TxnRequest` and of the transactions inside it.
 fn check_txn_field_count(message: &[u8]) -> Result<(), ApiError> {
-    enum Type {
+    enum MessageKind {
         TxnRequest,
         RequestOp,
     }
-    let (mut pending, mut parts) = (vec![(Type::TxnRequest, message)], 0);
+    let (mut pending, mut parts) = (vec![(MessageKind::TxnRequest, message)], 0);
     while let Some((outer, mut input)) = pending.pop() {
         while !input.is_empty() {
             match (&outer, next_field(&mut input).ok_or_else(|| invalid("a field is malformed"))?) {
-                (Type::TxnRequest, (2 | 3, inner)) => pending.push((Type::RequestOp, inner)),
-                (Type::RequestOp, (4, inner)) => pending.push((Type::TxnRequest, inner)),
+                (MessageKind::TxnRequest, (2 | 3, inner)) => {
+                    pending.push((MessageKind::RequestOp, inner));
+                }
+                (MessageKind::RequestOp, (4, inner)) => {
+                    pending.push((MessageKind::TxnRequest, inner));
+                }
                 _ => {}
             }
             parts += 1;

@@ -12,7 +12,7 @@ use bitacora_state::command::Command;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::data::put::{self, WriteKind};
+use super::data::put::{self, WriteEndpoint};
 use super::peers;
 use crate::api::App;
 use crate::api::common::error::{self, ApiError};
@@ -50,8 +50,8 @@ pub(crate) async fn write(State(app): State<App>, request: Request) -> Response 
     }
     let confirmations = app.config.legacy_min_acks;
     let acks = confirmations.map(|followers| Acks::Followers(u64::from(followers)));
-    let kind = WriteKind { acks, may_forward: Some(false), ..WriteKind::default() };
-    let build = |_: &Parts, body, _: &mut Params| put::parse_pairs(&body).map(Command::write);
+    let kind = WriteEndpoint { acks, may_forward: Some(false), ..WriteEndpoint::default() };
+    let build = |_: &Parts, body, _: &mut Params| put::parse_pairs(&body).map(Command::put_all);
     match put::perform_write(&app, kind, request, build).await {
         Ok(Served::Local(_)) => {
             axum::Json(LegacySuccess { success: WRITTEN_MESSAGE }).into_response()

@@ -275,7 +275,7 @@ mod tests {
                 wall_unix_ms: 7,
                 origin: "node1".parse().unwrap(),
                 principal: None,
-                command: Command::write(pairs.into_iter().map(pair).collect()),
+                command: Command::put_all(pairs.into_iter().map(pair).collect()),
             };
             let at = Position { term: Term::new(3), index: Index::new(index) };
             state.apply(at, Some(proposal));

@@ -438,7 +438,7 @@ impl Cluster {
         let members = self.inner.raft.effective_membership();
         let reported: Vec<_> = changed.values().cloned().collect();
         let deadline = Instant::now() + AUTOMATIC_CHANGE_TIMEOUT;
-        match self.apply_change(ChangeMembers::SetNodes(changed), &members, deadline).await {
+        match self.propose_change(ChangeMembers::SetNodes(changed), &members, deadline).await {
             Ok(_) => {
                 for member in reported {
                     let (name, url) = (member.name, member.url);

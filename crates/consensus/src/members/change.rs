@@ -208,7 +208,7 @@ impl Cluster {
             });
         }
         let steps = ChangeMembers::Batch(steps(&plan));
-        let index = self.apply_change(steps, &members, deadline).await?;
+        let index = self.propose_change(steps, &members, deadline).await?;
         Ok(Some(AppliedChange { plan, index }))
     }
 
@@ -221,7 +221,7 @@ impl Cluster {
     ) -> Result<Index, ChangeError> {
         tracing::info!(event = "change_resumed", "finishing an earlier membership change");
         let nothing = ChangeMembers::AddVoterIds(BTreeSet::new());
-        self.apply_change(nothing, members, deadline).await.map_err(|error| match error {
+        self.propose_change(nothing, members, deadline).await.map_err(|error| match error {
             ChangeError::Deposed => ChangeError::NotLeader,
             _ => ChangeError::InProgress,
         })
@@ -237,7 +237,7 @@ impl Cluster {
     }
 
     /// Proposes a change of `members`.
-    pub(super) async fn apply_change(
+    pub(super) async fn propose_change(
         &self,
         change: ChangeMembers,
         members: &StoredMembership,

@@ -68,7 +68,7 @@ mod tests {
         let long = "k".repeat(100);
         let pair = |key: &str| (Key::new(key).unwrap(), Value::new(b"secret").unwrap());
         let pairs = ["año", "a\n\x1b[2J", &long, "d", "e"].map(pair).into();
-        let text = describe_command(Some(&Command::write(pairs)), LogLanguage::Spanish);
+        let text = describe_command(Some(&Command::put_all(pairs)), LogLanguage::Spanish);
         assert_eq!(text, format!(r#"guardar "año", "a\n\u{{1b}}[2J", "{}"… (+2)"#, &long[..64]));
     }
 }

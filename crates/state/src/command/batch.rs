@@ -27,7 +27,7 @@ impl From<Operation> for Command {
 
 impl Command {
     /// Sets all keys atomically. If a key is repeated, its last value wins.
-    pub fn write(pairs: Vec<(Key, Value)>) -> Self {
+    pub fn put_all(pairs: Vec<(Key, Value)>) -> Self {
         let then = pairs.into_iter().map(|(key, value)| TxnOp::Put { key, value, lease: None });
         Self::Txn(Txn { kind: TxnKind::Write, then: then.collect(), ..Txn::default() })
     }
@@ -51,7 +51,7 @@ impl Command {
 }
 
 impl Txn {
-    /// The operations from which [`Command::write`] or [`Command::batch`] built this transaction.
+    /// The operations from which [`Command::put_all`] or [`Command::batch`] built this transaction.
     pub fn batch_operations(&self) -> impl Iterator<Item = Operation> {
         let mut conditions = self.conditions.iter().peekable();
         self.then.iter().filter_map(move |op| {

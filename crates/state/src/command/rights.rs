@@ -205,7 +205,7 @@ mod tests {
         let update = TxnOp::Update { key: one.clone(), value: None, lease: None };
         // Each command, and whether it needs the right to read and to write.
         let table = [
-            (Command::write(vec![(one.clone(), value.clone())]), false, true),
+            (Command::put_all(vec![(one.clone(), value.clone())]), false, true),
             (put(Precondition::None), false, true),
             (put(Precondition::Absent), true, true),
             (put(Precondition::None).with_write_id("id".parse().ok()), false, true),

@@ -24,7 +24,7 @@ use crate::api::common::forward::{self, Served};
 use crate::api::common::params::{self, Params};
 use crate::api::common::{body, receipt};
 use crate::api::http::data::leases;
-use crate::api::http::data::put::{self, WriteKind};
+use crate::api::http::data::put::{self, WriteEndpoint};
 use crate::store::{Consistency, ErrorCode, Token, WriteOutcome};
 
 /// The default lifetime of a token.
@@ -123,7 +123,7 @@ pub(crate) async fn create(State(app): State<App>, request: Request) -> Result<R
         created = Some((new.clone(), text));
         Ok(Command::Token(TokenChange::Create(new)))
     };
-    let done = put::perform_write(&app, WriteKind::default(), request, build).await;
+    let done = put::perform_write(&app, WriteEndpoint::default(), request, build).await;
     let done = match done.map_err(ApiError::with_default_outcome)? {
         Served::Local(done) => done,
         Served::Forwarded(response) => return Ok(response),

@@ -13,7 +13,7 @@ use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
 use super::parse::{self, json_to_text};
-use super::put::{WriteKind, respond_to_write};
+use super::put::{WriteEndpoint, handle_write};
 use crate::api::App;
 use crate::api::common::error::ApiError;
 use crate::api::common::params::{self, Params};
@@ -25,7 +25,7 @@ pub(crate) async fn batch(State(app): State<App>, request: Request) -> Response 
         params::refuse_precondition(&head.headers)?;
         parse_operations(&body).map(Command::batch)
     };
-    respond_to_write(app, WriteKind::default(), request, build).await
+    handle_write(app, WriteEndpoint::default(), request, build).await
 }
 
 /// The JSON form of an operation.

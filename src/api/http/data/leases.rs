@@ -12,7 +12,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::put::{self, WriteKind};
+use super::put::{self, WriteEndpoint};
 use crate::api::App;
 use crate::api::common::auth::access::Access;
 use crate::api::common::error::ApiError;
@@ -92,7 +92,7 @@ async fn write(
     build: impl FnOnce(&Parts, Bytes, &mut Params) -> Result<Command, ApiError>,
 ) -> Response {
     let id = params::path_suffix(request.uri(), LEASES_PREFIX).parse().ok();
-    let done = match put::perform_write(app, WriteKind::default(), request, build).await {
+    let done = match put::perform_write(app, WriteEndpoint::default(), request, build).await {
         Ok(Served::Local(receipt)) => receipt,
         Ok(Served::Forwarded(response)) => return response,
         Err(error) => return error.with_default_outcome().into_response(),

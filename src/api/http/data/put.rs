@@ -36,9 +36,9 @@ pub(crate) fn put_json_fields(
 ) -> impl Future<Output = Response> {
     let build = |head: &Parts, body: Bytes, _: &mut Params| {
         params::refuse_precondition(&head.headers)?;
-        parse_pairs(&body).map(Command::write)
+        parse_pairs(&body).map(Command::put_all)
     };
-    respond_to_write(app, WriteKind::default(), request, build)
+    handle_write(app, WriteEndpoint::default(), request, build)
 }
 
 /// `PUT /v1/kv/{key}`.
@@ -55,8 +55,8 @@ pub(crate) fn put(State(app): State<App>, request: Request) -> impl Future<Outpu
         let value = Value::with_content_type(body, content_type)?;
         Ok(Command::Put { key, value, precondition, expiry })
     };
-    let kind = WriteKind { op: WriteOp::Put, query: params::PUT, ..WriteKind::default() };
-    respond_to_write(app, kind, request, build)
+    let kind = WriteEndpoint { op: WriteOp::Put, query: params::PUT, ..WriteEndpoint::default() };
+    handle_write(app, kind, request, build)
 }
 
 /// The media type of the value. `curl --data` calls every body a form, so this type is ignored.
@@ -82,13 +82,13 @@ pub(crate) fn delete(State(app): State<App>, request: Request) -> impl Future<Ou
         let precondition = params::precondition(&head.headers)?;
         Ok(Command::Delete { key, precondition })
     };
-    let kind = WriteKind { op: WriteOp::Delete, ..WriteKind::default() };
-    respond_to_write(app, kind, request, build)
+    let kind = WriteEndpoint { op: WriteOp::Delete, ..WriteEndpoint::default() };
+    handle_write(app, kind, request, build)
 }
 
-pub(super) async fn respond_to_write(
+pub(super) async fn handle_write(
     app: App,
-    kind: WriteKind,
+    kind: WriteEndpoint,
     request: Request,
     build: impl FnOnce(&Parts, Bytes, &mut Params) -> Result<Command, ApiError>,
 ) -> Response {
@@ -102,7 +102,7 @@ pub(super) async fn respond_to_write(
 
 /// How the endpoints for writes differ.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct WriteKind {
+pub(crate) struct WriteEndpoint {
     pub op: WriteOp,
     /// The parameters that the endpoint takes.
     pub query: &'static [Param],
@@ -112,7 +112,7 @@ pub(crate) struct WriteKind {
     pub may_forward: Option<bool>,
 }
 
-impl Default for WriteKind {
+impl Default for WriteEndpoint {
     fn default() -> Self {
         Self { op: WriteOp::Write, query: params::WRITE, acks: None, may_forward: None }
     }
@@ -122,7 +122,7 @@ impl Default for WriteKind {
 /// the write or forwards it to the leader. Counts the result.
 pub(crate) async fn perform_write(
     app: &App,
-    kind: WriteKind,
+    kind: WriteEndpoint,
     request: Request,
     build: impl FnOnce(&Parts, Bytes, &mut Params) -> Result<Command, ApiError>,
 ) -> ServedWrite {
@@ -133,7 +133,7 @@ pub(crate) async fn perform_write(
 
 async fn write_inner(
     app: &App,
-    kind: &WriteKind,
+    kind: &WriteEndpoint,
     head: &Parts,
     body: Body,
     build: impl FnOnce(&Parts, Bytes, &mut Params) -> Result<Command, ApiError>,

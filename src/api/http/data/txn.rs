@@ -18,7 +18,7 @@ use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
 use super::parse;
-use super::put::{self, WriteKind};
+use super::put::{self, WriteEndpoint};
 use crate::api::App;
 use crate::api::common::error::ApiError;
 use crate::api::common::names::KV_PREFIX;
@@ -50,7 +50,7 @@ pub(crate) async fn txn(State(app): State<App>, request: Request) -> Response {
         params::refuse_precondition(&head.headers)?;
         parse(&body).map(Command::Txn)
     };
-    put::respond_to_write(app, WriteKind::default(), request, build).await
+    put::handle_write(app, WriteEndpoint::default(), request, build).await
 }
 
 /// `POST /v1/kv/{key}?op=add`: adds the number in the body, or 1 if the body is empty.
@@ -73,8 +73,8 @@ pub(crate) async fn increment(State(app): State<App>, request: Request) -> Respo
         };
         Ok(Command::Txn(vec![TxnOp::Add { key, amount }].into()))
     };
-    let kind = WriteKind { query: ADD_PARAMS, ..WriteKind::default() };
-    put::respond_to_write(app, kind, request, build).await
+    let kind = WriteEndpoint { query: ADD_PARAMS, ..WriteEndpoint::default() };
+    put::handle_write(app, kind, request, build).await
 }
 
 /// A transaction as JSON. Its parts are parsed one by one, after they were counted.

@@ -13,7 +13,7 @@ use serde::Serialize;
 use serde_with::skip_serializing_none;
 
 use super::get;
-use super::put::{self, WriteKind};
+use super::put::{self, WriteEndpoint};
 use crate::api::App;
 use crate::api::common::auth::access::{Access, Permission};
 use crate::api::common::error::{ApiError, InlineError};
@@ -98,7 +98,7 @@ pub(crate) async fn cancel(State(app): State<App>, request: Request) -> Response
         Ok(Command::Cancel { id: id.strip_suffix("/cancel").unwrap_or_default().parse()? })
     };
     let access = Access::from_extensions(&app, request.extensions());
-    match put::perform_write(&app, WriteKind::default(), request, build).await {
+    match put::perform_write(&app, WriteEndpoint::default(), request, build).await {
         Ok(Served::Local(receipt)) => respond(&app, &access, receipt.position, receipt.outcome),
         Ok(Served::Forwarded(response)) => response,
         Err(error) => error.with_default_outcome().into_response(),

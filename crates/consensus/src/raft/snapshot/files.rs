@@ -398,7 +398,7 @@ mod tests {
     #[test]
     fn two_threads_decode_a_snapshot_of_many_keys_and_both_end_if_it_is_cut() {
         let pair = |number| (Key::new(format!("{number}")).unwrap(), Value::from(number));
-        let command = Command::write((0..2_500_i64).map(pair).collect());
+        let command = Command::put_all((0..2_500_i64).map(pair).collect());
         let proposal =
             Proposal { wall_unix_ms: 1, origin: "a".parse().unwrap(), principal: None, command };
         let mut state = State::default();

@@ -65,7 +65,7 @@ pub(crate) struct StateMachine {
 
 struct Shared {
     state: RwLock<State>,
-    last: Mutex<Applied>,
+    last: Mutex<AppliedMeta>,
     applied: watch::Sender<Option<Index>>,
     snapshots: SnapshotStore,
     since_snapshot: Mutex<SinceSnapshot>,
@@ -154,7 +154,7 @@ impl Shared {
 
 /// What openraft asks for at the start, and which part of the log can be shown.
 #[derive(Default, Clone)]
-struct Applied {
+struct AppliedMeta {
     log_id: Option<LogId>,
     membership: StoredMembership,
     /// From this index on, the log has the entries that were committed (SM6).
@@ -172,9 +172,9 @@ impl StateMachine {
             Some((meta, state)) => {
                 let (log_id, membership) = (meta.last_log_id, meta.last_membership);
                 // openraft has corrected the log before anyone reads it.
-                (Applied { log_id, membership, visible_from: Index::default() }, state)
+                (AppliedMeta { log_id, membership, visible_from: Index::default() }, state)
             }
-            None => (Applied::default(), State::default()),
+            None => (AppliedMeta::default(), State::default()),
         };
         state.set_history_limit(context.changes_max_bytes);
         let since_snapshot =
@@ -262,7 +262,7 @@ impl StateMachine {
         self.shared.since_snapshot().is_due(log, space, now) || self.shared.snapshots.is_corrupt()
     }
 
-    fn last(&self) -> LockGuard<'_, Applied> {
+    fn last(&self) -> LockGuard<'_, AppliedMeta> {
         lock(&self.shared.last)
     }
 
@@ -375,7 +375,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             let mut current = AbortOnPanicGuard::new(shared.state.write());
             let (log_id, membership) = (meta.last_log_id, meta.last_membership.clone());
             let visible_from = log_id.map_or(Index::default(), |id| Index::new(id.index).next());
-            *self.last() = Applied { log_id, membership, visible_from };
+            *self.last() = AppliedMeta { log_id, membership, visible_from };
             std::mem::replace(&mut *current, state)
         };
         // Dropping millions of keys takes seconds. Nothing needs to wait for it.
