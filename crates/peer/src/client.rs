@@ -108,13 +108,20 @@ fn request(Message { rpc, body, trace }: Message) -> HttpRequest {
     HttpRequest { method: Method::POST, path_and_query: rpc.path().to_owned(), headers, body }
 }
 
+/// How much of a peer's error is kept. Nodes that wait for each other quote each other's errors,
+/// which would otherwise grow with every attempt.
+const QUOTE_MAX_CHARS: usize = 1000;
+
 /// The body of a success, or the refusal that the response describes.
 fn body(HttpResponse { status, body, .. }: HttpResponse) -> Result<Bytes, PeerError> {
     if (200..300).contains(&status) {
         return Ok(body);
     }
     let problem: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
-    let text = |name: &str| problem.get(name).and_then(|v| v.as_str()).unwrap_or("").to_owned();
+    let text = |name: &str| -> String {
+        let text = problem.get(name).and_then(|v| v.as_str()).unwrap_or_default();
+        text.chars().take(QUOTE_MAX_CHARS).collect()
+    };
     Err(PeerError::Refused { status, code: text("code"), detail: text("detail") })
 }
 
@@ -128,6 +135,15 @@ mod tests {
     use crate::Rpc;
 
     const TIMEOUT: Duration = Duration::from_secs(30);
+
+    #[test]
+    fn a_long_error_of_a_peer_is_truncated() {
+        let problem = serde_json::json!({"detail": "ñ".repeat(100_000)}).to_string();
+        let response =
+            HttpResponse { status: 503, headers: HeaderMap::new(), body: problem.into() };
+        let Err(PeerError::Refused { detail, .. }) = body(response) else { panic!("not refused") };
+        assert_eq!(detail, "ñ".repeat(QUOTE_MAX_CHARS));
+    }
 
     /// A transport, and the node that it calls.
     struct Pair {
