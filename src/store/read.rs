@@ -102,7 +102,7 @@ fn page<'a>(keys: impl Iterator<Item = (&'a Key, &'a KeyEntry)>, limit: usize) -
 
 impl Store {
     /// Waits until this node may serve a read with this consistency. For a linearizable read, call
-    /// this only if [`Store::route`] has returned [`super::Route::Here`].
+    /// this only if [`Store::route`] has returned [`super::Route::Local`].
     ///
     /// # Errors
     /// After [`StoreError::NotLeader`] the caller must route again, because leadership has changed.

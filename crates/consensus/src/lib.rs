@@ -21,7 +21,7 @@
 //! | `fuzzing` | what the fuzzer checks |
 //!
 //! # Invariants
-//! - C3 A fatal error of the log or of openraft stops the node ([`Raft::failed`]).
+//! - C3 A fatal error of the log or of openraft stops the node ([`Raft::wait_for_failure`]).
 
 pub mod archive;
 mod context;
