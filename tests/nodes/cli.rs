@@ -281,7 +281,9 @@ fn bench_measures_a_cluster_and_reports_as_json() {
         let text = up.run_ok(&[&short[..], &["--op", op, "--json"]].concat());
         std::fs::write(&saved, &text).unwrap();
         let report: Json = serde_json::from_str(&text).unwrap();
-        assert!(report["ops_per_second"].as_f64() > Some(10.0), "{report}");
+        let [ops, rate, measured_s] =
+            ["ops", "ops_per_second", "measured_s"].map(|field| report[field].as_f64().unwrap());
+        assert!(ops > 0.0 && (rate * measured_s / ops - 1.0).abs() < 0.01, "{report}");
         assert!(report["latency_ms"]["p50"].as_f64() > Some(0.0), "{report}");
         assert_eq!(report["errors"], serde_json::json!({}), "{report}");
         assert_eq!(report["parameters"]["op"], op);
