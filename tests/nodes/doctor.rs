@@ -122,9 +122,9 @@ fn a_foreign_node_at_a_member_address_is_detected() {
     // A node of another cluster takes over the address.
     let mut foreign = command(BITACORA);
     let listen = format!("127.0.0.1:{}", cluster.nodes[at].port);
-    foreign.args(["serve", "--node-id", "stranger", "--listen", &listen, "--data-dir"]);
-    foreign.arg(cluster.path().join("stranger"));
-    let log = cluster.path().join("stranger.log");
+    foreign.args(["serve", "--node-id", "foreign", "--listen", &listen, "--data-dir"]);
+    foreign.arg(cluster.path().join("foreign"));
+    let log = cluster.path().join("foreign.log");
     let _foreign = Process::start(foreign, &log);
     eventually("the foreign node is ready", WAIT_TIMEOUT, || {
         cluster.nodes[at].is_ready().then_some(())
@@ -144,7 +144,7 @@ fn a_foreign_node_at_a_member_address_is_detected() {
         "{result}"
     );
     let member = find_node(&result, &name);
-    assert!(member["answers"] == false && member["report"]["node"] == "stranger", "{member}");
+    assert!(member["answers"] == false && member["report"]["node"] == "foreign", "{member}");
 }
 
 #[test]

@@ -20,7 +20,7 @@ const TYPES = {
 
 /** Prefixes of request paths, and the folder or file for each. The first match is used. */
 const places = (dashboards) => [
-    ['/boards/', dashboards],
+    ['/dashboards/', dashboards],
     ['/public/build/img/', join(HERE, 'node_modules/@grafana/ui/dist/public/img')],
     ['/public/fonts/inter/', join(HERE, 'node_modules/inter-ui/web')],
     [
@@ -37,7 +37,7 @@ function fileOf(path, dashboards) {
     return rest.startsWith('..') ? undefined : join(place, rest === '.' ? 'index.html' : rest);
 }
 
-export async function boardNames(dashboards = DASHBOARDS) {
+export async function dashboardNames(dashboards = DASHBOARDS) {
     const files = await readdir(dashboards);
     return files
         .filter((f) => f.endsWith('.json'))
@@ -94,5 +94,5 @@ if (import.meta.url === pathToFileURL(process.argv[1] ?? '').href) {
         process.exit(2);
     }
     const { url } = await serve(prometheus, dashboards, Number(port ?? 3001));
-    for (const name of await boardNames(dashboards)) console.log(`${url}/?board=${name}`);
+    for (const name of await dashboardNames(dashboards)) console.log(`${url}/?dashboard=${name}`);
 }

@@ -4,7 +4,7 @@ import { mkdir, stat, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { openChromium } from './chromium.mjs';
-import { boardNames, DASHBOARDS, serve } from './serve.mjs';
+import { dashboardNames, DASHBOARDS, serve } from './serve.mjs';
 
 const WIDTH = 1600;
 const PATIENCE_MS = 60_000;
@@ -83,7 +83,7 @@ async function shoot(page, url, file) {
     return { height, findings };
 }
 
-const names = await boardNames(dashboards).catch(() => []);
+const names = await dashboardNames(dashboards).catch(() => []);
 if (names.length === 0) {
     console.error(`no dashboards in ${dashboards}`);
     process.exit(2);
@@ -94,7 +94,7 @@ const chromium = await openChromium();
 let faults = 0;
 try {
     for (const name of names) {
-        const address = new URLSearchParams({ board: name });
+        const address = new URLSearchParams({ dashboard: name });
         if (minutes) address.set('minutes', minutes);
         if (process.env.OPEN) address.set('open', '1');
         const file = join(out, `${name}.png`);

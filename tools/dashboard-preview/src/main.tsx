@@ -1,4 +1,4 @@
-// The page. `?board=NAME&minutes=30&var-cluster=...&open=1` draws one dashboard. `window.preview`
+// The page. `?dashboard=NAME&minutes=30&var-cluster=...&open=1` draws one dashboard. `window.preview`
 // tells when the page is complete, and which panels were empty or failed.
 import { createTheme, ThemeContext } from '@grafana/data';
 import { GlobalStyles, PortalContainer } from '@grafana/ui';
@@ -35,7 +35,7 @@ async function fonts() {
 }
 
 async function openPage(): Promise<{ page: Page; minutes: number; panels: Panel[] }> {
-    const dashboard: Dashboard = await (await fetch(`/boards/${address.get('board')}.json`)).json();
+    const dashboard: Dashboard = await (await fetch(`/dashboards/${address.get('dashboard')}.json`)).json();
     const minutes = Number(address.get('minutes')) || minutesOf(dashboard.time.from);
     const scrape = await scrapeInterval();
     const range = lastMinutes(minutes, Math.floor(Date.now() / 1000) * 1000);
