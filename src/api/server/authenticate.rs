@@ -9,10 +9,8 @@
 //!   with fault injection requests to another node.
 
 use axum::extract::Request;
-use axum::http::{Method, header};
-use bitacora_peer::Rpc;
+use axum::http::header;
 
-use super::endpoints::ENDPOINTS;
 use crate::api::App;
 use crate::api::common::auth::access::{Access, Permission};
 use crate::api::common::auth::audit;
@@ -26,6 +24,7 @@ use crate::store::{ErrorCode, StoreError, WriteOutcome};
 pub(super) async fn authenticate(
     app: &App,
     route: &str,
+    permission: Permission,
     request: &mut Request,
 ) -> Result<(), ApiError> {
     if !app.auth.may_act_as_node(request.extensions()) {
@@ -35,7 +34,6 @@ pub(super) async fn authenticate(
     if !app.auth.requires_auth() {
         return Ok(());
     }
-    let permission = required_permission(request.method(), route);
     let credentials =
         require_private_connection(request).and_then(|()| parse_authorization(request.headers()));
     let access = match credentials {
@@ -68,21 +66,6 @@ pub(super) async fn authenticate(
     }
     request.extensions_mut().insert(access);
     Ok(())
-}
-
-/// The permission that an endpoint requires. A route that is not in the table requires a token.
-fn required_permission(method: &Method, route: &str) -> Permission {
-    // Messages between nodes need a certificate, which `peers` checks.
-    if *method == Method::POST && Rpc::ALL.iter().any(|rpc| rpc.path() == route) {
-        return Permission::Public;
-    }
-    let method = if *method == Method::HEAD { "GET" } else { method.as_str() };
-    let is_match =
-        |it: &&super::endpoint::Endpoint| it.path == route && it.observed.method == method;
-    ENDPOINTS
-        .iter()
-        .find(is_match)
-        .map_or(Permission::Authenticated, |endpoint| endpoint.permission)
 }
 
 /// Refuses a request that could be read in transit.

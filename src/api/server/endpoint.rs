@@ -1,7 +1,10 @@
 //! An endpoint for clients: a row of the table in `endpoints`.
 
-use axum::routing::{MethodFilter, MethodRouter};
+use axum::extract::Request;
+use axum::response::Response;
+use axum::routing::MethodFilter;
 use bitacora_telemetry::endpoints::EndpointInfo;
+use futures_util::future::BoxFuture;
 
 use crate::api::App;
 use crate::api::common::auth::access::Permission;
@@ -20,7 +23,7 @@ pub(super) struct Endpoint {
     pub path: Str,
     /// The permission that the client needs.
     pub permission: Permission,
-    pub make_route: MakeRoute,
+    pub handler: Handler,
     pub summary: Str,
     pub query: &'static [Param],
     /// Request headers.
@@ -36,48 +39,56 @@ pub(super) struct Endpoint {
 }
 
 type Str = &'static str;
-/// Builds the route from its method.
-type MakeRoute = fn(MethodFilter) -> MethodRouter<App>;
+/// An axum handler as a function pointer, so that a constant table can hold it.
+pub(super) type Handler = fn(Request, App) -> BoxFuture<'static, Response>;
 /// The media type of a request's body, and the name of its schema.
 pub(super) type RequestBodySpec = (Str, Str);
 /// A response that is no problem document: its status, its media type, and the name of its schema.
 /// Without a body, the texts are empty.
 pub(super) type ResponseSpec = (u16, Str, Str);
 
+/// Converts an axum handler to a [`Handler`].
+macro_rules! handler {
+    ($function:path) => {
+        |request, app| axum::handler::Handler::call($function, request, app)
+    };
+}
+pub(super) use handler;
+
 pub(super) const fn get(
     path: Str,
     permission: Permission,
-    make_route: MakeRoute,
+    handler: Handler,
     summary: Str,
 ) -> Endpoint {
-    Endpoint::new(("GET", MethodFilter::GET), (path, permission), make_route, summary)
+    Endpoint::new(("GET", MethodFilter::GET), (path, permission), handler, summary)
 }
 
 pub(super) const fn put(
     path: Str,
     permission: Permission,
-    make_route: MakeRoute,
+    handler: Handler,
     summary: Str,
 ) -> Endpoint {
-    Endpoint::new(("PUT", MethodFilter::PUT), (path, permission), make_route, summary)
+    Endpoint::new(("PUT", MethodFilter::PUT), (path, permission), handler, summary)
 }
 
 pub(super) const fn post(
     path: Str,
     permission: Permission,
-    make_route: MakeRoute,
+    handler: Handler,
     summary: Str,
 ) -> Endpoint {
-    Endpoint::new(("POST", MethodFilter::POST), (path, permission), make_route, summary)
+    Endpoint::new(("POST", MethodFilter::POST), (path, permission), handler, summary)
 }
 
 pub(super) const fn delete(
     path: Str,
     permission: Permission,
-    make_route: MakeRoute,
+    handler: Handler,
     summary: Str,
 ) -> Endpoint {
-    Endpoint::new(("DELETE", MethodFilter::DELETE), (path, permission), make_route, summary)
+    Endpoint::new(("DELETE", MethodFilter::DELETE), (path, permission), handler, summary)
 }
 
 /// The columns of the table.
@@ -85,7 +96,7 @@ impl Endpoint {
     const fn new(
         (name, method): (Str, MethodFilter),
         (path, permission): (Str, Permission),
-        make_route: MakeRoute,
+        handler: Handler,
         summary: Str,
     ) -> Self {
         let observed = EndpointInfo { method: name, route: path, is_traced: false };
@@ -93,7 +104,7 @@ impl Endpoint {
             method,
             path,
             permission,
-            make_route,
+            handler,
             summary,
             query: &[],
             headers: &[],

@@ -7,12 +7,13 @@ use axum::extract::State;
 use axum::http::header;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
-use axum::routing::on;
 use bitacora_peer::Rpc;
 use bitacora_telemetry::endpoints::EndpointInfo;
 use serde_json::Value as Json;
 
-use super::endpoint::{EVENT_STREAM, Endpoint, JSON, NDJSON, ResponseSpec, delete, get, post, put};
+use super::endpoint::{
+    EVENT_STREAM, Endpoint, JSON, NDJSON, ResponseSpec, delete, get, handler, post, put,
+};
 use super::openapi;
 use crate::api::common::auth::access::Access;
 use crate::api::common::auth::access::Permission::{
@@ -99,40 +100,40 @@ const READ_HEADERS: &[&str] =
 
 /// Every endpoint for clients.
 pub(super) const ENDPOINTS: &[Endpoint] = &[
-    get("/", Public, |m| on(m, root), "This node's role and links; for a browser, the web UI")
+    get("/", Public, handler!(root), "This node's role and links; for a browser, the web UI")
         .responses(&[(200, JSON, "Root"), (200, "text/html", "Text")])
         .response_headers(&["Vary"]),
-    get("/openapi.json", Public, |m| on(m, serve_openapi), "This document")
+    get("/openapi.json", Public, handler!(serve_openapi), "This document")
         .responses(&[(200, JSON, "Document")]),
     // Keys.
-    get("/v1/kv/{key}", Authenticated, |m| on(m, get::get), "The value of a key")
+    get("/v1/kv/{key}", Authenticated, handler!(get::get), "The value of a key")
         .query(get::GET_PARAMS)
         .headers(get::CONDITIONAL_HEADERS)
         .responses(&[(200, ANY, "Bytes"), (304, "", "")])
         .response_headers(READ_HEADERS)
         .errors(&[LEADER_ERRORS, KEY_ERRORS, &[ChangesForgotten, KeyNotFound]])
         .traced(),
-    put("/v1/kv/{key}", Authenticated, |m| on(m, put::put), "Sets a key")
+    put("/v1/kv/{key}", Authenticated, handler!(put::put), "Sets a key")
         .with_write_defaults()
         .query(params::PUT)
         .headers(KEY_WRITE_HEADERS)
         .optional_body(&[(BYTES, "Bytes")])
         .errors(&[LEADER_ERRORS, WRITE_ERRORS, KEY_ERRORS, TXN_ERRORS, &[PreconditionFailed]]),
-    delete("/v1/kv/{key}", Authenticated, |m| on(m, put::delete), "Deletes a key, if it exists")
+    delete("/v1/kv/{key}", Authenticated, handler!(put::delete), "Deletes a key, if it exists")
         .with_write_defaults()
         .headers(KEY_WRITE_HEADERS)
         .errors(&[LEADER_ERRORS, WRITE_ERRORS, KEY_ERRORS, &[PreconditionFailed]]),
     post(
         "/v1/kv/{key}",
         Authenticated,
-        |m| on(m, txn::increment),
+        handler!(txn::increment),
         "Increments a number: adds the body, or 1",
     )
     .with_write_defaults()
     .query(txn::ADD_PARAMS)
     .optional_body(&[(TEXT, "Number")])
     .errors(&[LEADER_ERRORS, WRITE_ERRORS, KEY_ERRORS, &[TxnFailed]]),
-    get("/v1/kv", Authenticated, |m| on(m, get::list), "Lists keys in order")
+    get("/v1/kv", Authenticated, handler!(get::list), "Lists keys in order")
         .query(get::LIST_PARAMS)
         .headers(get::CONDITIONAL_HEADERS)
         .responses(&[(200, JSON, "Page"), (200, NDJSON, "Item"), (304, "", "")])
@@ -146,7 +147,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         ])
         .errors(&[LEADER_ERRORS, KEY_ERRORS, &[ChangesForgotten]])
         .traced(),
-    get("/v1/watch", Authenticated, |m| on(m, watch::watch), "The changes of keys, as they happen")
+    get("/v1/watch", Authenticated, handler!(watch::watch), "The changes of keys, as they happen")
         .query(watch::WATCH_PARAMS)
         .headers(feed::RESUME_HEADERS)
         .responses(&[(200, NDJSON, "Changes"), (200, EVENT_STREAM, "Changes")])
@@ -155,7 +156,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     get(
         "/v1/history/{key}",
         Authenticated,
-        |m| on(m, history::history),
+        handler!(history::history),
         "The changes of a key, the newest first",
     )
     .query(history::HISTORY_PARAMS)
@@ -165,7 +166,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     get(
         "/v1/writes/{id}",
         Authenticated,
-        |m| on(m, write_status::get_status),
+        handler!(write_status::get_status),
         "The outcome of a write",
     )
     .query(write_status::STATUS_PARAMS)
@@ -174,7 +175,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     post(
         "/v1/writes/{id}/cancel",
         Authenticated,
-        |m| on(m, write_status::cancel),
+        handler!(write_status::cancel),
         "Cancels a write, if not yet applied",
     )
     .query(WRITE)
@@ -183,13 +184,13 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     post(
         "/write",
         Authenticated,
-        |m| on(m, put::put_json_fields),
+        handler!(put::put_json_fields),
         "Sets each field of an object as a key, all or none",
     )
     .with_write_defaults()
     .required_body(&[(JSON, "Pairs")])
     .errors(&[LEADER_ERRORS, WRITE_ERRORS, KEY_ERRORS, JSON_ERRORS, &[ValueTooLarge]]),
-    post("/v1/batch", Authenticated, |m| on(m, batch::batch), "Sets and deletes keys, all or none")
+    post("/v1/batch", Authenticated, handler!(batch::batch), "Sets and deletes keys, all or none")
         .with_write_defaults()
         .required_body(&[(JSON, "Batch"), (NDJSON, "Operation")])
         .errors(&[
@@ -201,7 +202,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     post(
         "/v1/txn",
         Authenticated,
-        |m| on(m, txn::txn),
+        handler!(txn::txn),
         "Checks conditions, and runs `then` or `else`",
     )
     .with_write_defaults()
@@ -210,7 +211,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     post(
         "/v1/stream",
         Authenticated,
-        |m| on(m, write_stream::stream),
+        handler!(write_stream::stream),
         "Applies and acknowledges each line separately",
     )
     .query(write_stream::STREAM_PARAMS)
@@ -218,7 +219,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     .responses(&[(200, NDJSON, "StreamLine")])
     .errors(&[&[BadRequest, BadParameter, NotLeader, NoLeader, NoQuorum, NotReady]])
     .traced(),
-    get("/v1/log", ReadAllKeys, |m| on(m, log::log), "The entries of the log in order")
+    get("/v1/log", ReadAllKeys, handler!(log::log), "The entries of the log in order")
         .query(log::LOG_PARAMS)
         .headers(feed::RESUME_HEADERS)
         .responses(&[(200, NDJSON, "LogLine"), (200, EVENT_STREAM, "LogLine")])
@@ -230,7 +231,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         ])
         .errors(&[&[BadParameter, LogTrimmed, NotReady, ShuttingDown, Internal]])
         .traced(),
-    get("/v1/backup", Admin, |m| on(m, backup::backup), "The state of this node, as a file")
+    get("/v1/backup", Admin, handler!(backup::backup), "The state of this node, as a file")
         .query(backup::BACKUP_PARAMS)
         .responses(&[(200, BYTES, "Bytes")])
         .response_headers(&[
@@ -241,7 +242,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         ])
         .errors(&[&[BadParameter, NoLeader, NoQuorum, NotReady, ShuttingDown, Timeout, Internal]]),
     // Leases.
-    post("/v1/leases", Authenticated, |m| on(m, leases::grant), "Grants a lease")
+    post("/v1/leases", Authenticated, handler!(leases::grant), "Grants a lease")
         .with_write_defaults()
         .headers(&[IDEMPOTENCY_KEY])
         .required_body(&[(JSON, "NewLease")])
@@ -250,20 +251,20 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     get(
         "/v1/leases",
         ReadAllKeys,
-        |m| on(m, leases::list),
+        handler!(leases::list),
         "The leases, and how much time they have left",
     )
     .query(leases::LIST_PARAMS)
     .responses(&[(200, JSON, "Leases")])
     .errors(&[LEADER_ERRORS]),
-    get("/v1/leases/{lease}", ReadAllKeys, |m| on(m, leases::get), "A lease with its keys")
+    get("/v1/leases/{lease}", ReadAllKeys, handler!(leases::get), "A lease with its keys")
         .query(leases::LEADER_READ_PARAMS)
         .responses(&[(200, JSON, "Lease")])
         .errors(&[LEADER_ERRORS, &[LeaseNotFound]]),
     delete(
         "/v1/leases/{lease}",
         Authenticated,
-        |m| on(m, leases::revoke),
+        handler!(leases::revoke),
         "Revokes a lease and removes its keys",
     )
     .with_write_defaults()
@@ -273,7 +274,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     post(
         "/v1/leases/{lease}/keepalive",
         Authenticated,
-        |m| on(m, leases::keep_alive),
+        handler!(leases::keep_alive),
         "Keeps a lease alive",
     )
     .query(leases::LEADER_READ_PARAMS)
@@ -282,7 +283,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     post(
         "/v1/locks/{key}",
         Authenticated,
-        |m| on(m, locks::acquire),
+        handler!(locks::acquire),
         "Waits for a lock and acquires it",
     )
     .query(locks::ACQUIRE_PARAMS)
@@ -298,56 +299,46 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     get(
         "/v1/locks/{key}",
         Authenticated,
-        |m| on(m, locks::get_queue),
+        handler!(locks::get_queue),
         "The clients that hold a lock or wait for it",
     )
     .query(leases::LEADER_READ_PARAMS)
     .responses(&[(200, JSON, "LockQueue")])
     .errors(&[LEADER_ERRORS, KEY_ERRORS, &[TxnFailed]]),
     // The cluster.
-    get(
-        "/v1/cluster",
-        Metrics,
-        |m| on(m, cluster::cluster),
-        "The members, as the leader sees them",
-    )
-    .query(cluster::CLUSTER_PARAMS)
-    .responses(&[(200, JSON, "Cluster")])
-    .errors(&[&[BadParameter, NotReady]]),
+    get("/v1/cluster", Metrics, handler!(cluster::cluster), "The members, as the leader sees them")
+        .query(cluster::CLUSTER_PARAMS)
+        .responses(&[(200, JSON, "Cluster")])
+        .errors(&[&[BadParameter, NotReady]]),
     get(
         "/v1/cluster/doctor",
         Metrics,
-        |m| on(m, doctor::doctor),
+        handler!(doctor::doctor),
         "What is wrong, and what to do next",
     )
     .query(doctor::DOCTOR_PARAMS)
     .responses(&[(200, JSON, "Diagnosis")])
     .errors(&[&[BadParameter, NotReady]]),
-    get(
-        "/v1/node",
-        Metrics,
-        |m| on(m, doctor::node_report),
-        "The report of this node about itself",
-    )
-    .responses(&[(200, JSON, "Report")]),
+    get("/v1/node", Metrics, handler!(doctor::node_report), "The report of this node about itself")
+        .responses(&[(200, JSON, "Report")]),
     get(
         activity::NODE_ACTIVITY_PATH,
         Metrics,
-        |m| on(m, activity::node_activity),
+        handler!(activity::node_activity),
         "The recent activity of this node",
     )
     .responses(&[(200, JSON, "Activity")]),
     get(
         "/v1/cluster/activity",
         Metrics,
-        |m| on(m, activity::cluster_activity),
+        handler!(activity::cluster_activity),
         "The recent activity of all members",
     )
     .responses(&[(200, JSON, "Activities")]),
     get(
         "/v1/cluster/members",
         Metrics,
-        |m| on(m, cluster::cluster),
+        handler!(cluster::cluster),
         "The same as `GET /v1/cluster`",
     )
     .query(cluster::CLUSTER_PARAMS)
@@ -356,21 +347,21 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     post(
         "/v1/cluster/members",
         Admin,
-        |m| on(m, members::add),
+        handler!(members::add),
         "Adds a node that is waiting to join",
     )
     .query(members::CHANGE_PARAMS)
     .required_body(&[(JSON, "NewMember")])
     .responses(PLAN)
     .errors(&[LEADER_ERRORS, MEMBERSHIP_ERRORS, JSON_ERRORS]),
-    delete("/v1/cluster/members/{name}", Admin, |m| on(m, members::remove), "Removes a member")
+    delete("/v1/cluster/members/{name}", Admin, handler!(members::remove), "Removes a member")
         .query(members::CHANGE_PARAMS)
         .responses(PLAN)
         .errors(&[LEADER_ERRORS, MEMBERSHIP_ERRORS]),
     post(
         "/v1/cluster/members/{name}/promote",
         Admin,
-        |m| on(m, members::promote),
+        handler!(members::promote),
         "Promotes a learner to voter",
     )
     .query(members::CHANGE_PARAMS)
@@ -379,7 +370,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     post(
         "/v1/cluster/members/{name}/replace",
         Admin,
-        |m| on(m, members::replace),
+        handler!(members::replace),
         "Replaces a voter with a learner, in one step",
     )
     .query(members::CHANGE_PARAMS)
@@ -389,7 +380,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     post(
         "/v1/cluster/transfer",
         Admin,
-        |m| on(m, members::transfer_leadership),
+        handler!(members::transfer_leadership),
         "Transfers leadership to another voter",
     )
     .query(members::CHANGE_PARAMS)
@@ -400,69 +391,69 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     get(
         "/v1/token",
         Authenticated,
-        |m| on(m, tokens::current_token),
+        handler!(tokens::current_token),
         "The token of this request, and its rights",
     )
     .responses(&[(200, JSON, "Token")]),
-    get("/v1/tokens", Admin, |m| on(m, tokens::list), "The tokens")
+    get("/v1/tokens", Admin, handler!(tokens::list), "The tokens")
         .query(leases::LEADER_READ_PARAMS)
         .responses(&[(200, JSON, "Tokens")])
         .errors(&[LEADER_ERRORS]),
-    post("/v1/tokens", Admin, |m| on(m, tokens::create), "Creates a token, and shows it once")
+    post("/v1/tokens", Admin, handler!(tokens::create), "Creates a token, and shows it once")
         .query(WRITE)
         .required_body(&[(JSON, "NewToken")])
         .responses(&[(200, JSON, "CreatedToken")])
         .errors(&[LEADER_ERRORS, WRITE_ERRORS, JSON_ERRORS, &[ChangeRefused, TokenExists]]),
-    delete("/v1/tokens/{name}", Admin, |m| on(m, tokens::revoke), "Revokes a token immediately")
+    delete("/v1/tokens/{name}", Admin, handler!(tokens::revoke), "Revokes a token immediately")
         .query(leases::LEADER_READ_PARAMS)
         .responses(&[(200, JSON, "RevokedToken")])
         .errors(&[LEADER_ERRORS, WRITE_ERRORS, &[TokenNotFound]]),
     // Fault injection.
-    get("/v1/faults", Admin, |m| on(m, faults::list), "The active faults")
+    get("/v1/faults", Admin, handler!(faults::list), "The active faults")
         .query(faults::FAULT_PARAMS)
         .responses(&[(200, JSON, "FaultList")])
         .errors(&[FAULT_ERRORS]),
-    post("/v1/faults", Admin, |m| on(m, faults::inject), "Injects a fault")
+    post("/v1/faults", Admin, handler!(faults::inject), "Injects a fault")
         .query(faults::FAULT_PARAMS)
         .required_body(&[(JSON, "NewFault")])
         .responses(&[(200, JSON, "FaultList")])
         .errors(&[FAULT_ERRORS, JSON_ERRORS, &[BadFault]]),
-    delete("/v1/faults", Admin, |m| on(m, faults::heal), "Heals all faults")
+    delete("/v1/faults", Admin, handler!(faults::heal), "Heals all faults")
         .query(faults::FAULT_PARAMS)
         .responses(&[(200, JSON, "FaultList")])
         .errors(&[FAULT_ERRORS]),
     // Health.
-    get("/heartbeat", Metrics, |m| on(m, cluster::heartbeat), "The status of this node")
+    get("/heartbeat", Metrics, handler!(cluster::heartbeat), "The status of this node")
         .responses(&[(200, JSON, "Heartbeat")])
         .errors(&[]),
-    get("/livez", Public, |m| on(m, health::livez), "Whether the process serves requests")
+    get("/livez", Public, handler!(health::livez), "Whether the process serves requests")
         .responses(&[(200, TEXT, "Text")])
         .errors(&[]),
-    get("/readyz", Public, |m| on(m, health::readyz), "Whether this node can serve clients")
+    get("/readyz", Public, handler!(health::readyz), "Whether this node can serve clients")
         .responses(&[(200, TEXT, "Text")])
         .errors(&[&[NotReady, ShuttingDown]]),
-    get("/metrics", Metrics, |m| on(m, health::metrics), "Metrics for Prometheus")
+    get("/metrics", Metrics, handler!(health::metrics), "Metrics for Prometheus")
         .responses(&[(200, TEXT, "Text"), (200, "application/openmetrics-text", "Text")])
         .errors(&[]),
     // For clients of etcd.
-    post("/v3/auth/authenticate", Public, |m| on(m, etcd::handle), "Checks a token")
+    post("/v3/auth/authenticate", Public, handler!(etcd::handle), "Checks a token")
         .optional_body(&[(JSON, "EtcdRequest")])
         .responses(ETCD_RESPONSES),
-    post("/v3/{call}", Authenticated, |m| on(m, etcd::handle), "etcd's API as JSON: docs/etcd.md")
+    post("/v3/{call}", Authenticated, handler!(etcd::handle), "etcd's API as JSON: docs/etcd.md")
         .query(etcd::PARAMS)
         .optional_body(&[(JSON, "EtcdRequest")])
         .responses(ETCD_RESPONSES)
         .response_headers(READ_HEADERS)
         .traced(),
-    get("/version", Public, |m| on(m, etcd::version), "The release of etcd with this API")
+    get("/version", Public, handler!(etcd::version), "The release of etcd with this API")
         .responses(&[(200, JSON, "EtcdVersion")]),
-    get("/health", Public, |m| on(m, etcd::health), "`GET /readyz` with etcd's responses")
+    get("/health", Public, handler!(etcd::health), "`GET /readyz` with etcd's responses")
         .responses(&[(200, JSON, "EtcdHealth"), (503, JSON, "EtcdHealth")]),
     // `POST /write` for legacy clients.
     post(
         "/escribir",
         Authenticated,
-        |m| on(m, legacy::write),
+        handler!(legacy::write),
         "`POST /write` with the legacy API's responses",
     )
     .query(WRITE)

@@ -6,12 +6,11 @@ use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::{MatchedPath, Request, State};
+use axum::extract::{Request, State};
 use axum::http::header::{self, Entry};
 use axum::http::{HeaderName, HeaderValue, Method, Uri};
-use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
+use axum::routing::{MethodFilter, on, post};
 use bitacora_faults::PanicSite;
 use bitacora_os::process;
 use bitacora_peer::Rpc;
@@ -22,23 +21,24 @@ use tower::ServiceExt;
 use tracing::Instrument;
 
 use super::authenticate::authenticate;
-use super::endpoint::Endpoint;
+use super::endpoint::{Endpoint, handler};
 use super::endpoints::ENDPOINTS;
 use super::origin;
-use crate::api::common::auth::access::Access;
+use crate::api::common::auth::access::Permission::{Authenticated, Public};
+use crate::api::common::auth::access::{Access, Permission};
 use crate::api::common::error::ApiError;
 use crate::api::common::names::{ERROR_CODE, ETCD_PREFIX, KV_PREFIX, LEGACY_REPLICATE_PATH, TERM};
 use crate::api::common::on_drop::OnDrop;
 use crate::api::common::request_trace::RequestTrace;
 use crate::api::common::{body, params};
 use crate::api::http::admin::faults;
-use crate::api::http::data::{get, put, txn};
 use crate::api::http::{legacy, peers};
 use crate::api::{App, etcd};
 use crate::store::{ErrorCode, WriteOutcome};
 
 /// Counted when the client disconnects before its response. nginx uses the same code.
 const CLIENT_CLOSED_REQUEST: u16 = 499;
+const KV_LIST_PATH: &str = "/v1/kv";
 const NODE: HeaderName = HeaderName::from_static("bitacora-node");
 const LEADER: HeaderName = HeaderName::from_static("bitacora-leader");
 
@@ -75,34 +75,53 @@ impl Routes {
     }
 }
 
-async fn receive_peer_message(State(app): State<App>, rpc: Rpc, request: Request) -> Response {
-    match peers::handle_message(app.peer_context(), rpc, request).await {
-        Ok(response) => Response::new(response.into()),
-        Err(error) => error.into_response(),
-    }
+/// An axum handler that passes a request through [`serve`] to `handler`. A layer would do the same,
+/// but axum clones and boxes the services of a layer for each request.
+///
+/// `path` is spelled as in `ENDPOINTS`, and is empty if no endpoint matches.
+fn route<H>(
+    path: &'static str,
+    permission: Permission,
+    handler: H,
+) -> impl Fn(State<App>, Request) -> BoxFuture<'static, Response> + Clone
+where
+    H: Fn(Request, App) -> BoxFuture<'static, Response> + Copy + Send + Sync + 'static,
+{
+    move |State(app), request| serve(app, path, permission, handler, request).boxed()
 }
 
 fn router(app: App) -> Router {
     let mut router = Router::new();
-    for Endpoint { method, path, make_route, .. } in ENDPOINTS {
+    for Endpoint { method, path, permission, handler, .. } in ENDPOINTS {
         // `*`: a key and a call may contain slashes.
-        let path = path.replace("{key}", "{*key}").replace("{call}", "{*call}");
-        router = router.route(&path, make_route(*method));
+        let pattern = path.replace("{key}", "{*key}").replace("{call}", "{*call}");
+        let endpoint = |path| on(*method, route(path, *permission, *handler));
+        router = router.route(&pattern, endpoint(path));
+        // Without a key, a write learns that the key is missing, and `GET` lists all keys.
+        let is_key_write = *path == "/v1/kv/{key}" && *method != MethodFilter::GET;
+        if is_key_write || *path == KV_LIST_PATH {
+            router = router.route(KV_PREFIX, endpoint(KV_LIST_PATH));
+        }
     }
-    // Without a key, `GET` lists all keys, and a write learns that the key is missing.
-    let no_key = get(get::list).put(put::put).delete(put::delete).post(txn::increment);
-    router = router.route(KV_PREFIX, no_key);
-    // Messages between nodes are not in the table, because they are not for clients.
+    // Messages between nodes are not in the table, because they are not for clients. They need no
+    // token but a certificate, which `peers` checks.
     for rpc in Rpc::ALL {
-        router = router
-            .route(rpc.path(), post(move |app, request| receive_peer_message(app, rpc, request)));
+        let receive = move |request, app| receive_peer_message(app, rpc, request).boxed();
+        router = router.route(rpc.path(), post(route(rpc.path(), Public, receive)));
     }
+    let replicate = route(LEGACY_REPLICATE_PATH, Authenticated, handler!(legacy::replicate));
     router
-        .route(LEGACY_REPLICATE_PATH, post(legacy::replicate))
-        .method_not_allowed_fallback(method_not_allowed)
-        .fallback(no_such_route)
-        .layer(middleware::from_fn_with_state(app.clone(), request_middleware))
+        .route(LEGACY_REPLICATE_PATH, post(replicate))
+        .method_not_allowed_fallback(route("", Authenticated, handler!(method_not_allowed)))
+        .fallback(route("", Authenticated, handler!(no_such_route)))
         .with_state(app)
+}
+
+async fn receive_peer_message(app: App, rpc: Rpc, request: Request) -> Response {
+    match peers::handle_message(app.peer_context(), rpc, request).await {
+        Ok(response) => Response::new(response.into()),
+        Err(error) => error.into_response(),
+    }
 }
 
 /// The response if the node has reached `connections_max`.
@@ -146,19 +165,18 @@ async fn method_not_allowed(method: Method, uri: Uri) -> ApiError {
     ApiError::new(ErrorCode::MethodNotAllowed, detail)
 }
 
-/// The route of a request as `ENDPOINTS` spells it. Empty if no route matches.
-fn matched_route(request: &Request) -> String {
-    match request.extensions().get::<MatchedPath>().map(MatchedPath::as_str) {
-        Some(KV_PREFIX) => "/v1/kv".to_owned(),
-        path => path.unwrap_or_default().replace('*', ""),
-    }
-}
-
-/// The middleware of all routes: authenticates, counts, times and traces a request, catches a panic
-/// of its handler, and adds the names of this node and the leader.
-async fn request_middleware(State(app): State<App>, mut request: Request, next: Next) -> Response {
-    let (app, route) = (&app, &*matched_route(&request));
-    let run_handler = |request| next.run(request);
+/// Serves every request: authenticates, counts, times and traces it, catches a panic of its handler,
+/// and adds the names of this node and the leader.
+async fn serve(
+    app: App,
+    route: &'static str,
+    permission: Permission,
+    handler: impl Fn(Request, App) -> BoxFuture<'static, Response>,
+    mut request: Request,
+) -> Response {
+    let app = &app;
+    let run_handler = move |request| handler(request, app.clone());
+    let is_etcd = request.uri().path().starts_with(ETCD_PREFIX);
     let method = request.method().clone();
     let encoding = etcd::Encoding::from_headers(request.headers());
     let started = Instant::now();
@@ -174,7 +192,7 @@ async fn request_middleware(State(app): State<App>, mut request: Request, next: 
     }
     let mut is_unauthenticated = true;
     let respond = async {
-        let refused = check_request(app, route, &mut request).await;
+        let refused = check_request(app, route, permission, &mut request).await;
         is_unauthenticated =
             matches!(Access::from_extensions(app, request.extensions()), Access::Anonymous);
         match (refused, &app.fault_injector) {
@@ -191,7 +209,7 @@ async fn request_middleware(State(app): State<App>, mut request: Request, next: 
     };
     let response = AssertUnwindSafe(respond).catch_unwind().instrument(traced.span.clone()).await;
     let mut response = response.unwrap_or_else(|_| panic_error(&method).into_response());
-    if route.starts_with(ETCD_PREFIX) {
+    if is_etcd {
         response = etcd::to_etcd_error(response, encoding);
     }
     abandoned.disarm();
@@ -207,7 +225,12 @@ async fn request_middleware(State(app): State<App>, mut request: Request, next: 
 }
 
 /// Checks the origin, the encoding and the token of a request.
-async fn check_request(app: &App, route: &str, request: &mut Request) -> Option<ApiError> {
+async fn check_request(
+    app: &App,
+    route: &str,
+    permission: Permission,
+    request: &mut Request,
+) -> Option<ApiError> {
     let is_member = |host: &str| {
         let members = app.store.status().members;
         members.iter().any(|it| it.url.host() == host || it.client_url.host() == host)
@@ -217,7 +240,7 @@ async fn check_request(app: &App, route: &str, request: &mut Request) -> Option<
     {
         // Boxed: only a node with a cluster secret needs this future.
         None if app.auth.keyring().is_some() => {
-            Box::pin(authenticate(app, route, request)).await.err()
+            Box::pin(authenticate(app, route, permission, request)).await.err()
         }
         refused => refused,
     }
