@@ -1,7 +1,7 @@
 //! etcd's v3 API, as gRPC and as JSON.
 //!
 //! `dispatch` decodes a request, calls the handler of its method, and encodes the reply or the
-//! status. There is one file of handlers for each service.
+//! status. The handlers are grouped by service; `cluster` also has Maintenance and Auth.
 
 mod budget;
 mod call;

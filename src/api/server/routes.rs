@@ -165,8 +165,8 @@ async fn method_not_allowed(method: Method, uri: Uri) -> ApiError {
     ApiError::new(ErrorCode::MethodNotAllowed, detail)
 }
 
-/// Serves every request: authenticates, counts, times and traces it, catches a panic of its handler,
-/// and adds the names of this node and the leader.
+/// Serves every request: authenticates, counts, times and traces it, catches a panic of its
+/// handler, and adds the names of this node and the leader.
 async fn serve(
     app: App,
     route: &'static str,
